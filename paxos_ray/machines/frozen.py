@@ -15,10 +15,14 @@ from typing import Any, Final, Generic, TypeVar
 
 from paxos_ray.machines.level import FIRST
 from paxos_ray.machines.pages import PAGE, Ordered, Pages
-from paxos_ray.machines.pickles import dumps, loads
+from paxos_ray.machines.pickles import TooLong, dumps, loads
 
 PAGED: Final = 3
 """From this feature level on (see `level`), snapshots have large mappings in pages."""
+
+PAGE_BYTES: Final = 1 << 21
+"""The most bytes of a pickled page, unless it has only one key. No other thread runs while a page
+is pickled or read."""
 
 K = TypeVar("K", bound=Ordered)
 T = TypeVar("T")
@@ -71,7 +75,7 @@ class Frozen(Generic[K]):
     def __reduce__(self) -> tuple[Any, ...]:
         if self._level < PAGED:
             return dict, (), None, None, self.items()
-        return list, (), None, (_packed(*page) for page in self.pages.pages())
+        return list, (), None, (part for page in self.pages.pages() for part in _parts(*page))
 
 
 def thaw(stored: Any, width: int) -> Iterator[tuple[Sequence[Any], list[tuple[Any, ...]]]]:
@@ -95,13 +99,28 @@ def batches(items: Iterable[tuple[K, T]]) -> Iterator[list[tuple[K, T]]]:
         yield some
 
 
+def _parts(keys: Sequence[Any], values: Sequence[Fields]) -> Iterator[bytes]:
+    """The pickle of a page; those of several smaller ones if its values are large."""
+    at, count = 0, len(keys)
+    while at < len(keys):
+        try:
+            packed = _packed(keys[at : at + count], values[at : at + count])
+        except TooLong:
+            count //= 2
+            continue
+        yield packed
+        at += count
+        if len(packed) < PAGE_BYTES // 4:
+            count *= 2
+
+
 def _packed(keys: Sequence[Any], values: Sequence[Fields]) -> bytes:
     columns = list(zip(*values, strict=True))
     for at in range(1, len(columns)):
         # Equal columns are pickled once, and are one object after unpickling, as they are here.
         if all(map(is_, columns[at - 1], columns[at])):
             columns[at] = columns[at - 1]
-    return dumps((tuple(keys), columns))
+    return dumps((tuple(keys), columns), PAGE_BYTES if len(keys) > 1 else None)
 
 
 def _read(stored: Any) -> Iterator[tuple[Sequence[Any], list[tuple[Any, ...]]]]:

@@ -16,12 +16,17 @@ from paxos_ray.machines import extended
 from paxos_ray.machines.errors import Malformed
 
 
-def dumps(value: object) -> bytes:
-    """The pickle (protocol 5) of a plain value. Raises `Malformed` for anything else."""
+class TooLong(Exception):
+    """A pickle would have more bytes than it may."""
+
+
+def dumps(value: object, most: int | None = None) -> bytes:
+    """The pickle (protocol 5) of a plain value. Raises `Malformed` for anything else, and `TooLong`
+    as soon as it has more than `most` bytes."""
     try:
-        return _dumped(_Pickler, value)
+        return _dumped(_Pickler, value, most)
     except _Extended:
-        return _dumped(_ExtendedPickler, value)
+        return _dumped(_ExtendedPickler, value, most)
 
 
 def loads(body: bytes, with_extended: bool = True) -> Any:
@@ -75,8 +80,19 @@ class _ExtendedUnpickler(_Unpickler):
         return extended.read(name, text)
 
 
-def _dumped(pickler: type[_Pickler], value: object) -> bytes:
-    buffer = BytesIO()
+class _Limited(BytesIO):
+    def __init__(self, most: int) -> None:
+        super().__init__()
+        self._most = most
+
+    def write(self, part: Any) -> int:
+        if self.tell() + len(part) > self._most:
+            raise TooLong
+        return super().write(part)
+
+
+def _dumped(pickler: type[_Pickler], value: object, most: int | None) -> bytes:
+    buffer = BytesIO() if most is None else _Limited(most)
     try:
         pickler(buffer, protocol=5).dump(value)
     except RecursionError:

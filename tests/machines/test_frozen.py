@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 
 from paxos_ray.machines import pages as module
 from paxos_ray.machines.digest import canonical, digest, digesting
-from paxos_ray.machines.frozen import PAGED, Frozen, stored_at, thaw
+from paxos_ray.machines.frozen import PAGE_BYTES, PAGED, Frozen, stored_at, thaw
 from paxos_ray.machines.pages import Pages
 
 VALUES = st.one_of(
@@ -138,3 +138,12 @@ def test_parts_that_entries_share_are_shared_after_reading() -> None:
 def test_a_malformed_mapping_is_refused(stored: Any) -> None:
     with pytest.raises((TypeError, ValueError)):
         thawed(stored)
+
+
+def test_a_page_of_large_values_is_pickled_in_parts() -> None:
+    """No other thread runs while one part is pickled."""
+    sizes = [PAGE_BYTES // 3] * 7 + [1] * 6 + [2 * PAGE_BYTES, 1]
+    mapping = {key: (bytes([key]) * size, date.min, None) for key, size in enumerate(sizes)}
+    parts = pickle.loads(pickle.dumps(frozen(mapping, PAGED)))
+    assert thawed(parts) == mapping
+    assert [list(thawed([part])) for part in parts if len(part) > PAGE_BYTES] == [[13]]
