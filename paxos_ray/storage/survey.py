@@ -11,7 +11,7 @@ from paxos_ray.core.government import Government
 from paxos_ray.core.log import NOTHING
 from paxos_ray.core.position import Position
 from paxos_ray.core.retirement import can_go_on
-from paxos_ray.storage.file import SUFFIX, USED, CitizenFile, size_of
+from paxos_ray.storage.file import SUFFIX, USED, CitizenFile, Head, size_of
 from paxos_ray.wire.errors import StorageError
 from paxos_ray.wire.signing import root_of, succession
 
@@ -89,10 +89,22 @@ def _read(path: Path) -> StoredCitizen:
         return StoredCitizen(str(path), size, problem=error.why)
     finally:
         file.close()
+    if _is_unfinished(head):
+        why = "a recovery or a restore ended before the state was stored: delete this file"
+        return StoredCitizen(str(path), size, problem=why)
     id, republic, cookie, island, proof, about, *_ = owner
     whose = {"island": island, "id": id, "republic": republic, "cookie": cookie}
     secret = {"proof": proof, "about": about}
     return StoredCitizen(str(path), size, **whose, **secret, **head._asdict())  # type: ignore[arg-type]
+
+
+def _is_unfinished(head: Head) -> bool:
+    """Whether this is the first citizen of an island that continues an earlier state, without that
+    state. It has answered no call, and the files of the earlier island still count."""
+    if head.checkpoint is not None or not head.governments:
+        return False
+    government = head.governments[0]
+    return government.number > 1 and list(government.arrived.values()) == [government.position]
 
 
 def _filesystem(path: Path) -> tuple[str, str]:

@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
+from pathlib import Path
+
 import pytest
 
 from paxos_ray import StorageError
-from paxos_ray.core import Government, Position
-from paxos_ray.storage.survey import StoredCitizen, distinct, plan
+from paxos_ray.core import Government, Legislator, Position
+from paxos_ray.storage.file import CitizenFile, Owner
+from paxos_ray.storage.journal import Journal
+from paxos_ray.storage.survey import StoredCitizen, distinct, look, plan
 from tests.core.harness import cookie_of, government
 
 IN_FORCE = government("ab", "c", "d", number=7)
@@ -69,3 +73,23 @@ def test_files_that_cannot_be_used_are_not_taken_for_a_new_island() -> None:
 def test_files_on_a_shared_disk_are_spread_over_its_nodes() -> None:
     seen = [file(id, node=node) for node in "mn" for id in "abcd"]
     assert [(each.id, each.node) for each in distinct(seen)] == [*zip("abcd", "mnmn", strict=True)]
+
+
+def test_a_recovery_that_ended_before_it_had_stored_the_state_is_passed_over(
+    tmp_path: Path,
+) -> None:
+    heir, founder = "rome+1-heir", Legislator("founder")
+    founder.refound(0, heir, {}, TOP, 0, 1_000_000)
+    own = CitizenFile(tmp_path / "f.citizen", Owner("founder", heir, heir, "shop", b"", b""))
+    own.write([Journal().follow(founder)])
+    own.close()
+    found = plan("shop", [file("a"), *look(str(tmp_path), False).citizens])
+    assert found is not None and found.republic == "rome" and not found.stale
+    with pytest.raises(StorageError, match="ended before the state was stored"):
+        plan("shop", look(str(tmp_path), False).citizens)
+
+    own = CitizenFile(own.path)
+    assert own.adopt(own.begin_checkpoint(), founder.log.top, TOP)
+    own.close()
+    found = plan("shop", [file("a"), *look(str(tmp_path), False).citizens])
+    assert found is not None and found.republic == heir
