@@ -41,9 +41,9 @@ class Clock:
     def now(self) -> int:
         """The time since an arbitrary moment. The caller must hold the lock."""
         with self._own:
-            ms = self._heed()
-            self._heard = ms
-            self._last = max(self._last, ms - self._excused)
+            self._heard = ms = self._heed()
+            if ms - self._excused > self._last:
+                self._last = ms - self._excused
             return self._last
 
     def excuse(self, past_ms: int) -> None:

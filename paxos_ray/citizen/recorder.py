@@ -32,7 +32,8 @@ class RecordingLock:
 
     def __exit__(self, *_: object) -> None:
         try:
-            self.flush()
+            if self._recorder is not None:
+                self._recorder.flush()
         finally:
             self._lock.release()
 

@@ -82,10 +82,7 @@ class Response(Generic[T], metaclass=_Advising):
         """For handles: like `result`, if `spent_s` of `limit_s` seconds have passed already."""
         if not self.done():
             called: SimpleQueue[None] = SimpleQueue()  # safe to use from finalizers
-
-            def call() -> None:
-                called.put(None)
-
+            call = partial(called.put, None)
             self._call_when_done(call)
             try:
                 called.get(timeout=None if limit_s is None else max(0.0, limit_s - spent_s))
@@ -175,8 +172,9 @@ class Response(Generic[T], metaclass=_Advising):
 
     def _forget(self, callback: Callable[[], object]) -> None:
         """Remove a callback."""
-        with contextlib.suppress(ValueError):  # it was called
-            self._callbacks.remove(callback)
+        if self._callbacks:
+            with contextlib.suppress(ValueError):  # it was called
+                self._callbacks.remove(callback)
 
     def _call_all(self) -> None:
         callbacks = self._callbacks

@@ -46,13 +46,9 @@ class Batch:
     first: int
     operations: list[Operation]
     responses: list[Response[Any]]
+    weight: int = 0  # the size of the operations in bytes
     answered: bool = False
     repeated: bool = False
-
-    @property
-    def weight(self) -> int:
-        """The size of its operations in bytes."""
-        return sum(response.weight for response in self.responses)
 
 
 Told = tuple[Response[Any], Reply]
@@ -106,15 +102,16 @@ class Session:
             return None
         if unanswered and (unanswered[0].repeated or len(unanswered) >= WINDOW):
             return None  # otherwise the repeated call would grow with each failure
-        taken = [waiting.popleft()]
-        weight = taken[0][1].weight
-        while len(taken) < min(count, BATCH):
-            weight += waiting[0][1].weight
-            if weight > BATCH_BYTES:
+        operation, response = waiting.popleft()
+        batch = Batch(self._next, [operation], [response], response.weight)
+        for _ in range(min(count, BATCH) - 1):
+            if batch.weight + waiting[0][1].weight > BATCH_BYTES:
                 break
-            taken.append(waiting.popleft())
-        batch = Batch(self._next, [t[0] for t in taken], [t[1] for t in taken])
-        self._next += len(taken)
+            operation, response = waiting.popleft()
+            batch.operations.append(operation)
+            batch.responses.append(response)
+            batch.weight += response.weight
+        self._next += len(batch.operations)
         self.unanswered.append(batch)
         return batch
 
@@ -129,6 +126,7 @@ class Session:
         whole = Batch(self.unanswered[0].first, [], [], repeated=True)
         for batch in self.unanswered:
             whole.operations += batch.operations
+            whole.weight += batch.weight
             # The answered ones need new responses, which are then ignored.
             again = [Response[Any](response.weight) for response in batch.responses]
             whole.responses += again if batch.answered else batch.responses

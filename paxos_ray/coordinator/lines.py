@@ -34,6 +34,9 @@ log = logging.getLogger("paxos_ray")
 CONNECT_S = 2.0
 """How long it may take to open a line, in seconds."""
 
+ELECTION_S = 0.02
+"""Ray is asked so much later whether a citizen is dead, in seconds: the election comes first."""
+
 AGAIN_S = 0.1
 AGAIN_MOST_S = 30.0
 """The pause after a failed attempt, in seconds. It doubles each time, up to this."""
@@ -49,8 +52,7 @@ async def keep_line(member: Member, address: LineAddress, notices: DeathNotices)
         except OSError as error:
             log.debug("there is no line to citizen %s: %s", member.id, error)
             if was_open and isinstance(error, ConnectionRefusedError) and member.able:
-                probe = asyncio.ensure_future(settle(member.handle.probe.remote()))
-                notices.suspect(member, probe)
+                notices.suspect(member, asyncio.ensure_future(_probe_later(member)))
             was_open = False
             await asyncio.sleep(pause_s)
             pause_s = min(2 * pause_s, AGAIN_MOST_S)
@@ -59,6 +61,11 @@ async def keep_line(member: Member, address: LineAddress, notices: DeathNotices)
         member.citizen.line, was_open, pause_s = line, True, AGAIN_S
         await line.closed
         member.citizen.line = None
+
+
+async def _probe_later(member: Member) -> Exception | None:
+    await asyncio.sleep(ELECTION_S)
+    return await settle(member.handle.probe.remote())
 
 
 async def _moved_to(member: Member) -> LineAddress | None:

@@ -53,7 +53,7 @@ class Round:
         """Send each recipient its request."""
         envelopes = bundle.envelopes
         self._key, self._top = bundle.key, top
-        self._replies = dict.fromkeys(id for id, _ in envelopes)
+        self._replies = {}
         self._left = len(envelopes)
         for id, request in envelopes:
             self._engine.citizens.deliver(id, request, partial(self._replied, id))
@@ -69,8 +69,8 @@ class Round:
     def _return(self) -> None:
         """Give the citizen the replies."""
         engine = self._engine
-        engine.brought(self._replies, self._top)
         self.ask("sent", engine.owner, self._key, engine.known, self._replies)
+        engine.brought(self._replies, self._top)
 
 
 async def complete(engine: EngineView, member: Member, begin: Callable[[Round], None]) -> bool:

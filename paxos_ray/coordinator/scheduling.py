@@ -32,10 +32,14 @@ class Schedule:
         due = self._loop.time() + delay_s
         if sooner and member.due is not None and member.due <= due:
             return
-        self.cancel(member)
-        if member.able and not self.closed:
+        if self.closed or not member.able:
+            self.cancel(member)
+        elif member.due is not None and member.due <= due:
+            member.due = due  # each write postpones a turn, and a new timer would take long
+        else:
+            self.cancel(member)
             member.due = due
-            member.timer = self._loop.call_at(due, self._due, member)
+            member.timer = self._loop.call_at(due, self._due, member, due)
 
     def cancel(self, member: Member) -> None:
         """Cancel the member's scheduled turn."""
@@ -60,7 +64,10 @@ class Schedule:
         """How many seconds ago `time` was, by the event loop's clock."""
         return self._loop.time() - time
 
-    def _due(self, member: Member) -> None:
+    def _due(self, member: Member, set_for: float) -> None:
+        if member.due is not None and member.due > set_for:
+            member.timer = self._loop.call_at(member.due, self._due, member, member.due)
+            return
         member.due = member.timer = None
         if member.able:
             self._turn(member)

@@ -260,7 +260,7 @@ class Leader(ChangeRequests):
             tickets.append(ticket)
             place += 1
             position = Position(number, place)
-            proposals.append(Entry(position, previous, stamp, body))
+            proposals.append(Entry._make((position, previous, stamp, body)))
             previous = position
         return tuple(proposals), tuple(tickets)
 
@@ -286,9 +286,8 @@ class Leader(ChangeRequests):
         confirmed, self.reads = self.reads[: round.reads], self.reads[round.reads :]
         if round.proposals:
             state.commit_own(Register(self.government.ballot, round.proposals))
-            state.outcomes.extend(
-                map(Outcome, round.tickets, [p.position for p in round.proposals])
-            )
+            for ticket, proposal in zip(round.tickets, round.proposals, strict=False):
+                state.outcomes.append(Outcome._make((ticket, proposal.position)))
         for ticket in confirmed:
             state.settle(ticket, state.log.top)
         if state.role is self:

@@ -256,7 +256,7 @@ class Legislator(Visible):
         Only the first results of a pulse count, and only while it is waited for. Raises
         `InvalidArgument` if `pulse` is not a `Pulse` or `replies` not a mapping.
         """
-        if type(pulse) is not Pulse or not isinstance(replies, Mapping):
+        if type(pulse) is not Pulse or not isinstance(replies, (dict, Mapping)):
             raise InvalidArgument("sent needs a Pulse, and a mapping of ids to replies")
         state = self._clock(now)
         flight = state.flights.pop(pulse.id, None)

@@ -100,7 +100,8 @@ class Log:
     @property
     def weight(self) -> int:
         """The memory that the log takes, in bytes: the bodies and the entries."""
-        return self.heft + ENTRY_HEFT * len(self)
+        hefts, head = self._hefts, self._head
+        return hefts[-1] - hefts[head] + ENTRY_HEFT * (len(self._entries) - head)
 
     def restart(self, base: Government, first: Entry) -> None:
         """Drop everything. The next entry will be `first`, and `base` is the government in force

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
+from functools import lru_cache
 from random import Random
 from typing import Any, Protocol
 
@@ -339,10 +340,10 @@ class State:
     ) -> Pulse:
         """Make a pulse of a request to each contact (see `request`), and wait for its results."""
         self._pulses += 1
-        requests = [self.request(kind, contact, ballot, *beyond) for contact in contacts]
-        envelopes = tuple([Envelope(request.to, request) for request in requests])
-        incarnation = f"{_quoted(self.id)}/{_cookie_text(self.cookie)}"
-        pulse = Pulse(f"{incarnation}/{self._pulses}", self.id, envelopes)
+        envelopes = [Envelope(to.id, self.request(kind, to, ballot, *beyond)) for to in contacts]
+        pulse = Pulse(
+            f"{_incarnation(self.id, self.cookie)}/{self._pulses}", self.id, tuple(envelopes)
+        )
         self.flights[pulse.id] = Flight(pulse, contacts, purpose, self.now, self.now)
         return pulse
 
@@ -376,6 +377,12 @@ def beyond(register: Register, top: Position) -> Register | None:
         entries = tuple(entry for entry in entries if entry.position > top)
         register = Register(register.ballot, entries)
     return register if entries[0].previous == top else None
+
+
+@lru_cache(typed=True)
+def _incarnation(id: str, cookie: Cookie | None) -> str:
+    """What the ids of a citizen's pulses begin with."""
+    return f"{_quoted(id)}/{_cookie_text(cookie)}"
 
 
 def _quoted(text: str) -> str:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import struct
-from collections.abc import Iterator
+from collections.abc import Sequence
 from typing import Final
 
 CALL: Final = 0
@@ -31,7 +31,7 @@ Frame = tuple[int, int, bytes]
 
 def frame(number: int, kind: int, body: bytes, name: bytes = b"") -> bytes:
     """The bytes of a frame. For a call, `name` is the method's, with a zero byte."""
-    return b"".join((_HEAD.pack(len(name) + len(body), number, kind), name, body))
+    return _HEAD.pack(len(name) + len(body), number, kind) + name + body
 
 
 class FrameReader:
@@ -40,23 +40,22 @@ class FrameReader:
     def __init__(self) -> None:
         self._held = bytearray()
 
-    def feed(self, data: bytes) -> Iterator[Frame]:
+    def feed(self, data: bytes) -> Sequence[Frame]:
         """The frames that are complete with `data`."""
         if not self._held and len(data) >= _SIZE:  # usually it is exactly one frame
             size, number, kind = _HEAD.unpack_from(data)
             if len(data) == _SIZE + size:
-                yield number, kind, data[_SIZE:]
-                return
+                return ((number, kind, data[_SIZE:]),)
         held = self._held
         held += data
-        start = 0
+        found, start = [], 0
         while len(held) - start >= _SIZE:
             size, number, kind = _HEAD.unpack_from(held, start)
             end = start + _SIZE + size
             if len(held) < end:
                 break
             with memoryview(held) as view:
-                body = bytes(view[start + _SIZE : end])
+                found.append((number, kind, bytes(view[start + _SIZE : end])))
             start = end
-            yield number, kind, body
         del held[:start]
+        return found

@@ -51,11 +51,11 @@ class Line(Connection):
         if not self.methods:
             self._loop.call_soon(done, None, LineLost("the line is closed"))
             return
+        self._number += 1
+        self._write(frame(self._number, CALL, argument, self.methods[method]))
         if not self._calls:
             self._waits_since = self._loop.time()
-        self._number += 1
         self._calls[self._number] = done
-        self._write(frame(self._number, CALL, argument, self.methods[method]))
 
     @property
     def busy(self) -> bool:

@@ -104,9 +104,9 @@ def encode_batch(
         listed = list(operations)
     except (TypeError, ValueError):
         raise Malformed("a session must be a position, and its operations a sequence") from None
-    batch = _checked_batch(government, entry, first, acknowledged, listed)
+    _check_batch(government, entry, first, acknowledged, listed)
     body = ("batch", government, entry, first, acknowledged, listed)
-    if len(listed) == 1 and _SIMPLE.issuperset(map(type, batch.operations[0][2])):
+    if len(listed) == 1 and _SIMPLE.issuperset(map(type, listed[0][2])):
         return pickle.dumps(body, protocol=5)  # the same bytes, sooner
     return dumps(body)
 
@@ -126,10 +126,12 @@ def decode(body: object, level: int = LEVEL) -> Body:
     if type(body) is not bytes:
         raise Malformed(f"a body must be bytes, not {type(body).__name__}")
     match loads(body, level >= EXTENDED_VALUES):
+        case ("batch", government, entry, first, acknowledged, operations):
+            _check_batch(government, entry, first, acknowledged, operations)
+            session = tuple.__new__(Position, (government, entry))  # half the time of `Position(…)`
+            return tuple.__new__(Batch, (session, first, acknowledged, operations))
         case ("open", lifetime_ms):
             return _checked_open(lifetime_ms)
-        case ("batch", government, entry, first, acknowledged, operations):
-            return _checked_batch(government, entry, first, acknowledged, operations)
         case ("pass",):
             return Pass(audit=False)
         case ("audit",):
@@ -150,9 +152,9 @@ def _checked_open(lifetime_ms: Any) -> Open:
     return Open(lifetime_ms)
 
 
-def _checked_batch(
+def _check_batch(
     government: Any, entry: Any, first: Any, acknowledged: Any, operations: Any
-) -> Batch:
+) -> None:
     for number in (government, entry, first, acknowledged):
         if type(number) is not int or number < 0:
             raise Malformed("a session and its sequence numbers must be integers of at least 0")
@@ -168,4 +170,3 @@ def _checked_batch(
             raise Malformed(
                 "an operation's object and method must be texts, and its arguments a tuple"
             )
-    return Batch(Position(government, entry), first, acknowledged, operations)

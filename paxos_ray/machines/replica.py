@@ -318,7 +318,7 @@ class Replica:
         fresh: list[Reply] = []
         if len(replies) < len(operations):
             first, operations = len(replies), operations[len(replies) :]
-            if self.python != PYTHON:
+            if self.python and self.python != PYTHON:
                 _check_code(operations, self.python)
             place = self.applied, self.last_stamp, batch.session, first
             context = Context(*place, None, events, self.level, operations, fresh)

@@ -59,24 +59,29 @@ def likeness(reply: Reply) -> Reply:
 
 def encode_replies(replies: Sequence[Reply]) -> bytes:
     """The replies as one plain pickle, ten times as fast as pickling each as an object."""
-    statuses = bytes([reply[0] for reply in replies])
-    return pickle.dumps((statuses, [reply[1] for reply in replies]), protocol=5)
+    return pickle.dumps(_columns(replies), 5)
 
 
 def write_replies(replies: Sequence[Reply], sink: Any) -> None:
     """As `encode_replies`, but written to `sink` piece by piece. If its `write` is a Python
     function, other threads run in between."""
-    statuses = bytes([reply[0] for reply in replies])
-    pickle.Pickler(sink, protocol=5).dump((statuses, [reply[1] for reply in replies]))
+    pickle.Pickler(sink, protocol=5).dump(_columns(replies))
+
+
+def _columns(replies: Sequence[Reply]) -> tuple[bytes, list[Any]]:
+    statuses, values = [], []
+    for status, value in replies:
+        statuses.append(status)
+        values.append(value)
+    return bytes(statuses), values
 
 
 def decode_replies(body: bytes) -> list[Reply]:
     """The replies that `encode_replies` was given. Raises `Malformed`."""
     try:
         statuses, values = pickle.loads(body)
-        return [
-            Reply(_STATUSES[status], value) for status, value in zip(statuses, values, strict=True)
-        ]
+        pairs = zip(statuses, values, strict=True)
+        return [tuple.__new__(Reply, (_STATUSES[status], value)) for status, value in pairs]
     except Exception:  # noqa: BLE001 - forged bytes raise nearly anything
         raise Malformed("not the replies of a batch") from None
 

@@ -22,7 +22,7 @@ from paxos_ray.core.position import Position
 from paxos_ray.machines import FIRST, Operation, Replica, Reply
 from paxos_ray.machines.excerpts import Long, bounded, look_up
 from paxos_ray.machines.outcomes import unlikened
-from paxos_ray.machines.replies import write_replies
+from paxos_ray.machines.replies import encode_replies, write_replies
 from paxos_ray.machines.ring import heft_of
 from paxos_ray.serving.pauses import with_pauses
 from paxos_ray.wire import messages
@@ -172,6 +172,8 @@ def encode(found: Iterable[Reply | Long], most: int) -> bytes:
         with_pauses(each.encode(most), PAUSES) if isinstance(each, Long) else bounded(each, most)
         for each in found
     ]
+    if all(type(reply.value) is int for reply in replies):
+        return encode_replies(replies)
     sink = Pieces()
     write_replies(replies, sink)
     return sink.getvalue()

@@ -18,11 +18,12 @@ A citizen whose process ends can go on as itself if its disk has all that others
 from __future__ import annotations
 
 from collections.abc import Sequence
+from operator import is_
 from typing import NamedTuple
 
 from paxos_ray.core.government import Government
 from paxos_ray.core.legislator import Legislator
-from paxos_ray.core.log import NOTHING, Entry, governments_in
+from paxos_ray.core.log import NOTHING, Entry
 from paxos_ray.core.messages import Register
 from paxos_ray.core.position import NO_BALLOT, Ballot, Position
 
@@ -68,29 +69,35 @@ class Journal:
     def follow(self, legislator: Legislator) -> Change | None:
         """What has changed since the last call; None if nothing has. To be called after each call
         of the Legislator: the next one may trim the log."""
-        top, register, promised = legislator.log.top, legislator.register, legislator.promised
+        log, register, promised = legislator.log, legislator.register, legislator.promised
+        top = log.top
         if register is self._register and top == self._top and promised == self._promised:
             return None
-        start, committed = None, legislator.log.after(self._top)
+        start, committed = None, () if top == self._top else log.after(self._top)
         if committed is None:
-            start, committed = legislator.log.base, tuple(legislator.log)
+            start, committed = log.base, tuple(log)
         self._number = number = self._number + 1
         if register is not None and not _continues(register, self._register):
             self.replies = number
-            if governments_in(register.entries):
+            if _has_government(register.entries):
                 self.pulses = number
         if promised != self._promised:
             self.replies = self.pulses = number
-        if governments_in(committed) or not _accepted(committed, self._register):
+        if committed and (_has_government(committed) or not _accepted(committed, self._register)):
             self.replies = self.pulses = self.commits = number
         self._top, self._register, self._promised = top, register, promised
         return Change(number, start, committed, top, register, promised)
 
 
+def _has_government(entries: Sequence[Entry]) -> bool:
+    """Whether there is a government among one or more consecutive entries."""
+    return entries[0].previous.government != entries[-1].position.government
+
+
 def _accepted(committed: Sequence[Entry], register: Register | None) -> bool:
     """Whether these entries are on the disk already, as accepted ones."""
     known = () if register is None else register.entries
-    return len(committed) <= len(known) and all(map(_same, committed, known))
+    return len(committed) <= len(known) and all(map(is_, committed, known))
 
 
 def _continues(register: Register, before: Register | None) -> bool:
@@ -98,8 +105,4 @@ def _continues(register: Register, before: Register | None) -> bool:
     if before is None or before.ballot != register.ballot:
         return False
     known = before.entries[-len(register.entries) :]
-    return len(known) == len(register.entries) and all(map(_same, register.entries, known))
-
-
-def _same(one: Entry, other: Entry) -> bool:
-    return one is other
+    return len(known) == len(register.entries) and all(map(is_, register.entries, known))

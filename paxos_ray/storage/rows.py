@@ -20,18 +20,18 @@ def row_of(entry: Entry) -> Row:
     position, previous, stamp, body = entry
     if position.entry == 0:
         body = seal(body, version=MESSAGES)
-    place = (*position, *previous)
-    return (*place, stamp, body, _sum(place, stamp, body))
+    numbers = position + previous + (stamp,)
+    return (*numbers, body, _sum(numbers, body))
 
 
 def entry_of(row: Sequence[Any]) -> Entry | None:
     """The entry in a row; None if the row is damaged."""
     *place, stamp, body, told = row
-    if _sum(place, stamp, body) != told:
+    if _sum((*place, stamp), body) != told:
         return None
     position, previous = Position(*place[:2]), Position(*place[2:])
     return Entry(position, previous, stamp, body if position.entry else unseal(body))
 
 
-def _sum(place: Sequence[int], stamp: int, body: bytes) -> int:
-    return crc32(body, crc32(" ".join(map(str, (*place, stamp))).encode()))
+def _sum(numbers: tuple[int, ...], body: bytes) -> int:
+    return crc32(body, crc32(b"%r %r %r %r %r" % numbers))

@@ -28,7 +28,7 @@ def call_by(
     line: Line, credentials: Credentials, method: str, arguments: tuple[Any, ...], done: Done
 ) -> None:
     """Call a method by this line."""
-    body = arguments[0] if method in BYTES else seal(arguments, version=line.version)
+    body = arguments[0] if method in BYTES else seal(arguments, False, line.version)
 
     def answered(signed: bytes | None, error: Exception | None) -> None:
         result = None
@@ -83,7 +83,7 @@ def _arguments(credentials: Credentials, name: str, signed: bytes) -> tuple[Any,
 
 
 def _answer(credentials: Credentials, name: str, result: Any) -> bytes:
-    return credentials.sign(name + "<", seal(result, version=agreed()))
+    return credentials.sign(name + "<", seal(result, False, agreed()))
 
 
 def in_thread_of(pool: Executor, method: Method) -> Method:

@@ -51,7 +51,7 @@ def test_who_is_interrupted_leaves_nothing_behind(monkeypatch: pytest.MonkeyPatc
         raise KeyboardInterrupt
 
     with monkeypatch.context() as patched:
-        patched.setattr(responses, "SimpleQueue", lambda: SimpleNamespace(get=interrupted))
+        patched.setattr(responses, "SimpleQueue", lambda: SimpleNamespace(get=interrupted, put=id))
         with pytest.raises(KeyboardInterrupt):
             response.result()
     assert not response._callbacks

@@ -24,6 +24,7 @@ from paxos_ray.coordinator.engine import (
 from paxos_ray.coordinator.failure_detector import settle
 from paxos_ray.coordinator.members import LOST, Lost, Member
 from paxos_ray.coordinator.rounds import complete
+from paxos_ray.coordinator.scheduling import Schedule
 from paxos_ray.wire.codec import seal
 from paxos_ray.wire.messages import READ, Result, Turn
 from paxos_ray.wire.settings import Settings
@@ -295,5 +296,18 @@ def test_a_call_that_has_just_come_does_not_fail_for_lack_of_a_majority() -> Non
         engine.sweep()
         assert isinstance(outcome.exception(), NoQuorum)
         engine.close()
+
+    asyncio.run(run())
+
+
+def test_a_turn_that_is_postponed_comes_once_and_not_early() -> None:
+    async def run() -> None:
+        loop, turns = asyncio.get_running_loop(), asyncio.Queue()
+        times, member = Schedule(lambda _: turns.put_nowait(loop.time())), Member("b", Silent())
+        began = loop.time()
+        for delay_s in (3_600, 0.001, 0.02, 0.05):
+            times.schedule(member, delay_s)
+        assert await asyncio.wait_for(turns.get(), 60) >= began + 0.049
+        assert member.timer is None
 
     asyncio.run(run())

@@ -59,7 +59,7 @@ def candidate_forgets_its_ballot(patch: pytest.MonkeyPatch) -> None:
 @mutant(*LOST, run=restarts)
 def committed_change_forgotten(patch: pytest.MonkeyPatch) -> None:
     """That a change of government is committed is not on the disk when others hear of it."""
-    plant(patch, Journal, "follow", "if governments_in(committed) or ", "if ")
+    plant(patch, Journal, "follow", "_has_government(committed) or ", "")
 
 
 @mutant(*LOST, run=restarts)
