@@ -54,7 +54,7 @@ LIMIT_S = 20.0
 CLOSES = 2
 """The lowest feature level of islands that can end a session on request."""
 
-LOOK_S = 0.1
+LOOK_S = 0.025
 """How often unanswered calls are looked at, in seconds."""
 
 IDLE_LOOK_S = 0.5

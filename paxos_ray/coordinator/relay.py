@@ -107,7 +107,8 @@ class Relay:
                 # Ray cannot reach it, but may take long to find out whether it is dead.
                 probe = asyncio.ensure_future(settle(engine.leader.handle.probe.remote()))
                 engine.death_notices.suspect(engine.leader, probe)
-            await self.look_after(engine.leader)
+            if engine.leader.able:
+                await self.look_after(engine.leader)
         self.ready.set()
         for member in list(engine.members.values()):
             engine.schedule(member, 0.05, sooner=True)

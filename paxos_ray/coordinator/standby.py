@@ -10,6 +10,7 @@ service may be down when the deputy is needed.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 from typing import Any
 
 import ray
@@ -22,6 +23,7 @@ from paxos_ray.coordinator.lines import accept_lines
 from paxos_ray.coordinator.placement import Nodes
 from paxos_ray.coordinator.relay import SWEEP_S, Relay, start
 from paxos_ray.transport.endpoints import SignedHandle, signed_methods
+from paxos_ray.transport.node_check import Port, cut_off, measure
 from paxos_ray.transport.ray_calls import named
 from paxos_ray.wire.errors import NotAdmitted
 from paxos_ray.wire.released import keep_names
@@ -52,6 +54,7 @@ class Standby:
         self._relay: Relay | None = None
         self._citizens: dict[str, Any] = {}  # those that this process has called successfully
         self._greeted: set[str] = set()  # those that have not answered their first call yet
+        self._ports: dict[str, Port] = {}  # at which the nodes of citizens can be checked
         self._line: LineAddress | None = None
 
     async def know(self, citizens: tuple[tuple[str, Any], ...]) -> str:
@@ -59,6 +62,7 @@ class Standby:
         node."""
         ids = dict(citizens)
         self._citizens = {id: handle for id, handle in self._citizens.items() if id in ids}
+        self._ports = {id: port for id, port in self._ports.items() if id in ids}
         known = self._citizens.keys() | self._greeted
         new = [(id, handle) for id, handle in citizens if id not in known]
         self._greeted.update(id for id, _ in new)
@@ -73,6 +77,10 @@ class Standby:
         finally:
             self._greeted.discard(id)
         self._citizens[id] = handle
+        with contextlib.suppress(RayError, NotAdmitted):
+            door = (await SignedHandle(handle, self._credentials).introduce.remote()).door
+            if door is not None and (port := await measure(door)) is not None:
+                self._ports[id] = port
 
     async def known(self) -> DeputyReport:
         """What clients need to know in advance. Does not start relaying."""
@@ -110,7 +118,17 @@ class Standby:
             self._relay.engine.spawn(self._run(self._relay))
         return self._relay
 
+    async def _check_nodes(self, engine: Engine) -> None:
+        """Suspect the citizens whose nodes are cut off: the coordinator may have been on one."""
+        ports = dict(self._ports)
+        silent = await cut_off(list(ports.values()))
+        for member in list(engine.members.values()):
+            if member.able and member.introduction is None and ports.get(member.id) in silent:
+                probe = asyncio.ensure_future(settle(member.handle.probe.remote()))
+                engine.death_notices.suspect(member, probe)
+
     async def _run(self, relay: Relay) -> None:
+        relay.engine.spawn(self._check_nodes(relay.engine))
         await relay.begin(tuple(self._citizens.items()))
         asking = relay.engine.queue
         while asking.calls or relay.engine.times.since(asking.asked_at) < STAYS_S:

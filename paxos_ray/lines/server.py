@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
+import socket
 from collections import deque
 from collections.abc import Callable, Mapping
 from functools import partial
@@ -51,9 +52,11 @@ class LineServer:
         (first and last). Returns the address for callers. Raises `OSError` if there is none."""
         loop, context = asyncio.get_running_loop(), server_context()
         accept = partial(_Served, self)
+        # With a full backlog the system would be silent, as if this node were cut off.
+        create = partial(loop.create_server, ssl=context, backlog=socket.SOMAXCONN)
         for port in (0,) if ports is None else range(ports[0], ports[1] + 1):
             try:
-                self._servers.append(await loop.create_server(accept, host, port, ssl=context))
+                self._servers.append(await create(accept, host, port))
             except OSError:
                 if ports is None or port == ports[1]:
                     raise

@@ -32,6 +32,7 @@ from paxos_ray.transport.identity import (
 from paxos_ray.transport.keepers import Keepers
 from paxos_ray.transport.line_calls import ECHO
 from paxos_ray.transport.ray_calls import UNSOUGHT, Connection, named, names
+from paxos_ray.transport.relay_nodes import RelayNodes
 from paxos_ray.transport.worker_process import is_idle
 from paxos_ray.wire.errors import (
     IslandReplaced,
@@ -89,6 +90,7 @@ class RayLink(Connection):
         self._reopen = reopen
         self._processes = Citizens() if citizens is None else citizens
         self._doubted_at = float("-inf")
+        self._nodes = RelayNodes()
         self.keepers = Keepers(lambda: self.coordinator, self.citizen)
         self._turn_to(coordinator)
 
@@ -108,6 +110,8 @@ class RayLink(Connection):
             self._doubted_at = time.monotonic()
             relay = failover.relay
             self._check_line(relay, _PROGRESS if relay is failover.coordinator else _KNOWN)
+        if failover.relay is failover.coordinator and failover.deputy is not None:
+            self._nodes.look(failover.coordinator.line, failover.deputy.line)
         return failover.look(silent_s, lost)
 
     def _check_line(self, relay: SignedHandle, method: str) -> None:
@@ -214,6 +218,7 @@ class RayLink(Connection):
 
     async def keep_line(self, lost: Callable[[], None]) -> None:
         """See `Link.keep_line`. Without a line, calls go by Ray."""
+        self._nodes.lost = lambda: lost() if self.relay is self.coordinator else None
         try:
             async with asyncio.TaskGroup() as both:
                 both.create_task(self._keep_line(lost))
@@ -238,7 +243,7 @@ class RayLink(Connection):
                 pause_s = min(2 * pause_s, _LINE_BACK_MOST_S if had_one else _LINE_AGAIN_MOST_S)
                 continue
             pause_s, had_one = _LINE_AGAIN_S, True
-            await _use(line, coordinator)
+            await _use(line, coordinator, self._nodes)
             again = await opened(line.address)
             if again is None:
                 lost()
@@ -255,7 +260,7 @@ class RayLink(Connection):
                     line = await _line_to(deputy, _KNOWN)
                 pause_s = min(2 * pause_s, _LINE_AGAIN_MOST_S)
             if line is not None:
-                await _use(line, deputy)
+                await _use(line, deputy, self._nodes)
                 pause_s = _LOOK_S
             await asyncio.sleep(pause_s)
 
@@ -314,10 +319,11 @@ async def _line_to(relay: SignedHandle, method: str) -> Line | None:
     return None if address is None else await opened(address)
 
 
-async def _use(line: Line, relay: SignedHandle) -> None:
+async def _use(line: Line, relay: SignedHandle, nodes: RelayNodes) -> None:
     """Call this relay by this line until it is closed."""
     relay.line = line
     try:
+        await nodes.meet(line)
         await line.closed
     finally:  # also if the client is closed
         relay.line = None

@@ -10,14 +10,19 @@ import pytest
 from ray.exceptions import ActorDiedError, RayError
 
 from paxos_ray.coordinator.engine import Engine
+from paxos_ray.coordinator.members import Member
 from paxos_ray.coordinator.standby import Standby, inform
+from paxos_ray.wire.codec import seal
 from paxos_ray.wire.settings import Settings
+from tests.coordinator.test_engine import Silent
+from tests.transport.test_node_check import port
 
 
 @pytest.fixture(autouse=True)
 def node(monkeypatch: pytest.MonkeyPatch) -> None:
     here = SimpleNamespace(get_node_id=lambda: "here")
     monkeypatch.setattr("ray.get_runtime_context", lambda: here)
+    monkeypatch.setattr("ray.is_initialized", lambda: True)
 
 
 class Actor:
@@ -25,7 +30,11 @@ class Actor:
 
     def __init__(self) -> None:
         self.probe = self
+        self.introduce = SimpleNamespace(remote=self._introduce)
         self.calls: list[asyncio.Future[None]] = []
+
+    async def _introduce(self, _: bytes) -> bytes:
+        return seal(SimpleNamespace(door=None))
 
     def remote(self) -> asyncio.Future[None]:
         self.calls.append(asyncio.get_running_loop().create_future())
@@ -105,6 +114,19 @@ def test_a_deputy_on_the_coordinators_node_is_replaced_if_there_is_another_node(
         assert informing.done() is ended
         assert killed == ["the deputy"] * ended
         informing.cancel()
+        engine.close()
+
+    asyncio.run(play())
+
+
+def test_a_deputy_suspects_the_citizens_whose_nodes_are_cut_off() -> None:
+    async def play() -> None:
+        deputy, engine = Standby("shop", "republic", Settings()), Engine("shop", Settings())
+        with port() as near, port(silent=True) as far:
+            deputy._ports = {"near": near, "far": far}
+            engine.members.update({id: Member(id, Silent()) for id in ("near", "far", "unknown")})
+            await deputy._check_nodes(engine)
+        assert [id for id, member in engine.members.items() if not member.able] == ["far"]
         engine.close()
 
     asyncio.run(play())

@@ -1,0 +1,74 @@
+"""A node is cut off if its system does not answer, whatever its processes do."""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+from typing import Any
+
+import pytest
+
+from paxos_ray.transport import node_check
+from paxos_ray.transport.node_check import LEAST_S, Port, cut_off, measure
+from paxos_ray.transport.relay_nodes import RelayNodes
+
+
+@contextmanager
+def port(silent: bool = False) -> Iterator[Port]:
+    """A port whose process never answers. If it is `silent`, nor does the system: Linux drops
+    connections while the backlog is full."""
+    with ExitStack() as stack:
+        server = socket.create_server(("127.0.0.1", 0), backlog=0 if silent else 16)
+        address = stack.enter_context(server).getsockname()
+        if silent:
+            stack.enter_context(socket.create_connection(address))
+        yield Port(address, 4 * LEAST_S)
+
+
+def test_a_process_that_is_busy_or_has_ended_is_not_cut_off() -> None:
+    with port() as busy, port(silent=True) as far:
+        with port() as ended:
+            pass
+        assert asyncio.run(cut_off([busy, far, ended])) == [far]
+
+
+def test_no_node_is_blamed_if_none_answers() -> None:
+    with port(silent=True) as one, port(silent=True) as other:
+        assert asyncio.run(cut_off([one, other])) == []
+
+
+def test_a_port_behind_a_firewall_is_not_used(monkeypatch: pytest.MonkeyPatch) -> None:
+    with port() as near, port(silent=True) as far:
+        assert asyncio.run(measure(near.address)).limit_s >= LEAST_S
+        monkeypatch.setattr(node_check, "FIRST_S", 0.01)
+        assert asyncio.run(measure(far.address)) is None
+
+
+class Quiet:
+    """A line whose calls have no answers, except perhaps for echoes."""
+
+    silent_s = 1.0
+
+    def __init__(self, host: str, echoes: bool = False) -> None:
+        self.address, self._echoes = (host, 0, b""), echoes
+
+    def call(self, method: str, argument: bytes, done: Any) -> None:
+        if self._echoes:
+            done(argument, None)
+
+
+@pytest.mark.parametrize(("silent", "echoes"), [(True, False), (True, True), (False, False)])
+def test_a_client_gives_up_a_coordinator_whose_node_is_silent(silent: bool, echoes: bool) -> None:
+    lost: list[bool] = []
+
+    async def play() -> None:
+        nodes, coordinator, deputy = RelayNodes(), Quiet("one", echoes), Quiet("other")
+        nodes.lost = lambda: lost.append(True)
+        with port(silent) as nodes._ports[coordinator], port() as nodes._ports[deputy]:
+            nodes.look(coordinator, deputy)
+            await nodes._checking
+
+    asyncio.run(play())
+    assert bool(lost) == (silent and not echoes)
