@@ -95,6 +95,8 @@ def restore(
     address: Address = None,
     timeout: Timeout = 120.0,
     as_json: Json = False,
+    lines: islands.Lines = True,
+    ports: islands.Ports = None,
 ) -> None:
     """Launch an island with the state in a backup, or in an archive.
 
@@ -109,6 +111,7 @@ def restore(
         "storage_sync": storage_sync,
         "storage_shared": storage_shared,
         **islands.archive_options(archive, keep),
+        **islands.line_options(lines, ports),
         "timeout_s": timeout,
     }
     islands.run(name, citizens, options, address, as_json)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import signal
 import warnings
 from datetime import timedelta
@@ -60,6 +61,29 @@ Keep = Annotated[
     float,
     typer.Option(min=0.001, metavar="DAYS", help="How long each moment stays in the archive."),
 ]
+Lines = Annotated[
+    bool,
+    typer.Option(
+        "--lines/--no-lines",
+        help="Use direct connections between the processes. Without them, all calls go by Ray, "
+        "and take several times as long.",
+    ),
+]
+Ports = Annotated[
+    str | None,
+    typer.Option(metavar="FIRST-LAST", help="The range of ports for these connections."),
+]
+
+
+def line_options(lines: bool, ports: str | None) -> dict[str, Any]:
+    """The arguments of `paxos_ray.launch` for these options. Raises `typer.BadParameter`."""
+    if ports is None:
+        return {"lines": lines}
+    found = re.fullmatch(r"(\d{1,5}) *[-–:] *(\d{1,5})", ports.strip())
+    if found is None or not 1 <= int(found[1]) <= int(found[2]) <= 65_535:
+        why = f"{ports!r} is no range of ports, such as 20000-20100"
+        raise typer.BadParameter(why, param_hint="--ports")
+    return {"lines": lines, "ports": (int(found[1]), int(found[2]))}
 
 
 def archive_options(archive: str | None, keep: float) -> dict[str, Any]:
@@ -92,6 +116,8 @@ def launch(
             "--get-if-exists", help="If the island is running already, show it and exit with 0."
         ),
     ] = False,
+    lines: Lines = True,
+    ports: Ports = None,
 ) -> None:
     """Launch an island.
 
@@ -107,6 +133,7 @@ def launch(
         **archive_options(archive, keep),
         "timeout_s": timeout,
         "get_if_exists": get_if_exists,
+        **line_options(lines, ports),
     }
     run(name, citizens, options, address, as_json)
 

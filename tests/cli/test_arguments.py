@@ -28,6 +28,8 @@ from paxos_ray.cli import islands, recovery
         ["autoscale", "harbour", "0", "9", "--reads-per-citizen", "10"],
         ["launch"],
         ["launch", "harbour", "--citizens", "0"],
+        ["launch", "harbour", "--ports", "20000"],
+        ["launch", "harbour", "--ports", "20100-20000"],
         ["shutdown"],
         ["log"],
         ["log", "harbour", "--since", "7"],
@@ -101,3 +103,14 @@ def test_text_without_a_word_is_wrong_usage(program: Any, tmp_path: Path) -> Non
     (tmp_path / "numbers").write_text("1 2 3\n")
     ran = program("demo", tmp_path / "numbers")
     assert (ran.code, ran.err) == (2, "paxos-ray: the text has no words\n")
+
+
+@pytest.mark.parametrize("command", [["launch", "harbour"], ["restore", "harbour", "a.backup"]])
+def test_the_options_for_lines_are_passed_on(
+    program: Any, command: list[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    given: list[dict[str, Any]] = []
+    monkeypatch.setattr(islands, "run", lambda name, citizens, options, *_: given.append(options))
+    program(*command, "--ports", "20000-20100")
+    program(*command, "--no-lines")
+    assert [(o["lines"], o.get("ports")) for o in given] == [(True, (20000, 20100)), (False, None)]

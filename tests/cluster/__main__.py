@@ -122,11 +122,15 @@ def chaos(
     nodes: Annotated[int, typer.Option(min=3, max=8, help="Besides the head.")] = 5,
     citizens: Annotated[int, typer.Option(min=3, help="Of the island that is broken.")] = 5,
     faults: Annotated[str, typer.Option(help="Which, see `paxos-ray chaos`.")] = "all",
+    cut_ports: Annotated[
+        bool,
+        typer.Option("--cut-ports", help="Also cut only the lines of a node, or all but these."),
+    ] = False,
 ) -> None:
     """Start a cluster, launch an island on it, and run `paxos-ray chaos` with the further options.
     If `rpc` is among the faults, some of the cluster's calls get lost."""
     try:
-        code = nemesis.run(nodes, citizens, faults, context.args)
+        code = nemesis.run(nodes, citizens, faults, context.args, cut_ports)
     except NoNamespaces as error:
         _fail(str(error))
     raise typer.Exit(code)

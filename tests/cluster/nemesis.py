@@ -8,13 +8,18 @@ from __future__ import annotations
 
 import subprocess
 import sys
+import threading
 import time
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager, nullcontext
+from random import Random
 
 from tests.cluster.network import address
 from tests.cluster.nodes import HEAD, Cluster
 
 ISLAND = "chaos"
+PORTS = (29_000, 29_099)
 PATIENT = "--timeout=300"
 DRIVER = f"{sys.executable} -m tests.cluster driver"
 
@@ -44,26 +49,56 @@ def drive(cluster: Cluster, word: str, addresses: Sequence[str]) -> list[str]:
     return []
 
 
-def run(nodes: int, citizens: int, faults: str, arguments: Sequence[str]) -> int:
+@contextmanager
+def cutting_ports(cluster: Cluster) -> Iterator[None]:
+    """A context in which, by turns, a node loses only its lines, and one only Ray's connections."""
+    done = threading.Event()
+
+    def cut() -> int:
+        luck, cuts = Random(0), 0
+        while not done.wait(luck.uniform(4, 12)):
+            rays = bool(cuts % 2)
+            with cluster.network.losing(luck.choice(cluster.hosts), *PORTS, others=rays):
+                # Ray gives up a node after 4 s. Together with a fault, that could be a majority.
+                done.wait(luck.uniform(0.3, 1.4 if rays else 7))
+            cuts += 1
+        return cuts
+
+    with ThreadPoolExecutor(1) as thread:
+        cutting = thread.submit(cut)
+        try:
+            yield
+        finally:
+            done.set()
+    sys.stderr.write(f"only lines, or only Ray's connections, were cut {cutting.result()} times\n")
+
+
+def run(
+    nodes: int, citizens: int, faults: str, arguments: Sequence[str], ports: bool = False
+) -> int:
     """Start a cluster and an island, and run `paxos-ray chaos` with `faults` and `arguments`.
-    Returns the exit code. Raises `NoNamespaces`."""
+    With `ports`, see `cutting_ports`. Returns the exit code. Raises `NoNamespaces`."""
     # Imported here, since it imports all of Ray: every command of the driver would wait for that.
     from paxos_ray.chaos.faults import RPC, RPC_EXAMPLE
 
     began = time.monotonic()
     loses = {"all", "rpc"} & set(faults.split(","))
     with Cluster.up(nodes, {RPC: RPC_EXAMPLE} if loses else {}) as cluster:
-        for line in (
-            ["launch", ISLAND, f"--citizens={citizens}", f"--address={cluster.address}", PATIENT],
-            ["chaos", ISLAND, f"--faults={faults}", f"--driver={DRIVER}", *arguments],
-        ):
-            ran = subprocess.run(
-                [*cluster.inside(HEAD), sys.executable, "-m", "paxos_ray.cli", *line],
-                env=cluster.environment,
-                stdin=subprocess.DEVNULL,
-                check=False,
-            )
-            if ran.returncode:
-                break
+        options = (f"--citizens={citizens}", f"--address={cluster.address}", PATIENT)
+        code = _command(cluster, "launch", ISLAND, *options, "--ports={}-{}".format(*PORTS))
+        if not code:
+            with cutting_ports(cluster) if ports else nullcontext():
+                chosen = (f"--faults={faults}", f"--driver={DRIVER}", *arguments)
+                code = _command(cluster, "chaos", ISLAND, *chosen)
     sys.stderr.write(f"took {time.monotonic() - began:.0f} s in all\n")
-    return ran.returncode
+    return code
+
+
+def _command(cluster: Cluster, *line: str) -> int:
+    """Run `paxos-ray` on the head. Returns the exit code."""
+    return subprocess.run(
+        [*cluster.inside(HEAD), sys.executable, "-m", "paxos_ray.cli", *line],
+        env=cluster.environment,
+        stdin=subprocess.DEVNULL,
+        check=False,
+    ).returncode

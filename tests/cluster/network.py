@@ -11,6 +11,8 @@ import os
 import shutil
 import signal
 import subprocess
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
 PREFIX = "paxos-ray"
@@ -102,6 +104,20 @@ class Network:
                 *("-A", "FORWARD", "--protocol", "tcp", end, f"{first}:{last}", "--jump", "ACCEPT")
             )
         self.split([host], [other])
+
+    @contextmanager
+    def losing(self, host: int, first: int, last: int, others: bool) -> Iterator[None]:
+        """A context in which a host loses all TCP packets to and from these ports; with `others`,
+        those of all other ports instead. `heal` does not end it."""
+        ports = ("--match", "multiport", *("!" * others), "--ports", f"{first}:{last}")
+        table = ("--table", "mangle")
+        try:
+            for way in ("--source", "--destination"):
+                rule = (way, address(host), "--protocol", "tcp", *ports, "--jump", "DROP")
+                self._iptables(*table, "-A", "FORWARD", *rule)
+            yield
+        finally:
+            self._iptables(*table, "--flush", "FORWARD")
 
     def heal(self) -> None:
         """Undo all of this."""
