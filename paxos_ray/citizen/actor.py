@@ -49,10 +49,14 @@ class CitizenActor(Citizen):
             # Long polls have threads of their own, so that reads never wait for them.
             threads = {"look": ThreadPoolExecutor(LOOKERS, LOOKS)}
             threads |= {"extract": threads["look"], "watch": ThreadPoolExecutor(THREADS, WATCHES)}
-            methods = {
+            turn = called_by_line(own, "turn", plain._take_calls)
+            methods: dict[str, Method] = {
                 ECHO: lambda argument, answer: answer(argument, None),
-                "turn": called_by_line(own, "turn", plain._take_calls),
+                "turn": partial(plain._turn_by_line, turn),
                 "sent": called_by_line(own, "sent", plain._take_replies),
+                "unreachable": called_by_line(own, "unreachable", plain._take_deaths),
+                "fetch_small": called_by_line(own, "fetch_small", self._snapshots.fetch_small),
+                "restore": called_by_line(own, "restore", partial(Citizen.restore, plain)),
                 "receive": passed_by_line(own, "receive", plain._receive_by_line),
             }
             for name, pool in threads.items():
@@ -73,6 +77,10 @@ class CitizenActor(Citizen):
             return None
         reply = super().receive(self._verified(REQUEST, request))
         return None if reply is None else self._sign(REPLY, reply)
+
+    def _turn_by_line(self, turn: Method, signed: bytes, answer: Answer) -> None:
+        turn(signed, answer)
+        self._settle()  # the leader writes its entries while its pulse is on its way
 
     def _receive_by_line(self, request: bytes, answer: Answer) -> None:
         super().receive(request, lambda reply: answer(reply, None))

@@ -64,6 +64,7 @@ from paxos_ray.wire.signing import OPEN, Credentials
 log = logging.getLogger("paxos_ray")
 
 _AT_ONCE_BYTES = 1 << 18  # of entries: applying so many bytes of small calls takes 0.1 s
+_TICK_MS = 5  # while calls keep coming, timeouts are looked at only so often
 _LOADING_MS = 24 * 3_600_000  # for large states; `Joining` notices citizens that make no progress
 
 
@@ -86,7 +87,7 @@ class Citizen(Reporting, Copying, Retiring, Storing, Archiving, KeepingValues, E
         self._lock = RecordingLock()
         self._clock = Clock(self._lock)
         self._now = self._clock.now()  # as of the present call
-        self._ticked = self._now - 1
+        self._ticked = self._now - _TICK_MS
         self._identity = identity
         self._settings = settings
         self._target = target
@@ -143,7 +144,7 @@ class Citizen(Reporting, Copying, Retiring, Storing, Archiving, KeepingValues, E
         file = None if self._disk is None else self._disk.file.path
         self._keep_values(file, settings.storage_sync)
         if estate is not None:
-            self._checkpoint()  # the log begins after the state that it inherits
+            self._store_inherited()
         self._settle()
         self._clock.begin()
         self._begin_archive()
@@ -188,7 +189,10 @@ class Citizen(Reporting, Copying, Retiring, Storing, Archiving, KeepingValues, E
     ) -> bytes:
         """Take these calls, and do what is due. Returns a `Turn`, with the next pulse if the caller
         `carries` it. Its requests are in this version of messages."""
-        return sealed(self._take_calls(owner, known, calls, carries, version))
+        turn = self._take_calls(owner, known, calls, carries, version)
+        if self._disk is not None:
+            self._disk.write_soon()  # while the others write theirs
+        return sealed(turn)
 
     def _take_calls(
         self,
@@ -200,7 +204,10 @@ class Citizen(Reporting, Copying, Retiring, Storing, Archiving, KeepingValues, E
     ) -> Turn:
         def work() -> Bundle | None:
             self._input(owner, calls)
-            return self._next(version) if carries else None
+            if carries:
+                return self._next(version)
+            self._apply()
+            return None
 
         return self._conclude(owner, known, work)
 
@@ -213,29 +220,32 @@ class Citizen(Reporting, Copying, Retiring, Storing, Archiving, KeepingValues, E
         self, owner: str, key: str, known: int, replies: dict[str, bytes | None]
     ) -> Turn:
         def work() -> Bundle | None:
-            legislator, led = self._legislator, self._leads
+            legislator = self._legislator
+            before = legislator.government
             pulse = self._pulses.pop(key)
             if pulse is not None:
                 answers = {id: _reply(reply) for id, reply in replies.items()}
                 legislator.sent(self._now, pulse, answers)
                 self._apply()
             # A leader that has handed over tells its successor, which does not know it yet.
-            urgent = legislator.collapsed or (led and not self._leads)
-            return self._next() if urgent else None
+            handed = before is not legislator.government and self._handed_over(before)
+            return self._next() if handed or legislator.collapsed else None
 
         self._settle()  # this citizen is one of those that must accept its entries
         return self._conclude(owner, known, work)
 
     def unreachable(self, owner: str, known: int, ids: tuple[str, ...]) -> bytes:
         """Ray reports that these citizens are dead. Returns a `Turn`."""
+        return sealed(self._take_deaths(owner, known, ids))
 
+    def _take_deaths(self, owner: str, known: int, ids: tuple[str, ...]) -> Turn:
         def work() -> Bundle | None:
             for id in ids:
                 self._legislator.unreachable(self._now, id)
                 self._apply()
             return self._next()
 
-        return sealed(self._conclude(owner, known, work))
+        return self._conclude(owner, known, work)
 
     def hand_over(self, id: str) -> None:
         """See `Legislator.hand_over`. The next `turn` makes the change."""
@@ -269,7 +279,7 @@ class Citizen(Reporting, Copying, Retiring, Storing, Archiving, KeepingValues, E
 
     def _input(self, owner: str, calls: bytes | None) -> None:
         legislator = self._legislator
-        if self._now != self._ticked:  # many calls can come within a millisecond
+        if self._now - self._ticked >= (1 if calls is None else _TICK_MS):
             self._ticked = self._now
             self._tick()
         full = ""  # why the log takes no more entries in this round
@@ -283,7 +293,8 @@ class Citizen(Reporting, Copying, Retiring, Storing, Archiving, KeepingValues, E
                 self._calls.ended(owner, call.number, messages.FULL, full)
             elif receipt.ticket is not None:
                 self._calls.accepted(owner, call, receipt.ticket, receipt.why)
-                self._apply()
+                if legislator.top is not self._followed:  # an only voter commits at once
+                    self._apply()
             else:
                 leads = legislator.inspect().role == "writer"  # others would refuse it, too
                 status = messages.REFUSED if leads else messages.RETRY
@@ -322,7 +333,7 @@ class Citizen(Reporting, Copying, Retiring, Storing, Archiving, KeepingValues, E
 
     def _apply(self) -> None:
         """Apply what is committed, and answer the calls that are decided. Needed after every call
-        to the Legislator, because the next one may trim the log."""
+        to the Legislator that commits, because the next one may trim the log."""
         legislator = self._legislator
         outcomes: Sequence[Outcome] = legislator.outcomes()
         top = legislator.top
@@ -341,7 +352,7 @@ class Citizen(Reporting, Copying, Retiring, Storing, Archiving, KeepingValues, E
     def _follow(self, top: Position | None) -> None:
         """Apply the log up to `top`, unless this citizen waits for a snapshot."""
         replica = self._chronicle.replica
-        if top is None or top <= replica.applied or not self._stateful():
+        if top is None or top <= replica.applied or not self._legislator.stateful:
             return
         entries = self._legislator.log.after(replica.applied)
         assert entries is not None, f"the log does not continue the state at {replica.applied}"
@@ -373,26 +384,26 @@ class Citizen(Reporting, Copying, Retiring, Storing, Archiving, KeepingValues, E
         return self._bundle(pulse.id, pulse, version)
 
     def _bundle(self, key: str, pulse: Pulse, version: int = RELEASED) -> Bundle:
-        return Bundle(key, tuple((e.to, seal(e.request, version=version)) for e in pulse.envelopes))
+        requests = [(to, seal(request, False, version)) for to, request in pulse.envelopes]
+        return Bundle(key, tuple(requests))
 
     def _turn(self, owner: str, known: int, bundle: Bundle | None) -> Turn:
         legislator = self._legislator
         government = legislator.government
         number = 0 if government is None else government.number
-        return Turn(
-            results=self._calls.take(owner),
-            number=number,
-            government=government if number > known else None,
-            wakeup_ms=None if bundle is not None else self._wakeup_ms(),
-            urgent=legislator.collapsed or legislator.hurries,
-            donor=None if self._loading.busy else legislator.donor,
-            top=legislator.top,
-            bundle=bundle,
-            republic=self._identity.republic,
-        )
+        results, news = self._calls.take(owner), government if number > known else None
+        wakeup_ms = None if bundle is not None else self._wakeup_ms()
+        urgent = legislator.collapsed or legislator.hurries
+        donor = None if legislator.stateful or self._loading.busy else legislator.donor
+        top, republic = legislator.top, self._identity.republic
+        full = self._disk is not None and self._disk.full
+        return Turn(results, number, news, wakeup_ms, urgent, donor, top, bundle, republic, full)
 
     def _wakeup_ms(self) -> int | None:
-        now, wakeup = self._clock.now(), self._legislator.wakeup
+        wakeup = self._legislator.wakeup
+        if wakeup is not None and wakeup <= self._now:  # after each write: to announce the commit
+            return 0
+        now = self._clock.now()
         waits_ms = self._keeping.waits_ms(self._chronicle.replica, now) if self._leads else None
         wakeups = (None if wakeup is None else max(0, wakeup - now), waits_ms)
         return min((each for each in wakeups if each is not None), default=None)
@@ -401,6 +412,9 @@ class Citizen(Reporting, Copying, Retiring, Storing, Archiving, KeepingValues, E
     def _leads(self) -> bool:
         legislator = self._legislator
         return legislator.leader == self._identity.id and not legislator.collapsed
+
+    def _handed_over(self, before: core.Government | None) -> bool:
+        return before is not None and before.leader == self._identity.id != self._legislator.leader
 
     # -- state --------------------------------------------------------------------------------
 

@@ -1,8 +1,8 @@
 """Writes and reads snapshots: a pickle of the application's state, split into pieces.
 
-Each piece is a separate object in Ray's store. So both the sender and the receiver have only one
-piece of the pickle in memory, and no copy of a piece blocks a process for long. Large `bytes` in
-the state are copied only once into the pieces, and once out of them.
+Each piece of a large one is a separate object in Ray's store. So both the sender and the receiver
+have only one piece of the pickle in memory, and no copy of a piece blocks a process for long. Large
+`bytes` in the state are copied only once into the pieces, and once out of them.
 
 Each piece is signed, together with an id of the snapshot and its number. So pieces cannot be
 forged, mixed up or put into another order.
@@ -33,6 +33,10 @@ PIECE = "piece of a snapshot"
 
 SIZE = 4 << 20
 """The size of a piece in bytes."""
+
+SMALL = 1 << 20
+"""A snapshot of at most so many bytes can be sent by lines. Its pieces stay bytes until references
+are needed, see `in_store`."""
 
 ARRIVES_S = 60.0
 """How long to wait for a piece. Its node may have been lost."""
@@ -84,7 +88,7 @@ class Writer:
         self._parts = []
 
     def followed_by(self, message: object) -> list[Any]:
-        """References to all pieces, and to an additional one with `message`. Call `finish` first.
+        """All pieces, or references to them, and another one with `message`. Call `finish` first.
         A snapshot that is not in pieces is not followed by any."""
         if not self.in_pieces:
             return self._references
@@ -95,7 +99,13 @@ class Writer:
         if not self.in_pieces:
             return ray.put(self._credentials.sign(SNAPSHOT, *parts))  # type: ignore[arg-type]
         label = _LABEL.pack(self._state, number)
-        return ray.put(self._credentials.sign(PIECE, label, *parts))  # type: ignore[arg-type]
+        piece = self._credentials.sign(PIECE, label, *parts)  # type: ignore[arg-type]
+        return piece if max(self.written, len(piece)) <= SMALL else ray.put(piece)
+
+
+def in_store(pieces: Sequence[Any]) -> list[Any]:
+    """References to these pieces, which may be references already."""
+    return [ray.put(piece) if type(piece) is bytes else piece for piece in pieces]
 
 
 class _Joined(io.RawIOBase):
@@ -104,6 +114,7 @@ class _Joined(io.RawIOBase):
     def __init__(self, pieces: Iterator[memoryview]) -> None:
         self._pieces = pieces
         self._left = memoryview(b"")
+        self.count = 0
 
     def readable(self) -> bool:
         return True
@@ -114,6 +125,7 @@ class _Joined(io.RawIOBase):
         part = self._left[: len(buffer)]
         buffer[: len(part)] = part
         self._left = self._left[len(part) :]
+        self.count += len(part)
         return len(part)
 
 
@@ -122,6 +134,11 @@ class PieceReader:
 
     def __init__(self, pieces: Iterator[memoryview]) -> None:
         self._file = io.BufferedReader(_Joined(pieces))
+
+    @property
+    def read_bytes(self) -> int:
+        """About how much has been read."""
+        return self._file.raw.count
 
     def next(self) -> Any:
         """The next object in the snapshot. Raises `WrongVersion`, and errors of unpickling."""
@@ -132,6 +149,11 @@ class PieceReader:
         """The log entries between the state and the moment when the snapshot was sent. There are
         some if the snapshot was first made for another citizen."""
         return self.next() if self._file.peek(1) else ()
+
+    def rest(self) -> Iterator[Any]:
+        """All further objects."""
+        while self._file.peek(1):
+            yield self.next()
 
 
 class Reader(PieceReader):
@@ -183,5 +205,5 @@ class Reader(PieceReader):
         return piece
 
     def _take(self) -> object:
-        found: object = ray.get(self._references.pop(0), timeout=ARRIVES_S)
-        return found
+        piece = self._references.pop(0)
+        return piece if type(piece) is bytes else ray.get(piece, timeout=ARRIVES_S)

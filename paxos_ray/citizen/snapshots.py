@@ -9,7 +9,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
-from paxos_ray.citizen.snapshot_pieces import Writer
+from paxos_ray.citizen.snapshot_pieces import SMALL, Writer, in_store
 from paxos_ray.core import Entry, Position
 from paxos_ray.core.log import NOTHING
 from paxos_ray.wire.codec import seal_into
@@ -100,7 +100,19 @@ class Snapshots:
             writer = asked.snapshot.writer
             return writer.written if writer.in_pieces else None
         del self._made[number]
-        return asked.references
+        return in_store(asked.references)
+
+    def fetch_small(self, number: int) -> list[bytes] | int | None:
+        """As `fetch`, but returns the pieces themselves. None if the snapshot is too large for
+        that: then `fetch` still has it."""
+        asked = self._made[number]
+        pieces, written = asked.references, asked.snapshot.writer.written
+        if pieces is None:
+            return written if written <= SMALL else None
+        if not all(type(piece) is bytes for piece in pieces):
+            return None
+        del self._made[number]
+        return pieces
 
     def expire(self) -> None:
         """Delete snapshots that were not fetched in time. To be called regularly."""

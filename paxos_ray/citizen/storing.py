@@ -6,6 +6,7 @@ from __future__ import annotations
 import logging
 import threading
 from collections.abc import Callable, Sequence
+from itertools import chain
 from pathlib import Path
 from typing import Any
 from urllib.parse import unquote
@@ -19,7 +20,8 @@ from paxos_ray.core.log import NOTHING
 from paxos_ray.core.messages import Kept, Outcome
 from paxos_ray.machines import ClassNeeded
 from paxos_ray.serving.applied_log import AppliedLog, end_process
-from paxos_ray.storage.disk import CheckpointWriter, Disk
+from paxos_ray.serving.history import copy_history, restore_history
+from paxos_ray.storage.disk import CheckpointWriter, Disk, NoRoom
 from paxos_ray.storage.file import CitizenFile, Owner, file_name, size_of
 from paxos_ray.storage.large_values import delete_values
 from paxos_ray.transport.worker_process import was_restarted
@@ -91,16 +93,8 @@ class Storing:
         if government is None or not government.lists(owner.id, owner.cookie):
             disk.file.delete()
             raise StorageError(disk.file.path, "the island has no part for this citizen any more")
-        snapshot: Any = None
-        following: Sequence[Entry] = ()
-        if found.reflected is not None:
-            reader = PieceReader(disk.file.pieces())
-            snapshot, following = reader.next(), reader.following()
+        size, following = (0, ()) if found.reflected is None else self._read_state(disk.file)
         owner = disk.file.start_again()
-        if snapshot is not None:
-            self._chronicle.replica.restore(snapshot)
-            del snapshot
-            self._chronicle.restart()
         accepted = () if found.register is None else found.register.entries
         try:
             self._chronicle.replica.check((*following, *found.entries, *accepted))
@@ -115,7 +109,17 @@ class Storing:
             *(found.register, stateful, owner.starts),
         )
         self._legislator.resume(self._clock.now(), kept)
-        disk.resume(self._legislator, found.reflected)
+        disk.resume(self._legislator, found.reflected, size)
+
+    def _read_state(self, file: CitizenFile) -> tuple[int, Sequence[Entry]]:
+        """Take the state in the checkpoint. Returns its size in bytes, and the entries that the
+        checkpoint has beyond it."""
+        reader = PieceReader(file.pieces())
+        self._chronicle.replica.restore(reader.next())
+        self._chronicle.restart()
+        size, following = reader.read_bytes, reader.following()
+        restore_history(self._chronicle, reader.rest())
+        return size, following
 
     def _end(self, error: StorageError) -> None:
         """What this citizen says would not last any more."""
@@ -146,7 +150,7 @@ class Storing:
         disk, legislator = self._disk, self._legislator
         assert disk is not None
         top = disk.top
-        if self._stateful():
+        if legislator.stateful:
             top = min(top, self._chronicle.replica.applied)
         if top != legislator.stored_top:
             legislator.stored(self._now, top)
@@ -159,8 +163,6 @@ class Storing:
             self._now = self._clock.now()
             bundle = work()
             if disk is None or disk.may_send:
-                if disk is not None and not disk.may_reply:
-                    disk.write_soon()
                 return self._turn(owner, known, bundle)
         disk.flush()
         with self._lock:
@@ -207,16 +209,34 @@ class Storing:
         """Make a checkpoint in the background, if one is due."""
         if self._disk is not None and self._disk.is_due and self._stateful() and not self._saving:
             self._saving = True
-            threading.Thread(target=self._checkpoint, name="checkpoint", daemon=True).start()
+            threading.Thread(target=self._try_checkpoint, name="checkpoint", daemon=True).start()
 
     def save(self) -> Position | None:
         """Store a checkpoint of the present state, so that less of the log is to be applied after a
         start, and another Python can read it. Returns its position; None if the island is not
-        stored, or this citizen lacks the state, or has lost it meanwhile."""
-        return self._checkpoint(portable=True)
+        stored, or this citizen lacks the state, or the room for it."""
+        return self._try_checkpoint(portable=True)
+
+    def _store_inherited(self) -> None:
+        """Store the state after which the log of a recovered island begins. Raises `StorageError`:
+        without it, the island must not replace the one before."""
+        try:
+            self._checkpoint()
+        except NoRoom as error:
+            self._settle()  # or else the next write would end this process, without that error
+            Storing.discard(self)  # the actor's method takes signed calls
+            raise StorageError(error.path, error.why) from None
+
+    def _try_checkpoint(self, portable: bool = False) -> Position | None:
+        try:
+            return self._checkpoint(portable)
+        except NoRoom as error:
+            log.warning("%s", error)
+            return None
 
     def _checkpoint(self, portable: bool = False) -> Position | None:
-        """See `save`. Only if it is `portable`, another Python can read it, which takes longer."""
+        """See `save`. Only if it is `portable`, another Python can read it, which takes longer.
+        Raises `NoRoom`."""
         disk = self._disk
         if disk is None:
             return None
@@ -229,9 +249,13 @@ class Storing:
                     if portable:
                         replica.renew()
                     copy, applied = replica.snapshot(), replica.applied
+                    history = copy_history(self._chronicle)
                 written = disk.begin()
                 seal_into(written, copy)
                 del copy
+                written.end_state()
+                for part in chain([()], history):  # first the entries beyond the state: none
+                    seal_into(written, part, VERSION)
                 return applied if disk.adopt(written, applied, minimum) else None
         finally:
             self._saving = False
@@ -239,8 +263,10 @@ class Storing:
     def discard(self) -> None:
         """Delete the file: this citizen has left the island. It can write nothing after that."""
         if self._disk is not None:
-            self._disk.file.path.unlink(missing_ok=True)
-            delete_values(self._disk.file.path)
+            path = self._disk.file.path
+            for each in (path, path.with_name(f"{path.name}-wal")):
+                each.unlink(missing_ok=True)
+            delete_values(path)
 
 
 def _counts(outcome: Outcome, top: Position | None) -> bool:

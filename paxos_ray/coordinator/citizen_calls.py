@@ -51,22 +51,32 @@ class CitizenCalls:
         if member is None or member.dead or member.stopped:
             done(LOST)
             return
-        limit_s = self._limit_s
+        now, limit_s = self._loop.time(), self._limit_s
         if member.hung_at is not None:
             # Unanswered requests stay in memory, and grow with what the citizen lacks.
-            now = self._loop.time()
             if now - member.probed_at < PROBE_S:
                 done(LOST)
                 return
             member.probed_at, limit_s = now, IMPATIENT_S
-        expected = Expected(member, done, self._failures, limit_s)
+        expected = Expected(member, done, self._failures, now, limit_s)
         member.citizen.submit("receive", (request,), expected.answered)
 
     def send(self, member: Member, method: str, arguments: tuple[Any, ...], done: Done) -> None:
         """Call a method of a citizen, by its line if there is one. `done` gets the result, or
         `LOST`."""
-        expected = Expected(member, done, self._failures, self._limit_s)
+        expected = Expected(member, done, self._failures, self._loop.time(), self._limit_s)
         member.citizen.submit(method, arguments, expected.answered)
+
+    async def by_line(self, member: Member, method: str, *arguments: Any) -> Any:
+        """The result of a method that only the citizen's line has in this form. Raises `Lost` if
+        there is no result, or no such line."""
+        if not member.on_line(method):
+            raise Lost
+        results: asyncio.Queue[Any] = asyncio.Queue()
+        self.send(member, method, arguments, results.put_nowait)
+        if (result := await results.get()) is LOST:
+            raise Lost
+        return result
 
     async def call(
         self, member: Member, asked: Awaitable[Any], limit_s: float | None = None, owed: bool = True
@@ -81,7 +91,8 @@ class CitizenCalls:
             if not future.done():
                 future.set_result(result)
 
-        expected = Expected(member, done, self._failures, limit_s or self._limit_s, owed)
+        now = self._loop.time()
+        expected = Expected(member, done, self._failures, now, limit_s or self._limit_s, owed)
         self._spawn(tell(asked, expected.answered))
         try:
             result = await future

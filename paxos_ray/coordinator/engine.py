@@ -16,16 +16,11 @@ from typing import Any
 from paxos_ray.coordinator.citizen_calls import CitizenCalls
 from paxos_ray.coordinator.death_notices import DeathNotices
 from paxos_ray.coordinator.discovery import Discovery, Solitude
-from paxos_ray.coordinator.failure_detector import (
-    MORE_S,
-    PATIENCE_S,
-    RESTART_S,
-    FailureDetector,
-    Quorum,
-)
+from paxos_ray.coordinator.failure_detector import MORE_S, FailureDetector
 from paxos_ray.coordinator.leader_queue import FULL_S, LeaderQueue, Outcome
 from paxos_ray.coordinator.lines import keep_line
 from paxos_ray.coordinator.members import Member, stop
+from paxos_ray.coordinator.quorum import PATIENCE_S, RESTART_S, Quorum, lack_of_room
 from paxos_ray.coordinator.rounds import Round
 from paxos_ray.coordinator.scheduling import ChangeCounter, Schedule
 from paxos_ray.coordinator.state_transfer import transfer
@@ -220,9 +215,12 @@ class Engine:
     def _version_for(self, member: Member) -> int:
         """The highest version of messages that the expected recipients of a citizen's pulse
         know."""
-        members, ids = self.members, self._recipients.get(member.id, ())
-        versions = [members[id].citizen.version if id in members else RELEASED for id in ids]
-        return min(versions, default=RELEASED)
+        ids = self._recipients.get(member.id, ())
+        version = VERSION if ids else RELEASED
+        for id in ids:
+            other = self.members.get(id)
+            version = min(version, RELEASED if other is None else other.citizen.version)
+        return version
 
     # -- citizens -----------------------------------------------------------------------------
 
@@ -248,20 +246,25 @@ class Engine:
         """Process the answer of a citizen, which by Ray comes sealed. Returns it; None if the
         citizen belongs to another cluster id."""
         turn: Turn = unseal(answer) if isinstance(answer, bytes) else answer
-        if self.estranged(member, turn.republic):
+        if turn.republic != self.republic and self.estranged(member, turn.republic):
             return None
         if member.told != turn.top:
             member.told = turn.top
             self.told.ring()
+        if member.disk_full != turn.disk_full:
+            member.disk_full = turn.disk_full
+            self._mind_disks()
         if turn.results:
             if not self.queue.settle(turn.results, member.id):
                 self.lost_leader()
             if self.queue.full:
                 self._loop.call_later(FULL_S, self.kick)
-        led = member is self.leader
+        deposed = False
         if turn.government is not None and turn.number > self.known:
+            led = member is self.leader
             self._install(turn.government)
-            self._herald = member if led and member is not self.leader else None
+            deposed = led and member is not self.leader
+            self._herald = member if deposed else None
             if self._herald is None:
                 self._retry()
             else:  # the new leader would refuse calls until it is told
@@ -271,8 +274,8 @@ class Engine:
             self._retry()
         if turn.donor is not None and not member.loading:
             self.spawn(transfer(self, member, turn.donor))
-        self._look_for_others(member, turn)
-        deposed = led and member is not self.leader
+        has_pulse = turn.bundle is None and turn.wakeup_ms == 0 and self._must_send(member)
+        self._solitude.saw(member.id, has_pulse, self._loop.time())
         if turn.bundle is not None:  # the last answer of this round says when the next one is due
             member.again = member.again or deposed
             return turn
@@ -290,15 +293,19 @@ class Engine:
             self.schedule(member, max(delay_s, self._pause_s(member)))
         return turn
 
-    def _look_for_others(self, member: Member, turn: Turn) -> None:
-        """Note whether another relay has taken this citizen's last pulse, if one must."""
+    def _mind_disks(self) -> None:
+        """Hold writes back while they would cost the majority, see `lack_of_room`."""
+        why = lack_of_room(self.government, self.members)
+        if why != self.queue.held:
+            log.warning("island %s: %s", self.island, why or "writes go on")
+            self.queue.held = why
+
+    def _must_send(self, member: Member) -> bool:
+        """Whether the island stands still unless a relay takes this citizen's pulses."""
         leader, government = self.leader, self.government
         if leader is None or not leader.able:  # then others of the majority must run for election
-            matters = government is not None and member.id in government.majority
-        else:
-            matters = member is leader
-        has_pulse = matters and turn.bundle is None and turn.wakeup_ms == 0
-        self._solitude.saw(member.id, has_pulse, self._loop.time())
+            return government is not None and member.id in government.majority
+        return member is leader
 
     def _pause_s(self, member: Member) -> float:
         """The pause before a citizen replicates new entries further, in seconds. It is longer with
@@ -393,6 +400,7 @@ class Engine:
         lack = self._quorum.lack(self.government, self.members, now, unknown)
         if lack is not None:
             self.queue.expire(JUST_S, lack)
+        self._mind_disks()
         self.kick()
 
     def close(self) -> None:

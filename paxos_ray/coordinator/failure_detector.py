@@ -21,15 +21,14 @@ and the other citizens are told.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Collection, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 
 from ray.exceptions import ActorUnavailableError, RayError
 
 from paxos_ray.coordinator.members import Member
-from paxos_ray.core.government import Government
 from paxos_ray.transport.port_check import answers
-from paxos_ray.wire.errors import NoQuorum, NotAdmitted
+from paxos_ray.wire.errors import NotAdmitted
 
 QUIET_S = 0.25
 """When a call has taken this long, the citizen is probed; and again after each such time."""
@@ -135,9 +134,11 @@ class FailureDetector:
 
     async def keep(self) -> None:
         """End calls whose time is up, and probe citizens that keep calls waiting, until `close`."""
+        pause_s = LOOK_S
         while not self._closed:
-            due = self._loop.time() + LOOK_S
-            await asyncio.sleep(LOOK_S)
+            due = self._loop.time() + pause_s
+            await asyncio.sleep(pause_s)
+            pause_s = LOOK_S
             now = self._loop.time()
             if now - due > LATE_S:
                 self._late_at = now
@@ -146,7 +147,12 @@ class FailureDetector:
             quiet_s = self._times.limit(QUICK_QUIET_S, QUIET_S)
             for member in list(self._members.values()):
                 member.expire(now)
-                if member.able and not member.probed and _quiet_since(member) < now - quiet_s:
+                if not member.able or member.probed:
+                    continue
+                left_s = _quiet_since(member) + quiet_s - now
+                if left_s >= 0:
+                    pause_s = min(pause_s, left_s + 0.001)
+                else:
                     member.probed = True
                     task = self._loop.create_task(self._ask(member))
                     self._asking.add(task)
@@ -260,54 +266,3 @@ def _has_said(probe: asyncio.Future[Said], kind: type) -> bool:
     """Whether the answer to the probe, or the error that Ray has raised instead, is of this
     type."""
     return probe.done() and not probe.cancelled() and isinstance(probe.result(), kind)
-
-
-PATIENCE_S = 2.0
-"""Clients get `NoQuorum` after this time without a majority. A shorter one is only a pause."""
-
-RESTART_S = 20.0
-"""The same for a stored island, whose citizens start again by themselves."""
-
-
-class Quorum:
-    """Detects that a majority is missing. `lack` must be called regularly."""
-
-    def __init__(self, patience_s: float = PATIENCE_S) -> None:
-        self._patience_s = patience_s
-        self._lacking_since: float | None = None
-
-    def lack(
-        self,
-        government: Government | None,
-        members: Mapping[str, Member],
-        now: float,
-        unknown: Collection[str] = (),
-    ) -> NoQuorum | None:
-        """The error for clients that wait for a write; None if there is a majority, or has been one
-        within the last `patience_s` seconds. Citizens whose actors are `unknown` here do not count
-        as missing."""
-        missing = [] if government is None else missing_voters(government, members)
-        missing = [id for id in missing if id not in unknown]
-        if government is None or 2 * len(missing) < len(government.parliament):
-            self._lacking_since = None
-            return None
-        if self._lacking_since is None:
-            self._lacking_since = now
-        if now - self._lacking_since < self._patience_s:
-            return None
-        who = ", ".join(_describe(government, id, members.get(id)) for id in missing)
-        return NoQuorum(
-            f"no majority: {len(missing)} of the {len(government.parliament)} citizens that vote "
-            f"are missing: {who}; writes wait until enough of them are back"
-        )
-
-
-def missing_voters(government: Government, members: Mapping[str, Member]) -> list[str]:
-    """The ids of the voters that are dead, unknown or do not answer."""
-    return [id for id in government.parliament if id not in members or not members[id].able]
-
-
-def _describe(government: Government, id: str, member: Member | None) -> str:
-    how = "does not answer" if member is not None and not member.dead else "is dead"
-    node = str(government.citizens[id].properties.get("node", ""))[:8]
-    return f"{id} on node {node} {how}" if node else f"{id} {how}"

@@ -73,9 +73,9 @@ class Pending:
     future: Outcome
     asked_at: float
     weight: int  # its memory, in bytes; 0 if it is no client's
+    version: int  # of messages, for the answer to a client
     given_to: str = ""  # the leader that has the call
     given_at: float = 0.0
-    version: int = RELEASED  # of messages, for the answer to a client
     note: str = ""  # why the result takes longer, as the leader said
 
 
@@ -95,6 +95,8 @@ class LeaderQueue:
         self._open: dict[int, Pending] = {}
         self.full = False  # the leader has refused the last entries, as far as is known
         self._full_until = 0.0
+        self.held = ""
+        """Why no writes are given to the leader; "" if they are."""
         self._room = 0  # bytes of entries for which this round has room
         self.weight = 0  # memory for calls of clients, in bytes
         self.refused = 0  # calls of clients that were refused, so far
@@ -120,13 +122,14 @@ class LeaderQueue:
         self._numbers += 1
         weight = CALL_BYTES + len(matter) if of_client else 0
         self.weight += weight
-        pending = Pending(self._numbers, kind, matter, future, now, weight, version=agreed())
+        pending = Pending(self._numbers, kind, matter, future, now, weight, agreed())
         (self._writes if kind == messages.WRITE else self._others).append(pending)
 
     @property
     def waits(self) -> bool:
         """Whether calls can be given to the leader now."""
-        return bool(self._others or (self._writes and self._loop.time() >= self._full_until))
+        writes = self._writes and not self.held and self._loop.time() >= self._full_until
+        return bool(writes or self._others)
 
     @property
     def calls(self) -> int:
@@ -141,8 +144,6 @@ class LeaderQueue:
     def take(self, leader: str, version: int = RELEASED) -> bytes | None:
         """Take the waiting calls for this round of `leader`, sealed in `version` of messages. None
         if there are none."""
-        if not self.waits:
-            return None
         now = self._loop.time()
         calls: list[Call] = []
         self._room = 1 if self.full else BYTES_A_ROUND
@@ -153,12 +154,12 @@ class LeaderQueue:
             pending.given_to, pending.given_at, pending.note = leader, now, ""
             self._open[pending.number] = pending
             calls.append(Call(pending.number, pending.kind, pending.matter, pending.version))
-        return seal(calls, version=version)
+        return seal(calls, False, version) if calls else None
 
     def _next(self, now: float) -> Pending | None:
         """Remove and return the oldest call that can be given now."""
         writes, others = self._writes, self._others
-        may = writes and now >= self._full_until and self._room > 0
+        may = writes and not self.held and now >= self._full_until and self._room > 0
         if others and not (may and writes[0].number < others[0].number):
             return others.popleft()
         if not may:
@@ -250,7 +251,7 @@ class LeaderQueue:
     def notes(self) -> list[str]:
         """Why calls take longer, as the leader said."""
         pendings = (*self._writes, *self._others, *self._open.values())
-        return list(dict.fromkeys(p.note for p in pendings if p.note))
+        return list(dict.fromkeys(filter(None, (self.held, *(p.note for p in pendings)))))
 
 
 def _away() -> ActorUnavailableError:

@@ -66,18 +66,22 @@ class Expected:
 
     There is no timer for each answer, as most arrive within a millisecond: see `expire`."""
 
-    __slots__ = ("_done", "_failures", "_late", "_loop", "_member", "_owed", "due")
+    __slots__ = ("_done", "_failures", "_late", "_member", "_owed", "due")
 
     def __init__(
-        self, member: Member, done: Done, failures: Failures, limit_s: float, owed: bool = True
+        self,
+        member: Member,
+        done: Done,
+        failures: Failures,
+        now: float,
+        limit_s: float,
+        owed: bool = True,
     ) -> None:
-        self._loop = asyncio.get_running_loop()
         self._member = member
         self._done: Done | None = done
         self._failures = failures
         self._owed = owed
         self._late: asyncio.Future[Exception | None] | None = None
-        now = self._loop.time()
         member.calls[self] = now
         self.due = now + limit_s
         """When the time is up, by the event loop's clock."""
@@ -104,7 +108,7 @@ class Expected:
         if done is None:
             return
         if self._owed and self._member.hung_at is None:
-            self._late = self._loop.create_future()
+            self._late = asyncio.get_running_loop().create_future()
             self._failures.hangs(self._member, self._late)
         done(LOST)
 
@@ -142,6 +146,7 @@ class Member:
     copied: int | None = None  # it waits for a snapshot, of which so many bytes are ready
     node: str = ""  # where it runs, or is to be launched
     stopped: bool = False
+    disk_full: bool = False  # as of its last turn
     actor_id: str = field(init=False)
     citizen: SignedHandle = field(init=False)  # signs the calls
 
@@ -158,6 +163,11 @@ class Member:
         """See `Citizen.restore`."""
         signed = pack(self.credentials, "restore", (owner, known))
         return PendingCall(self.handle.restore.remote(signed, snapshot), self.citizen, "restore")
+
+    def on_line(self, method: str) -> bool:
+        """Whether this method can be called by a line now."""
+        line = self.citizen.line
+        return line is not None and method in line.methods
 
     def keep_piece(self, content: tuple[Any, ...], number: int, piece: Any) -> PendingCall:
         """See `Citizen.keep_piece`. `piece` is a reference of Ray."""

@@ -16,10 +16,10 @@ from paxos_ray.citizen.retirement import precedes
 from paxos_ray.citizen.snapshots import KEPT
 from paxos_ray.coordinator import placement
 from paxos_ray.coordinator.engine import Engine
-from paxos_ray.coordinator.failure_detector import missing_voters
 from paxos_ray.coordinator.joining import Joining
 from paxos_ray.coordinator.members import Member
 from paxos_ray.coordinator.placement import Nodes, Pace
+from paxos_ray.coordinator.quorum import missing_voters
 from paxos_ray.coordinator.stored_files import start_again, survey
 from paxos_ray.core.government import Government
 from paxos_ray.storage.survey import plan

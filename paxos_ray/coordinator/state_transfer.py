@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from typing import Any
 
 from paxos_ray.coordinator.engine_view import EngineView
 from paxos_ray.coordinator.members import Lost, Member
@@ -27,18 +28,36 @@ async def transfer(engine: EngineView, member: Member, donor: str) -> None:
         else:  # an old release, which does nothing else while it installs the snapshot
             number = await citizens.call(source, source.citizen.freeze.remote())
             limit_s = _LOAD_LIMIT_S
-        pause_s = _READY_S
-        while not isinstance(snapshot := await citizens.call(source, source.fetch(number)), list):
-            if member.dead or member.stopped:
-                return
-            member.copied = snapshot or 0
-            await asyncio.sleep(pause_s)
-            pause_s = min(2 * pause_s, 0.2)
-        restored = member.restore(engine.owner, engine.known, snapshot)
-        turn = await citizens.call(member, restored, limit_s)
+        small = source.on_line("fetch_small") and member.on_line("restore")
+        snapshot, small = await _fetch(engine, member, source, number, small)
+        arguments = engine.owner, engine.known, snapshot
+        if small:
+            turn = await citizens.by_line(member, "restore", *arguments)
+        else:
+            turn = await citizens.call(member, member.restore(*arguments), limit_s)
         if not await complete(engine, member, lambda each: each.go_on(turn)):
             raise Lost
     except Lost:
         await asyncio.sleep(_AGAIN_S)
     finally:
         member.loading, member.copied = False, None
+
+
+async def _fetch(
+    engine: EngineView, member: Member, source: Member, number: int, small: bool
+) -> tuple[list[Any], bool]:
+    """Wait for the snapshot that `source` makes for `member`; with `small`, ask by the line first.
+    Returns its pieces and True, or references to them and False. Raises `Lost`."""
+    pause_s = _READY_S
+    while not (member.dead or member.stopped):
+        if small:
+            snapshot = await engine.citizens.by_line(source, "fetch_small", number)
+            small = snapshot is not None
+        if not small:
+            snapshot = await engine.citizens.call(source, source.fetch(number))
+        if isinstance(snapshot, list):
+            return snapshot, small
+        member.copied = snapshot or 0
+        await asyncio.sleep(pause_s)
+        pause_s = min(2 * pause_s, 0.2)
+    raise Lost

@@ -11,7 +11,7 @@ from pathlib import Path
 
 from ray.exceptions import RayError
 
-from paxos_ray.citizen.snapshot_pieces import Reader, Writer
+from paxos_ray.citizen.snapshot_pieces import Reader, Writer, in_store
 from paxos_ray.client.client import Client
 from paxos_ray.client.link import CallFailed
 from paxos_ray.coordinator.members import Member, look_up
@@ -125,7 +125,7 @@ def read(
         top = entries[-1].position if entries else top
     # There may have been elections since.
     number = next_epoch([last, top.government]) + EPOCH
-    return Inheritance(copy.followed_by(tuple(entries)), (), number, top)
+    return Inheritance(in_store(copy.followed_by(tuple(entries))), (), number, top)
 
 
 def _check(origin: Credentials, purpose: str, file: Container) -> None:

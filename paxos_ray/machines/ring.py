@@ -78,6 +78,15 @@ class Group(NamedTuple):
     gap: bool = False
 
 
+class Losses(NamedTuple):
+    """Up to where a ring lacks events: of any object (`earliest`), of those in `by_object`, and of
+    all `others`."""
+
+    earliest: Position
+    others: Position
+    by_object: dict[str, Position]
+
+
 class Sight(NamedTuple):
     """What a ring, whose last entry was `top`, had of an object after `since`."""
 
@@ -179,6 +188,19 @@ class Ring:
     def groups(self) -> tuple[Group, ...]:
         """All that is held, in order."""
         return tuple(self._groups)
+
+    def losses(self) -> Losses:
+        """What is not held any more."""
+        return Losses(self.earliest, self._others_lost, dict(self._lost))
+
+    def refill(self, losses: Losses, groups: Sequence[Group]) -> None:
+        """Take the `losses` and `groups` of a ring with the same `top`, as far as there is room."""
+        self._begin(losses.others)
+        self._lost.update(losses.by_object)
+        self.weight, self.earliest = 0, losses.others
+        for group in groups:
+            self._add(group)
+        self.earliest = max(self.earliest, losses.earliest)
 
     def _weigh(self, events: Sequence[Event]) -> int | None:
         """The size of these events in bytes; None if that is more than the ring holds."""

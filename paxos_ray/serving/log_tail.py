@@ -36,7 +36,11 @@ class LogTail:
     @property
     def top(self) -> Position:
         """The position of the last record."""
-        return self._records[-1].position if len(self) else self.earliest
+        return self._records[-1].position if self._records else self.earliest
+
+    def records(self) -> list[Record]:
+        """All stored records."""
+        return self._records[self._head :]
 
     def restart(self, earliest: Position) -> None:
         """Drop all records. The next one follows the position `earliest`."""

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import os
 import sqlite3
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from itertools import accumulate
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -19,9 +19,9 @@ from paxos_ray.core.messages import Register
 from paxos_ray.core.position import NO_BALLOT, Ballot, Position
 from paxos_ray.storage.journal import Change
 from paxos_ray.storage.large_values import delete_values
-from paxos_ray.storage.rows import entry_of, row_of
-from paxos_ray.wire.codec import VERSION as MESSAGES
-from paxos_ray.wire.codec import seal, unseal
+from paxos_ray.storage.log_edits import LogEdits
+from paxos_ray.storage.rows import entry_of
+from paxos_ray.wire.codec import unseal
 from paxos_ray.wire.errors import StorageError
 
 SUFFIX = ".citizen"
@@ -30,7 +30,7 @@ SUFFIX = ".citizen"
 USED = "another process uses it"
 """Why a file cannot be opened whose citizen lives."""
 
-FORMAT = 1
+FORMAT = 2
 """The version of the tables, see `PRAGMA user_version`."""
 
 _APPLICATION = 0x70786F73
@@ -48,7 +48,8 @@ CREATE TABLE vote (
 CREATE TABLE entry (
     place INTEGER PRIMARY KEY, government INTEGER NOT NULL, number INTEGER NOT NULL,
     previous_government INTEGER NOT NULL, previous_number INTEGER NOT NULL,
-    stamp INTEGER NOT NULL, body BLOB NOT NULL, sum INTEGER NOT NULL
+    stamp INTEGER NOT NULL, body BLOB NOT NULL, sum INTEGER NOT NULL,
+    committed INTEGER NOT NULL DEFAULT 0
 );
 CREATE TABLE checkpoint (
     number INTEGER PRIMARY KEY, government INTEGER NOT NULL, entry INTEGER NOT NULL
@@ -64,7 +65,12 @@ INSERT INTO vote VALUES (NULL, 0, 0, '', NULL, NULL);
 _AT_ONCE = 1 << 20
 """So many bytes of entries are deleted at once, if there are several."""
 
-_INSERT = "INSERT INTO entry VALUES (?, ?, ?, ?, ?, ?, ?, ?)"
+_FROM_FORMAT_1 = """
+BEGIN;
+ALTER TABLE entry ADD COLUMN committed INTEGER NOT NULL DEFAULT 0;
+PRAGMA user_version = 2;
+COMMIT;
+"""
 
 
 def file_name(id: str, cookie: str) -> str:
@@ -139,8 +145,8 @@ class CitizenFile:
         """Open the file; with an `owner`, create it. If another process uses it, wait for `wait_s`
         seconds."""
         self.path = path
-        self._accepted: tuple[Entry, ...] = ()  # those beyond the committed ones
-        self._committed = 0  # the place of the last committed entry
+        self._name = bytes(path)
+        self._edits = LogEdits()
         self._begun = 0  # the number of the latest checkpoint, whole or not
         self._kept = 0  # the place of the first entry that is still needed, as far as is known
         if owner is None and not path.is_file():
@@ -157,17 +163,20 @@ class CitizenFile:
             except BaseException:
                 self._base.close()
                 raise
+            self._writer = self._base.cursor()
             self._inode = os.stat(path).st_ino
 
     def _open(self, owner: Owner | None, sync: bool) -> None:
         # In this order: then the journal's index is in memory, and the file has one owner.
         self._base.execute("PRAGMA locking_mode = EXCLUSIVE")
         self._base.execute("PRAGMA journal_mode = WAL")
+        # Commits wait while the journal is moved into the file: 1 MiB at a time, instead of 4.
+        self._base.execute("PRAGMA wal_autocheckpoint = 250")
         self._base.execute("PRAGMA secure_delete = OFF")  # Debian's SQLite overwrites by default
         self._base.execute(f"PRAGMA synchronous = {'FULL' if sync else 'OFF'}")
         if owner is not None:
             self._create(owner)
-        self._check()
+        self._format = self._check()
 
     def _create(self, owner: Owner) -> None:
         self._base.execute(f"PRAGMA application_id = {_APPLICATION}")
@@ -179,7 +188,7 @@ class CitizenFile:
         os.fsync(directory)  # so that the file's name is on the disk, too
         os.close(directory)
 
-    def _check(self) -> None:
+    def _check(self) -> int:
         (application,) = self._base.execute("PRAGMA application_id").fetchone()
         (version,) = self._base.execute("PRAGMA user_version").fetchone()
         if application != _APPLICATION:
@@ -187,6 +196,7 @@ class CitizenFile:
         if version > FORMAT:
             why = f"it has format {version}, and this release reads formats up to {FORMAT}"
             raise StorageError(self.path, f"{why}: install the release that wrote it, or a later")
+        return int(version)
 
     def close(self) -> None:
         """Close the file."""
@@ -200,45 +210,16 @@ class CitizenFile:
 
     # -- writing -----------------------------------------------------------------------------
 
-    def write(self, changes: Iterable[Change]) -> None:
-        """Write these changes in one transaction."""
+    def write(self, changes: Sequence[Change]) -> None:
+        """Write one or more changes in one transaction."""
         with _explained(self.path):
-            if os.stat(self.path).st_ino != self._inode:
+            if os.stat(self._name).st_ino != self._inode:
                 raise StorageError(self.path, "it was replaced while it was in use")
-            self._base.execute("BEGIN")
-            for change in changes:
-                self._write(change)
-            self._base.execute("COMMIT")
-
-    def _write(self, change: Change) -> None:
-        if change.start is not None:
-            self._base.execute("DELETE FROM entry")
-            self._base.execute("DELETE FROM checkpoint")
-            self._accepted = ()
-            self._set_start(change.start)
-        elif self._committed == 0 and change.committed:
-            self._set_start(change.committed[0].body)
-        register = change.register
-        entries = (*change.committed, *(() if register is None else register.entries))
-        known, same = self._accepted, 0
-        while same < min(len(known), len(entries)) and known[same] is entries[same]:
-            same += 1
-        if same < len(known):
-            self._base.execute("DELETE FROM entry WHERE place > ?", (self._committed + same,))
-        if same < len(entries):
-            rows = enumerate(map(row_of, entries[same:]), self._committed + same + 1)
-            self._base.executemany(_INSERT, [(place, *row) for place, row in rows])
-        self._committed += len(change.committed)
-        self._accepted = entries[len(change.committed) :]
-        ballot = (None, None) if register is None else register.ballot
-        self._base.execute(
-            "UPDATE vote SET committed = ?, promised_number = ?, promised_id = ?, "
-            "ballot_number = ?, ballot_id = ?",
-            (self._committed, *change.promised, *ballot),
-        )
-
-    def _set_start(self, start: Government | None) -> None:
-        self._base.execute("UPDATE vote SET start = ?", (seal(start, version=MESSAGES),))
+            if self._format == 1:  # only now: a file that is just read stays as it is
+                self._base.executescript(_FROM_FORMAT_1)
+                self._format = 2
+            for statement, values in self._edits.transaction(changes):
+                self._writer.execute(statement, values)
 
     # -- checkpoints -------------------------------------------------------------------------
 
@@ -268,11 +249,13 @@ class CitizenFile:
             ).fetchone()
             if first is not None and reflected < first:
                 return False
-            (kept,) = self._base.execute(
-                "SELECT min(place) FROM entry WHERE (government, number) >= (?, ?)",
+            # From the end: millions of entries may come before it.
+            (dropped,) = self._base.execute(
+                "SELECT place FROM entry WHERE (government, number) < (?, ?) "
+                "ORDER BY place DESC LIMIT 1",
                 min(reflected, minimum),
-            ).fetchone()
-            self._kept = self._committed if kept is None else min(kept, self._committed)
+            ).fetchone() or (0,)
+            self._kept = min(dropped + 1, self._edits.committed)
             self._base.execute("BEGIN")
             self._base.execute("DELETE FROM checkpoint")
             self._base.execute("INSERT INTO checkpoint VALUES (?, ?, ?)", (checkpoint, *reflected))
@@ -327,6 +310,13 @@ class CitizenFile:
         with _explained(self.path):
             return Owner(*self._base.execute("SELECT * FROM citizen").fetchone())
 
+    def unused_bytes(self) -> int:
+        """How much can be written before the file has to grow."""
+        with _explained(self.path):
+            (pages,) = self._base.execute("PRAGMA freelist_count").fetchone()
+            (size,) = self._base.execute("PRAGMA page_size").fetchone()
+        return int(pages * size)
+
     def start_again(self) -> Owner:
         """Count a start of the citizen's process. Returns the owner."""
         with _explained(self.path):
@@ -336,24 +326,32 @@ class CitizenFile:
     def read(self) -> Found:
         """The votes and the log. Changes can be written after this."""
         with _explained(self.path):
-            vote = self._base.execute("SELECT * FROM vote").fetchone()
             rows = self._base.execute("SELECT * FROM entry ORDER BY place").fetchall()
             reflected = self._base.execute("SELECT government, entry FROM checkpoint").fetchone()
-            start, self._committed, number, id, *ballot = vote
-            committed = tuple(self._entry(row) for row in rows if row[0] <= self._committed)
-            self._accepted = tuple(self._entry(row) for row in rows if row[0] > self._committed)
+            start, last, number, id, *ballot = self._vote()
+            committed = tuple(self._entry(row) for row in rows if row[0] <= last)
+            accepted = tuple(self._entry(row) for row in rows if row[0] > last)
+            self._edits = LogEdits(last, accepted)
             return Found(
                 None if start is None else unseal(start),
                 committed,
-                Register(Ballot(*ballot), self._accepted) if self._accepted else None,
+                Register(Ballot(*ballot), accepted) if accepted else None,
                 Ballot(number, id) if id else NO_BALLOT,
                 None if reflected is None else Position(*reflected),
             )
 
+    def _vote(self) -> tuple[Any, ...]:
+        """The row of the table `vote`, with the place up to which the log is really committed."""
+        start, committed, *ballots = self._base.execute("SELECT * FROM vote").fetchone()
+        if self._format > 1:
+            last = self._base.execute("SELECT committed FROM entry ORDER BY place DESC LIMIT 1")
+            committed = max([committed, *(place for (place,) in last)])
+        return start, committed, *ballots
+
     def head(self) -> Head:
         """The ends of the log, and the last governments."""
         with _explained(self.path):
-            start, committed, *_ = self._base.execute("SELECT * FROM vote").fetchone()
+            start, committed, *_ = self._vote()
             ends = "SELECT government, number FROM entry WHERE place <= ? ORDER BY place DESC"
             top = self._base.execute(f"{ends} LIMIT 1", (committed,)).fetchone() or NOTHING
             reach = self._base.execute(f"{ends} LIMIT 1", (1 << 62,)).fetchone() or NOTHING
@@ -386,7 +384,7 @@ class CitizenFile:
             yield memoryview(content)
 
     def _entry(self, row: Sequence[Any]) -> Entry:
-        entry = entry_of(row[1:])
+        entry = entry_of(row[1:8])
         if entry is None:
             raise StorageError(self.path, "the stored log is damaged")
         return entry

@@ -17,7 +17,7 @@ from io import BytesIO
 from typing import Any
 
 from paxos_ray.core.messages import Denied
-from paxos_ray.wire.compact import built, flattened
+from paxos_ray.wire.compact import DECODERS, ENCODERS
 from paxos_ray.wire.errors import WrongVersion
 from paxos_ray.wire.fields import RELEASED, reducers
 from paxos_ray.wire.released import keep_names
@@ -36,6 +36,9 @@ _COMPACT = VERSION | 0x80
 
 _MARK, _STOP = MARK[0], pickle.STOP[0]
 
+_SHORT = 4_096
+"""Fewer bytes are copied in less time than it takes to make a view of them."""
+
 LONG = 1 << 20
 """Messages that contain so many bytes are written with as few copies as possible."""
 
@@ -46,14 +49,11 @@ _agreed: ContextVar[int] = ContextVar("message version", default=RELEASED)
 _written: int | None = None
 
 
-def agree(version: int) -> None:
-    """The call that this thread or task serves is to be answered in this version."""
-    _agreed.set(version)
+agree = _agreed.set
+"""Says in which version the call that this thread or task serves is to be answered."""
 
-
-def agreed() -> int:
-    """The version for answers to the call that this thread or task serves."""
-    return _agreed.get()
+agreed = _agreed.get
+"""Returns that version."""
 
 
 def seal(message: object, long: bool = False, version: int = RELEASED) -> bytes:
@@ -62,9 +62,9 @@ def seal(message: object, long: bool = False, version: int = RELEASED) -> bytes:
     if not long:
         if version <= RELEASED:
             return _head(version) + pickle.dumps(message, protocol=5)
-        flat = flattened(message) if _written is None else None
-        if flat is not None:
-            return _COMPACT_HEAD + pickle.dumps(flat, protocol=5)
+        flatten = ENCODERS.get(type(message))
+        if flatten is not None and _written is None and (flat := flatten(message)) is not None:
+            return _COMPACT_HEAD + pickle.dumps(flat, 5)
     sink: Pieces | BytesIO = Pieces() if long else BytesIO()
     seal_into(sink, message, version)
     return sink.getvalue()
@@ -96,6 +96,8 @@ def version_of(sealed: bytes | memoryview) -> int:
     """The highest version that both this release and the writer of a sealed message know."""
     if len(sealed) < 2 or sealed[0] != _MARK:
         return RELEASED
+    if sealed[1] == _COMPACT:
+        return VERSION
     told = sealed[-1] if sealed[-1] != _STOP else 0
     return min(VERSION, max(sealed[1] & 0x7F, told))
 
@@ -105,14 +107,14 @@ def unseal(sealed: Any) -> Any:
     Raises `WrongVersion` for a version that this release cannot read, and reads nothing then."""
     if sealed is None:
         return None
-    if not isinstance(sealed, bytes | memoryview) or len(sealed) < 2 or sealed[0] != _MARK:
+    if not isinstance(sealed, (bytes, memoryview)) or len(sealed) < 2 or sealed[0] != _MARK:
         return Denied("malformed")
     version = sealed[1]
     if version != _COMPACT and not OLDEST <= version <= VERSION + 1:
         raise WrongVersion(version, VERSION)
     try:
-        message = pickle.loads(memoryview(sealed)[2:])
-        return built(message) if version == _COMPACT else message
+        message = pickle.loads((sealed if len(sealed) < _SHORT else memoryview(sealed))[2:])
+        return DECODERS[message[0]](message) if version == _COMPACT else message
     except Exception:  # noqa: BLE001 - forged input raises nearly anything
         return Denied("malformed")
 

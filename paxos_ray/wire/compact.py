@@ -1,14 +1,16 @@
 """The messages of every write and read, as plain values.
 
 That takes half the time of the common form, see `codec`, in which each object is made by a call. A
-message with something unusual in it, such as a government, has no compact form.
+message with something unusual in it, such as a government, has no compact form. Slices and sums
+of named tuples are plain tuples, and the fastest way to get these.
 
 These forms belong to version 4 and never change. A later version that has more fields needs others.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
+from operator import itemgetter
 from typing import Any
 
 from paxos_ray.core.log import Entry
@@ -38,21 +40,19 @@ def _entries(entries: tuple[Entry, ...]) -> list[Any] | None:
     for position, previous, stamp, body in entries:
         if type(body) is not bytes:
             return None
-        flat.append((*position, *previous, stamp, body))
+        flat.append(position + previous + (stamp, body))
     return flat
 
 
 def _entries_of(flat: list[Any]) -> tuple[Entry, ...]:
-    return tuple(
-        [
-            _new(Entry, (_new(Position, (a, b)), _new(Position, (c, d)), stamp, body))
-            for a, b, c, d, stamp, body in flat
-        ]
-    )
+    entries = []
+    for a, b, c, d, stamp, body in flat:
+        entries.append(_new(Entry, (_new(Position, (a, b)), _new(Position, (c, d)), stamp, body)))
+    return tuple(entries)
 
 
 def _request(request: Synchronize | Write) -> Any:
-    entries = _entries(request.entries)
+    entries = _entries(request.entries) if request.entries else []
     proposals = _entries(request.proposals) if type(request) is Write else ()
     if entries is None or proposals is None or request.start is not None:
         return None
@@ -60,22 +60,22 @@ def _request(request: Synchronize | Write) -> Any:
     return (
         1 if type(request) is Write else 2,
         (request.republic, request.sender, request.sender_cookie, request.to, request.cookie),
-        (*request.ballot, *request.top, *request.minimum),
+        request.ballot + request.top + request.minimum,
         entries,
-        None if written is None else tuple(written),
+        None if written is None else written[:],
         request.stateful,
         proposals,
     )
 
 
-def _request_of(kind: int, flat: tuple[Any, ...]) -> Synchronize | Write:
-    names, (number, id, a, b, c, d), entries, written, stateful, proposals = flat
+def _request_of(flat: tuple[Any, ...]) -> Synchronize | Write:
+    kind, names, (number, id, a, b, c, d), entries, written, stateful, proposals = flat
     common = (
         *names,
         _new(Ballot, (number, id)),
         _new(Position, (a, b)),
         _new(Position, (c, d)),
-        _entries_of(entries),
+        _entries_of(entries) if entries else (),
         None,
         None if written is None else _new(Ballot, written),
         stateful,
@@ -86,37 +86,47 @@ def _request_of(kind: int, flat: tuple[Any, ...]) -> Synchronize | Write:
 
 
 def _received(reply: Received) -> Any:
-    government, minimum, *others = reply.report
-    return 3, *reply.top, government, *minimum, *others
+    report = reply.report
+    (a, b), (c, d) = reply.top, report.minimum
+    return 3, a, b, report.government, c, d, *report[2:]
 
 
-def _received_of(_: int, flat: tuple[Any, ...]) -> Received:
-    a, b, government, c, d, *others = flat
-    report = _new(Report, (government, _new(Position, (c, d)), *others))
-    return Received(_new(Position, (a, b)), report)
+def _received_of(flat: tuple[Any, ...]) -> Received:
+    report = _new(Report, (flat[3], _new(Position, flat[4:6]), *flat[6:]))
+    return Received(_new(Position, flat[1:3]), report)
+
+
+def _rows(rows: Sequence[Any], kind: type[Call | Result]) -> list[Any] | None:
+    flat = []
+    for row in rows:
+        if type(row) is not kind or type(row[2]) not in _PLAIN:
+            return None
+        flat.append(row[:])
+    return flat
 
 
 def _turn(turn: Turn) -> Any:
-    results, number, government, wakeup_ms, urgent, donor, top, bundle, republic = turn
-    if government is not None or not all(type(result[2]) in _PLAIN for result in results):
+    results, number, government, wakeup_ms, urgent, donor, top, bundle, republic, full = turn
+    rows = _rows(results, Result) if results else []
+    if government is not None or rows is None or full:
         return None
     return (
         4,
-        [tuple(result) for result in results],
+        rows,
         number,
         wakeup_ms,
         urgent,
         donor,
-        None if top is None else tuple(top),
-        None if bundle is None else tuple(bundle),
+        None if top is None else top[:],
+        None if bundle is None else bundle[:],
         republic,
     )
 
 
-def _turn_of(_: int, flat: tuple[Any, ...]) -> Turn:
-    results, number, wakeup_ms, urgent, donor, top, bundle, republic = flat
+def _turn_of(flat: tuple[Any, ...]) -> Turn:
+    _, results, number, wakeup_ms, urgent, donor, top, bundle, republic = flat
     made = (
-        tuple([_new(Result, result) for result in results]),
+        tuple([_new(Result, result) for result in results]) if results else (),
         number,
         None,
         wakeup_ms,
@@ -125,31 +135,31 @@ def _turn_of(_: int, flat: tuple[Any, ...]) -> Turn:
         None if top is None else _new(Position, top),
         None if bundle is None else _new(Bundle, bundle),
         republic,
+        False,
     )
     return _new(Turn, made)
 
 
 def _calls(calls: list[Any]) -> Any:
-    if not all(type(call) is Call and type(call[2]) in _PLAIN for call in calls):
-        return None
-    return 6, [tuple(call) for call in calls]
+    rows = _rows(calls, Call)
+    return None if rows is None else (6, rows)
 
 
-def _calls_of(_: int, flat: tuple[Any, ...]) -> list[Call]:
-    return [_new(Call, call) for call in flat[0]]
+def _calls_of(flat: tuple[Any, ...]) -> list[Call]:
+    return [_new(Call, call) for call in flat[1]]
 
 
 def _answer(answer: Answer) -> Any:
-    position, replies, level = answer
-    return 5, *position, replies, level
+    (government, entry), replies, level = answer
+    return 5, government, entry, replies, level
 
 
-def _answer_of(_: int, flat: tuple[Any, ...]) -> Answer:
-    government, entry, replies, level = flat
+def _answer_of(flat: tuple[Any, ...]) -> Answer:
+    _, government, entry, replies, level = flat
     return _new(Answer, (_new(Position, (government, entry)), replies, level))
 
 
-_ENCODERS: dict[type, Callable[[Any], Any]] = {
+ENCODERS: dict[type, Callable[[Any], Any]] = {
     **dict.fromkeys(_PLAIN, _plain),
     tuple: _plain_tuple,
     Write: _request,
@@ -159,9 +169,10 @@ _ENCODERS: dict[type, Callable[[Any], Any]] = {
     Answer: _answer,
     list: _calls,
 }
+"""By the type of a message: returns its compact form, or None if it has none."""
 
-_DECODERS: tuple[Callable[[int, tuple[Any, ...]], Any], ...] = (
-    lambda _, flat: flat[0],
+DECODERS: tuple[Callable[[tuple[Any, ...]], Any], ...] = (
+    itemgetter(1),
     _request_of,
     _request_of,
     _received_of,
@@ -169,16 +180,4 @@ _DECODERS: tuple[Callable[[int, tuple[Any, ...]], Any], ...] = (
     _answer_of,
     _calls_of,
 )
-
-
-def flattened(message: object) -> tuple[Any, ...] | None:
-    """The compact form of a message; None if it has none."""
-    encoder = _ENCODERS.get(type(message))
-    flat: tuple[Any, ...] | None = None if encoder is None else encoder(message)
-    return flat
-
-
-def built(flat: tuple[Any, ...]) -> Any:
-    """The message of a compact form."""
-    kind, *fields = flat
-    return _DECODERS[kind](kind, tuple(fields))
+"""By the first value of a compact form: returns its message."""

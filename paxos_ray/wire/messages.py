@@ -135,7 +135,8 @@ class Turn(NamedTuple):
     `number` is that of its government; `government` is set if it is newer than the coordinator's.
     The citizen wants its next turn in `wakeup_ms`, unless that is None, and at once if `urgent`.
     `donor` is the citizen whose snapshot it needs, `top` the end of its log, and `bundle` its next
-    pulse. A relay of another cluster id (`republic`) only relays the bundle.
+    pulse. A relay of another cluster id (`republic`) only relays the bundle. `disk_full` says that
+    the citizen will end if much more is written.
     """
 
     results: tuple[Result, ...]
@@ -147,6 +148,7 @@ class Turn(NamedTuple):
     top: Position | None
     bundle: Bundle | None
     republic: str
+    disk_full: bool = False
 
 
 class EventRequest(NamedTuple):

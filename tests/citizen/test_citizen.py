@@ -13,6 +13,7 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
+import ray
 
 from paxos_ray.citizen import snapshots
 from paxos_ray.citizen.citizen import Citizen, Identity
@@ -308,7 +309,7 @@ def test_requests_soon_after_each_other_share_a_snapshot() -> None:
     second = leader.freeze(in_pieces=True)
     assert leader.freeze() != second, "an older release gets one of its own"
     references = [fetched(leader, number) for number in (first, second)]
-    assert references[0][:-1] == references[1][:-1]
+    assert ray.get(references[0][:-1]) == ray.get(references[1][:-1]), "with the same random id"
     turn(newcomer.restore(OWNER, 0, references[1]))
     await_loaded(newcomer)
     assert newcomer.portray(False).applied == leader.portray(False).applied

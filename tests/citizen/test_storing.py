@@ -8,14 +8,15 @@ from typing import Any
 
 import pytest
 
+from paxos_ray import StorageError
 from paxos_ray.citizen import storing
 from paxos_ray.citizen.citizen import Citizen
 from paxos_ray.machines import encode_open
 from paxos_ray.wire.codec import seal
 from paxos_ray.wire.messages import WRITE, Call
-from paxos_ray.wire.reports import Identity
+from paxos_ray.wire.reports import Identity, Inheritance
 from paxos_ray.wire.settings import Settings, TargetSize
-from tests.support.soon import SOON_S
+from tests.support.soon import SOON_S, until
 
 
 @pytest.mark.usefixtures("cluster")  # a citizen asks Ray for its node
@@ -47,3 +48,19 @@ def test_an_older_checkpoint_does_not_replace_a_newer_one(
     newer.join(SOON_S)
     assert citizen._disk is not None
     assert citizen._disk.file.head().checkpoint == citizen._chronicle.replica.applied
+
+
+@pytest.mark.usefixtures("cluster")
+def test_an_island_is_not_recovered_without_room_for_its_state(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Otherwise the survivors' files would be deleted, and the state be in memory only."""
+    monkeypatch.setattr(storing, "was_restarted", lambda: False)
+    old = Citizen(Identity("a", "old", "old", founder=True), Settings(), TargetSize(1, 1))
+    number = old.freeze()
+    estate = Inheritance(until(lambda: old.fetch(number)), (), 1_000_000)
+    monkeypatch.setattr("shutil.disk_usage", lambda _: (1 << 40, 1 << 40, 0))
+    identity = Identity("founder", "old+1", "old+1", founder=True)
+    with pytest.raises(StorageError, match="the disk is full"):
+        Citizen(identity, Settings(storage=str(tmp_path)), TargetSize(1, 1), estate)
+    assert not list(tmp_path.glob("*.citizen*"))

@@ -97,7 +97,8 @@ class Scene:
 
 def expected(member: Member, done: Callable[[Any], None] = lambda _: None) -> Expected:
     """A call to this citizen that is not answered."""
-    return Expected(member, done, failures=None, limit_s=SOON_S, owed=False)  # type: ignore
+    now = asyncio.get_running_loop().time()
+    return Expected(member, done, None, now, SOON_S, owed=False)  # type: ignore
 
 
 def run(story: Callable[[], Coroutine[Any, Any, None]]) -> None:

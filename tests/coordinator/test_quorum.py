@@ -11,7 +11,7 @@ import pytest
 
 from paxos_ray import Citizen, Government, NoQuorum, Position, TimedOut
 from paxos_ray.client.response import Response
-from paxos_ray.coordinator.failure_detector import PATIENCE_S, Quorum
+from paxos_ray.coordinator.quorum import PATIENCE_S, Quorum, lack_of_room
 
 SOON_S = 60.0
 
@@ -33,7 +33,9 @@ def government(*ids: str) -> Government:
 def members(**states: str) -> Any:
     """Return members in the given states, such as `a="dead"`."""
     return {
-        id: SimpleNamespace(able=state == "there", dead=state == "dead")
+        id: SimpleNamespace(
+            able=state in ("there", "full"), dead=state == "dead", disk_full=state == "full"
+        )
         for id, state in states.items()
     }
 
@@ -99,3 +101,12 @@ def test_a_waiting_coroutine_is_interrupted_and_may_wait_again() -> None:
         return await response
 
     assert asyncio.run(wait()) == 6
+
+
+def test_writes_wait_for_room_only_if_they_would_cost_the_majority() -> None:
+    three = government("a", "b", "c")
+    assert not lack_of_room(three, members(a="full", b="there", c="there", d="full"))
+    assert not lack_of_room(three, members(a="there", b="dead", c="dead"))
+    assert lack_of_room(three, members(a="there", b="full", c="dead"))
+    why = lack_of_room(three, members(a="there", b="full", c="full"))
+    assert why.endswith("disks of b on node b-012345, c on node c-012345")

@@ -7,8 +7,10 @@ import signal
 from typing import Any
 
 import pytest
+import ray
 
 from paxos_ray import Island, launch
+from paxos_ray.citizen.snapshot_pieces import SMALL
 from paxos_ray.lines.line import Line
 from paxos_ray.transport.citizens import Citizen
 from paxos_ray.transport.endpoints import SignedHandle
@@ -120,3 +122,19 @@ def test_the_deputy_is_called_by_a_line_at_once(name: str) -> None:
     assert counter.increment(1, timeout_s=SOON_S) == 2
     assert client.link.relay is deputy
     assert by_ray == []
+
+
+def test_only_a_large_state_goes_through_rays_store(name: str) -> None:
+    def break_the_store(citizen: Any, broken: bool) -> None:
+        if broken:
+            citizen._snapshots.fetch = None
+        else:
+            del citizen._snapshots.fetch
+
+    island = launch(name, secret="sixteen letters!")
+    donors = actors_of(name, CITIZEN).values()
+    for size, citizens in ((SMALL // 2, 4), (2 * SMALL, 5)):
+        ray.get([each.__ray_call__.remote(break_the_store, size < SMALL) for each in donors])
+        island.map("shelf").put("a", bytes(size))
+        island.scale(citizens, timeout_s=SOON_S)
+    assert len({citizen.digest for citizen in island.settled(SOON_S).citizens}) == 1

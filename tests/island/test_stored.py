@@ -78,14 +78,22 @@ def test_nothing_is_lost_when_all_processes_end(
     assert [file.used for file in found] == [True] * 3
     monkeypatch.undo()
 
+    with island.map("prices").watch(timeout_s=SOON_S) as watch:
+        island.map("prices").put("tea", 2)
+        position = next(watch).position
     island.map("prices").put("tea", 3)
     island.lock("till").acquire()
+    island.settled(SOON_S)  # so that each citizen stores its state, and applies no log later
     island.shutdown()
     with pytest.raises(WrongSecret):
         launch(name, storage=tmp_path, secret="a secret that it never had")
     again = launch(name, storage=tmp_path)
     assert again.counter("visits").value() == len(answers)
     assert again.map("prices").get("tea") == 3
+    with again.map("prices").watch(after=position, timeout_s=SOON_S) as watch:
+        assert next(watch).event == ("put", 3, 2)
+    with again.log(position, timeout_s=SOON_S) as log:
+        assert next(entry for entry in log if entry.operations).operations[0].object == "prices"
     assert again.lock("till").holder() is None, "this program has shut it down, and let go"
     assert len(files(tmp_path, name)) == 3
 

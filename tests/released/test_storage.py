@@ -10,13 +10,14 @@ import pytest
 
 import paxos_ray
 from paxos_ray.citizen.snapshot_pieces import PieceReader
-from paxos_ray.core import Legislator
+from paxos_ray.core import Entry, Legislator, Position
 from paxos_ray.core.messages import Kept
 from paxos_ray.machines import ClassNeeded, Replica
 from paxos_ray.machines.blueprint import PYTHON
 from paxos_ray.storage import archive, backup
 from paxos_ray.storage.backup import BackupFile
 from paxos_ray.storage.file import FORMAT, SUFFIX, CitizenFile
+from paxos_ray.storage.journal import Change
 from tests.released.storage import HELD, HERE
 
 BACKUPS = sorted(HERE.glob("backup-*/*.backup"))
@@ -56,6 +57,13 @@ def test_a_citizen_goes_on_with_all_that_was_stored(path: Path, tmp_path: Path) 
     legislator = Legislator(owner.id)
     legislator.resume(0, Kept(*place, found.register, True, 1))
     assert legislator.top == found.top
+
+    entry = Entry(Position(found.top.government, found.top.entry + 1), found.top, 1 << 40, b"new")
+    file.write([Change(1, None, (entry,), entry.position, None, found.promised)])
+    file.close()
+    file = CitizenFile(file.path)
+    assert file.damage() is None
+    assert file.read() == found._replace(entries=(*found.entries, entry), register=None)
 
 
 def test_there_are_backups_of_every_format() -> None:
@@ -105,7 +113,11 @@ def test_an_archive_is_read_whole(path: Path) -> None:
 
 
 @pytest.mark.filterwarnings("ignore::paxos_ray.SharedDisk", "ignore::paxos_ray.FewCitizens")
-def test_an_island_with_a_users_class_goes_on(name: str, tmp_path: Path) -> None:
-    shutil.copytree(FOLDERS[-1] / "bank", tmp_path / name)
+@pytest.mark.parametrize("folder", FOLDERS, ids=lambda folder: folder.name)
+def test_an_island_with_a_users_class_goes_on(folder: Path, name: str, tmp_path: Path) -> None:
+    shutil.copytree(folder / "bank", tmp_path / name)
     island = paxos_ray.launch(name, 1, storage=tmp_path)
     assert island.get("inventory").left("rope") == 2  # type: ignore[attr-defined]
+    if folder.name != "storage-1":
+        with island.log(Position(1, 0), timeout_s=60) as log:
+            assert next(log).position == Position(1, 1), "it was before the checkpoint"

@@ -33,6 +33,7 @@ def test_it_has_what_a_simulated_disk_has(
     then."""
     files: dict[int, CitizenFile] = {}
     disks: list[Contents] = []
+    unwritten: dict[int, list[Change]] = {}
     write, save = Contents.write, Contents.save
     compared = 0
 
@@ -55,13 +56,20 @@ def test_it_has_what_a_simulated_disk_has(
         assert head.top == contents.entries[-1].position
         assert head.governments[0] == file.read().government
 
+    def flush(contents: Contents) -> None:
+        if changes := unwritten.pop(id(contents), None):
+            of(contents).write(changes)
+
     def write_both(self: Contents, change: Change) -> None:
         write(self, change)
-        of(self).write([change])
+        unwritten.setdefault(id(self), []).append(change)
+        if change.number % 3 == 0 or change.number % 5 == 0:
+            flush(self)
         if self.entries and change.number % 5 == 0:
             compare(self)
 
     def save_both(self: Contents, reflected: Position, checkpoint: Any, minimum: Position) -> None:
+        flush(self)
         save(self, reflected, checkpoint, minimum)
         number = of(self).begin_checkpoint()
         of(self).add_piece(number, 0, repr(checkpoint).encode())

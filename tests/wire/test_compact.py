@@ -10,7 +10,6 @@ from paxos_ray.core import Entry, Position, messages
 from paxos_ray.core.messages import Denied
 from paxos_ray.core.position import Ballot
 from paxos_ray.wire.codec import VERSION, seal, unseal
-from paxos_ray.wire.compact import flattened
 from paxos_ray.wire.errors import WrongSecret
 from paxos_ray.wire.messages import Answer, Bundle, Call, Result, Turn
 from tests.released.test_messages import BALLOT, ENTRY, GOVERNMENT, HEAD, MINIMUM, REPORT, TOP
@@ -33,6 +32,7 @@ OTHERS: list[Any] = [
     messages.Write(*HEAD, (Entry(Position(8, 0), TOP, 1000, GOVERNMENT),)),
     messages.Refused(Ballot(9, "c"), TOP, REPORT),
     TURN._replace(government=GOVERNMENT),
+    TURN._replace(disk_full=True),
     TURN._replace(results=(Result(1, "refused", WrongSecret("no")),)),
     [Call(1, "embark", GOVERNMENT.citizens["a"])],
     [1],
@@ -43,7 +43,7 @@ OTHERS: list[Any] = [
 
 @pytest.mark.parametrize("message", COMPACT, ids=lambda message: type(message).__name__)
 def test_a_compact_message_is_read_as_it_was_written(message: Any) -> None:
-    assert flattened(message) is not None
+    assert seal(message, version=VERSION)[1] == VERSION | 0x80
     read = unseal(seal(message, version=VERSION))
     assert read == message
     assert _types(read) == _types(message), "a plain tuple equals a position"
@@ -51,7 +51,7 @@ def test_a_compact_message_is_read_as_it_was_written(message: Any) -> None:
 
 @pytest.mark.parametrize("message", OTHERS, ids=lambda message: type(message).__name__)
 def test_an_unusual_message_has_the_common_form(message: Any) -> None:
-    assert flattened(message) is None
+    assert seal(message, version=VERSION)[1] == VERSION
     assert repr(unseal(seal(message, version=VERSION))) == repr(message)
 
 

@@ -1,0 +1,70 @@
+"""The latest entries and events of a citizen as plain values. They are stored with its state, so
+that log streams and watches continue after a restart. `docs/storage-format.md` has the format."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Any
+
+from paxos_ray.core import Entry, Position
+from paxos_ray.machines.context import Event
+from paxos_ray.machines.ring import Group, Losses
+from paxos_ray.serving.applied_log import AppliedLog
+from paxos_ray.wire.messages import Record
+
+_ROWS = 500
+"""The most rows in a part. No other thread runs while one is pickled."""
+
+Part = tuple[Any, ...]
+
+
+def copy_history(log: AppliedLog) -> Iterator[Part]:
+    """The parts of the present history. The caller must hold the citizen's lock for this call, but
+    not while it iterates."""
+    ring = log.board.ring
+    return _parts(log.tail.earliest, log.tail.records(), ring.losses(), ring.groups())
+
+
+def _parts(
+    earliest: Position, records: Sequence[Record], losses: Losses, groups: Sequence[Group]
+) -> Iterator[Part]:
+    lost = {name: tuple(position) for name, position in losses.by_object.items()}
+    yield "history", tuple(earliest), tuple(losses.earliest), tuple(losses.others), lost
+    for at in range(0, len(records), _ROWS):
+        yield "entries", [record.position + record[1:] for record in records[at : at + _ROWS]]
+    for at in range(0, len(groups), _ROWS):
+        yield "events", [_row_of(group) for group in groups[at : at + _ROWS]]
+
+
+def _row_of(group: Group) -> Part:
+    events = [(event.index, event.key, event.value) for event in group.events]
+    return *group.position, group.object, events, group.weight, group.gap
+
+
+def _group_of(row: Part) -> Group:
+    government, entry, name, plain, weight, gap = row
+    position = Position(government, entry)
+    events = tuple(Event(position, index, name, key, value) for index, key, value in plain)
+    return Group(position, name, events, weight, gap)
+
+
+def restore_history(log: AppliedLog, parts: Iterable[Part]) -> None:
+    """Take the history that was copied together with the present state of `log`, which has no
+    readers yet. Without parts, nothing changes."""
+    rest = iter(parts)
+    head = next(rest, None)
+    if head is None:
+        return
+    previous, earliest, others = (Position(*each) for each in head[1:4])
+    lost = {name: Position(*each) for name, each in head[4].items()}
+    groups: list[Group] = []
+    log.tail.restart(previous)
+    for kind, rows in rest:
+        if kind == "events":
+            groups += map(_group_of, rows)
+            continue
+        for government, entry, stamp, body, fresh, replies in rows:
+            position = Position(government, entry)
+            log.tail.append(Entry(position, previous, stamp, body), fresh, replies)
+            previous = position
+    log.board.ring.refill(Losses(earliest, others, lost), groups)

@@ -1,0 +1,71 @@
+"""The SQL statements that bring the log and the votes in a citizen's file up to date.
+
+Most writes add one entry, and commit the one before. A row of an entry also says how far the log is
+committed, so that such a write is one statement, and changes one page.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any
+
+from paxos_ray.core.log import Entry
+from paxos_ray.core.position import Ballot
+from paxos_ray.storage.journal import Change
+from paxos_ray.storage.rows import row_of
+from paxos_ray.wire.codec import VERSION, seal
+
+Statement = tuple[str, tuple[Any, ...]]
+"""The text of a statement, and the values of its parameters."""
+
+_INSERT = "INSERT INTO entry VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?)"
+
+
+class LogEdits:
+    """Follows one file. `committed` is the place of its last committed entry, and `accepted` are
+    the entries after that."""
+
+    def __init__(self, committed: int = 0, accepted: tuple[Entry, ...] = ()) -> None:
+        self.committed = committed
+        self._accepted = accepted
+        self._promised: Ballot | None = None  # as they were written last
+        self._ballot: Ballot | None = None
+
+    def transaction(self, changes: Sequence[Change]) -> list[Statement]:
+        """The statements that write one or more changes, all or nothing."""
+        made: list[Statement] = []
+        for change in changes:
+            inserted = self._entries(change, made)
+        if not inserted:
+            made.append(("UPDATE vote SET committed = ?", (self.committed,)))
+        promised, register = changes[-1].promised, changes[-1].register
+        if promised != self._promised:
+            self._promised = promised
+            made.append(("UPDATE vote SET promised_number = ?, promised_id = ?", promised))
+        if register is not None and register.ballot != self._ballot:
+            self._ballot = register.ballot
+            made.append(("UPDATE vote SET ballot_number = ?, ballot_id = ?", register.ballot))
+        return made if len(made) == 1 else [("BEGIN", ()), *made, ("COMMIT", ())]
+
+    def _entries(self, change: Change, made: list[Statement]) -> bool:
+        """Add the statements for the entries of a change. Returns whether the last row is new."""
+        start, committed, known = change.start, tuple(change.committed), self._accepted
+        if start is not None:
+            made += ("DELETE FROM entry", ()), ("DELETE FROM checkpoint", ())
+            known = ()
+        elif self.committed == 0 and committed:
+            start = committed[0].body
+        if start is not None:
+            made.append(("UPDATE vote SET start = ?", (seal(start, version=VERSION),)))
+        self._accepted = () if change.register is None else change.register.entries
+        entries, same = committed + self._accepted, 0
+        while same < len(known) and same < len(entries) and known[same] is entries[same]:
+            same += 1
+        place = self.committed + same
+        if same < len(known):
+            made.append(("DELETE FROM entry WHERE place > ?", (place,)))
+        self.committed += len(committed)
+        for entry in entries[same:]:
+            place += 1
+            made.append((_INSERT, (place, *row_of(entry), self.committed)))
+        return same < len(entries)

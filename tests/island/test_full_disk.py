@@ -1,0 +1,47 @@
+"""A stored island keeps its majority while its disks are full, and goes on when there is room."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from paxos_ray import StorageError, TimedOut, launch, restore
+from tests.support.soon import SOON_S, await_status
+
+
+@pytest.fixture
+def disk(tmp_path: Path) -> Iterator[Path]:
+    """A filesystem of 100 MiB."""
+    mount = ["mount", "-t", "tmpfs", "-o", "size=100M", "none", str(tmp_path)]
+    if subprocess.run(mount, capture_output=True, check=False).returncode:
+        assert os.environ.get("PAXOS_RAY_NAMESPACES") != "must"
+        pytest.skip("only root can mount a filesystem")
+    yield tmp_path
+    subprocess.run(["umount", "--lazy", str(tmp_path)], check=True)
+
+
+@pytest.mark.filterwarnings("ignore::paxos_ray.SharedDisk")
+def test_writes_wait_for_room_and_reads_go_on(disk: Path, name: str) -> None:
+    island = launch(name, storage=disk, storage_sync=False)
+    shelf, pids = island.map("shelf"), {each.pid for each in island.status().citizens}
+    shelf.put("small", 1)
+    backup = island.backup(disk / "backup").url
+    (disk / "other").write_bytes(bytes(92 << 20))
+    await_status(island, lambda status: any("more room" in each for each in status.underway))
+    puts = [shelf.put.remote(str(key), os.urandom(500_000)) for key in range(8)]  # would not fit
+    with pytest.raises(TimedOut):
+        puts[0].result(0.5)
+    assert shelf.get("small", timeout_s=SOON_S) == 1
+    with pytest.raises(StorageError, match="the disk is full"):
+        restore(f"{name}-copy", backup, storage=disk, storage_sync=False)
+    assert not list((disk / f"{name}-copy").iterdir())
+
+    (disk / "other").unlink()
+    puts[-1].result(SOON_S)
+    status = island.settled(SOON_S)
+    assert {each.pid for each in status.citizens} == pids
+    assert not status.underway

@@ -1,0 +1,55 @@
+"""After a restart, a citizen has the entries and events that it had at its checkpoint."""
+
+from __future__ import annotations
+
+import pickle
+
+import pytest
+
+from paxos_ray.core import Entry, Position
+from paxos_ray.machines import Replica
+from paxos_ray.machines.context import MISSED, Event
+from paxos_ray.machines.replica import Applied
+from paxos_ray.serving.applied_log import AppliedLog
+from paxos_ray.serving.event_feed import EventFeed
+from paxos_ray.serving.history import copy_history, restore_history
+from paxos_ray.serving.log_tail import LogTail
+
+LAST = 1_200
+
+
+def begun(limit: int, at: int) -> AppliedLog:
+    log = AppliedLog(Replica(), LogTail(limit), EventFeed(limit), lambda: None)
+    log.replica.applied = Position(1, at)
+    log.restart()
+    return log
+
+
+def go_on(log: AppliedLog, numbers: range) -> AppliedLog:
+    for number in numbers:
+        position = Position(1, number)
+        value = MISSED if number == LAST - 9 else ("put", number)
+        event = Event(position, 0, "early" if number < 5 else "ab"[number % 2], "key", value)
+        entry = Entry(position, Position(1, number - 1), number, b"body")
+        log.note(entry, Applied(position, [], 1, [event]))
+    return log
+
+
+def answers(log: AppliedLog) -> list[object]:
+    places = [Position(1, number) for number in (0, 4, 700, LAST - 10, LAST - 3, LAST)]
+    ring, names = log.board.ring, ("early", "a", "b", "silent")
+    return [
+        (ring.earliest, ring.weight, log.tail.weight),
+        [log.tail.after(since, LAST, 1 << 30) for since in places],
+        [ring.sight(since, name).pick(None, 1 << 30) for since in places for name in names],
+    ]
+
+
+@pytest.mark.parametrize(("before", "after"), [(10**7, 10**7), (9_000, 9_000), (10**7, 9_000)])
+def test_readers_get_the_same_answers_within_the_present_limits(before: int, after: int) -> None:
+    earlier, later = range(1, LAST + 1), range(LAST + 1, LAST + 3)
+    old, new = go_on(begun(before, 0), earlier), begun(after, LAST)
+    parts = copy_history(old)
+    go_on(old, later)  # while the checkpoint is being written
+    restore_history(new, pickle.loads(pickle.dumps(list(parts))))
+    assert answers(go_on(new, later)) == answers(go_on(go_on(begun(after, 0), earlier), later))

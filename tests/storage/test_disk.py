@@ -1,0 +1,89 @@
+"""When a citizen stores its state, and what it does without room for that."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from paxos_ray.core import Legislator
+from paxos_ray.storage import disk as module
+from paxos_ray.storage.disk import LEAST_BYTES, PIECE, Disk, NoRoom
+from paxos_ray.storage.file import CitizenFile
+from tests.storage.test_file import OWNER
+from tests.support.soon import until
+
+
+class Stored:
+    """The only citizen of an island, with its disk."""
+
+    def __init__(self, folder: Path) -> None:
+        self.failures: list[Exception] = []
+        self.disk = Disk(CitizenFile(folder / "a.citizen", OWNER, False), self.failures.append)
+        self.legislator = Legislator("a")
+        self.legislator.bootstrap(0, "republic", {})
+        self.disk.follow(self.legislator)
+
+    def write(self, size: int, entries: int = 1) -> None:
+        for _ in range(entries):
+            self.legislator.enqueue(0, "republic", bytes(size))
+            self.disk.follow(self.legislator)
+        self.disk.flush()
+
+    def save(self, state: int, history: int = 0) -> None:
+        draft, top = self.disk.begin(), self.legislator.log.top
+        draft.write(bytes(state))
+        draft.end_state()
+        draft.write(bytes(history))
+        assert self.disk.adopt(draft, top, top)
+
+
+def test_a_checkpoint_is_due_when_the_log_outweighs_the_state(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(module, "REST_S", 0)
+    monkeypatch.setattr(module, "RESTS", 0)
+    stored = Stored(tmp_path)
+    stored.write(10, entries=3_000)
+    assert stored.disk.is_due, "each entry takes time to apply, however short it is"
+    stored.save(2 * LEAST_BYTES, history=9 * LEAST_BYTES)
+    stored.write(LEAST_BYTES)
+    assert not stored.disk.is_due
+    stored.write(LEAST_BYTES)
+    assert stored.disk.is_due
+
+
+def test_checkpoints_have_pauses_unless_the_log_is_long(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(module, "REST_S", 3_600)
+    monkeypatch.setattr(module, "MOST_BYTES", 2 * LEAST_BYTES)
+    stored = Stored(tmp_path)
+    stored.save(10)
+    stored.write(LEAST_BYTES)
+    assert not stored.disk.is_due
+    stored.write(LEAST_BYTES)
+    assert stored.disk.is_due
+
+
+def test_a_checkpoint_without_room_is_given_up(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    stored = Stored(tmp_path)
+    stored.save(10)
+    stored.write(LEAST_BYTES)
+    disk, draft = stored.disk, stored.disk.begin()
+    draft.write(bytes(2 * PIECE))
+    monkeypatch.setattr("shutil.disk_usage", lambda _: (1 << 40, 1 << 40, 0))
+    with pytest.raises(NoRoom):
+        draft.write(bytes(PIECE))
+    until(lambda: disk.full and not disk._littered)
+    stored.write(10)
+    with disk._writing:
+        assert disk.file.unused_bytes() > PIECE, "its pieces are deleted"
+        assert b"".join(disk.file.pieces()) == bytes(10)
+    assert not stored.failures
+    disk._rests_until = 0
+    assert not disk.is_due
+    monkeypatch.undo()
+    until(lambda: disk.is_due and not disk.full)
