@@ -163,6 +163,16 @@ def failover(json: Json = None, faults: int = 10, loaded: bool = False) -> None:
 
 
 @app.command()
+def calm(json: Json = None, minutes: float = 10.0, busy: int = 8) -> None:
+    """An island without faults: its processor time when idle, and its elections while `--busy`
+    other processes compute for `--minutes`."""
+    from benchmarks.calm import measure
+
+    console = Console(file=sys.stdout)  # still prints while the output of Ray is hidden
+    _finish(measure(console, minutes, busy), console, json)
+
+
+@app.command()
 def trips(json: Json = None, increments: int = 300) -> None:
     """One increment in a cluster whose nodes are a millisecond apart, compared with round trips.
 

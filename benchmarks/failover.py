@@ -8,23 +8,25 @@ from __future__ import annotations
 
 import os
 import signal
-import subprocess
-import sys
 import threading
 import time
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable
 
 from rich.console import Console
 
 import paxos_ray
+from benchmarks.calm import spinning
 from benchmarks.report import Report
+from paxos_ray.coordinator.failure_detector import WINDOW_S
+from paxos_ray.coordinator.locality import AT_ONCE
+from paxos_ray.coordinator.standby import STAYS_S
 from tests.cluster import work
 from tests.cluster.client import Client
 from tests.cluster.nodes import HEAD, Cluster
 
 NODES = 5
 CITIZENS = 3
+EACH = AT_ONCE - 1  # faults of one island: after more, its leader returns to the coordinator late
 AFTER = 25  # how many increments must be acknowledged after the fault
 PATIENCE_S = 60.0
 NAME = "benchmark"
@@ -62,21 +64,28 @@ def pause_ms(fault: float) -> float:
 def measure(console: Console, faults: int, loaded: bool) -> Report:
     """Measure the pauses of this many `faults` of each kind. With `loaded`, all CPUs are busy."""
     report = Report()
-    with Cluster.up(NODES) as cluster, _busy(loaded):
+    with Cluster.up(NODES) as cluster, spinning((os.cpu_count() or 1) if loaded else 0):
         user = cluster.client(HEAD)
-        user.call(work.launch, NAME, CITIZENS)
+        governments = 0
         for kind, break_it in (
             ("killed", _kill),
             ("frozen", _freeze),
             ("cut", _cut),
         ):
-            pauses = []
-            for fault in range(faults):
-                pauses.append(_pause(cluster, user, break_it))
-                told = f"{kind}: {fault + 1} of {faults}: {pauses[-1]:.0f} ms"
-                console.print(told, highlight=False)
+            pauses: list[float] = []
+            while len(pauses) < faults:
+                user.call(work.launch, NAME, CITIZENS)
+                user.call(begin)
+                user.call(pause_ms, time.monotonic())  # now the client looks for the deputy
+                time.sleep(0 if break_it is _kill else 2 * WINDOW_S)  # silence is judged by these
+                for _ in range(min(EACH, faults - len(pauses))):
+                    pauses.append(_pause(cluster, user, break_it))
+                    told = f"{kind}: {len(pauses)} of {faults}: {pauses[-1]:.0f} ms"
+                    console.print(told, highlight=False)
+                governments += len(user.call(work.status, NAME).governments)
+                user.call(work.shutdown, NAME)
             report.figures[f"failover.{kind}_ms"] = pauses
-        report.details["failover.governments"] = len(user.call(work.status, NAME).governments)
+        report.details["failover.governments"] = governments
     return report
 
 
@@ -86,7 +95,7 @@ def _pause(
     cluster.restore()
     user.call(work.await_status, NAME, work.is_near)
     user.call(begin)
-    time.sleep(0.5)
+    time.sleep(STAYS_S + 2 if break_it is _cut else 0.5)  # until the deputy is idle again
     mend = break_it(cluster, user)
     fault = time.monotonic()
     try:
@@ -118,16 +127,3 @@ def _cut(cluster: Cluster, user: Client) -> Callable[[], None]:
     assert status.leader is not None
     cluster.network.cut(work.host_of(status, status.leader.id))
     return cluster.network.heal
-
-
-@contextmanager
-def _busy(loaded: bool) -> Iterator[None]:
-    """If `loaded`, keep all CPUs busy, with one process for each."""
-    command = [sys.executable, "-c", "while True: pass"]
-    spinning = [subprocess.Popen(command) for _ in range((os.cpu_count() or 1) if loaded else 0)]
-    try:
-        yield
-    finally:
-        for process in spinning:
-            process.kill()
-            process.wait()

@@ -73,10 +73,12 @@ TARGETS = {
             "metrics.pipelined_over_none", "pipelined, with metrics ÷ without", "×", 0.98, False
         ),
         Target("archive.pipelined_over_none", "pipelined, archived ÷ not", "×", 0.8, False),
+        Target("calm.idle_percent", "an idle island of three, of one core", "%", 2, True),
+        Target("calm.elections", "elections on a busy machine", "", 0, True),
         Target("trips.beyond_two_ms", "one increment − two round trips", "ms", 1, True),
         Target("failover.killed_ms", "leader's process killed → pause, median", "ms", 150, True),
         Target("failover.frozen_ms", "leader's process frozen, the same", "ms", 250, True),
-        Target("failover.cut_ms", "node of leader and coordinator cut off", "ms", 1_000, True),
+        Target("failover.cut_ms", "node of leader and coordinator cut off", "ms", 250, True),
     )
 }
 

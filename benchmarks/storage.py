@@ -20,14 +20,22 @@ from rich.console import Console
 
 import paxos_ray
 from benchmarks import bare_chain
+from benchmarks.calm import pids_of
 from benchmarks.counters import CITIZENS, INCREMENTS, Till, local_ray, p50_ms, rate
 from benchmarks.peers.etcd import Etcd
 from benchmarks.report import Report
+from paxos_ray.transport.ray_calls import actors_of
 
 VALUE = 1 << 20
 """The size of the values in a large state, in bytes."""
 
-RESTARTS = 3
+WARM = 1_000
+"""So many writes are not counted. In a new file they take longer, while its journal still grows."""
+
+DELETING_S = 10.0
+"""How long waits are still measured after a checkpoint, while what it replaces is deleted."""
+
+RESTARTS = 5
 
 
 def measure(console: Console, trials: int, size_mb: int) -> Report:
@@ -67,6 +75,10 @@ def _compare(
         if shutil.which("etcd") and find_spec("grpc"):
             etcd = Etcd(stack, folder)
             calls["etcd"] = lambda: etcd.waits_ms(1)
+            etcd.waits_ms(WARM)
+        for call in (plain, *(till.increment for till in tills.values())):
+            for _ in range(WARM):
+                call()
         rows: list[dict[str, float]] = []
         for trial in range(trials + 1):  # the first one is not counted
             console.print(f"storage: trial {trial} of {trials}", highlight=False)
@@ -106,14 +118,13 @@ def _restart_s(island: paxos_ray.Island) -> float:
     is acknowledged."""
     counter = island.counter("restarts")
     counter.increment(1)
-    status = island.status()
-    pids = [status.coordinator.pid, *(each.pid for each in status.citizens if each.pid)]
-    for pid in pids:
+    for pid in pids_of(actors_of(island.name, "").values()):
         os.kill(pid, signal.SIGKILL)  # workers of the Ray that was started here
     killed = perf_counter()
     counter.increment(1, timeout_s=600)
     took_s = perf_counter() - killed
     island.settled(timeout_s=600)
+    sleep(2)  # the deputy may be the last to start
     return took_s
 
 
@@ -134,11 +145,17 @@ def _fill(report: Report, island: paxos_ray.Island, size_mb: int, console: Conso
         if number % 100 == 0:
             console.print(f"storage: {number} of {size_mb} MB", highlight=False)
         large.put(str(number), os.urandom(VALUE))
+    filled = max(each.applied for each in island.status().citizens if each.applied)
+    console.print("storage: until each citizen has stored all of it", highlight=False)
     beside = threading.Thread(target=count)
     beside.start()
-    for _ in range(max(80, size_mb // 8)):  # until each has made another checkpoint
-        large.put("last", os.urandom(VALUE))
-    sleep(5)
-    done.set()
-    beside.join()
+    try:
+        while not all(c.checkpoint and c.checkpoint >= filled for c in island.status().citizens):
+            for _ in range(10):
+                large.put("last", os.urandom(VALUE))
+        sleep(DELETING_S)
+    finally:
+        done.set()
+        beside.join()
     report.figures["storage.checkpoint_pause_ms"] = 1e3 * max(waits)
+    report.details["storage.checkpoint_longest_waits_ms"] = [1e3 * s for s in sorted(waits)[-5:]]

@@ -1,0 +1,102 @@
+"""An island without faults: what it costs while nobody calls it, and whether a busy machine or a
+long method makes it elect another leader."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+import time
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any
+
+import ray
+from rich.console import Console
+
+import paxos_ray
+from benchmarks.bare_chain import Plain
+from benchmarks.counters import CITIZENS, Till, local_ray
+from benchmarks.report import Report
+from paxos_ray.transport.ray_calls import actors_of
+
+NAME = "calm"
+STARTED_S = 8.0  # until the deputy runs, too
+IDLE_S = 25.0
+LONG_CALLS = 3
+
+
+@paxos_ray.replicated
+class Slow:
+    """An object with a method that takes long."""
+
+    def compute(self) -> None:
+        """Keep the processor busy for a second."""
+        until = time.thread_time() + 1
+        while time.thread_time() < until:
+            pass
+
+
+def measure(console: Console, minutes: float, busy: int) -> Report:
+    """Measure an idle island. Then call it for `minutes`, beside `busy` processes that compute."""
+    with local_ray():
+        island = paxos_ray.launch(NAME, CITIZENS, progress=False)
+        try:
+            report = _idle(console)
+            till, slow = Till(island), paxos_ray.typed(island.deploy("slow", Slow))
+            before = len(island.status().governments)
+            for _ in range(LONG_CALLS):
+                slow.compute()
+            console.print(f"calm: {busy} busy processes for {minutes:g} min", highlight=False)
+            with spinning(busy):
+                until = time.monotonic() + 60 * minutes
+                while time.monotonic() < until:
+                    till.increment()
+                    time.sleep(0.01)
+            report.figures["calm.elections"] = len(island.status().governments) - before
+            report.details["calm.increments"] = till.expected
+            return report
+        finally:
+            island.shutdown()
+
+
+def _idle(console: Console) -> Report:
+    """Compare the actors of the island with as many plain ones, at the same time."""
+    time.sleep(STARTED_S)
+    own = list(actors_of(NAME, "").values())
+    actor: Any = ray.remote(num_cpus=0)
+    plain = [actor(Plain).remote() for _ in own]
+    pids = [pids_of(own), pids_of(plain)]
+    console.print(f"calm: {len(own)} actors idle for {IDLE_S:g} s", highlight=False)
+    before = [_processor_s(each) for each in pids]
+    time.sleep(IDLE_S)
+    ours, theirs = (
+        100 * (_processor_s(each) - used_s) / IDLE_S
+        for each, used_s in zip(pids, before, strict=True)
+    )
+    details: Any = {"calm.plain_idle_percent": theirs, "calm.idle_over_plain": ours / theirs}
+    return Report({"calm.idle_percent": ours}, details)
+
+
+def pids_of(actors: Iterable[Any]) -> list[int]:
+    """The process ids of these actors."""
+    return list(ray.get([actor.__ray_call__.remote(lambda _: os.getpid()) for actor in actors]))
+
+
+def _processor_s(pids: Iterable[int]) -> float:
+    """The processor time that these processes have used, in seconds."""
+    fields = [Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split() for pid in pids]
+    return sum(int(each[11]) + int(each[12]) for each in fields) / os.sysconf("SC_CLK_TCK")
+
+
+@contextmanager
+def spinning(count: int) -> Iterator[None]:
+    """A context in which `count` processes compute all the time."""
+    processes = [subprocess.Popen([sys.executable, "-c", "while True: pass"]) for _ in range(count)]
+    try:
+        yield
+    finally:
+        for process in processes:
+            process.kill()
+            process.wait()
