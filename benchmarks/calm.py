@@ -48,6 +48,7 @@ def measure(console: Console, minutes: float, busy: int) -> Report:
             before = len(island.status().governments)
             for _ in range(LONG_CALLS):
                 slow.compute()
+            island.settled()  # the other citizens compute later than the leader
             console.print(f"calm: {busy} busy processes for {minutes:g} min", highlight=False)
             with spinning(busy):
                 until = time.monotonic() + 60 * minutes
