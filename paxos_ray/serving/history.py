@@ -1,5 +1,5 @@
 """The latest entries and events of a citizen as plain values. They are stored with its state, so
-that log streams and watches continue after a restart. `docs/storage-format.md` has the format."""
+that log streams and watches continue after a restart."""
 
 from __future__ import annotations
 
