@@ -77,7 +77,7 @@ def measure(console: Console, faults: int, loaded: bool) -> Report:
                 user.call(work.launch, NAME, CITIZENS)
                 user.call(begin)
                 user.call(pause_ms, time.monotonic())  # now the client looks for the deputy
-                time.sleep(0 if break_it is _kill else 2 * WINDOW_S)  # silence is judged by these
+                time.sleep(0 if break_it is _kill else 2 * WINDOW_S)  # see `AnswerTimes`
                 for _ in range(min(EACH, faults - len(pauses))):
                     pauses.append(_pause(cluster, user, break_it))
                     told = f"{kind}: {len(pauses)} of {faults}: {pauses[-1]:.0f} ms"

@@ -84,10 +84,10 @@ class Disk:
         self._writing = threading.Lock()
         self._wake = threading.Event()
         self._since = 0  # weight of the log since the last checkpoint
-        self._size = 0  # of the state in the last checkpoint
+        self._size = 0  # the weight of the log that justifies another checkpoint
         self._rests_until = 0.0
         self._needs = 0  # the room that the next checkpoint is expected to take
-        self._fits = True
+        self._fits = True  # whether there is that much room
         self._drafts: WeakSet[CheckpointWriter] = WeakSet()  # checkpoints that are being written
         self._littered = True  # whether there may be pieces and entries that nobody needs
         threading.Thread(target=self._keep, name="disk", daemon=True).start()
