@@ -7,6 +7,7 @@ import pickle
 import threading
 import time
 from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from typing import Any
 
 import pytest
@@ -20,6 +21,7 @@ from paxos_ray import (
     TimedOut,
     testing,
 )
+from paxos_ray.client.event_loop import shared_loop
 from tests.machines.users import Reminders
 from tests.support.soon import until
 from tests.testing.both import LIMIT_S, PROGRAMS
@@ -216,22 +218,67 @@ def test_time_passes_though_something_is_always_due(island: testing.LocalIsland)
     assert 5 < len({stamp for _, stamp in clocks.told()}) < 20
 
 
-def test_an_item_that_nobody_got_had_no_attempt(island: testing.LocalIsland) -> None:
-    jobs = island.queue("jobs", attempts=1)
+async def _in_line(jobs: paxos_ray.Queue) -> asyncio.Task[Any]:
+    """A task that waits for an item, and whose request was answered."""
+    waiting = asyncio.create_task(jobs.take_async())
+    while not await jobs.waiters.remote():
+        pass
+    return waiting
+
+
+async def _give_up(waiting: asyncio.Task[Any]) -> None:
+    waiting.cancel()
+    with pytest.raises(asyncio.CancelledError):
+        await waiting
+
+
+def test_a_request_in_line_is_withdrawn_before_the_next_call(island: testing.LocalIsland) -> None:
+    jobs = island.queue("jobs")
 
     async def give_up() -> None:
         for number in range(20):
-            with pytest.raises(TimeoutError):
-                await asyncio.wait_for(jobs.take_async(), 0.01)
-            await jobs.put_async(number)  # after the request was withdrawn
-            assert await jobs.clear.remote() == 1
-        waiting = asyncio.create_task(jobs.take_async())
-        while not await jobs.waiters.remote():  # noqa: ASYNC110 - it waits for the island
-            await asyncio.sleep(0.001)
-        jobs.put("late")  # the task does not learn that it has this one
-        waiting.cancel()
+            waiting = await _in_line(jobs)
+            with _client_stands_still():
+                await _give_up(waiting)
+                jobs.offer.remote(number)
+                cleared = jobs.clear.remote()
+            assert await cleared == 1
 
     asyncio.run(give_up())
+
+
+@contextmanager
+def _client_stands_still() -> Iterator[None]:
+    """Meanwhile calls are neither sent nor answered, as on a busy machine."""
+    stands, goes_on = threading.Event(), threading.Event()
+    shared_loop().call_soon_threadsafe(lambda: (stands.set(), goes_on.wait(LIMIT_S)))
+    assert stands.wait(LIMIT_S)
+    try:
+        yield
+    finally:
+        goes_on.set()
+
+
+@pytest.mark.parametrize("answered", [True, False])
+def test_an_item_that_nobody_got_had_no_attempt(
+    island: testing.LocalIsland, answered: bool
+) -> None:
+    jobs = island.queue("jobs", attempts=1)
+
+    async def give_up_too_late() -> None:
+        waiting = await _in_line(jobs)
+        jobs.put("late")  # the task does not learn that it has this one
+        await _give_up(waiting)
+
+    async def give_up_unanswered() -> None:
+        with _client_stands_still():
+            waiting = asyncio.create_task(jobs.take_async())
+            await asyncio.sleep(0)
+            await _give_up(waiting)
+            put = jobs.offer.remote("late")  # before the request can be withdrawn
+        await put
+
+    asyncio.run(give_up_too_late() if answered else give_up_unanswered())
     until(lambda: jobs.taken() == 0)
     assert jobs.dead() == []
     taken = jobs.take(timeout_s=LIMIT_S)
