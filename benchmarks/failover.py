@@ -28,6 +28,7 @@ NODES = 5
 CITIZENS = 3
 EACH = AT_ONCE - 1  # faults of one island: after more, its leader returns to the coordinator late
 AFTER = 25  # how many increments must be acknowledged after the fault
+FROZEN_S = 1.0  # a leader that is back sooner counts as slow, and the next one gets more time
 PATIENCE_S = 60.0
 NAME = "benchmark"
 
@@ -119,7 +120,12 @@ def _kill(cluster: Cluster, user: Client) -> Callable[[], None]:
 def _freeze(cluster: Cluster, user: Client) -> Callable[[], None]:
     pid = _leader(user).pid or 0
     os.kill(pid, signal.SIGSTOP)
-    return lambda: os.kill(pid, signal.SIGCONT)
+
+    def thaw() -> None:
+        time.sleep(FROZEN_S)
+        os.kill(pid, signal.SIGCONT)
+
+    return thaw
 
 
 def _cut(cluster: Cluster, user: Client) -> Callable[[], None]:

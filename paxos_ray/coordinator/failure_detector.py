@@ -88,8 +88,10 @@ class AnswerTimes:
         self._present = max(self._present, took_s)
 
     def look(self, members: Iterable[Member], now: float) -> None:
-        """Note how long the citizens took for the calls that have ended since the last look. One
-        that does not answer at all says nothing about the others."""
+        """Note how long the citizens took for the calls that have ended since the last look.
+
+        One that does not answer at all says nothing about the others. But one that is suspected,
+        and answers within the longest limits, was only slow: its silence counts as an answer."""
         if now >= self._ends:
             self._ends = now + WINDOW_S
             self._last, self._present = self._present, 0.0
@@ -97,7 +99,11 @@ class AnswerTimes:
         for member in members:
             began = min(member.calls.values(), default=now)
             before, took_s = self._seen.get(member.id, (began, 0.0))
-            if before != began and member.able:
+            if not member.able:
+                if member.id in self._seen and now - before < QUIET_S + PROBE_LIMIT_S:
+                    pending[member.id] = before, now - before
+                continue
+            if before != began:
                 self.note(took_s)
             if began != now:
                 pending[member.id] = began, now - began

@@ -57,6 +57,20 @@ def test_a_citizen_that_does_not_answer_is_no_measure_for_others(quiet: Scene) -
     assert quiet.look(at + 10.1) == LEAST_S
 
 
+@pytest.mark.parametrize(("away_s", "limit_s"), [(0.2, MOST_S), (0.5, MOST_S), (1.0, LEAST_S)])
+def test_a_citizen_that_was_only_slow_makes_the_limits_longer(
+    quiet: Scene, away_s: float, limit_s: float
+) -> None:
+    at = WINDOW_S + 1
+    quiet.first.calls["call"] = at
+    quiet.look(at + 0.15)
+    quiet.first.able = False
+    quiet.first.calls.clear()
+    assert quiet.look(at + away_s) == LEAST_S, "it may be gone"
+    quiet.first.able = True
+    assert quiet.look(at + away_s + 0.05) == limit_s
+
+
 def test_time_without_the_cpu_counts(quiet: Scene) -> None:
     quiet.times.note(10.0)
     assert quiet.look(WINDOW_S + 1) == MOST_S
