@@ -117,7 +117,7 @@ def send(call: Call[Any, Any], *arguments: Any) -> Steps[Response[Any]]:
             raise NotSent(f"{what}; the call was not made") from None
     limit_s = clock.answer_s()
     until = None if limit_s is None else time.monotonic() + limit_s
-    limited = call.options(timeout_s=limit_s)
+    limited = call if call.patience_s == limit_s else call.options(timeout_s=limit_s)
     try:
         response: Response[Any] = yield Step(limited.remote, limited.submit, arguments)
     except Overloaded as error:

@@ -274,6 +274,8 @@ def _packer_of(pickling: Any) -> Any:
 
         def reducer_override(self, value: Any) -> Any:
             """See `pickle.Pickler`. It is not called for plain values."""
+            if value is resolve:  # cloudpickle would come to the same result, but takes long
+                return NotImplemented
             if isinstance(value, type) and _travels(value):
                 known = self._known_classes is not None and value in self._known_classes
                 if self._known_classes is None:
