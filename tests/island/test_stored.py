@@ -14,6 +14,7 @@ import pytest
 
 from paxos_ray import (
     Island,
+    IslandStatus,
     MissingFiles,
     NameTaken,
     RecoveryRefused,
@@ -30,7 +31,7 @@ from paxos_ray.machines import Replica
 from paxos_ray.machines.blueprint import PYTHON
 from paxos_ray.storage.file import CitizenFile
 from tests.machines.users import Inventory
-from tests.support.soon import PAUSE_S, SOON_S, until
+from tests.support.soon import PAUSE_S, SOON_S, await_status, is_whole, until
 
 pytestmark = [
     pytest.mark.usefixtures("cluster"),
@@ -96,6 +97,22 @@ def test_nothing_is_lost_when_all_processes_end(
         assert next(entry for entry in log if entry.operations).operations[0].object == "prices"
     assert again.lock("till").holder() is None, "this program has shut it down, and let go"
     assert len(files(tmp_path, name)) == 3
+
+
+def test_a_leader_that_loses_its_file_is_replaced(name: str, tmp_path: Path) -> None:
+    island = launch(name, storage=tmp_path)
+    counter, leader = island.counter("visits"), island.settled(SOON_S).leader
+    assert leader is not None and leader.storage_file is not None
+    counter.increment(5)
+    Path(leader.storage_file).unlink()
+    assert counter.increment(1, timeout_s=SOON_S) == 6
+    await_status(island, lambda status: is_whole(status) and leader.id not in ids_of(status))
+    island.shutdown()
+    assert launch(name, storage=tmp_path).counter("visits").value() == 6
+
+
+def ids_of(status: IslandStatus) -> list[str]:
+    return [citizen.id for citizen in status.citizens]
 
 
 def test_files_that_are_lost_are_named_and_given_up_by_consent(name: str, tmp_path: Path) -> None:

@@ -10,6 +10,7 @@ from paxos_ray.core import Legislator
 from paxos_ray.storage import disk as module
 from paxos_ray.storage.disk import LEAST_BYTES, PIECE, Disk, NoRoom
 from paxos_ray.storage.file import CitizenFile
+from paxos_ray.wire.errors import StorageError
 from tests.storage.test_file import OWNER
 from tests.support.soon import until
 
@@ -87,3 +88,17 @@ def test_a_checkpoint_without_room_is_given_up(
     assert not disk.is_due
     monkeypatch.undo()
     until(lambda: disk.is_due and not disk.full)
+
+
+def test_a_failed_write_ends_the_citizen_without_a_reply(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(Disk, "_keep", lambda _: None)  # its thread would raise the error, too
+    stored = Stored(tmp_path)
+    stored.write(10)
+    top = stored.disk.top
+    stored.disk.file.path.unlink()
+    with pytest.raises(StorageError) as raised:
+        stored.write(10)
+    assert stored.failures == [raised.value]
+    assert stored.disk.top == top and not stored.disk.counts

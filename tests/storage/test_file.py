@@ -178,9 +178,12 @@ def test_content_that_has_changed_is_not_used(change: str, what: str, tmp_path: 
 def test_a_file_that_is_replaced_or_gone_takes_nothing_more(tmp_path: Path) -> None:
     path = tmp_path / "a.citizen"
     file = CitizenFile(path, OWNER)
+    legislator = Legislator("a")
+    legislator.bootstrap(0, "republic", {})
+    changes = [Journal().follow(legislator)]
     path.rename(tmp_path / "b.citizen")
     with pytest.raises(StorageError, match="No such file"):
-        file.write([])
+        file.write(changes)
     path.write_bytes(b"")
     with pytest.raises(StorageError, match="was replaced"):
-        file.write([])
+        file.write(changes)

@@ -1,0 +1,59 @@
+"""The rules for real files, which simulated disks do not have. Each is broken on purpose, and an
+ordinary test must notice that."""
+
+from __future__ import annotations
+
+import inspect
+
+import pytest
+
+from paxos_ray.storage import survey
+from paxos_ray.storage.disk import Disk
+from paxos_ray.storage.file import CitizenFile
+from tests.core.harness import plant
+from tests.storage import test_disk, test_file, test_survey
+
+BUGS = {
+    "two processes use one file": (
+        (CitizenFile, "_open", "locking_mode = EXCLUSIVE", "locking_mode = NORMAL"),
+        test_file.test_a_file_that_cannot_be_used_says_why,
+    ),
+    "a citizen writes to a file that was replaced": (
+        (CitizenFile, "write", "!= self._inode", "is None"),
+        test_file.test_a_file_that_is_replaced_or_gone_takes_nothing_more,
+    ),
+    "a citizen goes on after a failed write": (
+        (Disk, "_guarded", "self._failed(error)", "pass"),
+        test_disk.test_a_failed_write_ends_the_citizen_without_a_reply,
+    ),
+    "a file that was copied back has a vote": (
+        (survey, "_is_old_copy", "file.reach < top", "False"),
+        test_survey.test_a_file_that_was_copied_back_counts_as_missing,
+    ),
+    "an island starts with the files of a minority": (
+        (survey, "plan", "can_go_on(governments, there)", "True"),
+        test_survey.test_a_majority_of_the_voters_is_enough,
+    ),
+    "a restart overlooks a pending change": (
+        (survey, "plan", "can_go_on(governments, there)", "can_go_on(governments[:1], there)"),
+        test_survey.test_a_pending_change_needs_a_majority_of_its_own,
+    ),
+    "the island before a recovery starts again": (
+        (survey, "plan", "max(succession(", "min(succession("),
+        test_survey.test_citizens_that_were_removed_and_earlier_islands_are_stale,
+    ),
+    "a recovery counts before its state is stored": (
+        (survey, "_read", "_is_unfinished(head)", "False"),
+        test_survey.test_a_recovery_that_ended_before_it_had_stored_the_state_is_passed_over,
+    ),
+}
+
+
+@pytest.mark.parametrize("name", BUGS)
+def test_a_broken_rule_is_noticed(name, monkeypatch, request):
+    bug, test = BUGS[name]
+    plant(monkeypatch, *bug)
+    monkeypatch.setattr(test_survey, "plan", survey.plan)  # it was imported by name
+    fixtures = [request.getfixturevalue(each) for each in inspect.signature(test).parameters]
+    with pytest.raises((AssertionError, pytest.fail.Exception)):
+        test(*fixtures)
