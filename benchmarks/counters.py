@@ -10,9 +10,11 @@ import signal
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, redirect_stderr, redirect_stdout
+from functools import partial
 from secrets import token_bytes
 from statistics import median
 from tempfile import TemporaryDirectory
+from threading import Timer
 from time import perf_counter, sleep
 
 import ray
@@ -28,6 +30,7 @@ SAMPLES = 60  # calls of a kind in a trial
 PLAIN_CALLS = 5_000
 INCREMENTS = 50_000
 WHOLE_S = 120.0  # how long an island may take to replace lost citizens
+BUSY_S = 0.05  # how long increments go on before a process is killed
 PATIENCE_S = 60.0  # how long to wait for an answer
 
 
@@ -79,27 +82,22 @@ def measure(console: Console, trials: int, kills: int) -> Report:
             _use_ray(report, trials, console)
             _record(report, till, 3 * trials, console)
             _sign(report, till, trials, console)
-            _kill(report, "counters.failover_ms", island, till, leader_pid, kills, console)
-            coordinator = "counters.coordinator_failover_ms"
-            _kill(report, coordinator, island, till, coordinator_pid, kills, console)
+            leader = partial(failover_ms, island, till, leader_pid)
+            _kill(report, "counters.failover_ms", leader, kills, console)
+            coordinator = partial(longest_wait_ms, island, till, coordinator_pid)
+            _kill(report, "counters.coordinator_failover_ms", coordinator, kills, console)
             return report
         finally:
             island.shutdown()
 
 
 def _kill(
-    report: Report,
-    key: str,
-    island: paxos_ray.Island,
-    till: Till,
-    victim: Callable[[paxos_ray.Island], int],
-    kills: int,
-    console: Console,
+    report: Report, key: str, pause_ms: Callable[[], float], kills: int, console: Console
 ) -> None:
     pauses = []
     for kill in range(kills):
         console.print(f"{key}: {kill + 1} of {kills}", highlight=False)
-        pauses.append(failover_ms(island, till, victim))
+        pauses.append(pause_ms())
     report.figures[key] = pauses
 
 
@@ -266,6 +264,22 @@ def failover_ms(
     killed = perf_counter()
     till.increment()
     return 1e3 * (perf_counter() - killed)
+
+
+def longest_wait_ms(
+    island: paxos_ray.Island, till: Till, victim: Callable[[paxos_ray.Island], int]
+) -> float:
+    """Kill a process of a complete island while increments go on, so that it probably dies with a
+    message. Returns the longest time that an increment has taken, in ms."""
+    wait_until_whole(island)
+    killer = Timer(BUSY_S, os.kill, (victim(island), signal.SIGKILL))
+    longest_s, killed = 0.0, False
+    killer.start()
+    while not killed:
+        killed, began = not killer.is_alive(), perf_counter()
+        till.increment()
+        longest_s = max(longest_s, perf_counter() - began)
+    return 1e3 * longest_s
 
 
 def wait_until_whole(island: paxos_ray.Island) -> None:

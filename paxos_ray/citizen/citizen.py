@@ -205,7 +205,7 @@ class Citizen(Reporting, Copying, Retiring, Storing, Archiving, KeepingValues, E
         def work() -> Bundle | None:
             self._input(owner, calls)
             if carries:
-                return self._next(version)
+                return self._next(owner, version)
             self._apply()
             return None
 
@@ -229,7 +229,7 @@ class Citizen(Reporting, Copying, Retiring, Storing, Archiving, KeepingValues, E
                 self._apply()
             # A leader that has handed over tells its successor, which does not know it yet.
             handed = before is not legislator.government and self._handed_over(before)
-            return self._next() if handed or legislator.collapsed else None
+            return self._next(owner) if handed or legislator.collapsed else None
 
         self._settle()  # this citizen is one of those that must accept its entries
         return self._conclude(owner, known, work)
@@ -243,7 +243,7 @@ class Citizen(Reporting, Copying, Retiring, Storing, Archiving, KeepingValues, E
             for id in ids:
                 self._legislator.unreachable(self._now, id)
                 self._apply()
-            return self._next()
+            return self._next(owner)
 
         return self._conclude(owner, known, work)
 
@@ -375,12 +375,16 @@ class Citizen(Reporting, Copying, Retiring, Storing, Archiving, KeepingValues, E
 
     # -- pulses and turns ---------------------------------------------------------------------
 
-    def _next(self, version: int = RELEASED) -> Bundle | None:
+    def _next(self, owner: str, version: int = RELEASED) -> Bundle | None:
+        """The next pulse, for the coordinator `owner`."""
         pulse = self._legislator.outbox()
         self._apply()
+        if pulse is None and self._leads:
+            # All writes wait for it, and the Legislator would repeat it only much later.
+            pulse = self._pulses.abandoned(owner, self._now)
         if pulse is None:
             return None
-        self._pulses.keep(pulse.id, pulse, self._now)
+        self._pulses.keep(pulse.id, pulse, self._now, owner)
         return self._bundle(pulse.id, pulse, version)
 
     def _bundle(self, key: str, pulse: Pulse, version: int = RELEASED) -> Bundle:

@@ -34,7 +34,7 @@ class Copying:
     _stateful: Callable[[], bool]
     _keep_snapshot: Callable[[], None]
     _conclude: Callable[[str, int, Callable[[], Bundle | None]], Turn]
-    _next: Callable[[], Bundle | None]
+    _next: Callable[[str], Bundle | None]
 
     def freeze(self, in_pieces: bool = False) -> int:
         """Copy the state, and serialize the copy in the background. Returns the number for `fetch`.
@@ -59,7 +59,7 @@ class Copying:
             stateful = self._stateful()
         if not stateful:
             self._loading.begin(references)
-        return sealed(self._conclude(owner, known, self._next))
+        return sealed(self._conclude(owner, known, lambda: self._next(owner)))
 
     def loading(self) -> InstallProgress:
         """The progress of the installation."""

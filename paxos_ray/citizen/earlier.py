@@ -51,7 +51,7 @@ class Earlier:
             self._apply()
             if pulse is not None:
                 requests = dict(pulse.envelopes)
-                self._pulses.keep(key, pulse, self._now)
+                self._pulses.keep(key, pulse, self._now, owner)
                 if tuple(requests) == expected:
                     given = [seal(request, version=version) for request in requests.values()]
             return given if len(given) > 1 else given[0]

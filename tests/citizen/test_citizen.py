@@ -17,6 +17,7 @@ import ray
 
 from paxos_ray.citizen import snapshots
 from paxos_ray.citizen.citizen import Citizen, Identity
+from paxos_ray.citizen.pulses import ABANDONED_MS
 from paxos_ray.citizen.snapshots import KEPT, UNFETCHED_S
 from paxos_ray.core import Entry, Legislator, Position, government
 from paxos_ray.core.log import ENTRY_HEFT, NOTHING
@@ -210,6 +211,26 @@ def test_results_go_to_the_coordinator_that_asked() -> None:
     leader.give(seal(("one", "key", calls, ("b",), 0)))
     assert turn(leader.turn("another", 0)).results == ()
     assert [result.status for result in turn(leader.turn("one", 0)).results] == ["done"]
+
+
+def test_a_pulse_that_a_dead_coordinator_has_taken_goes_to_its_deputy(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    newcomer, leader, now = citizen("b"), citizen("leader", founder=True), 1 << 50
+    monkeypatch.setattr(leader._clock, "now", lambda: now)
+    taken = embark(leader, "b").bundle
+    assert taken is not None
+    now += ABANDONED_MS - 1
+    assert turn(leader.turn("deputy", 0)).bundle is None, "the coordinator may be at work"
+    now += 1
+    assert turn(leader.turn(OWNER, 0)).bundle is None, "it has the pulse already"
+    assert turn(leader.turn("deputy", 0, None, False)).bundle is None, "it relays none"
+    assert turn(leader.turn("deputy", 0)).bundle == taken
+    assert turn(leader.turn("deputy", 0)).bundle is None
+    replies = {to: newcomer.receive(request) for to, request in taken.envelopes}
+    leader.sent("deputy", taken.key, 0, replies)
+    following = turn(leader.turn("deputy", 0)).bundle
+    assert following is not None and following.key != taken.key, "the replies have counted"
 
 
 def test_an_invalid_snapshot_is_not_installed() -> None:
