@@ -156,7 +156,8 @@ class Engine:
     def _turn(self, member: Member) -> None:
         """Run the round of a citizen that is due."""
         if member.busy:
-            member.again = True
+            # A round that began later says itself when the next one is due.
+            member.again = member.again or not member.served
         elif member is self.leader:
             self._lead(member)
         else:
@@ -165,7 +166,7 @@ class Engine:
     def _run(self, member: Member, calls: bytes | None) -> None:
         """Run a round of a citizen with these calls."""
         settled, abstains = self.queue.settled, self._abstains
-        member.busy, member.again = True, False
+        member.busy, member.served, member.again = True, True, False
 
         def ended(answered: bool) -> None:
             if not answered:

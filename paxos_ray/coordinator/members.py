@@ -139,6 +139,7 @@ class Member:
     held_at: float = 0.0  # when it was last found alive, but busy with a long piece of work
     busy: bool = False  # its turn is under way
     again: bool = False  # another turn became due meanwhile
+    served: bool = False  # a turn has begun since the next one was scheduled
     due: float | None = None  # when its next turn is due
     timer: asyncio.TimerHandle | None = None
     told: Position | None = None  # the log was replicated to it up to this position

@@ -30,6 +30,7 @@ class Schedule:
         """Schedule the member's next turn in `delay_s` seconds, in place of the present one. With
         `sooner`, an earlier turn stays."""
         due = self._loop.time() + delay_s
+        member.served = False
         if sooner and member.due is not None and member.due <= due:
             return
         if self.closed or not member.able:

@@ -311,3 +311,22 @@ def test_a_turn_that_is_postponed_comes_once_and_not_early() -> None:
         assert member.timer is None
 
     asyncio.run(run())
+
+
+@pytest.mark.parametrize("meanwhile", [False, True])
+def test_a_round_takes_the_place_of_the_turn_that_was_scheduled(meanwhile: bool) -> None:
+    """Otherwise an empty round would follow each slow write, and delay the next one."""
+
+    async def run() -> None:
+        engine = Engine("island", Settings())
+        member = engine.members["b"] = Member("b", Silent())
+        engine.schedule(member, 0.0)
+        engine._run(member, None)
+        if meanwhile:
+            engine.schedule(member, 0.0, sooner=True)
+        while member.due is not None:  # noqa: ASYNC110 - there is no event for this
+            await asyncio.sleep(0.001)
+        assert member.busy and member.again == meanwhile
+        engine.close()
+
+    asyncio.run(run())
