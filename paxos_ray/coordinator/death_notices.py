@@ -98,7 +98,7 @@ class DeathNotices:
 
     def tell_of(self, government: Government) -> None:
         """There is a new government. Tell its members which citizens are dead, and the candidates
-        if the leader does not answer: for some of them this matters only now."""
+        if the leader is dead or silent: for some of them this matters only now."""
         engine = self._engine
         members = engine.members
         dead = tuple(id for id in government.citizens if id in members and members[id].dead)
@@ -106,7 +106,7 @@ class DeathNotices:
             for member in members.values():
                 engine.times.spawn(self._tell(member, dead, TELL_AGAIN_S))
         leader = engine.leader
-        if leader is not None and leader.hung_at is not None:
+        if leader is not None and (leader.dead or leader.hung_at is not None):
             self.tell_candidates(leader.id)
 
     def tell_candidates(self, leader: str) -> None:

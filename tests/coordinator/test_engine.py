@@ -330,3 +330,21 @@ def test_a_round_takes_the_place_of_the_turn_that_was_scheduled(meanwhile: bool)
         engine.close()
 
     asyncio.run(run())
+
+
+def test_a_leader_that_died_with_the_coordinator_is_reported_at_once(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """The deputy may learn of the death before it learns who leads."""
+
+    async def run() -> None:
+        engine, told = Engine("island", Settings()), []
+        monkeypatch.setattr(engine.death_notices, "tell_candidates", told.append)
+        engine.members.update({id: Member(id, Silent()) for id in "abc"})
+        engine.death_notices.died(engine.members["a"])
+        engine._install(government("ab", "c", number=19))
+        engine._install(government("bc", "a", number=20))
+        assert told == ["a"]
+        engine.close()
+
+    asyncio.run(run())
