@@ -17,8 +17,8 @@ from rich.console import Console
 import paxos_ray
 from benchmarks.calm import spinning
 from benchmarks.report import Report
-from paxos_ray.coordinator.failure_detector import WINDOW_S
-from paxos_ray.coordinator.locality import AT_ONCE
+from paxos_ray.coordinator.membership.leader_placement import AT_ONCE
+from paxos_ray.coordinator.relaying.failure_detector import WINDOW_S
 from paxos_ray.wire.settings import STAYS_S
 from tests.cluster import work
 from tests.cluster.client import Client

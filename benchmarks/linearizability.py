@@ -12,8 +12,8 @@ from heapq import heappop, heappush
 from random import Random
 from time import perf_counter, process_time
 
-from paxos_ray.simulation.histories import CounterModel, Operation
-from paxos_ray.simulation.linearizability import TooManyOrders, check
+from paxos_ray.simulation.histories.history import CounterModel, Operation
+from paxos_ray.simulation.histories.linearizability import TooManyOrders, check
 
 CALLS = 10_000
 CLIENTS = 10

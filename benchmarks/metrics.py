@@ -10,7 +10,7 @@ from rich.console import Console
 import paxos_ray
 from benchmarks.counters import CITIZENS, INCREMENTS, Till, local_ray, rate
 from benchmarks.report import Report
-from paxos_ray.coordinator.metrics import VARIABLE
+from paxos_ray.coordinator.maintenance.metrics import VARIABLE
 
 
 def measure(console: Console, trials: int) -> Report:

@@ -17,15 +17,15 @@ import paxos_ray
 from benchmarks.counters import local_ray
 from benchmarks.report import Report
 from paxos_ray import Handle, Island
+from paxos_ray.citizen.maintenance import Upkeep
 from paxos_ray.citizen.recorder import RecordingLock
-from paxos_ray.citizen.snapshots import Snapshots
-from paxos_ray.citizen.upkeep import Upkeep
+from paxos_ray.citizen.snapshots.sender import Snapshots
 from paxos_ray.core.log import NOTHING, Entry
 from paxos_ray.core.position import Position
 from paxos_ray.machines import Operation, Replica, encode_batch, encode_open, value_of
-from paxos_ray.machines.blueprint import blueprint_of
-from paxos_ray.machines.standard import REGISTRY
-from paxos_ray.machines.travel import pack
+from paxos_ray.machines.classes.deployed_class import blueprint_of
+from paxos_ray.machines.pickling.by_value import pack
+from paxos_ray.machines.standard.base import REGISTRY
 
 LARGE = 100 << 20
 KEYS = 400_000  # a dict with this many keys has about the same size when pickled

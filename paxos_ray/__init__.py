@@ -15,14 +15,16 @@ from __future__ import annotations
 from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
+from paxos_ray import released_names  # noqa: F401 - lets pickles of earlier releases load
+
 if TYPE_CHECKING:  # the names that `_WHERE` lists, for type checkers
-    from paxos_ray.client.event_buffer import Change as Change
     from paxos_ray.client.flow_control import Backlog as Backlog
     from paxos_ray.client.gather import gather as gather
     from paxos_ray.client.gather import wait as wait
     from paxos_ray.client.gather import wait_async as wait_async
-    from paxos_ray.client.read_batches import Consistency as Consistency
+    from paxos_ray.client.reads.read_batches import Consistency as Consistency
     from paxos_ray.client.response import Response as Response
+    from paxos_ray.client.streams.event_buffer import Change as Change
     from paxos_ray.core.government import Citizen as Citizen
     from paxos_ray.core.government import Government as Government
     from paxos_ray.core.position import Position as Position
@@ -76,7 +78,8 @@ if TYPE_CHECKING:  # the names that `_WHERE` lists, for type checkers
     from paxos_ray.island.stored_islands import StoredIsland as StoredIsland
     from paxos_ray.island.stored_islands import erase as erase
     from paxos_ray.island.stored_islands import stored_islands as stored_islands
-    from paxos_ray.machines.arguments import Duration as Duration
+    from paxos_ray.machines.classes.decorators import query as query
+    from paxos_ray.machines.classes.decorators import replicated as replicated
     from paxos_ray.machines.context import Context as Context
     from paxos_ray.machines.context import context as context
     from paxos_ray.machines.errors import AlreadyDeployed as AlreadyDeployed
@@ -102,10 +105,9 @@ if TYPE_CHECKING:  # the names that `_WHERE` lists, for type checkers
     from paxos_ray.machines.errors import UnknownObject as UnknownObject
     from paxos_ray.machines.errors import WrongKind as WrongKind
     from paxos_ray.machines.errors import WrongValue as WrongValue
-    from paxos_ray.machines.journal import LogEntry as LogEntry
-    from paxos_ray.machines.journal import LogOperation as LogOperation
-    from paxos_ray.machines.replicated import query as query
-    from paxos_ray.machines.replicated import replicated as replicated
+    from paxos_ray.machines.replica.log_entries import LogEntry as LogEntry
+    from paxos_ray.machines.replica.log_entries import LogOperation as LogOperation
+    from paxos_ray.machines.values.checks import Duration as Duration
     from paxos_ray.storage.archive import ArchivedSpan as ArchivedSpan
     from paxos_ray.storage.backup import Backup as Backup
     from paxos_ray.transport.object_refs import NestedObjectRef as NestedObjectRef
@@ -151,10 +153,10 @@ if TYPE_CHECKING:  # the names that `_WHERE` lists, for type checkers
     from paxos_ray.wire.version import __version__ as __version__
 
 _WHERE = {
-    "client.event_buffer": "Change",
+    "client.streams.event_buffer": "Change",
     "client.flow_control": "Backlog",
     "client.gather": "gather wait wait_async",
-    "client.read_batches": "Consistency",
+    "client.reads.read_batches": "Consistency",
     "client.response": "Response",
     "core.government": "Citizen Government",
     "core.position": "Position Promise",
@@ -185,7 +187,7 @@ _WHERE = {
     "island.recovery_plan": "Missing Prospect Survivor",
     "island.status": "ArchiveStatus CitizenStatus IslandStatus NodeStatus",
     "island.stored_islands": "StoredFile StoredIsland erase stored_islands",
-    "machines.arguments": "Duration",
+    "machines.values.checks": "Duration",
     "machines.context": "Context context",
     "machines.errors": (
         "AlreadyDeployed CannotSnapshot ClassNeeded ConfiguredOtherwise ConstantChanged "
@@ -193,8 +195,8 @@ _WHERE = {
         "NotHeld OperationFailed OutOfRange QueryWrites QueueFull RemoteTraceback TooLarge "
         "TooManyKeys UnknownMethod UnknownObject WrongKind WrongValue"
     ),
-    "machines.journal": "LogEntry LogOperation",
-    "machines.replicated": "query replicated",
+    "machines.replica.log_entries": "LogEntry LogOperation",
+    "machines.classes.decorators": "query replicated",
     "storage.archive": "ArchivedSpan",
     "storage.backup": "Backup",
     "transport.object_refs": "NestedObjectRef",

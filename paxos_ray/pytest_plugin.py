@@ -8,13 +8,13 @@ from typing import TYPE_CHECKING
 import pytest
 
 if TYPE_CHECKING:
-    from paxos_ray.testing.island import LocalIsland
+    from paxos_ray.testing.local.island import LocalIsland
 
 
 @pytest.fixture
 def paxos_island() -> Iterator[LocalIsland]:
     """A new, empty island in this process, without Ray: see `paxos_ray.testing.island`."""
-    from paxos_ray.testing.island import island  # only for tests that use it
+    from paxos_ray.testing.local.island import island  # only for tests that use it
 
     with island() as made:
         yield made

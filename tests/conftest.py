@@ -11,8 +11,8 @@ from pathlib import Path
 import pytest
 from hypothesis import HealthCheck, Phase, settings
 
-from paxos_ray.machines import origin
-from paxos_ray.machines.hosted import Hosted
+from paxos_ray.machines.classes.deployed_object import Hosted
+from paxos_ray.machines.pickling import user_modules
 from tests.support.installed import SITE, Installed
 from tests.support.lean_ray import lean_ray
 
@@ -94,7 +94,7 @@ def name(cluster: str) -> Iterator[str]:
 def installed(cluster: str, monkeypatch: pytest.MonkeyPatch) -> Iterator[Installed]:
     """A module that the test can install on the cluster."""
     monkeypatch.syspath_prepend(str(SITE))
-    origin._installed.cache_clear()
+    user_modules._installed.cache_clear()
     module = Installed()
     yield module
     module.remove()

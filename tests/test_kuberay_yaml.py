@@ -25,7 +25,7 @@ from pydantic.alias_generators import to_camel
 from ray._private.resource_and_label_spec import ResourceAndLabelSpec
 from ray.autoscaler._private.kuberay import autoscaling_config
 
-from paxos_ray.coordinator.placement import ZONE
+from paxos_ray.coordinator.membership.placement import ZONE
 
 FILE = Path(__file__).resolve().parent.parent / "docs" / "kuberay.yaml"
 Config = dict[str, Any]

@@ -18,8 +18,8 @@ SOURCES = sorted((ROOT / PACKAGE).rglob("*.py"))
 # sessions, citizens write the same records as simulated islands, and chaos uses the simulator's
 # checkers. "" is `paxos_ray/__init__.py`: it collects the public names, which the commands use.
 LAYERS = (
-    *("procession", "core", "machines", "system", "wire", "storage", "client", "handles"),
-    *("simulation", "serving", "testing"),
+    *("released_names", "procession", "core", "machines", "system", "retry", "wire", "storage"),
+    *("client", "handles", "recording", "simulation", "serving", "testing"),
     *("lines", "transport", "citizen", "coordinator", "island", "chaos", "", "cli"),
 )
 RANKS = {layer: rank for rank, layer in enumerate(LAYERS)}
@@ -181,8 +181,8 @@ def test_every_layer_has_sources() -> None:
     ("source", "module", "says"),
     [
         ("import ray", "paxos_ray.core.log", "does not know Ray"),
-        ("import ray.util.state", "paxos_ray.machines.counter", "does not know Ray"),
-        ("from ray import get", "paxos_ray.simulation.network", "does not know Ray"),
+        ("import ray.util.state", "paxos_ray.machines.standard.counter", "does not know Ray"),
+        ("from ray import get", "paxos_ray.simulation.world.network", "does not know Ray"),
         ("import time", "paxos_ray.core.legislator", "pure"),
         ("from asyncio import Future", "paxos_ray.core.legislator", "pure"),
         ("import asyncio", "paxos_ray.procession.queue", "pure"),
@@ -196,17 +196,25 @@ def test_every_layer_has_sources() -> None:
         ("from paxos_ray.cli import main", "paxos_ray", "up"),
         ("from ..citizen import citizen", "paxos_ray.core.log", "up"),
         ("from ... import cli", "paxos_ray.core.deep.log", "up"),
-        ("from paxos_ray.simulation import run", "paxos_ray.machines.counter", "up"),
-        ("from paxos_ray.citizen import citizen", "paxos_ray.simulation.network", "up"),
+        ("from paxos_ray.simulation import run", "paxos_ray.machines.standard.counter", "up"),
+        ("from paxos_ray.citizen import citizen", "paxos_ray.simulation.world.network", "up"),
         ("from paxos_ray.transport.link import RayLink", "paxos_ray.client.client", "up"),
-        ("import ray", "paxos_ray.cli.demo", "does not know Ray"),
+        ("import ray", "paxos_ray.cli.demo.command", "does not know Ray"),
         ("import ray", "paxos_ray.client.client", "does not know Ray"),
         ("import ray", "paxos_ray.handles.counter", "does not know Ray"),
-        ("from paxos_ray.chaos.run import Chaos", "paxos_ray.cli.chaos", "public API"),
+        ("from paxos_ray.chaos.run import Chaos", "paxos_ray.cli.commands.chaos", "public API"),
         ("from paxos_ray.chaos import Chaos", "paxos_ray.island.island", "up"),
-        ("from paxos_ray.citizen.citizen import Citizen", "paxos_ray.cli.demo", "public API"),
+        (
+            "from paxos_ray.citizen.citizen import Citizen",
+            "paxos_ray.cli.demo.command",
+            "public API",
+        ),
         ("from paxos_ray.core.errors import PaxosError", "paxos_ray.cli.app", "public API"),
-        ("from paxos_ray.simulation.swarm import swarm", "paxos_ray.cli.swarm", "public API"),
+        (
+            "from paxos_ray.simulation.swarm import swarm",
+            "paxos_ray.cli.commands.swarm",
+            "public API",
+        ),
         ("import importlib\nimportlib.import_module('ray')", "paxos_ray.core.log", "Ray"),
     ],
 )
@@ -226,9 +234,9 @@ def test_a_planted_import_is_found(source: str, module: str, says: str) -> None:
         ("import threading", "paxos_ray.procession.throttle", False),
         ("import ray\nfrom paxos_ray.core import Legislator", "paxos_ray.citizen.citizen", False),
         ("from paxos_ray.island.launch import launch", "paxos_ray", True),
-        ("from paxos_ray import Island, launch", "paxos_ray.cli.demo", False),
-        ("from paxos_ray.simulation import swarm", "paxos_ray.cli.swarm", False),
-        ("import paxos_ray.machines.counter", "paxos_ray.simulation.network", False),
+        ("from paxos_ray import Island, launch", "paxos_ray.cli.demo.command", False),
+        ("from paxos_ray.simulation import swarm", "paxos_ray.cli.commands.swarm", False),
+        ("import paxos_ray.machines.standard.counter", "paxos_ray.simulation.world.network", False),
     ],
 )
 def test_allowed_imports(source: str, module: str, is_package: bool) -> None:

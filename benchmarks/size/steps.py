@@ -12,10 +12,10 @@ from typing import Any, NamedTuple
 import paxos_ray
 from benchmarks.size.kinds import Kind
 from benchmarks.size.memory import Memory
-from paxos_ray.coordinator.members import find
+from paxos_ray.coordinator.relaying.members import find
 from paxos_ray.machines import encode_pass
-from paxos_ray.transport.endpoints import SignedHandle
 from paxos_ray.transport.ray_calls import named
+from paxos_ray.transport.rpc import SignedHandle
 from paxos_ray.wire.codec import unseal
 from paxos_ray.wire.settings import COORDINATOR
 

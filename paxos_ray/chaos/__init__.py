@@ -3,14 +3,14 @@
 Call `Chaos(island, Plan(…), says).run()`, or use the command `paxos-ray chaos`.
 """
 
+from paxos_ray.chaos.checks import Check
 from paxos_ray.chaos.driver import Driver, Program
 from paxos_ray.chaos.errors import DriverFailed, FaultRefused
-from paxos_ray.chaos.pages import page
+from paxos_ray.chaos.html_report import page
 from paxos_ray.chaos.pauses import Event, Pauses
 from paxos_ray.chaos.run import Chaos, Findings, Plan
-from paxos_ray.chaos.scene import kill
 from paxos_ray.chaos.schedule import KINDS, rounds
-from paxos_ray.chaos.verdict import Check
+from paxos_ray.chaos.target import kill
 
 __all__ = [
     "KINDS",

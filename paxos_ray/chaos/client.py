@@ -12,11 +12,11 @@ from collections.abc import Callable, Sequence
 from itertools import count, islice
 from typing import Any
 
-from paxos_ray.chaos.habits import BURST, PATIENCE_S, Habit, Load, Wish, own
+from paxos_ray.chaos.checks import Told
+from paxos_ray.chaos.random_calls import BURST, PATIENCE_S, Habit, Load, Wish, own
 from paxos_ray.chaos.ray_support import Ledger, Moment, moment
-from paxos_ray.chaos.verdict import Told
 from paxos_ray.island.island import Island
-from paxos_ray.simulation.histories import Operation
+from paxos_ray.simulation.histories.history import Operation
 from paxos_ray.transport.registry import connect
 from paxos_ray.wire.errors import IslandShutDown, OutcomeUnknown, Overloaded, TimedOut
 from paxos_ray.wire.signing import Credentials

@@ -13,8 +13,8 @@ from signal import SIGCONT, SIGSTOP
 
 from paxos_ray.chaos.errors import FaultRefused, NotNow
 from paxos_ray.chaos.ray_support import restart_deputy
-from paxos_ray.chaos.scene import SEATS, Scene, kill
 from paxos_ray.chaos.schedule import Strike
+from paxos_ray.chaos.target import SEATS, Scene, kill
 from paxos_ray.island.status import CitizenStatus, IslandStatus
 from paxos_ray.wire.errors import ClusterTooSmall, NotEnoughCitizens, Superseded, TimedOut
 

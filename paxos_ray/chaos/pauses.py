@@ -6,8 +6,8 @@ from collections.abc import Sequence
 from statistics import median
 from typing import NamedTuple
 
-from paxos_ray.chaos.habits import HOME
-from paxos_ray.chaos.verdict import Told
+from paxos_ray.chaos.checks import Told
+from paxos_ray.chaos.random_calls import HOME
 
 
 class Event(NamedTuple):

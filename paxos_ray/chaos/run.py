@@ -12,20 +12,21 @@ from dataclasses import dataclass, field
 from threading import Thread
 from typing import Any, NamedTuple
 
-from paxos_ray.chaos import faults, verdict
-from paxos_ray.chaos.crew import Crew
+from paxos_ray.chaos import checks as verdict
+from paxos_ray.chaos import faults
+from paxos_ray.chaos.checks import Book, Check, Tale
+from paxos_ray.chaos.client_pool import Crew
 from paxos_ray.chaos.driver import Driver
 from paxos_ray.chaos.errors import DriverFailed, NotNow
 from paxos_ray.chaos.faults import FAULTS
-from paxos_ray.chaos.habits import Load
 from paxos_ray.chaos.pauses import Event, Pauses, Wait, by_kind, measure, usual_ms, waits
-from paxos_ray.chaos.scene import Scene
+from paxos_ray.chaos.random_calls import Load
 from paxos_ray.chaos.schedule import KINDS, LASTING, Round, Strike, check_kinds, rounds
-from paxos_ray.chaos.verdict import Book, Check, Tale
+from paxos_ray.chaos.target import Scene
 from paxos_ray.core.errors import InvalidArgument
 from paxos_ray.island.island import Island
 from paxos_ray.machines.errors import UnknownObject
-from paxos_ray.simulation.histories import Operation
+from paxos_ray.simulation.histories.history import Operation
 from paxos_ray.wire.errors import IslandError, TimedOut
 
 HEAL_S = 180.0

@@ -1,4 +1,4 @@
-"""The citizen's actor, whose methods verify calls and sign answers, see `transport.endpoints`. The
+"""The citizen's actor, whose methods verify calls and sign answers, see `transport.rpc`. The
 methods of the hot path do that themselves: one citizen's answer goes to the next one as it is, with
 the signature of its writer."""
 
@@ -17,13 +17,13 @@ from paxos_ray.citizen.citizen import Citizen
 from paxos_ray.citizen.large_values import VALUES
 from paxos_ray.client.event_loop import start_loop
 from paxos_ray.lines.server import Answer, LineServer, Method
-from paxos_ray.machines.running import own_island
+from paxos_ray.machines.classes.running_method import own_island
+from paxos_ray.released_names import keep_names
 from paxos_ray.serving.event_feed import THREADS, WATCHES
 from paxos_ray.serving.queries import LOOKERS, LOOKS
-from paxos_ray.transport.endpoints import pack_answer, signed_methods, unpack
-from paxos_ray.transport.line_calls import ECHO, called_by_line, in_thread_of, passed_by_line
+from paxos_ray.transport.line_rpc import ECHO, called_by_line, in_thread_of, passed_by_line
+from paxos_ray.transport.rpc import pack_answer, signed_methods, unpack
 from paxos_ray.wire.errors import NotAdmitted
-from paxos_ray.wire.released import keep_names
 from paxos_ray.wire.reports import LineAddress
 
 log = logging.getLogger("paxos_ray")
@@ -152,6 +152,6 @@ def open_lines(
 keep_names(__name__)
 
 # Methods that release 0.3.0 lacks are pickled with their code, not by name, so that its programs
-# can load the class. See `transport.endpoints._door`.
+# can load the class. See `transport.rpc._door`.
 for _name in ("checkpoint_objects", "finish_restore", "pause_writes"):
     getattr(CitizenActor, _name).__qualname__ = _name

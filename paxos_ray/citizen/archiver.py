@@ -16,7 +16,7 @@ from paxos_ray.citizen.value_archiver import ValueArchiver
 from paxos_ray.core import Entry, Position
 from paxos_ray.core.log import heft
 from paxos_ray.machines import Malformed
-from paxos_ray.machines.failures import Failed
+from paxos_ray.machines.classes.recorded_failures import Failed
 from paxos_ray.machines.operations import Batch, Pass, decode
 from paxos_ray.serving.applied_log import AppliedLog
 from paxos_ray.serving.pauses import Pauses

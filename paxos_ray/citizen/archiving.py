@@ -19,8 +19,8 @@ from paxos_ray.core import Legislator, Position
 from paxos_ray.serving.applied_log import AppliedLog
 from paxos_ray.storage.archive import archiving_citizen
 from paxos_ray.storage.archive_values import Source
-from paxos_ray.transport.endpoints import pack
 from paxos_ray.transport.ray_calls import find_named
+from paxos_ray.transport.rpc import pack
 from paxos_ray.wire.large_values import Content, by_content
 from paxos_ray.wire.reports import Identity
 from paxos_ray.wire.settings import CITIZEN, Settings

@@ -18,26 +18,27 @@ import ray
 
 from paxos_ray.citizen.archiving import Archiving
 from paxos_ray.citizen.clock import Clock
-from paxos_ray.citizen.copying import Copying
-from paxos_ray.citizen.earlier import Earlier
-from paxos_ray.citizen.given_calls import GivenCalls, sealed
+from paxos_ray.citizen.gc_tuning import keep_house
 from paxos_ray.citizen.large_values import KeepingValues
-from paxos_ray.citizen.memory import keep_house
+from paxos_ray.citizen.legacy_methods import Earlier
+from paxos_ray.citizen.maintenance import Upkeep
+from paxos_ray.citizen.pending_calls import GivenCalls, sealed
+from paxos_ray.citizen.persistence import Storing
 from paxos_ray.citizen.pulses import Pulses
 from paxos_ray.citizen.recorder import RecordingLock
-from paxos_ray.citizen.reporting import PROBES, Reporting
-from paxos_ray.citizen.retirement import Retiring
-from paxos_ray.citizen.snapshot_install import SnapshotInstall
-from paxos_ray.citizen.snapshots import Snapshots
-from paxos_ray.citizen.storing import Storing
-from paxos_ray.citizen.upkeep import Upkeep
+from paxos_ray.citizen.recovery import Retiring
+from paxos_ray.citizen.snapshots.installer import SnapshotInstall
+from paxos_ray.citizen.snapshots.sender import Snapshots
+from paxos_ray.citizen.snapshots.transfer import Copying
+from paxos_ray.citizen.status import PROBES, Reporting
 from paxos_ray.citizen.wall_clock import WallClock
 from paxos_ray.citizen.watchdog import watchdog
 from paxos_ray.core import Entry, Position, Pulse
 from paxos_ray.core import government as core
 from paxos_ray.core.messages import THROTTLED, Outcome, Receipt
 from paxos_ray.machines import LEVEL, Replica, encode_pass, encode_raise, encode_runs
-from paxos_ray.machines.blueprint import PYTHON
+from paxos_ray.machines.classes.deployed_class import PYTHON
+from paxos_ray.released_names import keep_names
 from paxos_ray.serving.applied_log import AppliedLog
 from paxos_ray.serving.event_feed import WATCHES, EventFeed
 from paxos_ray.serving.leader_reads import LeaderReads, LocalState
@@ -55,7 +56,6 @@ from paxos_ray.wire.codec import (
 from paxos_ray.wire.errors import WrongVersion
 from paxos_ray.wire.fields import RELEASED
 from paxos_ray.wire.messages import Bundle, Call, Turn
-from paxos_ray.wire.released import keep_names
 from paxos_ray.wire.reports import (
     Identity,
     Inheritance,
@@ -157,7 +157,8 @@ class Citizen(Reporting, Copying, Retiring, Storing, Archiving, KeepingValues, E
         self._clock.begin()
         self._begin_archive()
 
-    # -- rounds, see `coordinator.rounds` ----------------------------------------------------
+    # -- rounds, see `coordinator.relaying.rounds`
+    # ----------------------------------------------------
 
     def receive(
         self, request: bytes | None, answer: Callable[[bytes], None] | None = None

@@ -9,11 +9,11 @@ from collections.abc import Callable, Generator, Iterable, Mapping
 from functools import cache, partial
 from typing import TypeVar
 
-from paxos_ray.citizen.forked_copy import begin
+from paxos_ray.citizen.fork import begin
 from paxos_ray.machines import Replica
-from paxos_ray.machines.digest import digest
-from paxos_ray.machines.hosted import Hosted
-from paxos_ray.machines.objects import HOSTED
+from paxos_ray.machines.classes.deployed_object import Hosted
+from paxos_ray.machines.replica.registry import HOSTED
+from paxos_ray.machines.values.digest import digest
 from paxos_ray.serving.pauses import with_pauses
 from paxos_ray.wire.reports import Digests
 

@@ -12,8 +12,8 @@ import ray
 
 from paxos_ray.citizen.value_store import LargeValues, ObjectStore
 from paxos_ray.core import Legislator
-from paxos_ray.machines.map import Map
-from paxos_ray.machines.pages import Pages
+from paxos_ray.machines.paging.paged_map import Pages
+from paxos_ray.machines.standard.map import Map
 from paxos_ray.serving.applied_log import AppliedLog
 from paxos_ray.storage.large_values import ValueFiles, folder_of
 from paxos_ray.wire.large_values import MENTIONS, Content, by_content

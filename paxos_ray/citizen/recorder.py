@@ -10,7 +10,8 @@ from typing import TYPE_CHECKING, Any
 from paxos_ray.core import Legislator
 
 if TYPE_CHECKING:
-    from paxos_ray.simulation import Recorder, RecordFile
+    from paxos_ray.recording.files import RecordFile
+    from paxos_ray.recording.recorder import Recorder
 
 log = logging.getLogger("paxos_ray")
 
@@ -59,8 +60,8 @@ class RecordingLock:
         if directory is None:
             return Legislator(id, **options)
         # Imported only if needed, so that other citizens start faster.
-        from paxos_ray.simulation.recording import Recorder
-        from paxos_ray.simulation.records import SUFFIX, RecordExists, RecordFile, safe_name
+        from paxos_ray.recording.files import SUFFIX, RecordExists, RecordFile, safe_name
+        from paxos_ray.recording.recorder import Recorder
 
         name = f"{safe_name(id)}.{safe_name(cookie)}"
         starts = 1 + (sum(1 for _ in Path(directory).glob(f"{name}*")) if stored else 0)

@@ -24,7 +24,7 @@ from zlib import crc32
 import ray
 from ray.exceptions import RayError
 
-from paxos_ray.transport.keepers import put_piece
+from paxos_ray.transport.large_values import put_piece
 from paxos_ray.wire.large_values import Content, digest_of
 
 log = logging.getLogger("paxos_ray")

@@ -10,7 +10,7 @@ import traceback
 from functools import cache
 from typing import NamedTuple
 
-from paxos_ray.machines.running import RunningMethod, running
+from paxos_ray.machines.classes.running_method import RunningMethod, running
 
 log = logging.getLogger("paxos_ray")
 

@@ -11,35 +11,34 @@ from typing import Annotated, NoReturn
 import typer
 
 import paxos_ray
-from paxos_ray.cli import (
+from paxos_ray.cli import cluster, secret
+from paxos_ray.cli.commands import (
     backup,
     chaos,
-    cluster,
-    commands,
     counters,
     data,
-    demo,
     explore,
     islands,
     lock,
     log,
     recovery,
+    registration,
     replay,
-    secret,
     storage,
     swarm,
     top,
     ui,
 )
-from paxos_ray.cli.ending import orderly
-from paxos_ray.cli.exits import CommandError, Exit, exit_codes
+from paxos_ray.cli.demo import command
+from paxos_ray.cli.exit_codes import CommandError, Exit, exit_codes
 from paxos_ray.cli.options import TakesNumbers
-from paxos_ray.cli.render import say
+from paxos_ray.cli.output.render import say
+from paxos_ray.cli.signals import orderly
 
 TRACEBACK = "PAXOS_RAY_TRACEBACK"
 """The environment variable that adds a traceback to unexpected errors and those of methods."""
 
-app = commands.new_app(
+app = registration.new_app(
     "paxos-ray",
     "Replicated state for Ray. An island is a group of replicas (citizens) that share one log.",
     exit_codes(wrong="a check failed; see the help of the command"),
@@ -65,21 +64,21 @@ def _common(
     secret.take(secret_file)
 
 
-commands.add(app, demo.demo, wrong="a count or a citizen's state is wrong")
-commands.add(app, islands.launch)
-commands.add(app, islands.scale, cls=TakesNumbers)
-commands.add(app, islands.autoscale, cls=TakesNumbers)
-commands.add(app, islands.renew)
-commands.add(app, islands.status)
-commands.add(app, top.top)
-commands.add(app, ui.ui)
-commands.add(app, islands.shutdown)
-commands.add(app, log.log, timeout="no entry was committed within --timeout")
-commands.add(app, recovery.recover)
-commands.add(app, backup.backup)
-commands.add(app, backup.restore)
-commands.add(app, backup.archive, on_ray=False, refused="the archive cannot be read")
-commands.add(
+registration.add(app, command.demo, wrong="a count or a citizen's state is wrong")
+registration.add(app, islands.launch)
+registration.add(app, islands.scale, cls=TakesNumbers)
+registration.add(app, islands.autoscale, cls=TakesNumbers)
+registration.add(app, islands.renew)
+registration.add(app, islands.status)
+registration.add(app, top.top)
+registration.add(app, ui.ui)
+registration.add(app, islands.shutdown)
+registration.add(app, log.log, timeout="no entry was committed within --timeout")
+registration.add(app, recovery.recover)
+registration.add(app, backup.backup)
+registration.add(app, backup.restore)
+registration.add(app, backup.archive, on_ray=False, refused="the archive cannot be read")
+registration.add(
     app,
     replay.replay_records,
     "replay",
@@ -87,24 +86,24 @@ commands.add(
     wrong="a citizen did not do the same as in its record",
     refused="a record is cut off, damaged or of another version",
 )
-commands.add(
+registration.add(
     app,
     swarm.swarm,
     on_ray=False,
     wrong="a schedule failed",
     refused="--record has records already",
 )
-commands.add(
+registration.add(
     app,
     explore.explore,
     on_ray=False,
     wrong="an invariant is violated",
     timeout="the limit ended the search first",
 )
-commands.add(app, chaos.chaos, wrong="a check failed, or a fault never took place")
-commands.add(app, data.objects)
-commands.add(app, data.call, cls=TakesNumbers)
-commands.add(
+registration.add(app, chaos.chaos, wrong="a check failed, or a fault never took place")
+registration.add(app, data.objects)
+registration.add(app, data.call, cls=TakesNumbers)
+registration.add(
     app,
     lock.lock,
     refused="refused, or the lock was lost; the message says why",

@@ -15,10 +15,10 @@ from contextlib import contextmanager
 from typing import TYPE_CHECKING
 
 import paxos_ray
-from paxos_ray.cli import machine
-from paxos_ray.cli.ending import heed_sigterm
-from paxos_ray.cli.exits import CommandError, Exit
-from paxos_ray.cli.render import err, only_results, say
+from paxos_ray.cli import local_clusters
+from paxos_ray.cli.exit_codes import CommandError, Exit
+from paxos_ray.cli.output.render import err, only_results, say
+from paxos_ray.cli.signals import heed_sigterm
 from paxos_ray.cli.startup import ending_at_once
 
 if TYPE_CHECKING:
@@ -80,7 +80,7 @@ def is_there(address: str | None) -> bool:
     """Whether to use a running cluster: one is named, or one runs on this machine."""
     if address == OWN:
         return False
-    return _named(address) != "auto" or bool(machine.clusters())
+    return _named(address) != "auto" or bool(local_clusters.clusters())
 
 
 def asked_for(address: str | None) -> bool:
@@ -102,7 +102,7 @@ def _named(address: str | None) -> str:
 
 
 def _choose(address: str | None) -> str:
-    named, here = _named(address), machine.clusters()
+    named, here = _named(address), local_clusters.clusters()
     if named == "auto":
         if len(here) > 1:
             raise CommandError(

@@ -9,7 +9,7 @@ from collections.abc import Iterable, Sequence
 from typing import Any
 
 from paxos_ray.client.event_loop import in_thread
-from paxos_ray.client.link import Link, ProcessLost
+from paxos_ray.client.interfaces import Link, ProcessLost
 from paxos_ray.client.response import Response
 from paxos_ray.core.position import Position
 

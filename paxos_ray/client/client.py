@@ -19,21 +19,21 @@ from contextlib import suppress
 from functools import partial
 from typing import Any
 
-from paxos_ray.client.calls import Call, Calls, Inquiry
 from paxos_ray.client.event_loop import Waker, in_thread, shared_loop
-from paxos_ray.client.event_reader import EventReader
 from paxos_ray.client.flow_control import FlowControl, weigh
-from paxos_ray.client.link import ConnectionLost, Link, ProcessEnded, ProcessLost
-from paxos_ray.client.read_batches import Consistency
-from paxos_ray.client.replica_reads import Access, ReplicaReads
-from paxos_ray.client.replicas import Ask
+from paxos_ray.client.interfaces import ConnectionLost, Link, ProcessEnded, ProcessLost
+from paxos_ray.client.leader_calls import Call, Calls, Inquiry
+from paxos_ray.client.reads.read_batches import Consistency
+from paxos_ray.client.reads.replica_reads import Access, ReplicaReads
+from paxos_ray.client.reads.replicas import Ask
 from paxos_ray.client.response import Response
 from paxos_ray.client.session import Session
+from paxos_ray.client.streams.event_reader import EventReader
 from paxos_ray.client.tracing import trace
 from paxos_ray.core.log import NOTHING
 from paxos_ray.core.position import Position
 from paxos_ray.machines import FIRST, Operation, encode_close
-from paxos_ray.machines.running import refuse_nested_call
+from paxos_ray.machines.classes.running_method import refuse_nested_call
 from paxos_ray.wire.codec import seal, unseal
 from paxos_ray.wire.errors import (
     IslandShutDown,

@@ -8,7 +8,7 @@ from paxos_ray.client.client import Client
 from paxos_ray.client.event_loop import in_thread, shared_loop
 from paxos_ray.client.flow_control import in_a_loop
 from paxos_ray.client.response import Response
-from paxos_ray.machines.running import refuse_nested_call
+from paxos_ray.machines.classes.running_method import refuse_nested_call
 from paxos_ray.wire.errors import TimedOut, UpgradeNeeded
 from paxos_ray.wire.messages import Answer
 

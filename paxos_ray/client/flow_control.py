@@ -12,8 +12,8 @@ from queue import Empty, SimpleQueue
 from typing import Any, NamedTuple
 
 from paxos_ray.machines import Operation
+from paxos_ray.released_names import keep_names
 from paxos_ray.wire.errors import Overloaded
-from paxos_ray.wire.released import keep_names
 from paxos_ray.wire.settings import Limits
 
 CALL_BYTES = 320

@@ -7,12 +7,12 @@ from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from typing import Any, Literal, TypeVar, overload
 
-from paxos_ray.client.answer import Answer
-from paxos_ray.client.iteration import limit_of
+from paxos_ray.client.live_iterator import limit_of
+from paxos_ray.client.ready_response import Answer
 from paxos_ray.client.response import Response
-from paxos_ray.machines.arguments import Duration, native
+from paxos_ray.machines.values.checks import Duration, native
+from paxos_ray.released_names import keep_names
 from paxos_ray.wire.errors import InvalidArgument, NoQuorum, TimedOut
-from paxos_ray.wire.released import keep_names
 
 T = TypeVar("T")
 

@@ -12,7 +12,7 @@ from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from typing import Any, Protocol
 
-from paxos_ray.client.link import Call, CallFailed, Keepers
+from paxos_ray.client.interfaces import Call, CallFailed, Keepers
 from paxos_ray.wire.errors import StorageError, TimedOut
 from paxos_ray.wire.large_values import Content, digest_of
 

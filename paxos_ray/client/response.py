@@ -9,12 +9,12 @@ from functools import partial
 from queue import Empty, SimpleQueue
 from typing import Any, Final, Generic, Self, TypeVar
 
-from paxos_ray.client.iteration import limit_of
+from paxos_ray.client.live_iterator import limit_of
 from paxos_ray.client.program_end import end_daemon_thread, suspend_daemon_task
-from paxos_ray.machines.arguments import Duration
 from paxos_ray.machines.errors import UnknownObject
+from paxos_ray.machines.values.checks import Duration
+from paxos_ray.released_names import keep_names
 from paxos_ray.wire.errors import TimedOut
-from paxos_ray.wire.released import keep_names
 
 T = TypeVar("T")
 

@@ -17,11 +17,11 @@ from typing import TYPE_CHECKING, Any
 
 from ray.exceptions import RayError
 
-from paxos_ray.coordinator import standby
+from paxos_ray.coordinator import deputy as standby
 from paxos_ray.core.position import Position
-from paxos_ray.transport.endpoints import SignedHandle, signed_methods
-from paxos_ray.transport.line_calls import awaited_by_line
-from paxos_ray.wire.released import keep_names
+from paxos_ray.released_names import keep_names
+from paxos_ray.transport.line_rpc import awaited_by_line
+from paxos_ray.transport.rpc import SignedHandle, signed_methods
 from paxos_ray.wire.reports import (
     CitizenReport,
     IslandReport,
@@ -33,7 +33,7 @@ from paxos_ray.wire.settings import COORDINATOR, SWEEP_S, Autoscale, Limits, Set
 from paxos_ray.wire.signing import OPEN, Credentials
 
 if TYPE_CHECKING:
-    from paxos_ray.coordinator.members import Member
+    from paxos_ray.coordinator.relaying.members import Member
 
 log = logging.getLogger("paxos_ray")
 
@@ -57,11 +57,11 @@ class Coordinator:
         target: TargetSize,
         credentials: Credentials = OPEN,
     ) -> None:
-        from paxos_ray.coordinator.autoscaler import Autoscaler
-        from paxos_ray.coordinator.engine import Engine
-        from paxos_ray.coordinator.large_values import LargeValuesUpkeep
+        from paxos_ray.coordinator.maintenance.large_values import LargeValuesUpkeep
+        from paxos_ray.coordinator.maintenance.state_audit import StateAudit
+        from paxos_ray.coordinator.membership.autoscaler import Autoscaler
         from paxos_ray.coordinator.relay import Relay
-        from paxos_ray.coordinator.state_audit import StateAudit
+        from paxos_ray.coordinator.relaying.router import Engine
 
         self._credentials = credentials
         self._engine = Engine(island, settings, republic, credentials)
@@ -217,13 +217,13 @@ class Coordinator:
 
     # -- inside -------------------------------------------------------------------------------
 
-    _portray = _report  # what release 0.2.0 called it: see `citizen.earlier`
+    _portray = _report  # what release 0.2.0 called it: see `citizen.legacy_methods`
 
     async def _run(self) -> None:
-        from paxos_ray.coordinator.feature_level import keep_level
-        from paxos_ray.coordinator.locality import keep_near
-        from paxos_ray.coordinator.lost_files import delete_lost_files
-        from paxos_ray.coordinator.metrics import LIMIT_S, keep_metrics
+        from paxos_ray.coordinator.maintenance.feature_level import keep_level
+        from paxos_ray.coordinator.maintenance.lost_files import delete_lost_files
+        from paxos_ray.coordinator.maintenance.metrics import LIMIT_S, keep_metrics
+        from paxos_ray.coordinator.membership.leader_placement import keep_near
 
         await self._relay.begin()
         engine = self._engine
@@ -274,7 +274,7 @@ class CoordinatorActor(Coordinator):
     """The Ray actor: a `Coordinator` that checks the signature of each call, and accepts lines."""
 
     async def __init__(self, *arguments: Any) -> None:  # type: ignore[misc]
-        from paxos_ray.coordinator.lines import accept_lines
+        from paxos_ray.coordinator.relaying.lines import accept_lines
 
         await super().__init__(*arguments)
         engine, own = self._engine, self._credentials

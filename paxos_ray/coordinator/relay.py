@@ -9,12 +9,12 @@ from typing import Any
 
 from ray.exceptions import RayError
 
-from paxos_ray.coordinator import placement
-from paxos_ray.coordinator.engine import Engine
-from paxos_ray.coordinator.failure_detector import settle
-from paxos_ray.coordinator.members import Member, find
-from paxos_ray.coordinator.membership import Membership
-from paxos_ray.coordinator.rounds import complete
+from paxos_ray.coordinator.membership import placement
+from paxos_ray.coordinator.membership.membership import Membership
+from paxos_ray.coordinator.relaying.failure_detector import settle
+from paxos_ray.coordinator.relaying.members import Member, find
+from paxos_ray.coordinator.relaying.rounds import complete
+from paxos_ray.coordinator.relaying.router import Engine
 from paxos_ray.machines import encode_open
 from paxos_ray.serving.applied_log import end_process
 from paxos_ray.transport.ray_calls import as_remote, create_named, normal_priority

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from paxos_ray.core import changes, reception
+from paxos_ray.core import changes, request_handlers
 from paxos_ray.core.change_requests import Answer
 from paxos_ray.core.errors import AlreadyFounded, InvalidArgument, InvalidCitizen, NotFounded
 from paxos_ray.core.follower import Follower
@@ -23,8 +23,8 @@ from paxos_ray.core.messages import Kept, Outcome, Pulse, Receipt, Reply, Reques
 from paxos_ray.core.next_change import Wish
 from paxos_ray.core.position import Position
 from paxos_ray.core.retirement import Retired
+from paxos_ray.core.role_changes import Swap
 from paxos_ray.core.state import Flight, Limits, State
-from paxos_ray.core.succession import Swap
 
 DEFAULT_PING_MS = 250
 DEFAULT_TIMEOUT_MS = 1_000
@@ -273,7 +273,7 @@ class Legislator(Visible):
         """Process the request of another citizen. A malformed one is answered `Denied`, and changes
         nothing."""
         self._clock(now)
-        reply = reception.receive(self._state, request)
+        reply = request_handlers.receive(self._state, request)
         self._advance()
         return reply
 

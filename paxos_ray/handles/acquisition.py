@@ -14,10 +14,10 @@ from typing import Any, ClassVar, Generic, Literal, NamedTuple, TypeVar
 
 from paxos_ray.client.citizen_directory import Pause
 from paxos_ray.client.client import Client
-from paxos_ray.client.event_buffer import Change
 from paxos_ray.client.event_loop import shared_loop
-from paxos_ray.client.iteration import limit_of
+from paxos_ray.client.live_iterator import limit_of
 from paxos_ray.client.response import Response
+from paxos_ray.client.streams.event_buffer import Change
 from paxos_ray.core.position import Position
 from paxos_ray.handles.standard import Call, StandardObject
 from paxos_ray.handles.waiting import (
@@ -31,9 +31,10 @@ from paxos_ray.handles.waiting import (
     wait,
     wait_async,
 )
-from paxos_ray.machines.arguments import Duration
 from paxos_ray.machines.errors import MachineError, NotHeld
-from paxos_ray.machines.objects import RETIRED
+from paxos_ray.machines.replica.registry import RETIRED
+from paxos_ray.machines.values.checks import Duration
+from paxos_ray.released_names import keep_names
 from paxos_ray.wire.errors import (
     EventsGone,
     IslandError,
@@ -42,7 +43,6 @@ from paxos_ray.wire.errors import (
     Overloaded,
     TimedOut,
 )
-from paxos_ray.wire.released import keep_names
 from paxos_ray.wire.settings import SESSION_LEAST_MS
 
 T = TypeVar("T")

@@ -7,10 +7,10 @@ from typing import Any, NamedTuple
 from paxos_ray.handles.acquisition import LOST, WAITING, Granting, Verdict, Waiting, acquire, until
 from paxos_ray.handles.standard import Change, Query
 from paxos_ray.handles.waiting import Steps, ask, wait, wait_async
-from paxos_ray.machines.arguments import Duration
-from paxos_ray.machines.barrier import Barrier as Machine
 from paxos_ray.machines.errors import InvalidArguments, UnknownObject
-from paxos_ray.wire.released import keep_names
+from paxos_ray.machines.standard.barrier import Barrier as Machine
+from paxos_ray.machines.values.checks import Duration
+from paxos_ray.released_names import keep_names
 
 
 class Inside(NamedTuple):

@@ -8,10 +8,10 @@ from paxos_ray.client.client import Client
 from paxos_ray.client.response import Response
 from paxos_ray.handles.methods import Method
 from paxos_ray.machines import FIRST, Operation
-from paxos_ray.machines.arguments import Duration, native, text
-from paxos_ray.machines.counter import SET
+from paxos_ray.machines.standard.counter import SET
+from paxos_ray.machines.values.checks import Duration, native, text
+from paxos_ray.released_names import keep_names
 from paxos_ray.wire.errors import InvalidArgument
-from paxos_ray.wire.released import keep_names
 
 T = TypeVar("T")
 

@@ -13,11 +13,11 @@ from paxos_ray.handles.acquisition import Holding, Verdict, Waiting
 from paxos_ray.handles.standard import Call
 from paxos_ray.handles.typed import UnreadableValue
 from paxos_ray.handles.waiting import Steps, ask
-from paxos_ray.machines.arguments import Duration, milliseconds
 from paxos_ray.machines.errors import NotHeld, words
-from paxos_ray.machines.jobs import CONFIRMING, JOBS, UNTAKING
 from paxos_ray.machines.level import FIRST
-from paxos_ray.machines.values import V
+from paxos_ray.machines.standard.queue_jobs import CONFIRMING, JOBS, UNTAKING
+from paxos_ray.machines.values.checks import Duration, milliseconds
+from paxos_ray.machines.values.limits import V
 
 log = logging.getLogger("paxos_ray")
 

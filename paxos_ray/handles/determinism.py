@@ -18,10 +18,10 @@ from itertools import takewhile
 from types import CodeType, FunctionType, ModuleType
 from typing import Any, NamedTuple
 
-from paxos_ray.machines.likeness import content, examine
-from paxos_ray.machines.origin import including, of_user
-from paxos_ray.machines.replicated import hooks_of, methods_of, terms_of
-from paxos_ray.machines.stores import codes
+from paxos_ray.machines.classes.decorators import hooks_of, methods_of, terms_of
+from paxos_ray.machines.pickling.bytecode import codes
+from paxos_ray.machines.pickling.structural_digest import content, examine
+from paxos_ray.machines.pickling.user_modules import including, of_user
 from paxos_ray.wire.errors import NotDeterministic
 
 _CLOCK = "use context().now"

@@ -8,9 +8,9 @@ from paxos_ray.handles.acquisition import Granting, Holding, Waiting, acquire
 from paxos_ray.handles.leader_watch import Observation
 from paxos_ray.handles.standard import Change, Query
 from paxos_ray.handles.waiting import wait, wait_async
-from paxos_ray.machines.arguments import Duration
-from paxos_ray.machines.election import Election as Machine
-from paxos_ray.wire.released import keep_names
+from paxos_ray.machines.standard.election import Election as Machine
+from paxos_ray.machines.values.checks import Duration
+from paxos_ray.released_names import keep_names
 
 
 class Election(Granting):

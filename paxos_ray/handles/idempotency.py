@@ -1,4 +1,4 @@
-"""The caller's side of idempotency keys; `machines.idempotency` has the island's."""
+"""The caller's side of idempotency keys; `machines.replica.idempotency` has the island's."""
 
 from __future__ import annotations
 
@@ -10,11 +10,11 @@ from typing import TYPE_CHECKING, Any, Concatenate, Generic, NamedTuple, ParamSp
 
 from paxos_ray import machines
 from paxos_ray.machines import Operation
-from paxos_ray.machines.arguments import Duration, milliseconds, text
-from paxos_ray.machines.call_digest import Parameters, call_digest, describe_parameters
+from paxos_ray.machines.classes.call_digest import Parameters, call_digest, describe_parameters
 from paxos_ray.machines.errors import InvalidArguments, words
-from paxos_ray.machines.idempotency import MAX_KEY_LENGTH, MAX_TTL_MS, with_key
-from paxos_ray.machines.standard import qualified
+from paxos_ray.machines.replica.idempotency import MAX_KEY_LENGTH, MAX_TTL_MS, with_key
+from paxos_ray.machines.standard.base import qualified
+from paxos_ray.machines.values.checks import Duration, milliseconds, text
 from paxos_ray.wire.errors import InvalidArgument
 
 P = ParamSpec("P")

@@ -9,12 +9,12 @@ from typing import Any, TypeVar, overload
 from paxos_ray import handles
 from paxos_ray.client.client import Client
 from paxos_ray.client.flow_control import Backlog
-from paxos_ray.client.iteration import limit_of
+from paxos_ray.client.live_iterator import limit_of
 from paxos_ray.core.errors import InvalidArgument
 from paxos_ray.core.position import Position
 from paxos_ray.handles.counter import Counter
 from paxos_ray.handles.log_stream import AHEAD_BYTES, Stream
-from paxos_ray.machines.arguments import Duration, seconds, text
+from paxos_ray.machines.values.checks import Duration, seconds, text
 
 T = TypeVar("T")
 

@@ -9,18 +9,18 @@ from typing import Any
 
 from paxos_ray.client import feature_level
 from paxos_ray.client.client import Client
-from paxos_ray.client.iteration import limit_of
+from paxos_ray.client.interfaces import ArgumentFailed
 from paxos_ray.client.large_values import Limit, fetch, is_kept, send
-from paxos_ray.client.link import ArgumentFailed
+from paxos_ray.client.live_iterator import limit_of
 from paxos_ray.handles.idempotency import IdempotencyKey, takes_key
 from paxos_ray.handles.map import Map
 from paxos_ray.handles.objects import check_name
-from paxos_ray.machines.arguments import Duration, text
 from paxos_ray.machines.errors import InvalidArguments, words
 from paxos_ray.machines.level import LARGE_VALUES
+from paxos_ray.machines.values.checks import Duration, text
+from paxos_ray.released_names import keep_names
 from paxos_ray.wire.errors import StorageError, UpgradeNeeded, ValueLost
 from paxos_ray.wire.large_values import MENTIONS, Content, Packed, by_content, prefix_of, unpacked
-from paxos_ray.wire.released import keep_names
 
 log = logging.getLogger("paxos_ray")
 

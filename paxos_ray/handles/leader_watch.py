@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from typing import Any, NamedTuple
 
-from paxos_ray.client.iteration import OWN, Listeners, LiveIterator, Own
+from paxos_ray.client.live_iterator import OWN, Listeners, LiveIterator, Own
 from paxos_ray.handles.standard import Call, StandardObject
 from paxos_ray.handles.waiting import Steps, ask, next_change, wait, wait_async
 from paxos_ray.handles.watch import Watch, refuse_if_shut_down
-from paxos_ray.machines.arguments import Duration
-from paxos_ray.machines.objects import RETIRED
+from paxos_ray.machines.replica.registry import RETIRED
+from paxos_ray.machines.values.checks import Duration
+from paxos_ray.released_names import keep_names
 from paxos_ray.wire.errors import EventsGone, IslandShutDown, NoQuorum, TimedOut
-from paxos_ray.wire.released import keep_names
 
 
 class Leader(NamedTuple):

@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import Generic
 
 from paxos_ray.handles.standard import Change, Query, StandardObject
-from paxos_ray.machines.list import List as Machine
-from paxos_ray.machines.values import V
+from paxos_ray.machines.standard.list import List as Machine
+from paxos_ray.machines.values.limits import V
 
 
 class List(StandardObject, Generic[V]):

@@ -9,15 +9,15 @@ from typing import Any, Generic, TypeVar
 
 from paxos_ray.client.client import Client
 from paxos_ray.client.event_loop import shared_loop
-from paxos_ray.client.iteration import limit_of
+from paxos_ray.client.live_iterator import limit_of
 from paxos_ray.client.response import Response
 from paxos_ray.core.position import Position
-from paxos_ray.handles.following import Follower, Following
+from paxos_ray.handles.follower import Follower, Following
 from paxos_ray.handles.log_stream import Stream
 from paxos_ray.machines import LogEntry
-from paxos_ray.machines.arguments import Duration
+from paxos_ray.machines.values.checks import Duration
+from paxos_ray.released_names import keep_names
 from paxos_ray.wire.errors import IslandShutDown, TimedOut
-from paxos_ray.wire.released import keep_names
 
 T = TypeVar("T")
 

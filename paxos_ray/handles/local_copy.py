@@ -8,14 +8,14 @@ from typing import Any
 
 from sortedcontainers import SortedDict
 
-from paxos_ray.client.event_buffer import Change
-from paxos_ray.client.iteration import seconds_of
-from paxos_ray.handles.following import BeginAgain, Follower, Following
+from paxos_ray.client.live_iterator import seconds_of
+from paxos_ray.client.streams.event_buffer import Change
+from paxos_ray.handles.follower import BeginAgain, Follower, Following
 from paxos_ray.handles.typed import Convert, UnreadableValue
 from paxos_ray.handles.watch import Watch
-from paxos_ray.machines.arguments import Duration, integer
-from paxos_ray.machines.objects import RETIRED
-from paxos_ray.machines.values import V
+from paxos_ray.machines.replica.registry import RETIRED
+from paxos_ray.machines.values.checks import Duration, integer
+from paxos_ray.machines.values.limits import V
 from paxos_ray.wire.errors import TimedOut
 
 _AT_ONCE = 10_000  # changes that are applied together

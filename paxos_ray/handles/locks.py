@@ -9,10 +9,10 @@ from paxos_ray.client.client import Client
 from paxos_ray.handles.acquisition import Granting, Holding, Waiting, acquire
 from paxos_ray.handles.standard import Change, Query
 from paxos_ray.handles.waiting import wait, wait_async
-from paxos_ray.machines.arguments import Duration, flag
-from paxos_ray.machines.lock import Lock as LockMachine
-from paxos_ray.machines.semaphore import Semaphore as SemaphoreMachine
-from paxos_ray.wire.released import keep_names
+from paxos_ray.machines.standard.lock import Lock as LockMachine
+from paxos_ray.machines.standard.semaphore import Semaphore as SemaphoreMachine
+from paxos_ray.machines.values.checks import Duration, flag
+from paxos_ray.released_names import keep_names
 
 
 class Enterable(Granting):

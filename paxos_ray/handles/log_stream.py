@@ -8,16 +8,16 @@ import weakref
 from typing import Any
 
 from paxos_ray.client.event_loop import shared_loop
-from paxos_ray.client.iteration import OWN, Listeners, LiveIterator, Own
-from paxos_ray.client.link import Link
-from paxos_ray.client.log_reader import WAIT_S, LogReader
+from paxos_ray.client.interfaces import Link
+from paxos_ray.client.live_iterator import OWN, Listeners, LiveIterator, Own
+from paxos_ray.client.streams.log_reader import WAIT_S, LogReader
 from paxos_ray.core.position import Position
 from paxos_ray.machines import LogEntry, read_entry
-from paxos_ray.machines.arguments import Duration, integer
+from paxos_ray.machines.values.checks import Duration, integer
 from paxos_ray.procession import EMPTY, END, Absent, Throttle
+from paxos_ray.released_names import keep_names
 from paxos_ray.wire.errors import InvalidArgument, IslandShutDown, RayNotInitialised
 from paxos_ray.wire.messages import Record, weight_of
-from paxos_ray.wire.released import keep_names
 
 AHEAD_BYTES = 4 << 20
 """Default limit of the entries that are fetched ahead, in bytes."""

@@ -9,11 +9,11 @@ from paxos_ray.handles.local_copy import LocalCopy
 from paxos_ray.handles.map_methods import Get, Increment, Transaction
 from paxos_ray.handles.scan import scan_pages
 from paxos_ray.handles.standard import Change, Query, StandardObject
-from paxos_ray.machines.arguments import Duration
-from paxos_ray.machines.map import Map as Machine
-from paxos_ray.machines.paging import PAGE_ENTRIES
-from paxos_ray.machines.values import V
-from paxos_ray.wire.released import keep_names
+from paxos_ray.machines.standard.map import Map as Machine
+from paxos_ray.machines.standard.page_limit import PAGE_ENTRIES
+from paxos_ray.machines.values.checks import Duration
+from paxos_ray.machines.values.limits import V
+from paxos_ray.released_names import keep_names
 
 
 class Map(StandardObject, Generic[V]):

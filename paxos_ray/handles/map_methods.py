@@ -19,10 +19,10 @@ from paxos_ray.handles.standard import (
 )
 from paxos_ray.handles.typed import Convert
 from paxos_ray.machines import Context
-from paxos_ray.machines.arguments import Duration
 from paxos_ray.machines.errors import InvalidArguments, TooLarge
-from paxos_ray.machines.map import Map as Machine
-from paxos_ray.machines.values import V
+from paxos_ray.machines.standard.map import Map as Machine
+from paxos_ray.machines.values.checks import Duration
+from paxos_ray.machines.values.limits import V
 
 D = TypeVar("D")
 

@@ -9,15 +9,15 @@ from typing import Any, Generic, Literal, Self, TypeVar
 
 from paxos_ray.client import feature_level
 from paxos_ray.client.client import Client
-from paxos_ray.client.iteration import limit_of
-from paxos_ray.client.link import ArgumentFailed, References
-from paxos_ray.client.read_batches import Consistency, check_consistency
+from paxos_ray.client.interfaces import ArgumentFailed, References
+from paxos_ray.client.live_iterator import limit_of
+from paxos_ray.client.reads.read_batches import Consistency, check_consistency
 from paxos_ray.client.response import Response
 from paxos_ray.handles.idempotency import IdempotencyKey
 from paxos_ray.handles.local_answer import START_S, LocalAnswer
 from paxos_ray.machines import FIRST, Operation
-from paxos_ray.machines.arguments import Duration, seconds
-from paxos_ray.machines.idempotency import IDEMPOTENCY_KEYS
+from paxos_ray.machines.replica.idempotency import IDEMPOTENCY_KEYS
+from paxos_ray.machines.values.checks import Duration, seconds
 from paxos_ray.wire.errors import InvalidArgument, IslandError, Overloaded, TimedOut
 
 T = TypeVar("T")

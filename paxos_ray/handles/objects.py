@@ -9,16 +9,21 @@ from typing import Any, Concatenate, Generic, ParamSpec, TypeVar, cast, overload
 
 from paxos_ray.client import feature_level
 from paxos_ray.client.client import Client
-from paxos_ray.client.link import ArgumentFailed
+from paxos_ray.client.interfaces import ArgumentFailed
 from paxos_ray.client.response import Response
 from paxos_ray.handles.idempotency import IdempotencyKey
 from paxos_ray.handles.methods import Method
 from paxos_ray.handles.watch import Watchable
 from paxos_ray.machines import FIRST, Operation
-from paxos_ray.machines.arguments import Duration, text
-from paxos_ray.machines.blueprint import blueprint_of, fingerprints_of, pack_arguments
-from paxos_ray.machines.by_name import BY_NAME
-from paxos_ray.machines.call_digest import signatures_of
+from paxos_ray.machines.classes.call_digest import signatures_of
+from paxos_ray.machines.classes.decorators import (
+    methods_of,
+    parameters_of,
+    terms_of,
+    unknown_method,
+)
+from paxos_ray.machines.classes.deployed_class import blueprint_of, fingerprints_of, pack_arguments
+from paxos_ray.machines.classes.upgrade import UPGRADES, Comparison, successor_of
 from paxos_ray.machines.errors import (
     AlreadyDeployed,
     ClassNeeded,
@@ -26,12 +31,12 @@ from paxos_ray.machines.errors import (
     UnknownMethod,
     WrongKind,
 )
-from paxos_ray.machines.inheritance import UPGRADES, Comparison, successor_of
-from paxos_ray.machines.objects import HOSTED
-from paxos_ray.machines.replicated import methods_of, parameters_of, terms_of, unknown_method
-from paxos_ray.machines.standard import REGISTRY
+from paxos_ray.machines.pickling.changed_classes import BY_NAME
+from paxos_ray.machines.replica.registry import HOSTED
+from paxos_ray.machines.standard.base import REGISTRY
+from paxos_ray.machines.values.checks import Duration, text
+from paxos_ray.released_names import keep_names
 from paxos_ray.wire.errors import InvalidArgument, UpgradeNeeded
-from paxos_ray.wire.released import keep_names
 
 log = logging.getLogger("paxos_ray")
 

@@ -30,12 +30,12 @@ from paxos_ray.handles.queue_methods import (
 )
 from paxos_ray.handles.standard import Call, Change, Query
 from paxos_ray.handles.waiting import Steps, answer_to, ask, send, wait, wait_async
-from paxos_ray.machines.arguments import Duration
 from paxos_ray.machines.errors import OperationFailed, QueueFull
-from paxos_ray.machines.queue import Queue as Machine
-from paxos_ray.machines.values import V
+from paxos_ray.machines.standard.queue import Queue as Machine
+from paxos_ray.machines.values.checks import Duration
+from paxos_ray.machines.values.limits import V
+from paxos_ray.released_names import keep_names
 from paxos_ray.wire.errors import NoQuorum, OutcomeUnknown, TimedOut
-from paxos_ray.wire.released import keep_names
 
 
 class PutUnanswered(TimedOut, OutcomeUnknown):

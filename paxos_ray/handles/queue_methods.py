@@ -16,9 +16,9 @@ from paxos_ray.handles.standard import Call, Change, MachineMethod, P, Query, R,
 from paxos_ray.handles.typed import Convert, DecodedResponse, UnreadableValue, convert_values
 from paxos_ray.machines import Operation
 from paxos_ray.machines.errors import InvalidArguments
-from paxos_ray.machines.items import TAKEN
-from paxos_ray.machines.jobs import REMOVING
-from paxos_ray.machines.queue import KEPT_FROM
+from paxos_ray.machines.standard.queue import KEPT_FROM
+from paxos_ray.machines.standard.queue_items import TAKEN
+from paxos_ray.machines.standard.queue_jobs import REMOVING
 from paxos_ray.wire.errors import InvalidArgument
 
 

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from paxos_ray.handles.standard import Change, Query, StandardObject
-from paxos_ray.machines.sequence import Sequence as Machine
-from paxos_ray.wire.released import keep_names
+from paxos_ray.machines.standard.sequence import Sequence as Machine
+from paxos_ray.released_names import keep_names
 
 
 class Sequence(StandardObject):

@@ -6,13 +6,13 @@ from collections.abc import Iterator
 from dataclasses import replace
 from typing import Any, Generic
 
-from paxos_ray.client.event_buffer import Change as Event
+from paxos_ray.client.streams.event_buffer import Change as Event
 from paxos_ray.handles.scan import scan_pages
 from paxos_ray.handles.standard import Change, P, Query, R, StandardObject
-from paxos_ray.machines.arguments import Duration
-from paxos_ray.machines.paging import BYTE_PAGES, PAGE_BYTES, PAGE_ENTRIES
-from paxos_ray.machines.set import Set as Machine
-from paxos_ray.machines.values import V
+from paxos_ray.machines.standard.page_limit import BYTE_PAGES, PAGE_BYTES, PAGE_ENTRIES
+from paxos_ray.machines.standard.set import Set as Machine
+from paxos_ray.machines.values.checks import Duration
+from paxos_ray.machines.values.limits import V
 
 
 class _Page(Query[P, R]):

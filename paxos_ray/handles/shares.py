@@ -11,10 +11,10 @@ from functools import lru_cache
 from typing import Self
 from zlib import crc32
 
-from paxos_ray.client.iteration import ANSWER_S, limit_of
+from paxos_ray.client.live_iterator import ANSWER_S, limit_of
 from paxos_ray.handles.map import Map
-from paxos_ray.machines.arguments import Duration, integer
 from paxos_ray.machines.errors import ConfiguredOtherwise, MachineError, NotHeld
+from paxos_ray.machines.values.checks import Duration, integer
 from paxos_ray.wire.errors import InvalidArgument, IslandError, OutcomeUnknown, TimedOut
 
 MOST = 4_096

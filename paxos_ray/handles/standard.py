@@ -25,20 +25,20 @@ from typing import (
 )
 
 from paxos_ray.client.client import Client
-from paxos_ray.client.event_buffer import Change as Event
 from paxos_ray.client.response import Response
+from paxos_ray.client.streams.event_buffer import Change as Event
 from paxos_ray.handles.local_answer import LocalAnswer
 from paxos_ray.handles.methods import Method
 from paxos_ray.handles.objects import check_name
 from paxos_ray.handles.typed import Convert, DecodedResponse, convert_values, has_values
 from paxos_ray.handles.watch import Watchable
 from paxos_ray.machines import FIRST, Context, Operation, Standard
-from paxos_ray.machines.arguments import Duration
 from paxos_ray.machines.errors import InvalidArguments
-from paxos_ray.machines.extended import EXTENDED_VALUES
-from paxos_ray.machines.standard import Method as Told
-from paxos_ray.machines.standard import qualified
-from paxos_ray.machines.values import V
+from paxos_ray.machines.standard.base import Method as Told
+from paxos_ray.machines.standard.base import qualified
+from paxos_ray.machines.values.checks import Duration
+from paxos_ray.machines.values.limits import V
+from paxos_ray.machines.values.scalar_types import EXTENDED_VALUES
 
 if TYPE_CHECKING:
     from paxos_ray.handles.value_type import ValueType

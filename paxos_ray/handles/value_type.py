@@ -18,10 +18,10 @@ from pydantic import BaseModel, Secret, SecretBytes, SecretStr, TypeAdapter, Val
 from pydantic_core import to_jsonable_python
 
 from paxos_ray.handles.typed import UnreadableValue
-from paxos_ray.machines.arguments import native
 from paxos_ray.machines.errors import InvalidArguments, words
-from paxos_ray.machines.extended import ATOMS, EXTENDED, settled
-from paxos_ray.machines.values import same
+from paxos_ray.machines.values.checks import native
+from paxos_ray.machines.values.limits import same
+from paxos_ray.machines.values.scalar_types import ATOMS, EXTENDED, settled
 from paxos_ray.wire.errors import InvalidArgument
 
 _SEQUENCES = (list, tuple, deque)

@@ -2,8 +2,8 @@
 for. `wait` performs these steps in a thread, `wait_async` in a coroutine.
 
 `timeout_s` limits how long a call waits for something to become free. The island's answer to the
-call itself always gets at least `client.iteration.ANSWER_S`; otherwise a call with little time left
-could report failure though it succeeded.
+call itself always gets at least `client.live_iterator.ANSWER_S`; otherwise a call with little time
+left could report failure though it succeeded.
 """
 
 from __future__ import annotations
@@ -14,14 +14,14 @@ from collections.abc import Awaitable, Callable, Generator
 from functools import partial
 from typing import Any, NamedTuple, TypeVar
 
-from paxos_ray.client.event_buffer import Change
 from paxos_ray.client.feature_level import MOMENT_S
-from paxos_ray.client.iteration import at_least_an_answer, limit_of
-from paxos_ray.client.link import ArgumentFailed
+from paxos_ray.client.interfaces import ArgumentFailed
+from paxos_ray.client.live_iterator import at_least_an_answer, limit_of
 from paxos_ray.client.response import Response
+from paxos_ray.client.streams.event_buffer import Change
 from paxos_ray.handles.standard import Call
 from paxos_ray.handles.watch import Watch
-from paxos_ray.machines.arguments import Duration
+from paxos_ray.machines.values.checks import Duration
 from paxos_ray.wire.errors import IslandError, IslandShutDown, Overloaded, TimedOut
 
 T = TypeVar("T")

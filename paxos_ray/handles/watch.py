@@ -7,18 +7,18 @@ from collections.abc import Callable, Iterable
 from typing import Any
 
 from paxos_ray.client.client import Client
-from paxos_ray.client.event_buffer import Change, EventBuffer
 from paxos_ray.client.flow_control import in_a_loop
-from paxos_ray.client.iteration import OWN, LiveIterator, Own, at_least_an_answer, limit_of
+from paxos_ray.client.live_iterator import OWN, LiveIterator, Own, at_least_an_answer, limit_of
+from paxos_ray.client.streams.event_buffer import Change, EventBuffer
 from paxos_ray.core.position import Position
-from paxos_ray.machines.arguments import Duration, native
-from paxos_ray.machines.conversion import converted
+from paxos_ray.machines.classes.running_method import refuse_nested_call
 from paxos_ray.machines.errors import InvalidArguments
-from paxos_ray.machines.ring import Keys, Prefix
-from paxos_ray.machines.running import refuse_nested_call
+from paxos_ray.machines.replica.event_buffer import Keys, Prefix
+from paxos_ray.machines.values.checks import Duration, native
+from paxos_ray.machines.values.convert import converted
 from paxos_ray.procession import EMPTY, Absent
+from paxos_ray.released_names import keep_names
 from paxos_ray.wire.errors import InvalidArgument, IslandShutDown, TimedOut
-from paxos_ray.wire.released import keep_names
 
 AHEAD_BYTES = 1 << 20
 """How many bytes of events are fetched ahead."""

@@ -11,14 +11,14 @@ from collections.abc import Callable
 from datetime import UTC, datetime, timedelta
 from typing import Any
 
-from paxos_ray.client.link import CallFailed, Link
+from paxos_ray.client.interfaces import CallFailed, Link
 from paxos_ray.core.position import Position
 from paxos_ray.island.checks import failures
-from paxos_ray.machines.arguments import native, seconds
+from paxos_ray.machines.values.checks import native, seconds
 from paxos_ray.storage import archive
 from paxos_ray.storage.archive import ArchivedSpan
+from paxos_ray.storage.locations import check_replaces, delete, read_bytes, url_of, write_bytes
 from paxos_ray.storage.paths import PathName, is_same, is_url
-from paxos_ray.storage.places import check_replaces, delete, read_bytes, url_of, write_bytes
 from paxos_ray.wire.errors import InvalidArgument, StorageError, TimedOut
 from paxos_ray.wire.reports import Progress
 from paxos_ray.wire.settings import Settings

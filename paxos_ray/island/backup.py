@@ -13,10 +13,10 @@ from typing import Any
 
 from ray.exceptions import RayError
 
-from paxos_ray.citizen.snapshot_pieces import Reader, Writer, in_store
+from paxos_ray.citizen.snapshots.chunks import Reader, Writer, in_store
 from paxos_ray.client.client import Client
-from paxos_ray.client.link import CallFailed
-from paxos_ray.coordinator.members import Member, look_up
+from paxos_ray.client.interfaces import CallFailed
+from paxos_ray.coordinator.relaying.members import Member, look_up
 from paxos_ray.core.log import NOTHING, Entry
 from paxos_ray.core.position import Position
 from paxos_ray.core.retirement import EPOCH, next_epoch
@@ -31,8 +31,8 @@ from paxos_ray.storage.archive_search import find, following
 from paxos_ray.storage.archive_values import values_in
 from paxos_ray.storage.backup import KIND, Backup, BackupFile, save
 from paxos_ray.storage.container import Container
+from paxos_ray.storage.locations import named, reading, url_of, writing
 from paxos_ray.storage.paths import PathName
-from paxos_ray.storage.places import named, reading, url_of, writing
 from paxos_ray.wire.errors import SecretNeeded, StorageError, TimedOut, UpgradeNeeded, WrongSecret
 from paxos_ray.wire.large_values import MENTIONS, Content, by_content, split_key
 from paxos_ray.wire.reports import Holdings, Inheritance

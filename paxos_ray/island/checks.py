@@ -11,16 +11,16 @@ from pathlib import Path
 
 import ray
 
-from paxos_ray.coordinator import placement
-from paxos_ray.coordinator.stored_files import on_nodes
+from paxos_ray.coordinator.membership import placement
+from paxos_ray.coordinator.membership.stored_files import on_nodes
 from paxos_ray.core.government import Government
 from paxos_ray.island.ray_cluster import TaskFailed, start
-from paxos_ray.machines.arguments import native
+from paxos_ray.machines.values.checks import native
 from paxos_ray.storage.file import SUFFIX
 from paxos_ray.storage.filesystems import CONTAINER, MEMORY, filesystem_of, is_shared
+from paxos_ray.storage.inventory import Place
+from paxos_ray.storage.locations import make_directory
 from paxos_ray.storage.paths import PathName, check_lasting, is_url, local_path, url_of
-from paxos_ray.storage.places import make_directory
-from paxos_ray.storage.survey import Place
 from paxos_ray.wire.errors import (
     CannotRecord,
     FewCitizens,
@@ -120,7 +120,7 @@ def directory_of(directory: PathName | None, island: str, option: str = "record"
     `option`, and `StorageError` as `storage_root` does."""
     if directory is None:
         return None
-    from paxos_ray.simulation.records import safe_name
+    from paxos_ray.recording.files import safe_name
 
     if option == "storage":
         root = storage_root(directory)

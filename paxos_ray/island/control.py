@@ -13,11 +13,11 @@ from typing import Any
 import ray
 
 from paxos_ray.client.client import Client
-from paxos_ray.client.link import CallFailed, NoAnswer, ProcessEnded, ProcessLost
+from paxos_ray.client.interfaces import CallFailed, NoAnswer, ProcessEnded, ProcessLost
 from paxos_ray.core.government import Government
-from paxos_ray.transport.endpoints import SignedHandle
-from paxos_ray.transport.identity import holds_name
+from paxos_ray.transport.lookup import holds_name
 from paxos_ray.transport.ray_calls import ask_ray, named
+from paxos_ray.transport.rpc import SignedHandle
 from paxos_ray.transport.worker_process import in_worker
 from paxos_ray.wire.errors import Superseded, TimedOut
 from paxos_ray.wire.reports import Progress, confirmed_progress

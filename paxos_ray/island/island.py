@@ -12,11 +12,12 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from paxos_ray.client.client import Client
-from paxos_ray.client.iteration import seconds_of
+from paxos_ray.client.live_iterator import seconds_of
 from paxos_ray.core.government import Government
 from paxos_ray.handles.island_objects import IslandObjects
 from paxos_ray.island.control import AGAIN_S, STEP_S, Control
-from paxos_ray.machines.arguments import Duration, flag, integer, native, text
+from paxos_ray.machines.values.checks import Duration, flag, integer, native, text
+from paxos_ray.released_names import keep_names
 from paxos_ray.transport.ray_calls import unknown
 from paxos_ray.transport.registry import client
 from paxos_ray.wire.errors import (
@@ -27,7 +28,6 @@ from paxos_ray.wire.errors import (
     TimedOut,
     ended,
 )
-from paxos_ray.wire.released import keep_names
 from paxos_ray.wire.reports import IslandReport, Progress
 from paxos_ray.wire.settings import Autoscale
 from paxos_ray.wire.signing import Credentials, credentials_of
@@ -154,7 +154,7 @@ class Island(IslandObjects):
         `Superseded` if another target size was set meanwhile; `InvalidArgument`,
         `NotEnoughCitizens`, `ClusterTooSmall`, `IslandShutDown`.
         """
-        from paxos_ray.coordinator import placement
+        from paxos_ray.coordinator.membership import placement
         from paxos_ray.island import checks
 
         citizens = integer("citizens", citizens, least=1)
@@ -201,7 +201,7 @@ class Island(IslandObjects):
         Raises `NotEnoughCitizens` if the island has only one voter, as with one or two citizens;
         `Superseded`, `IslandShutDown`, `ClusterTooSmall`, `InvalidArgument`.
         """
-        from paxos_ray.coordinator import placement
+        from paxos_ray.coordinator.membership import placement
 
         timeout_s = seconds_of(timeout_s)
         deadline = time.monotonic() + timeout_s

@@ -11,13 +11,13 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, S
 from contextlib import contextmanager, suppress
 
 from paxos_ray.client.client import Client
+from paxos_ray.client.interfaces import CallFailed
 from paxos_ray.client.large_values import Limit, Sendable, fetch, is_kept, is_lost, prolong, send
-from paxos_ray.client.link import CallFailed
-from paxos_ray.coordinator.members import Member
+from paxos_ray.coordinator.relaying.members import Member
 from paxos_ray.handles import large_map
 from paxos_ray.handles.large_map import mentioned
 from paxos_ray.island.state_copy import PATIENCE_S
-from paxos_ray.storage.places import delete, names_in, read_bytes, write_bytes
+from paxos_ray.storage.locations import delete, names_in, read_bytes, write_bytes
 from paxos_ray.wire.errors import PaxosError, StorageError, TimedOut, ValuesMissing, line_of
 from paxos_ray.wire.large_values import Content, digest_of, format_keys, split_key
 from paxos_ray.wire.urls import redact_url

@@ -13,10 +13,10 @@ from functools import partial
 from typing import Any
 
 from paxos_ray.client.client import Client
-from paxos_ray.client.iteration import seconds_of
-from paxos_ray.coordinator import placement
+from paxos_ray.client.live_iterator import seconds_of
 from paxos_ray.coordinator.coordinator import create
-from paxos_ray.coordinator.joining import FOUNDER
+from paxos_ray.coordinator.membership import placement
+from paxos_ray.coordinator.membership.joining import FOUNDER
 from paxos_ray.core.position import Position
 from paxos_ray.island import checks, restoring
 from paxos_ray.island.archive import check_archive, keep_of, moment_of
@@ -34,10 +34,11 @@ from paxos_ray.island.stored import (
     started,
     without_coordinator,
 )
-from paxos_ray.machines.arguments import Duration, flag, integer, milliseconds, seconds
+from paxos_ray.machines.values.checks import Duration, flag, integer, milliseconds, seconds
+from paxos_ray.released_names import keep_names
+from paxos_ray.storage.inventory import Restart
+from paxos_ray.storage.locations import source_of, url_of
 from paxos_ray.storage.paths import PathName
-from paxos_ray.storage.places import source_of, url_of
-from paxos_ray.storage.survey import Restart
 from paxos_ray.transport.ray_calls import names
 from paxos_ray.transport.registry import client, connect
 from paxos_ray.wire.errors import (
@@ -50,7 +51,6 @@ from paxos_ray.wire.errors import (
     TimedOut,
     UnknownIsland,
 )
-from paxos_ray.wire.released import keep_names
 from paxos_ray.wire.reports import Progress
 from paxos_ray.wire.settings import (
     AUDIT_S,

@@ -16,11 +16,11 @@ import ray
 from ray.exceptions import GetTimeoutError, RayError, RayTaskError
 from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 
-from paxos_ray.client.iteration import limit_of
-from paxos_ray.machines.arguments import Duration
+from paxos_ray.client.live_iterator import limit_of
+from paxos_ray.machines.values.checks import Duration
+from paxos_ray.released_names import keep_names
 from paxos_ray.transport.ray_calls import as_remote
 from paxos_ray.wire.errors import IslandError, TimedOut, line_of
-from paxos_ray.wire.released import keep_names
 from paxos_ray.wire.urls import redact_text, redact_url
 
 T = TypeVar("T")

@@ -23,13 +23,13 @@ from dataclasses import replace
 import ray
 from ray.exceptions import RayError
 
-from paxos_ray.citizen.retirement import heir_of
-from paxos_ray.client.iteration import seconds_of
-from paxos_ray.client.link import CallFailed, ProcessEnded
-from paxos_ray.coordinator import placement
+from paxos_ray.citizen.recovery import heir_of
+from paxos_ray.client.interfaces import CallFailed, ProcessEnded
+from paxos_ray.client.live_iterator import seconds_of
 from paxos_ray.coordinator.coordinator import create
-from paxos_ray.coordinator.members import Member, find, launch
-from paxos_ray.coordinator.stored_files import survey
+from paxos_ray.coordinator.membership import placement
+from paxos_ray.coordinator.membership.stored_files import survey
+from paxos_ray.coordinator.relaying.members import Member, find, launch
 from paxos_ray.core import Entry
 from paxos_ray.core.retirement import EPOCH, inheritance, next_epoch
 from paxos_ray.island import checks
@@ -44,10 +44,11 @@ from paxos_ray.island.stored import (
     start_error,
     started,
 )
-from paxos_ray.machines.arguments import Duration, native
+from paxos_ray.machines.values.checks import Duration, native
+from paxos_ray.released_names import keep_names
+from paxos_ray.storage.inventory import plan
 from paxos_ray.storage.paths import PathName
-from paxos_ray.storage.survey import plan
-from paxos_ray.transport.identity import replaced, root_at
+from paxos_ray.transport.lookup import replaced, root_at
 from paxos_ray.transport.ray_calls import as_remote, ask_ray, create_named, named, names, unknown
 from paxos_ray.transport.registry import connect
 from paxos_ray.wire.errors import (
@@ -58,7 +59,6 @@ from paxos_ray.wire.errors import (
     UnknownIsland,
     line_of,
 )
-from paxos_ray.wire.released import keep_names
 from paxos_ray.wire.reports import Holdings, Identity, Inheritance
 from paxos_ray.wire.settings import COORDINATOR, DEPUTY, RECOVERY, Settings, TargetSize, namespace
 from paxos_ray.wire.signing import Credentials, credentials_of, root_of

@@ -13,7 +13,7 @@ from paxos_ray.core.position import Position
 from paxos_ray.core.retirement import can_go_on, inheritance, keeps_all, pending
 from paxos_ray.core.state import beyond
 from paxos_ray.island.status import seat
-from paxos_ray.wire.released import keep_names
+from paxos_ray.released_names import keep_names
 from paxos_ray.wire.reports import Holdings
 from paxos_ray.wire.signing import succession
 

@@ -15,15 +15,15 @@ from collections.abc import Iterator
 
 import ray
 
-from paxos_ray.client.link import CallFailed
-from paxos_ray.coordinator.members import Member, find
-from paxos_ray.coordinator.stored_files import AGAIN_S, ENDING_S, on_nodes, survey
+from paxos_ray.client.interfaces import CallFailed
+from paxos_ray.coordinator.membership.stored_files import AGAIN_S, ENDING_S, on_nodes, survey
+from paxos_ray.coordinator.relaying.members import Member, find
 from paxos_ray.island.large_values import stored_values
 from paxos_ray.island.recovery import marker
 from paxos_ray.island.state_copy import PATIENCE_S
 from paxos_ray.island.stored import survey_unused
 from paxos_ray.storage.directory import delete_lock, delete_unfinished, mark_restore
-from paxos_ray.storage.survey import is_unfinished
+from paxos_ray.storage.inventory import is_unfinished
 from paxos_ray.transport.ray_calls import names
 from paxos_ray.wire.errors import NotAdmitted, StorageError, TimedOut, line_of
 from paxos_ray.wire.large_values import Content

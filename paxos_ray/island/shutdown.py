@@ -14,11 +14,11 @@ from typing import Any
 
 import ray
 
-from paxos_ray.client.link import CallFailed, Link, NoAnswer, ProcessEnded
+from paxos_ray.client.interfaces import CallFailed, Link, NoAnswer, ProcessEnded
 from paxos_ray.core.position import Position
-from paxos_ray.transport.endpoints import SignedHandle
-from paxos_ray.transport.identity import STRANGER, root_at, roots_of
+from paxos_ray.transport.lookup import STRANGER, root_at, roots_of
 from paxos_ray.transport.ray_calls import actor_id, ask_ray, find_named, names
+from paxos_ray.transport.rpc import SignedHandle
 from paxos_ray.wire.errors import NotAdmitted, TimedOut
 from paxos_ray.wire.reports import Holdings, Progress
 from paxos_ray.wire.settings import CITIZEN, COORDINATOR, DEPUTY, RECOVERY

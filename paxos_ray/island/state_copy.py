@@ -10,8 +10,8 @@ from typing import Any
 import ray
 from ray.exceptions import RayError, RayTaskError
 
-from paxos_ray.client.link import CallFailed
-from paxos_ray.coordinator.members import Member
+from paxos_ray.client.interfaces import CallFailed
+from paxos_ray.coordinator.relaying.members import Member
 from paxos_ray.wire.errors import TimedOut
 
 PATIENCE_S = 10.0

@@ -8,7 +8,7 @@ from pathlib import Path
 
 from paxos_ray.core.government import Government
 from paxos_ray.core.position import Position
-from paxos_ray.wire.released import keep_names
+from paxos_ray.released_names import keep_names
 from paxos_ray.wire.reports import CitizenReport, Divergence, IslandReport, confirmed_progress
 from paxos_ray.wire.settings import Autoscale, Limits
 from paxos_ray.wire.urls import redacted_repr

@@ -15,16 +15,22 @@ from pathlib import Path
 import ray
 from ray.exceptions import RayError
 
-from paxos_ray.citizen.storing import PROOF
-from paxos_ray.client.link import CallFailed
-from paxos_ray.coordinator.members import Member
-from paxos_ray.coordinator.stored_files import AGAIN_S, ENDING_S, on_node, start_again, survey
+from paxos_ray.citizen.persistence import PROOF
+from paxos_ray.client.interfaces import CallFailed
+from paxos_ray.coordinator.membership.stored_files import (
+    AGAIN_S,
+    ENDING_S,
+    on_node,
+    start_again,
+    survey,
+)
+from paxos_ray.coordinator.relaying.members import Member
 from paxos_ray.island.checks import check_places
-from paxos_ray.machines.blueprint import PYTHON
+from paxos_ray.machines.classes.deployed_class import PYTHON
 from paxos_ray.storage.archive_writer import folder_to_continue
 from paxos_ray.storage.file import USED, citizen_in, options_in
+from paxos_ray.storage.inventory import Restart, StoredCitizen, plan
 from paxos_ray.storage.listing import fault
-from paxos_ray.storage.survey import Restart, StoredCitizen, plan
 from paxos_ray.transport.ray_calls import actors_of
 from paxos_ray.wire.errors import (
     IslandError,

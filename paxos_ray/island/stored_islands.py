@@ -12,8 +12,8 @@ from itertools import zip_longest
 from pathlib import Path
 from urllib.parse import unquote
 
-from paxos_ray.coordinator import placement
-from paxos_ray.coordinator.stored_files import AGAIN_S, ENDING_S, on_nodes
+from paxos_ray.coordinator.membership import placement
+from paxos_ray.coordinator.membership.stored_files import AGAIN_S, ENDING_S, on_nodes
 from paxos_ray.core.position import Position
 from paxos_ray.island.checks import check_name, storage_root
 from paxos_ray.island.control import display
@@ -21,10 +21,10 @@ from paxos_ray.island.ray_cluster import TaskFailed, start
 from paxos_ray.island.recovery import marker
 from paxos_ray.island.status import seat
 from paxos_ray.island.stored import whereabouts
-from paxos_ray.simulation.records import safe_name
+from paxos_ray.recording.files import safe_name
+from paxos_ray.storage.inventory import Restart, StoredCitizen, distinct, plan
 from paxos_ray.storage.listing import Findings, browse, delete, examine
 from paxos_ray.storage.paths import PathName
-from paxos_ray.storage.survey import Restart, StoredCitizen, distinct, plan
 from paxos_ray.transport.ray_calls import islands, names
 from paxos_ray.wire.errors import RecoveryRefused, StorageError, UnknownIsland
 from paxos_ray.wire.settings import RECOVERY

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pickle
 
-from paxos_ray.client.link import CallFailed, ConnectionLost
+from paxos_ray.client.interfaces import CallFailed, ConnectionLost
 from paxos_ray.wire.errors import PaxosError
 
 

@@ -9,8 +9,8 @@ from collections.abc import Callable
 from paxos_ray.lines.connection import Connection
 from paxos_ray.lines.errors import LineLost, decode_error
 from paxos_ray.lines.frames import ANSWER, CALL, FAILED, HELLO, FrameReader, frame
+from paxos_ray.lines.handshake import REPLY_BYTES, Proof
 from paxos_ray.lines.local import connected
-from paxos_ray.lines.proof import REPLY_BYTES, Proof
 from paxos_ray.lines.tls import client_context
 from paxos_ray.wire.codec import VERSION
 from paxos_ray.wire.reports import LineAddress

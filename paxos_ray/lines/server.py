@@ -15,8 +15,8 @@ from typing import cast
 from paxos_ray.lines.connection import Connection
 from paxos_ray.lines.errors import encode_error
 from paxos_ray.lines.frames import ANSWER, FAILED, HELLO, NOTHING, FrameReader, frame
+from paxos_ray.lines.handshake import CONFIRM_BYTES, HELLO_BYTES, Proof, new_key
 from paxos_ray.lines.local import listening
-from paxos_ray.lines.proof import CONFIRM_BYTES, HELLO_BYTES, Proof, new_key
 from paxos_ray.lines.tls import server_context
 from paxos_ray.system import raise_file_limit
 from paxos_ray.wire.codec import VERSION, agree

@@ -7,19 +7,17 @@ Pure and deterministic, like the core: the same entries give the same state in e
 from typing import TYPE_CHECKING
 
 from paxos_ray.core.lazy import lazy_names
+from paxos_ray.machines.classes.decorators import query as query
+from paxos_ray.machines.classes.decorators import replicated as replicated
 
 # Each of these modules has a function of its own name, which a later import would hide.
 from paxos_ray.machines.context import Context as Context
 from paxos_ray.machines.context import Event as Event
 from paxos_ray.machines.context import Reading as Reading
 from paxos_ray.machines.context import context as context
-from paxos_ray.machines.replicated import query as query
-from paxos_ray.machines.replicated import replicated as replicated
 
 if TYPE_CHECKING:  # the names that `_WHERE` lists
-    from paxos_ray.machines.barrier import Barrier as Barrier
-    from paxos_ray.machines.counter import Counter as Counter
-    from paxos_ray.machines.election import Election as Election
+    from paxos_ray.machines.classes.results import value_of as value_of
     from paxos_ray.machines.errors import AlreadyDeployed as AlreadyDeployed
     from paxos_ray.machines.errors import CannotSnapshot as CannotSnapshot
     from paxos_ray.machines.errors import ClassNeeded as ClassNeeded
@@ -41,20 +39,12 @@ if TYPE_CHECKING:  # the names that `_WHERE` lists
     from paxos_ray.machines.errors import WrongKind as WrongKind
     from paxos_ray.machines.errors import WrongValue as WrongValue
     from paxos_ray.machines.errors import from_reply as from_reply
-    from paxos_ray.machines.journal import LogEntry as LogEntry
-    from paxos_ray.machines.journal import LogOperation as LogOperation
-    from paxos_ray.machines.journal import read_entry as read_entry
-    from paxos_ray.machines.kinds import KINDS as KINDS
-    from paxos_ray.machines.kinds import STANDARD as STANDARD
     from paxos_ray.machines.level import FIRST as FIRST
     from paxos_ray.machines.level import LEVEL as LEVEL
-    from paxos_ray.machines.list import List as List
-    from paxos_ray.machines.lock import Lock as Lock
     from paxos_ray.machines.machine import Alarmed as Alarmed
     from paxos_ray.machines.machine import Change as Change
     from paxos_ray.machines.machine import Listener as Listener
     from paxos_ray.machines.machine import Machine as Machine
-    from paxos_ray.machines.map import Map as Map
     from paxos_ray.machines.operations import Batch as Batch
     from paxos_ray.machines.operations import Open as Open
     from paxos_ray.machines.operations import Operation as Operation
@@ -66,10 +56,11 @@ if TYPE_CHECKING:  # the names that `_WHERE` lists
     from paxos_ray.machines.operations import encode_pass as encode_pass
     from paxos_ray.machines.operations import encode_raise as encode_raise
     from paxos_ray.machines.operations import encode_runs as encode_runs
-    from paxos_ray.machines.outcomes import value_of as value_of
-    from paxos_ray.machines.queue import Queue as Queue
-    from paxos_ray.machines.replica import Applied as Applied
-    from paxos_ray.machines.replica import Replica as Replica
+    from paxos_ray.machines.replica.log_entries import LogEntry as LogEntry
+    from paxos_ray.machines.replica.log_entries import LogOperation as LogOperation
+    from paxos_ray.machines.replica.log_entries import read_entry as read_entry
+    from paxos_ray.machines.replica.replica import Applied as Applied
+    from paxos_ray.machines.replica.replica import Replica as Replica
     from paxos_ray.machines.replies import ACKNOWLEDGED as ACKNOWLEDGED
     from paxos_ray.machines.replies import ERROR as ERROR
     from paxos_ray.machines.replies import EXPIRED as EXPIRED
@@ -81,42 +72,51 @@ if TYPE_CHECKING:  # the names that `_WHERE` lists
     from paxos_ray.machines.replies import Status as Status
     from paxos_ray.machines.replies import decode_replies as decode_replies
     from paxos_ray.machines.replies import encode_replies as encode_replies
-    from paxos_ray.machines.semaphore import Semaphore as Semaphore
-    from paxos_ray.machines.sequence import Sequence as Sequence
-    from paxos_ray.machines.set import Set as Set
-    from paxos_ray.machines.standard import Standard as Standard
+    from paxos_ray.machines.standard.barrier import Barrier as Barrier
+    from paxos_ray.machines.standard.base import Standard as Standard
+    from paxos_ray.machines.standard.counter import Counter as Counter
+    from paxos_ray.machines.standard.election import Election as Election
+    from paxos_ray.machines.standard.kinds import KINDS as KINDS
+    from paxos_ray.machines.standard.kinds import STANDARD as STANDARD
+    from paxos_ray.machines.standard.list import List as List
+    from paxos_ray.machines.standard.lock import Lock as Lock
+    from paxos_ray.machines.standard.map import Map as Map
+    from paxos_ray.machines.standard.queue import Queue as Queue
+    from paxos_ray.machines.standard.semaphore import Semaphore as Semaphore
+    from paxos_ray.machines.standard.sequence import Sequence as Sequence
+    from paxos_ray.machines.standard.set import Set as Set
 
 _WHERE = {
-    "barrier": "Barrier",
-    "counter": "Counter",
-    "election": "Election",
+    "standard.barrier": "Barrier",
+    "standard.counter": "Counter",
+    "standard.election": "Election",
     "errors": (
         "AlreadyDeployed CannotSnapshot ClassNeeded ConfiguredOtherwise InvalidArguments "
         "InvalidClass InvalidSnapshot MachineError Malformed NoContext NotHeld OperationFailed "
         "QueryWrites QueueFull RemoteTraceback TooLarge UnknownMethod UnknownObject WrongKind "
         "WrongValue from_reply"
     ),
-    "journal": "LogEntry LogOperation read_entry",
-    "kinds": "KINDS STANDARD",
+    "replica.log_entries": "LogEntry LogOperation read_entry",
+    "standard.kinds": "KINDS STANDARD",
     "level": "FIRST LEVEL",
-    "list": "List",
-    "lock": "Lock",
+    "standard.list": "List",
+    "standard.lock": "Lock",
     "machine": "Alarmed Change Listener Machine",
-    "map": "Map",
+    "standard.map": "Map",
     "operations": (
         "Batch Open Operation Pass decode encode_batch encode_close encode_open encode_pass "
         "encode_raise encode_runs"
     ),
-    "outcomes": "value_of",
-    "queue": "Queue",
-    "replica": "Applied Replica",
+    "classes.results": "value_of",
+    "standard.queue": "Queue",
+    "replica.replica": "Applied Replica",
     "replies": (
         "ACKNOWLEDGED ERROR EXPIRED GAP OK RAISED RESULT Reply Status decode_replies encode_replies"
     ),
-    "semaphore": "Semaphore",
-    "sequence": "Sequence",
-    "set": "Set",
-    "standard": "Standard",
+    "standard.semaphore": "Semaphore",
+    "standard.sequence": "Sequence",
+    "standard.set": "Set",
+    "standard.base": "Standard",
 }
 
 if not TYPE_CHECKING:

@@ -16,11 +16,11 @@ from paxos_ray.core.errors import InvalidArgument
 from paxos_ray.core.log import NOTHING
 from paxos_ray.core.position import Position
 from paxos_ray.core.renamed import formerly_promise, takes_promise
-from paxos_ray.machines.arguments import Duration, milliseconds, native
-from paxos_ray.machines.conversion import converted
 from paxos_ray.machines.errors import InvalidArguments, NoContext
-from paxos_ray.machines.extended import ATOMS, EXTENDED, EXTENDED_VALUES, is_settled
 from paxos_ray.machines.level import LEVEL, WALL_CLOCK
+from paxos_ray.machines.values.checks import Duration, milliseconds, native
+from paxos_ray.machines.values.convert import converted
+from paxos_ray.machines.values.scalar_types import ATOMS, EXTENDED, EXTENDED_VALUES, is_settled
 
 MANY_EVENTS = 10_000
 """If a call publishes more events than this, they are replaced by a single `MISSED`."""

@@ -12,9 +12,9 @@ from typing import Any, NamedTuple
 
 from paxos_ray.core.position import Position
 from paxos_ray.machines.errors import Malformed
-from paxos_ray.machines.extended import EXTENDED_VALUES
 from paxos_ray.machines.level import LEVEL, WALL_CLOCK
-from paxos_ray.machines.pickles import dumps, loads
+from paxos_ray.machines.values.plain_pickle import dumps, loads
+from paxos_ray.machines.values.scalar_types import EXTENDED_VALUES
 
 Operation = tuple[str, str, tuple[Any, ...]]
 """An object's name, the name of its method, and the arguments."""

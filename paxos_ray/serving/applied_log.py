@@ -9,9 +9,9 @@ from collections.abc import Callable, Iterable, Iterator
 
 from paxos_ray.core import Entry, Position
 from paxos_ray.machines import Replica, encode_replies
-from paxos_ray.machines.failures import Failed, Outcomes, difference
-from paxos_ray.machines.replica import Applied
-from paxos_ray.machines.ring import HELD
+from paxos_ray.machines.classes.recorded_failures import Failed, Outcomes, difference
+from paxos_ray.machines.replica.event_buffer import HELD
+from paxos_ray.machines.replica.replica import Applied
 from paxos_ray.serving.event_feed import EventFeed
 from paxos_ray.serving.log_tail import LogTail
 from paxos_ray.wire.codec import agreed, seal, unseal

@@ -11,7 +11,7 @@ from contextlib import contextmanager
 from paxos_ray.core.log import NOTHING
 from paxos_ray.core.position import Position
 from paxos_ray.machines.context import MISSED, Event
-from paxos_ray.machines.ring import AHEAD, HELD, Found, Keys, Ring, minds
+from paxos_ray.machines.replica.event_buffer import AHEAD, HELD, Found, Keys, Ring, minds
 from paxos_ray.wire.messages import EventRequest
 
 WATCHES = "watches"

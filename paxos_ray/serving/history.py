@@ -8,7 +8,7 @@ from typing import Any
 
 from paxos_ray.core import Entry, Position
 from paxos_ray.machines.context import Event
-from paxos_ray.machines.ring import Group, Losses
+from paxos_ray.machines.replica.event_buffer import Group, Losses
 from paxos_ray.serving.applied_log import AppliedLog
 from paxos_ray.wire.messages import Record
 

@@ -20,10 +20,10 @@ from typing import Any, NamedTuple
 from paxos_ray.core.log import NOTHING
 from paxos_ray.core.position import Position
 from paxos_ray.machines import FIRST, Operation, Replica, Reply
-from paxos_ray.machines.excerpts import Long, bounded, look_up
-from paxos_ray.machines.outcomes import unlikened
+from paxos_ray.machines.classes.results import unlikened
+from paxos_ray.machines.replica.event_buffer import heft_of
+from paxos_ray.machines.replica.long_answers import Long, bounded, look_up
 from paxos_ray.machines.replies import encode_replies, write_replies
-from paxos_ray.machines.ring import heft_of
 from paxos_ray.serving.pauses import with_pauses
 from paxos_ray.wire import messages
 from paxos_ray.wire.codec import Pieces, is_long, seal, unseal

@@ -8,7 +8,7 @@ from collections.abc import Callable
 from paxos_ray.core.government import Government
 from paxos_ray.core.position import Position
 from paxos_ray.machines import Reply
-from paxos_ray.machines.excerpts import Long
+from paxos_ray.machines.replica.long_answers import Long
 from paxos_ray.serving.leader_reads import LocalState, answer_some, encode
 from paxos_ray.wire.codec import agreed, seal, unseal
 from paxos_ray.wire.fields import from_fields

@@ -4,15 +4,8 @@ checkers.
 It also records and replays Legislators, simulated ones and those on Ray.
 """
 
-from paxos_ray.simulation.customer_schedule import run_customers
-from paxos_ray.simulation.diagram import Diagram, diagram
-from paxos_ray.simulation.exhaustive import Bounds, CrewError, Exploration, Finding, explore
-from paxos_ray.simulation.guarantees import Broken, check_sessions
-from paxos_ray.simulation.histories import HistoryRecorder, InvalidHistory, Operation
-from paxos_ray.simulation.linearizability import TooManyOrders, check
-from paxos_ray.simulation.object_schedule import run_objects
-from paxos_ray.simulation.recording import Recorder, Recording
-from paxos_ray.simulation.records import (
+from paxos_ray.recording.diagram import Diagram, diagram
+from paxos_ray.recording.files import (
     Damaged,
     NotARecord,
     OtherVersion,
@@ -22,12 +15,19 @@ from paxos_ray.simulation.records import (
     Torn,
     Unrecordable,
 )
-from paxos_ray.simulation.replay import Difference, Replayed, records, replay
-from paxos_ray.simulation.schedule import Summary
+from paxos_ray.recording.recorder import Recorder, Recording
+from paxos_ray.recording.replay import Difference, Replayed, records, replay
+from paxos_ray.simulation.exhaustive import Bounds, CrewError, Exploration, Finding, explore
+from paxos_ray.simulation.histories.counterexample import Window
+from paxos_ray.simulation.histories.history import HistoryRecorder, InvalidHistory, Operation
+from paxos_ray.simulation.histories.linearizability import TooManyOrders, check
+from paxos_ray.simulation.histories.read_guarantees import Broken, check_sessions
+from paxos_ray.simulation.schedules.schedule import Summary
+from paxos_ray.simulation.seeds import Workload, record_schedule, run_schedule
 from paxos_ray.simulation.shrink import PATIENCE, NotFailing, Shrunk, shrink
 from paxos_ray.simulation.swarm import Tally, WorkerDied, run_schedules
-from paxos_ray.simulation.windows import Window
-from paxos_ray.simulation.workloads import Workload, record_schedule, run_schedule
+from paxos_ray.simulation.workloads.counter_schedule import run_customers
+from paxos_ray.simulation.workloads.object_schedule import run_objects
 from paxos_ray.storage.paths import local_path
 
 __all__ = [

@@ -13,17 +13,16 @@ from functools import partial
 from typing import Any
 
 from paxos_ray.core.legislator import Legislator
-from paxos_ray.simulation import running
-from paxos_ray.simulation.healing import Progress, patience_ms
-from paxos_ray.simulation.island import Make
-from paxos_ray.simulation.network import Weather
-from paxos_ray.simulation.plan import RATES, Plan
-from paxos_ray.simulation.scenario import compose, failure_of
-from paxos_ray.simulation.schedule import Schedule
-from paxos_ray.simulation.scribe import Scribe
-from paxos_ray.simulation.script import Script
-from paxos_ray.simulation.stage import Unknown
-from paxos_ray.simulation.workloads import Workload, schedule_of
+from paxos_ray.simulation.scenario import compose, failure_of, run_until
+from paxos_ray.simulation.scenario.commands import Script
+from paxos_ray.simulation.scenario.scripted_world import Unknown
+from paxos_ray.simulation.scenario_writer import Scribe
+from paxos_ray.simulation.schedules.liveness import Progress, patience_ms
+from paxos_ray.simulation.schedules.plan import RATES, Plan
+from paxos_ray.simulation.schedules.schedule import Schedule
+from paxos_ray.simulation.seeds import Workload, schedule_of
+from paxos_ray.simulation.world.network import Weather
+from paxos_ray.simulation.world.random_world import Make
 
 FAULTS: dict[str, dict[str, Any]] = {
     **{name: {name: 0.0} for name in (*RATES, "blind", "hand_over")},
@@ -243,10 +242,10 @@ def _blocking(make: Make, commands: Sequence[str]) -> int | None:
     ):
         return None
     acknowledged = stage.history.acknowledged
-    running.run(stage, patience_ms(stage.settings))
+    run_until.run(stage, patience_ms(stage.settings))
     for who in [who for who in stage.living() if who.leads]:
         stage.enqueue(who, b"proof")
-    running.run(stage, 2 * stage.settings.timeout)
+    run_until.run(stage, 2 * stage.settings.timeout)
     return len(commands) if stage.history.acknowledged == acknowledged else None
 
 

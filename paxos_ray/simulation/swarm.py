@@ -16,8 +16,8 @@ from itertools import islice
 from multiprocessing import parent_process
 from pathlib import Path
 
-from paxos_ray.simulation.schedule import Summary
-from paxos_ray.simulation.workloads import Workload, record_schedule, run_schedule
+from paxos_ray.simulation.schedules.schedule import Summary
+from paxos_ray.simulation.seeds import Workload, record_schedule, run_schedule
 
 AHEAD = 40
 """Schedules per process that may wait, or whose results may wait for earlier ones."""

@@ -2,7 +2,8 @@
 
 It is a file beside the citizen's own. A record is appended before the entry's replies leave, and is
 never synced: after a loss of power the last ones may be missing. It serves to replay the log with
-the same outcomes (`machines.failures`), and shows if the citizen's file has lost its end.
+the same outcomes (`machines.classes.recorded_failures`), and shows if the citizen's file has lost
+its end.
 """
 
 from __future__ import annotations
@@ -17,8 +18,8 @@ from zlib import crc32
 
 from paxos_ray.core.log import NOTHING, Entry
 from paxos_ray.core.position import Position
-from paxos_ray.machines.failures import Failed, Outcomes
-from paxos_ray.machines.pickles import dumps, loads
+from paxos_ray.machines.classes.recorded_failures import Failed, Outcomes
+from paxos_ray.machines.values.plain_pickle import dumps, loads
 from paxos_ray.wire.errors import StorageError
 
 FORMAT = 1

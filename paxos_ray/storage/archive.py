@@ -33,10 +33,10 @@ from urllib.parse import quote, unquote
 from paxos_ray.core.government import Government
 from paxos_ray.core.log import Entry
 from paxos_ray.core.position import Position
-from paxos_ray.machines.failures import Failed
-from paxos_ray.machines.pickles import loads
+from paxos_ray.machines.classes.recorded_failures import Failed
+from paxos_ray.machines.values.plain_pickle import loads
 from paxos_ray.storage.container import Container, Kind
-from paxos_ray.storage.places import names_in, read_bytes
+from paxos_ray.storage.locations import names_in, read_bytes
 from paxos_ray.storage.rows import entry_of
 from paxos_ray.wire.codec import unseal
 from paxos_ray.wire.errors import StorageError

@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 from paxos_ray.core.log import NOTHING, Entry
 from paxos_ray.core.position import Position
-from paxos_ray.machines.failures import Outcomes
+from paxos_ray.machines.classes.recorded_failures import Outcomes
 from paxos_ray.storage.archive import (
     PRECISION,
     Check,

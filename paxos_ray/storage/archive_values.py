@@ -10,7 +10,7 @@ from collections.abc import Callable, Collection, Iterator
 from contextlib import suppress
 from datetime import UTC, datetime
 
-from paxos_ray.storage.places import delete, names_in, write_bytes, writing
+from paxos_ray.storage.locations import delete, names_in, write_bytes, writing
 from paxos_ray.wire.large_values import Content, digest_of
 
 _UNUSED = ".unused"

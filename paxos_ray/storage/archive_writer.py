@@ -13,8 +13,8 @@ from typing import NamedTuple
 
 from paxos_ray.core.log import Entry
 from paxos_ray.core.position import Position
-from paxos_ray.machines.failures import Failed
-from paxos_ray.machines.pickles import dumps
+from paxos_ray.machines.classes.recorded_failures import Failed
+from paxos_ray.machines.values.plain_pickle import dumps
 from paxos_ray.storage.archive import (
     AGE,
     BEGIN,
@@ -40,8 +40,8 @@ from paxos_ray.storage.archive import (
 )
 from paxos_ray.storage.backup import KIND, about_state
 from paxos_ray.storage.container import Draft, Kind
+from paxos_ray.storage.locations import delete, delete_drafts, write_bytes, writing
 from paxos_ray.storage.paths import is_url
-from paxos_ray.storage.places import delete, delete_drafts, write_bytes, writing
 from paxos_ray.storage.rows import Row, row_of
 from paxos_ray.wire.codec import seal
 from paxos_ray.wire.errors import StorageError

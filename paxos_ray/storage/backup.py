@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any
 
 from paxos_ray.core.position import Position
-from paxos_ray.machines.blueprint import PYTHON
+from paxos_ray.machines.classes.deployed_class import PYTHON
 from paxos_ray.storage.container import Container, Draft, Kind
 from paxos_ray.wire.urls import redacted_repr
 from paxos_ray.wire.version import __version__

@@ -12,9 +12,9 @@ from pathlib import Path
 from typing import NamedTuple
 
 from paxos_ray.storage.file import SUFFIX, citizen_in, delete_files
+from paxos_ray.storage.inventory import RESTORE_MARK, describe_file
 from paxos_ray.storage.large_values import folders_in
-from paxos_ray.storage.places import make_directory, write_bytes
-from paxos_ray.storage.survey import RESTORE_MARK, describe_file
+from paxos_ray.storage.locations import make_directory, write_bytes
 from paxos_ray.wire.errors import StorageError
 from paxos_ray.wire.signing import root_of, succession
 

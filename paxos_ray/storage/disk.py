@@ -17,9 +17,9 @@ from weakref import WeakSet
 from paxos_ray.core.legislator import Legislator
 from paxos_ray.core.log import ENTRY_HEFT, NOTHING, heft
 from paxos_ray.core.position import Position
+from paxos_ray.storage.disk_space import usable_bytes
 from paxos_ray.storage.file import CitizenFile
 from paxos_ray.storage.journal import Change, Journal
-from paxos_ray.storage.room import usable_bytes
 from paxos_ray.wire.errors import StorageError
 from paxos_ray.wire.settings import Settings, TargetSize
 

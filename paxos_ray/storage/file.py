@@ -20,8 +20,8 @@ from paxos_ray.core.position import NO_BALLOT, Ballot, Position
 from paxos_ray.storage.applied import lost_end
 from paxos_ray.storage.journal import Change
 from paxos_ray.storage.large_values import delete_values
+from paxos_ray.storage.locations import make_directory
 from paxos_ray.storage.log_edits import LogEdits
-from paxos_ray.storage.places import make_directory
 from paxos_ray.storage.rows import entry_of
 from paxos_ray.system import sync_to_disk
 from paxos_ray.wire.codec import VERSION, seal, unseal

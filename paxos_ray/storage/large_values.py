@@ -19,8 +19,8 @@ from collections.abc import Hashable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
-from paxos_ray.storage.places import make_directory
-from paxos_ray.storage.room import usable_bytes
+from paxos_ray.storage.disk_space import usable_bytes
+from paxos_ray.storage.locations import make_directory
 from paxos_ray.system import sync_to_disk
 from paxos_ray.wire.errors import StorageError
 from paxos_ray.wire.large_values import PIECE_BYTES, Content, digest_of

@@ -11,8 +11,8 @@ from typing import NamedTuple
 
 from paxos_ray.storage.directory import delete_lock
 from paxos_ray.storage.file import SUFFIX, CitizenFile, Found, size_of
+from paxos_ray.storage.inventory import Place, StoredCitizen, look
 from paxos_ray.storage.large_values import files_in, folder_of, folders_in, is_intact
-from paxos_ray.storage.survey import Place, StoredCitizen, look
 from paxos_ray.wire.errors import StorageError
 
 

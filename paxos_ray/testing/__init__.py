@@ -7,10 +7,10 @@
 """
 
 import paxos_ray.system  # noqa: F401 - raises a clear error on Windows
-from paxos_ray.client.answer import Answer
+from paxos_ray.client.ready_response import Answer
+from paxos_ray.testing.determinism.handle import Twice, TwiceMethod, twice, upgrade
 from paxos_ray.testing.errors import CopyLost, Diverged, NotCheckedFirst, UnheardError
-from paxos_ray.testing.handle import Twice, TwiceMethod, twice, upgrade
-from paxos_ray.testing.island import LocalIsland, island
+from paxos_ray.testing.local.island import LocalIsland, island
 
 __all__ = [
     "Answer",

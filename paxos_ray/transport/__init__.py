@@ -2,8 +2,8 @@
 
 from ray import cloudpickle
 
-from paxos_ray.machines import travel
+from paxos_ray.machines.pickling import by_value
 
 # Ray sends tasks their classes with its own cloudpickle. An island's answers must use the same one:
 # otherwise a task could not catch exceptions of its own module, as their classes would differ.
-travel.use(cloudpickle)
+by_value.use(cloudpickle)

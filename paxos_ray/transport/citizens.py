@@ -15,9 +15,9 @@ from weakref import WeakValueDictionary
 
 from paxos_ray.lines.errors import LineLost
 from paxos_ray.lines.line import Line, connect
-from paxos_ray.transport.endpoints import SignedHandle
-from paxos_ray.transport.line_calls import ECHO, Done
+from paxos_ray.transport.line_rpc import ECHO, Done
 from paxos_ray.transport.ray_calls import actor_id
+from paxos_ray.transport.rpc import SignedHandle
 from paxos_ray.wire.reports import Introduction, LineAddress
 from paxos_ray.wire.signing import Credentials
 
@@ -52,7 +52,7 @@ class Citizen(SignedHandle):
         self._keeping: asyncio.Task[None] | None = None
 
     def ask(self, method: str, arguments: tuple[Any, ...], done: Done) -> None:
-        """See `client.link.Process`."""
+        """See `client.interfaces.Process`."""
 
         def answered(result: Any, error: Exception | None) -> None:
             if isinstance(error, LineLost):

@@ -16,9 +16,9 @@ from typing import Any
 import ray
 from ray.exceptions import RayError
 
-from paxos_ray.transport.endpoints import SignedHandle
-from paxos_ray.transport.identity import holds_name
+from paxos_ray.transport.lookup import holds_name
 from paxos_ray.transport.ray_calls import named
+from paxos_ray.transport.rpc import SignedHandle
 from paxos_ray.wire.errors import RayNotInitialised
 from paxos_ray.wire.settings import DEPUTY
 

@@ -1,4 +1,4 @@
-"""Connects a client to an island of Ray actors; see `paxos_ray.client.link.Link`.
+"""Connects a client to an island of Ray actors; see `paxos_ray.client.interfaces.Link`.
 
 A link belongs to one founding of the island, whichever island has the name later.
 """
@@ -15,13 +15,14 @@ from typing import Any
 import ray
 from ray.exceptions import RayError
 
-from paxos_ray.client.link import ProcessEnded
+from paxos_ray.client.interfaces import ProcessEnded
 from paxos_ray.lines.line import Line
 from paxos_ray.transport import object_refs
 from paxos_ray.transport.citizens import Citizen, Citizens, opened
-from paxos_ray.transport.endpoints import SignedHandle, meant
 from paxos_ray.transport.failover import Failover
-from paxos_ray.transport.identity import (
+from paxos_ray.transport.large_values import Keepers
+from paxos_ray.transport.line_rpc import ECHO
+from paxos_ray.transport.lookup import (
     STRANGER,
     holds_name,
     identified,
@@ -29,10 +30,9 @@ from paxos_ray.transport.identity import (
     root_at,
     successor,
 )
-from paxos_ray.transport.keepers import Keepers
-from paxos_ray.transport.line_calls import ECHO
 from paxos_ray.transport.ray_calls import UNSOUGHT, Connection, ask_ray, named, names
 from paxos_ray.transport.relay_nodes import RelayNodes
+from paxos_ray.transport.rpc import SignedHandle, meant
 from paxos_ray.transport.worker_process import is_idle
 from paxos_ray.wire.errors import (
     IslandReplaced,

@@ -21,12 +21,12 @@ from ray.exceptions import GetTimeoutError, RayTaskError
 
 from paxos_ray.client.feature_level import MOMENT_S
 from paxos_ray.client.flow_control import in_a_loop
-from paxos_ray.client.link import ArgumentFailed
+from paxos_ray.client.interfaces import ArgumentFailed
 from paxos_ray.machines.errors import InvalidArguments
+from paxos_ray.released_names import keep_names
 from paxos_ray.transport import ray_client
 from paxos_ray.transport.ray_calls import ask_ray
 from paxos_ray.wire.errors import RayNotInitialised, TimedOut
-from paxos_ray.wire.released import keep_names
 
 advice = "pass its value, `ray.get(reference)`, or the reference itself as an argument"
 

@@ -11,9 +11,9 @@ from typing import Any, TypeVar
 
 import ray
 
-from paxos_ray.transport import disconnect, ray_client
+from paxos_ray.released_names import keep_names
+from paxos_ray.transport import ray_client, ray_shutdown
 from paxos_ray.wire.errors import IslandShutDown, ProcessForked, RayNotInitialised, UnknownIsland
-from paxos_ray.wire.released import keep_names
 from paxos_ray.wire.settings import island_of, namespace
 
 T = TypeVar("T")
@@ -24,16 +24,16 @@ _NICENESS = "RAY_worker_niceness"
 def ask_ray(function: Callable[..., T], *arguments: Any, **options: Any) -> T:
     """Call a function of Ray and return its result. Raises its errors, and `RayNotInitialised`,
     also if Ray is shut down in the meantime."""
-    disconnect.inside.append(None)  # before the check: `disconnect.leave` looks in reverse order
+    ray_shutdown.inside.append(None)  # before the check: `disconnect.leave` looks in reverse order
     try:
-        barred = disconnect.barred()
+        barred = ray_shutdown.barred()
         if barred is None and ray.is_initialized():
             return _bare(function)(*arguments, **options)
     except Exception:
         if ray.is_initialized():
             raise
     finally:
-        disconnect.inside.pop()
+        ray_shutdown.inside.pop()
     if barred is not None:
         raise barred
     raise RayNotInitialised("this process is not connected to a Ray cluster: call ray.init()")
@@ -85,11 +85,11 @@ class Connection:
     def end(self) -> IslandShutDown | RayNotInitialised | ProcessForked | None:
         """The error to raise if this connection has ended, otherwise None. It depends on whether
         there is a new connection."""
-        barred = disconnect.barred()
+        barred = ray_shutdown.barred()
         if barred is not None:
             return barred
         if not ray.is_initialized():
-            return disconnect.shut_down()
+            return ray_shutdown.shut_down()
         if self._id == _known_id():
             return None
         return IslandShutDown(

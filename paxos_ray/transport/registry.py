@@ -11,12 +11,12 @@ from typing import Any, cast
 
 from paxos_ray.client import program_end
 from paxos_ray.client.client import Client
-from paxos_ray.machines.running import refuse_nested_call
-from paxos_ray.transport import disconnect
-from paxos_ray.transport.endpoints import SignedHandle
-from paxos_ray.transport.identity import identified
+from paxos_ray.machines.classes.running_method import refuse_nested_call
+from paxos_ray.transport import ray_shutdown
 from paxos_ray.transport.link import RayLink
+from paxos_ray.transport.lookup import identified
 from paxos_ray.transport.ray_calls import UNSOUGHT, actor_id, connection_id, named
+from paxos_ray.transport.rpc import SignedHandle
 from paxos_ray.transport.worker_process import in_worker, when_actor_ends
 from paxos_ray.wire.errors import ProcessForked, RayNotInitialised
 from paxos_ray.wire.settings import COORDINATOR
@@ -107,7 +107,7 @@ def _connected(island: str, credentials: Credentials) -> Client:
 
 
 def _handed(present: Client) -> Client:
-    if not in_worker() or when_actor_ends(disconnect.leave):
+    if not in_worker() or when_actor_ends(ray_shutdown.leave):
         return present
     with _lock:
         return present.hand_out()
@@ -142,7 +142,7 @@ def _say_goodbye(deadline: float) -> None:
             with contextlib.suppress(Exception):
                 answer.result(max(0.0, deadline - time.monotonic()))
     for each in clients:
-        each.close(disconnect.shut_down())
+        each.close(ray_shutdown.shut_down())
 
 
 def _has_more_to_do(client: Client) -> bool:
@@ -156,12 +156,12 @@ def _after_fork() -> None:
     longer exists."""
     global _lock
     _lock = threading.RLock()
-    error = disconnect.barred()
+    error = ray_shutdown.barred()
     if error is not None:
         for each in dict.fromkeys(_clients.values()):
             each.orphan(error)
 
 
-disconnect.farewells.append(_say_goodbye)
+ray_shutdown.farewells.append(_say_goodbye)
 atexit.register(program_end.begin)  # runs before the exit handler of `disconnect`
 os.register_at_fork(after_in_child=_after_fork)

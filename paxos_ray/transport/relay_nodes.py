@@ -7,7 +7,7 @@ from collections.abc import Callable
 from weakref import WeakKeyDictionary
 
 from paxos_ray.lines.line import Line
-from paxos_ray.transport.line_calls import ECHO
+from paxos_ray.transport.line_rpc import ECHO
 from paxos_ray.transport.node_check import Port, cut_off, measure
 
 SILENCE_S = 0.02

@@ -17,10 +17,10 @@ from io import BytesIO
 from typing import Any
 
 from paxos_ray.core.messages import Denied
+from paxos_ray.released_names import keep_names
 from paxos_ray.wire.compact import DECODERS, ENCODERS
 from paxos_ray.wire.errors import WrongVersion
 from paxos_ray.wire.fields import RELEASED, reducers
-from paxos_ray.wire.released import keep_names
 
 VERSION = 4
 """The latest version of messages that this release knows. Raised with a new field or method."""

@@ -7,7 +7,7 @@ from os import PathLike
 from paxos_ray.core.errors import InvalidArgument as InvalidArgument
 from paxos_ray.core.errors import PaxosError as PaxosError
 from paxos_ray.core.position import Position
-from paxos_ray.wire.released import keep_names
+from paxos_ray.released_names import keep_names
 from paxos_ray.wire.urls import redact_text, redact_url
 
 

@@ -14,7 +14,7 @@ from typing import Any, TypeVar
 from pydantic import BaseModel
 
 from paxos_ray.core import government, messages
-from paxos_ray.wire.released import keep_names
+from paxos_ray.released_names import keep_names
 from paxos_ray.wire.tags import TAGS, class_of, classes_of
 
 T = TypeVar("T")

@@ -14,7 +14,7 @@ from hashlib import blake2b
 from typing import Any, NamedTuple, Self
 from urllib.parse import unquote
 
-from paxos_ray.machines.travel import pack_in_parts
+from paxos_ray.machines.pickling.by_value import pack_in_parts
 
 MENTIONS = "large values"
 """The map that has the `Content` of each large value that the island keeps. All others are deleted.

@@ -15,10 +15,10 @@ from paxos_ray.core.government import Citizen, Government
 from paxos_ray.core.log import ENTRY_HEFT, heft
 from paxos_ray.core.position import Position
 from paxos_ray.machines import FIRST
-from paxos_ray.machines.ring import Keys, Prefix
+from paxos_ray.machines.replica.event_buffer import Keys, Prefix
+from paxos_ray.released_names import keep_names
 from paxos_ray.wire.errors import NotAdmitted
 from paxos_ray.wire.fields import RELEASED, versioned
-from paxos_ray.wire.released import keep_names
 
 WRITE, READ, EMBARK, EMIGRATE = "write", "read", "embark", "emigrate"
 """The kinds of calls to a leader."""
@@ -176,8 +176,8 @@ UNKNOWN = "unknown"
 
 
 class Record(NamedTuple):
-    """An applied log entry, see `machines.replica.Applied`. `replies` are encoded; None for a
-    government."""
+    """An applied log entry, see `machines.replica.replica.Applied`. `replies` are encoded; None for
+    a government."""
 
     position: Position
     stamp: int

@@ -12,9 +12,9 @@ from paxos_ray.core.messages import Register
 from paxos_ray.core.position import Position
 from paxos_ray.core.renamed import formerly_promise
 from paxos_ray.machines import FIRST
-from paxos_ray.machines.failures import Outcomes
+from paxos_ray.machines.classes.recorded_failures import Outcomes
+from paxos_ray.released_names import keep_names
 from paxos_ray.wire.fields import versioned
-from paxos_ray.wire.released import keep_names
 from paxos_ray.wire.settings import Settings, TargetSize
 
 Address = tuple[str, int]

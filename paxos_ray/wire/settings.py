@@ -8,9 +8,9 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
 from paxos_ray.core.errors import InvalidArgument
-from paxos_ray.machines.arguments import Duration, flag, integer, native, number, seconds
+from paxos_ray.machines.values.checks import Duration, flag, integer, native, number, seconds
+from paxos_ray.released_names import keep_names
 from paxos_ray.wire.fields import versioned
-from paxos_ray.wire.released import keep_names
 from paxos_ray.wire.urls import redacted_repr
 
 COORDINATOR = "coordinator"

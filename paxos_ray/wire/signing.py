@@ -15,8 +15,8 @@ from functools import cached_property
 from hashlib import blake2b
 from typing import Any
 
+from paxos_ray.released_names import keep_names
 from paxos_ray.wire.errors import InvalidArgument, SecretNeeded, WrongSecret
-from paxos_ray.wire.released import keep_names
 
 VARIABLE = "PAXOS_RAY_SECRET"
 """The environment variable with the secret, used if none is passed."""

@@ -6,8 +6,8 @@ from collections.abc import Sequence
 from typing import Any
 
 from paxos_ray import TimedOut
+from paxos_ray.chaos.checks import Told
 from paxos_ray.chaos.client import Diary
-from paxos_ray.chaos.verdict import Told
 from paxos_ray.simulation import Operation
 
 CALL = Told(1, Operation("home-0.0/0", "x", "increment", (1,), 5, None))

@@ -13,8 +13,8 @@ import pytest
 from paxos_ray.chaos import faults
 from paxos_ray.chaos.errors import FaultRefused, NotNow
 from paxos_ray.chaos.faults import FAULTS, RPC, RPC_EXAMPLE
-from paxos_ray.chaos.scene import Scene, kill
 from paxos_ray.chaos.schedule import KINDS, LASTING, Strike
+from paxos_ray.chaos.target import Scene, kill
 from paxos_ray.island.status import CitizenStatus, CoordinatorStatus, IslandStatus, NodeStatus
 from paxos_ray.wire.errors import NotEnoughCitizens, TimedOut
 from paxos_ray.wire.settings import Limits

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from paxos_ray.chaos.pages import longest
+from paxos_ray.chaos.checks import Told
+from paxos_ray.chaos.html_report import longest
 from paxos_ray.chaos.pauses import Event, Pauses, Wait, by_kind, measure, usual_ms, waits
-from paxos_ray.chaos.verdict import Told
-from paxos_ray.simulation.histories import Operation
+from paxos_ray.simulation.histories.history import Operation
 
 S = 1_000_000_000
 

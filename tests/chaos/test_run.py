@@ -9,10 +9,10 @@ from typing import Any
 import pytest
 
 from paxos_ray.chaos import run
+from paxos_ray.chaos.checks import Book
 from paxos_ray.chaos.faults import FAULTS, Undo
 from paxos_ray.chaos.run import Chaos, Plan
 from paxos_ray.chaos.schedule import Round, Strike
-from paxos_ray.chaos.verdict import Book
 from paxos_ray.wire.errors import TimedOut
 
 

@@ -15,10 +15,10 @@ from typing import Any
 import pytest
 import ray
 
-from paxos_ray.citizen import snapshots
 from paxos_ray.citizen.citizen import Citizen, Identity
 from paxos_ray.citizen.pulses import ABANDONED_MS
-from paxos_ray.citizen.snapshots import KEPT, UNFETCHED_S
+from paxos_ray.citizen.snapshots import sender
+from paxos_ray.citizen.snapshots.sender import KEPT, UNFETCHED_S
 from paxos_ray.core import Entry, Legislator, Position, government
 from paxos_ray.core.log import ENTRY_HEFT, NOTHING
 from paxos_ray.core.messages import Denied, Received, Request
@@ -30,8 +30,8 @@ from paxos_ray.machines import (
     encode_open,
     read_entry,
 )
-from paxos_ray.machines.digest import digest
-from paxos_ray.machines.ring import Found
+from paxos_ray.machines.replica.event_buffer import Found
+from paxos_ray.machines.values.digest import digest
 from paxos_ray.serving import applied_log as chronicle
 from paxos_ray.wire.codec import MARK, VERSION, seal, unseal
 from paxos_ray.wire.errors import WrongVersion
@@ -356,7 +356,7 @@ def test_a_snapshot_that_nobody_fetches_is_deleted(monkeypatch: pytest.MonkeyPat
     later = time.monotonic() + UNFETCHED_S + 1
     turn(leader.turn(OWNER, 0))
     assert leader._snapshots._made, "it is not yet too late"
-    monkeypatch.setattr(snapshots, "time", SimpleNamespace(monotonic=lambda: later))
+    monkeypatch.setattr(sender, "time", SimpleNamespace(monotonic=lambda: later))
     leader._ticked -= 1  # a turn in the same millisecond would do nothing
     turn(leader.turn(OWNER, 0))
     with pytest.raises(LookupError):
@@ -478,7 +478,7 @@ def test_a_process_that_has_applied_half_an_entry_ends(monkeypatch: pytest.Monke
     def apply(*_: Any) -> Any:
         raise MemoryError
 
-    monkeypatch.setattr("paxos_ray.machines.counter.Counter.apply", apply)
+    monkeypatch.setattr("paxos_ray.machines.standard.counter.Counter.apply", apply)
     body = encode_batch(session, 1, 0, [("m", "map.put", ("k", 1)), ("count", "increment", (1,))])
     with pytest.raises(MemoryError):
         leader.turn(OWNER, 0, seal([Call(2, WRITE, body)]))

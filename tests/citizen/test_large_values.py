@@ -13,8 +13,8 @@ import pytest
 from paxos_ray import StorageError
 from paxos_ray.citizen import value_store
 from paxos_ray.citizen.value_store import LargeValues
+from paxos_ray.storage.disk_space import RESERVE_BYTES
 from paxos_ray.storage.large_values import ValueFiles, delete_values, folder_of
-from paxos_ray.storage.room import RESERVE_BYTES
 from paxos_ray.wire.large_values import Content, Packed
 from tests.support.damage import flip
 

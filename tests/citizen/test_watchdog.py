@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from paxos_ray.citizen.watchdog import STUCK_AFTER_S, Watchdog
-from paxos_ray.machines.running import RunningMethod
+from paxos_ray.machines.classes.running_method import RunningMethod
 
 
 def test_a_long_call_is_reported_and_logged_ever_less_often(

@@ -12,7 +12,7 @@ import pytest
 
 import paxos_ray
 from paxos_ray import Island
-from paxos_ray.cli import islands, recovery
+from paxos_ray.cli.commands import islands, recovery
 
 
 @pytest.mark.parametrize(

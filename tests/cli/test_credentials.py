@@ -11,7 +11,7 @@ import pytest
 
 import paxos_ray
 from paxos_ray import ArchiveStatus, Island, NotStored, launch
-from paxos_ray.cli.overview import notes
+from paxos_ray.cli.output.status_table import notes
 from paxos_ray.island import ray_cluster
 
 URL = "memory://ann:hunter2@host/shop"

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any
 
 from paxos_ray.cli.exact import _READ
-from paxos_ray.cli.exits import Exit
+from paxos_ray.cli.exit_codes import Exit
 
 ROOT = Path(__file__).resolve().parents[2]
 PAGE = (ROOT / "docs" / "commands.md").read_text()

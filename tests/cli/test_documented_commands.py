@@ -25,11 +25,11 @@ from tests.machines.users import Inventory
 from tests.shown import ROOT
 
 NOT_RUN = {
-    "demo": "it starts a Ray of its own; tests/cli/test_islands.py",
-    "chaos": "it takes minutes; tests/cli/test_chaos.py",
-    "explore": "it takes up to a minute; tests/cli/test_explore.py",
-    r"swarm --seeds \d+\.\.": "it takes minutes; tests/cli/test_swarm.py",
-    "ui": "it serves a page until Ctrl-C; tests/cli/test_ui.py",
+    "demo": "it starts a Ray of its own; tests/cli/commands/test_islands.py",
+    "chaos": "it takes minutes; tests/cli/commands/test_chaos.py",
+    "explore": "it takes up to a minute; tests/cli/commands/test_explore.py",
+    r"swarm --seeds \d+\.\.": "it takes minutes; tests/cli/commands/test_swarm.py",
+    "ui": "it serves a page until Ctrl-C; tests/cli/commands/test_ui.py",
     "renew": "it replaces every citizen; tests/released/test_surface.py",
     "recover .*--storage": "it needs an island that has lost files",
     "scale shop n": "n stands for a number",

@@ -9,9 +9,9 @@ from typing import Any
 
 import pytest
 
-from paxos_ray.cli import demo
+from paxos_ray.cli.demo import command
+from paxos_ray.cli.demo.text import words
 from paxos_ray.cli.encodings import read_text
-from paxos_ray.cli.text import words
 
 TEXT = """Il était une fois une très petite fille qui aimait le café au lait.
 Die Straße war überfüllt; Bäume und Häuser säumten den Weg.
@@ -96,7 +96,7 @@ def test_the_demo_reports_a_guessed_encoding(
 ) -> None:
     file = tmp_path / "text"
     file.write_bytes(TEXT.encode("latin-1"))
-    (read,) = demo._read([file], None)
+    (read,) = command._read([file], None)
     assert Counter(words(read)) == WANTED
     assert f"{file} is not marked as Unicode and is read as cp1252" in capsys.readouterr().err
 

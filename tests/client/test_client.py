@@ -18,7 +18,7 @@ from ray.exceptions import RpcError
 from paxos_ray.client import client as clients
 from paxos_ray.client import event_loop
 from paxos_ray.client.client import Client
-from paxos_ray.client.link import ProcessEnded, ProcessLost
+from paxos_ray.client.interfaces import ProcessEnded, ProcessLost
 from paxos_ray.client.response import Response
 from paxos_ray.core import Position
 from paxos_ray.machines import OK, Batch, Reply, decode, encode_replies

@@ -8,8 +8,8 @@ import pytest
 
 from paxos_ray import StorageError, TimedOut
 from paxos_ray.client import large_values
+from paxos_ray.client.interfaces import NoAnswer
 from paxos_ray.client.large_values import Limit, send
-from paxos_ray.client.link import NoAnswer
 from paxos_ray.wire.large_values import Packed
 
 VOTERS = ("ann", "bob", "cyd")

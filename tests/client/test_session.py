@@ -24,8 +24,8 @@ from paxos_ray.machines import (
     Reply,
     decode,
 )
-from paxos_ray.machines.likeness import likeness
-from paxos_ray.machines.travel import pack
+from paxos_ray.machines.pickling.by_value import pack
+from paxos_ray.machines.pickling.structural_digest import likeness
 
 NAME = Position(3, 5)
 

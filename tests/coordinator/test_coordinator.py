@@ -9,12 +9,12 @@ from typing import Any
 import pytest
 
 from paxos_ray.coordinator import coordinator as coordinators
-from paxos_ray.coordinator import membership as populations
+from paxos_ray.coordinator import deputy as deputies
 from paxos_ray.coordinator import relay as relays
-from paxos_ray.coordinator import standby as deputies
 from paxos_ray.coordinator.coordinator import Coordinator
+from paxos_ray.coordinator.deputy import Standby
+from paxos_ray.coordinator.membership import membership as populations
 from paxos_ray.coordinator.relay import Relay
-from paxos_ray.coordinator.standby import Standby
 from paxos_ray.wire.settings import Autoscale, Settings, TargetSize
 from paxos_ray.wire.signing import OPEN
 

@@ -7,9 +7,9 @@ import asyncio
 import pytest
 from ray.exceptions import RayActorError
 
-from paxos_ray.coordinator.engine import Engine
+from paxos_ray.coordinator.deputy import Standby
 from paxos_ray.coordinator.relay import Relay
-from paxos_ray.coordinator.standby import Standby
+from paxos_ray.coordinator.relaying.router import Engine
 from paxos_ray.machines import encode_pass
 from paxos_ray.wire.settings import Settings, TargetSize
 

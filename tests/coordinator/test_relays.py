@@ -10,13 +10,21 @@ from typing import Any
 import pytest
 from ray.exceptions import ActorUnavailableError
 
-from paxos_ray.coordinator import discovery as strangers
-from paxos_ray.coordinator import membership as populations
-from paxos_ray.coordinator.members import Member
-from paxos_ray.coordinator.standby import Standby
+from paxos_ray.coordinator.deputy import Standby
+from paxos_ray.coordinator.membership import membership as populations
+from paxos_ray.coordinator.relaying import discovery as strangers
+from paxos_ray.coordinator.relaying.members import Member
 from paxos_ray.wire import messages
-from tests.support import theatre
-from tests.support.theatre import CALL_S, Handle, Reference, Theatre, longest_write, until, write
+from tests.support import fake_cluster
+from tests.support.fake_cluster import (
+    CALL_S,
+    Handle,
+    Reference,
+    Theatre,
+    longest_write,
+    until,
+    write,
+)
 
 SOON_S = 1.0
 AGAIN_S = 0.25  # share of the timeout after which a leader repeats an unanswered pulse
@@ -36,7 +44,7 @@ def perform(monkeypatch: pytest.MonkeyPatch) -> Callable[[Play], None]:
             await play(stage)
             stage.close()
 
-        with theatre.clockwork(monkeypatch) as loop:
+        with fake_cluster.clockwork(monkeypatch) as loop:
             loop.run_until_complete(whole())
 
     return run
@@ -246,7 +254,7 @@ def test_a_relay_has_a_leader_replaced_that_ray_has_given_up(
         first, second = await stage.enter(), await stage.enter()
         second.forget(second.members["a"])
         longest = asyncio.ensure_future(longest_write(first, LONG_S))
-        assert await write(second) < 2 * theatre.SWEEP_S
+        assert await write(second) < 2 * fake_cluster.SWEEP_S
         assert second.government is not None and second.government.leader == "b"
         assert await longest < SOON_S, "and the other relay has followed"
 

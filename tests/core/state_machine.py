@@ -11,13 +11,13 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, precondition, rule
 
 from paxos_ray.core.government import Government
-from paxos_ray.simulation.healing import HEALING_PINGS, Progress
-from paxos_ray.simulation.inhabitant import Inhabitant
 from paxos_ray.simulation.scenario import RULE
-from paxos_ray.simulation.script import Script
-from paxos_ray.simulation.stage import Flight
-from paxos_ray.simulation.survival import may_stop, views
-from paxos_ray.simulation.watch import Violation
+from paxos_ray.simulation.scenario.commands import Script
+from paxos_ray.simulation.scenario.scripted_world import Flight
+from paxos_ray.simulation.schedules.fault_budget import may_stop, views
+from paxos_ray.simulation.schedules.liveness import HEALING_PINGS, Progress
+from paxos_ray.simulation.world.citizen import Inhabitant
+from paxos_ray.simulation.world.monitor import Violation
 
 PLACE = st.integers(0, 11)  # selects one of several, counted from the last
 ASIDE = st.sampled_from((0, 0, 1, 2, 4, 8, 3, 5, 6))  # bit mask of those to leave out

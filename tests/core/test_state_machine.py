@@ -12,7 +12,7 @@ from hypothesis.stateful import run_state_machine_as_test
 
 from paxos_ray.core.errors import InvalidGovernment
 from paxos_ray.simulation.scenario import parse, perform
-from paxos_ray.simulation.watch import Violation
+from paxos_ray.simulation.world.monitor import Violation
 from tests.core.state_machine import IslandMachine
 from tests.mutants.catalogue import MUTANTS
 from tests.mutants.mutant import INVALID, bounded

@@ -15,9 +15,9 @@ from typing import Any
 import pytest
 
 from paxos_ray import InvalidArgument, NotHeld, OutcomeUnknown, Overloaded, TimedOut
-from paxos_ray.client import iteration as feed
-from paxos_ray.client.event_buffer import Change
+from paxos_ray.client import live_iterator as feed
 from paxos_ray.client.response import Response
+from paxos_ray.client.streams.event_buffer import Change
 from paxos_ray.core.position import Position
 from paxos_ray.handles import acquisition as line_module
 from paxos_ray.handles.barrier import Barrier, Inside

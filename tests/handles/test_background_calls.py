@@ -16,7 +16,7 @@ COUNT = 100
 
 
 def test_many_requests_are_withdrawn_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("paxos_ray.client.iteration.ANSWER_S", 0.0)
+    monkeypatch.setattr("paxos_ray.client.live_iterator.ANSWER_S", 0.0)
     script: list[tuple[str, Any]] = [("acquire", None)] * COUNT
     island = Island(*script, *[("release", ())] * COUNT)
     for _ in range(COUNT):

@@ -18,7 +18,7 @@ import ray
 
 import paxos_ray
 from paxos_ray import Island, NestedObjectRef, launch
-from paxos_ray.island.reopened import deployed
+from paxos_ray.island.legacy_handles import deployed
 
 SOON_S = 90.0
 

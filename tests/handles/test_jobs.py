@@ -27,7 +27,7 @@ from paxos_ray import (
 )
 from paxos_ray.handles.deliveries import MAX_PAUSE_MS, pause_ms
 from paxos_ray.handles.typed import UnreadableValue
-from paxos_ray.testing import server
+from paxos_ray.testing.local import server
 from tests.support.soon import until
 
 LIMIT_S = 60.0

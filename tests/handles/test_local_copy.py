@@ -9,7 +9,7 @@ from collections.abc import Iterator
 import pytest
 
 from paxos_ray import IslandShutDown, Limits, TimedOut, WrongKind, gather, testing
-from paxos_ray.machines.paging import BYTE_PAGES
+from paxos_ray.machines.standard.page_limit import BYTE_PAGES
 from tests.support.soon import SOON_S, until
 
 
@@ -22,7 +22,7 @@ def shop() -> Iterator[testing.LocalIsland]:
 def test_it_has_what_the_map_has(
     shop: testing.LocalIsland, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("paxos_ray.machines.map.PAGE_ENTRIES", 3)
+    monkeypatch.setattr("paxos_ray.machines.standard.map.PAGE_ENTRIES", 3)
     stock = shop.map("stock")
     for number in range(8):
         stock.put(f"rope {number}", number)
@@ -136,7 +136,7 @@ def test_a_map_that_is_larger_than_one_answer(
     has_pages: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     if not has_pages:
-        monkeypatch.setattr("paxos_ray.testing.server.LEVEL", BYTE_PAGES - 1)
+        monkeypatch.setattr("paxos_ray.testing.local.server.LEVEL", BYTE_PAGES - 1)
     values = {f"{n:04}": f"{n:04}" * 250 for n in range(2_000)}
     with testing.island(limits=Limits(answer_bytes=1 << 20)) as island:
         stored = island.map("m")

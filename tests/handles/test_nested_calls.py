@@ -11,9 +11,9 @@ import pytest
 import paxos_ray
 from paxos_ray import NestedCall, testing
 from paxos_ray.machines import LEVEL, Replica, encode_raise
-from paxos_ray.machines.running import running
+from paxos_ray.machines.classes.running_method import running
+from tests.machines.classes.test_deployed_object import Shop
 from tests.machines.conftest import Chronicle
-from tests.machines.test_hosted import Shop
 
 LIMIT_S = 20.0
 

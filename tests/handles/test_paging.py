@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from paxos_ray import InvalidArguments, UpgradeNeeded, testing
-from paxos_ray.machines.paging import BYTE_PAGES, PAGE_BYTES
+from paxos_ray.machines.standard.page_limit import BYTE_PAGES, PAGE_BYTES
 
 VALUES = [bytes([n]) * size for n, size in enumerate([10, 9_000, 9_000, 50_000, 10, 10])]
 LARGE = [bytes([n]) * (PAGE_BYTES // 3) for n in range(5)]
@@ -40,7 +40,7 @@ def test_a_page_of_a_set_ends_at_its_size() -> None:
 
 @pytest.mark.parametrize("level", [BYTE_PAGES - 1, BYTE_PAGES])
 def test_a_scan_reads_page_after_page(level: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("paxos_ray.testing.server.LEVEL", level)
+    monkeypatch.setattr("paxos_ray.testing.local.server.LEVEL", level)
     with testing.island() as island:
         by_key, members = island.map("m", of=bytes), island.set("s", of=bytes)
         for n, value in enumerate(LARGE):

@@ -12,7 +12,7 @@ import pytest
 import ray
 
 from paxos_ray import Island, TimedOut, launch
-from paxos_ray.client import iteration as feed
+from paxos_ray.client import live_iterator as feed
 from tests.support.soon import SOON_S
 
 pytestmark = pytest.mark.usefixtures("cluster")

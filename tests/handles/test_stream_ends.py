@@ -11,13 +11,13 @@ from typing import Any
 import pytest
 
 from paxos_ray import InvalidArgument, IslandShutDown, Position, RayNotInitialised, TimedOut
-from paxos_ray.client.iteration import Listeners
-from paxos_ray.client.link import ProcessEnded
+from paxos_ray.client.interfaces import ProcessEnded
+from paxos_ray.client.live_iterator import Listeners
 from paxos_ray.handles.log_stream import Stream, _Pump
-from paxos_ray.machines.ring import HELD
+from paxos_ray.machines.replica.event_buffer import HELD
 from paxos_ray.wire.codec import seal
 from paxos_ray.wire.messages import Answer, Record
-from tests.client.test_event_reader import Process
+from tests.client.streams.test_event_reader import Process
 
 SOON_S = 30.0
 

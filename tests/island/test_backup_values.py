@@ -17,7 +17,7 @@ from paxos_ray.client.large_values import Limit, send
 from paxos_ray.island import large_values
 from paxos_ray.island.large_values import retained, save_values, stored_values
 from paxos_ray.storage.large_values import ValueFiles
-from paxos_ray.testing.keepers import Kept
+from paxos_ray.testing.local.large_values import Kept
 from paxos_ray.wire.large_values import Content, Packed
 from tests.support.soon import SOON_S
 

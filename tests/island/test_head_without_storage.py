@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from paxos_ray import StorageError, erase, launch, restore, stored_islands
-from paxos_ray.coordinator import placement, stored_files
+from paxos_ray.coordinator.membership import placement, stored_files
 from paxos_ray.wire.reports import Node
 
 pytestmark = pytest.mark.filterwarnings(

@@ -10,11 +10,11 @@ import pytest
 import ray
 
 from paxos_ray import Island, launch
-from paxos_ray.citizen.snapshot_pieces import SMALL
+from paxos_ray.citizen.snapshots.chunks import SMALL
 from paxos_ray.lines.line import Line
 from paxos_ray.transport.citizens import Citizen
-from paxos_ray.transport.endpoints import SignedHandle
 from paxos_ray.transport.ray_calls import actors_of
+from paxos_ray.transport.rpc import SignedHandle
 from paxos_ray.wire.settings import CITIZEN
 from tests.support.soon import until
 

@@ -33,8 +33,8 @@ from paxos_ray import (
 )
 from paxos_ray.machines.errors import MachineError
 from paxos_ray.simulation import HistoryRecorder
-from paxos_ray.simulation.object_habits import PARTIES, Knowledge, choose, look, setup
-from paxos_ray.simulation.object_schedule import QUESTIONS
+from paxos_ray.simulation.workloads.object_schedule import QUESTIONS
+from paxos_ray.simulation.workloads.random_calls import PARTIES, Knowledge, choose, look, setup
 from tests.support.soon import PAUSE_S, await_status, is_whole
 from tests.support.witness import Log, Witness, judge, refuses_what_is_planted
 

@@ -11,8 +11,8 @@ import pytest
 import paxos_ray
 from paxos_ray import InvalidArgument, NotStored, StorageError
 from paxos_ray.island import checks
-from paxos_ray.storage.places import named
-from paxos_ray.storage.survey import Place
+from paxos_ray.storage.inventory import Place
+from paxos_ray.storage.locations import named
 from paxos_ray.wire.reports import Node
 from paxos_ray.wire.settings import Settings
 from tests.released.commands import ran

@@ -25,8 +25,8 @@ from paxos_ray import (
     prospect,
     recover,
 )
-from paxos_ray.citizen.retirement import precedes
-from paxos_ray.coordinator.members import find
+from paxos_ray.citizen.recovery import precedes
+from paxos_ray.coordinator.relaying.members import find
 from paxos_ray.island import recovery
 from paxos_ray.island.recovery import _end_relays, marker
 from paxos_ray.simulation import records, replay

@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 
 from paxos_ray import Citizen, Government, Position, TimedOut
-from paxos_ray.citizen.retirement import heir_of, precedes, succession
-from paxos_ray.client.link import ProcessEnded
+from paxos_ray.citizen.recovery import heir_of, precedes, succession
+from paxos_ray.client.interfaces import ProcessEnded
 from paxos_ray.core import Ballot, Entry
 from paxos_ray.core.log import Log
 from paxos_ray.core.messages import Register

@@ -27,7 +27,7 @@ from paxos_ray import (
     restore,
     stored_islands,
 )
-from paxos_ray.coordinator import members
+from paxos_ray.coordinator.relaying import members
 from paxos_ray.core.position import Position
 from paxos_ray.machines import LEVEL, encode_raise, encode_runs
 from paxos_ray.storage.backup import save
@@ -157,7 +157,7 @@ def test_the_files_of_lost_citizens_are_deleted(name: str, tmp_path: Path) -> No
 
 def test_citizens_without_a_coordinator_are_pointed_out(name: str, tmp_path: Path, monkeypatch):
     """A launch that is killed can leave them."""
-    monkeypatch.setattr("paxos_ray.coordinator.stored_files.ENDING_S", 0.2)
+    monkeypatch.setattr("paxos_ray.coordinator.membership.stored_files.ENDING_S", 0.2)
     launch(name, 1, storage=tmp_path).counter("visits").increment(5)
     for relay in (COORDINATOR, DEPUTY):
         if relay in names(name):

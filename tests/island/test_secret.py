@@ -27,10 +27,10 @@ from paxos_ray import (
 from paxos_ray.citizen.actor import CitizenActor
 from paxos_ray.citizen.citizen import Citizen
 from paxos_ray.coordinator.coordinator import Coordinator, CoordinatorActor
-from paxos_ray.coordinator.standby import Standby, StandbyActor
+from paxos_ray.coordinator.deputy import Standby, StandbyActor
 from paxos_ray.machines import encode_open
-from paxos_ray.transport.endpoints import UNGUARDED, pack
 from paxos_ray.transport.ray_calls import names
+from paxos_ray.transport.rpc import UNGUARDED, pack
 from paxos_ray.wire.settings import CITIZEN, COORDINATOR, DEPUTY, namespace
 from paxos_ray.wire.signing import OPEN, VARIABLE, Credentials, credentials_of
 from tests.support.soon import await_status, is_whole, until

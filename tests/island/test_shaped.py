@@ -11,14 +11,14 @@ from typing import Any
 import pytest
 
 from paxos_ray import TimedOut, launch
-from paxos_ray.coordinator import membership
-from paxos_ray.coordinator.engine import Engine
-from paxos_ray.coordinator.members import Member
+from paxos_ray.coordinator.membership import membership
+from paxos_ray.coordinator.relaying.members import Member
+from paxos_ray.coordinator.relaying.router import Engine
 from paxos_ray.island.control import Control
 from paxos_ray.island.status import compose
 from paxos_ray.wire.reports import IslandReport, Progress
 from paxos_ray.wire.settings import Settings, TargetSize
-from tests.coordinator.test_engine import Silent
+from tests.coordinator.relaying.test_router import Silent
 from tests.core.harness import government
 from tests.support.soon import SOON_S
 

@@ -16,8 +16,8 @@ from ray.exceptions import ActorDiedError
 from paxos_ray import TimedOut
 from paxos_ray.island import shutdown as ending
 from paxos_ray.island.shutdown import end
-from paxos_ray.transport.endpoints import SignedHandle, pack_answer
 from paxos_ray.transport.ray_calls import names
+from paxos_ray.transport.rpc import SignedHandle, pack_answer
 from paxos_ray.wire.settings import CITIZEN, COORDINATOR, DEPUTY, namespace
 from paxos_ray.wire.signing import OPEN
 

@@ -25,10 +25,10 @@ from paxos_ray import (
     launch,
     recover,
 )
-from paxos_ray.citizen.snapshot_pieces import PieceReader
-from paxos_ray.coordinator import stored_files
+from paxos_ray.citizen.snapshots.chunks import PieceReader
+from paxos_ray.coordinator.membership import stored_files
 from paxos_ray.machines import Replica
-from paxos_ray.machines.blueprint import PYTHON
+from paxos_ray.machines.classes.deployed_class import PYTHON
 from paxos_ray.storage.file import CitizenFile
 from tests.machines.users import Inventory
 from tests.support.soon import PAUSE_S, SOON_S, await_status, is_whole, until

@@ -13,11 +13,11 @@ import pytest
 import uvloop
 
 from paxos_ray import InvalidArgument
-from paxos_ray.client.link import CallFailed
+from paxos_ray.client.interfaces import CallFailed
 from paxos_ray.lines import server as servers
 from paxos_ray.lines.errors import LineLost
+from paxos_ray.lines.handshake import Proof, new_key
 from paxos_ray.lines.line import Line, connect
-from paxos_ray.lines.proof import Proof, new_key
 from paxos_ray.lines.server import Answer, LineServer
 from paxos_ray.wire.reports import LineAddress
 

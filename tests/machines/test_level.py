@@ -26,8 +26,8 @@ from paxos_ray.machines import (
     encode_open,
     encode_raise,
 )
-from paxos_ray.machines.digest import finished
 from paxos_ray.machines.errors import InvalidSnapshot
+from paxos_ray.machines.values.digest import finished
 
 OLD_DIGEST = "164f3159f2a87c0367236351f474972f7fe160510457ffe332a8cce5b5ed7fa0"
 """What release 0.1.0 makes of the entries of `Story`."""

@@ -24,8 +24,8 @@ from paxos_ray.machines import (
     encode_batch,
     encode_open,
     encode_replies,
-    pickles,
 )
+from paxos_ray.machines.values import plain_pickle
 
 SESSION = Position(3, 4)
 
@@ -94,7 +94,7 @@ def test_a_lack_of_memory_does_not_make_a_body_malformed(monkeypatch: pytest.Mon
     def load(self: object) -> object:
         raise MemoryError
 
-    monkeypatch.setattr(pickles._ExtendedUnpickler, "load", load, raising=False)
+    monkeypatch.setattr(plain_pickle._ExtendedUnpickler, "load", load, raising=False)
     with pytest.raises(MemoryError):
         decode(encode_batch(SESSION, 1, 0, [("x", "put", (b"x" * 1_000,))]))
 
@@ -113,7 +113,7 @@ def test_a_place_beyond_the_body_is_malformed(monkeypatch: pytest.MonkeyPatch) -
     def load(self: object) -> object:
         raise MemoryError
 
-    monkeypatch.setattr(pickles._ExtendedUnpickler, "load", load, raising=False)
+    monkeypatch.setattr(plain_pickle._ExtendedUnpickler, "load", load, raising=False)
     with pytest.raises(Malformed):
         decode(b"\x80\x05Kr" + (2**31).to_bytes(4, "little") + b".")
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from paxos_ray.client.calls import Calls
+from paxos_ray.client.leader_calls import Calls
 from paxos_ray.client.session import Session
 from tests.core.harness import plant
 from tests.mutants.mutant import customers, mutant

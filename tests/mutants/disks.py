@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 
 from paxos_ray.core.state import State
-from paxos_ray.simulation.disks import IslandWithDisks, ScheduleWithDisks
-from paxos_ray.simulation.island import Island
+from paxos_ray.simulation.schedules.disks import IslandWithDisks, ScheduleWithDisks
+from paxos_ray.simulation.world.random_world import Island
 from paxos_ray.storage.contents import Contents
 from paxos_ray.storage.journal import Journal
 from tests.core.harness import plant

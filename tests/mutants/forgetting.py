@@ -9,7 +9,7 @@ import pytest
 from paxos_ray.core.census import Census
 from paxos_ray.core.position import Position
 from paxos_ray.core.state import State
-from paxos_ray.simulation.island import Island
+from paxos_ray.simulation.world.random_world import Island
 from tests.core.harness import plant
 from tests.mutants.mutant import ATTACHED, FORK, IN_CORE, PROGRESS, UNAPPLIED, mutant
 from tests.scenarios.bugs import BUGS

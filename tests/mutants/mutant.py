@@ -16,10 +16,10 @@ from typing import Any
 
 import pytest
 
-from paxos_ray.simulation.customer_schedule import CustomerSchedule
-from paxos_ray.simulation.island import Settings
-from paxos_ray.simulation.plan import draw
-from paxos_ray.simulation.schedule import Schedule
+from paxos_ray.simulation.schedules.plan import draw
+from paxos_ray.simulation.schedules.schedule import Schedule
+from paxos_ray.simulation.workloads.counter_schedule import CustomerSchedule
+from paxos_ray.simulation.world.random_world import Settings
 
 Plant = Callable[[pytest.MonkeyPatch], None]
 Run = Callable[..., str | None]

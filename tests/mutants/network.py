@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from paxos_ray.core.legislator import Legislator
-from paxos_ray.simulation.network import Network
+from paxos_ray.simulation.world.network import Network
 from tests.core.harness import plant
 from tests.mutants.mutant import FORK, PROGRESS, VALUE_ERROR, mutant
 from tests.scenarios.bugs import BUGS

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from paxos_ray.core import reception
+from paxos_ray.core import request_handlers
 from paxos_ray.core.government import Government
 from paxos_ray.core.leader import Leader
 from paxos_ray.core.position import NO_BALLOT
@@ -52,7 +52,7 @@ def leader_does_not_count_itself(patch: pytest.MonkeyPatch) -> None:
 def promise_without_the_register(patch: pytest.MonkeyPatch) -> None:
     """A citizen that promises a ballot does not return its accepted entries."""
     rule = "Promised(ballot, state.log.top, state.register,"
-    plant(patch, reception, "_obey", rule, rule.replace("state.register", "None"))
+    plant(patch, request_handlers, "_obey", rule, rule.replace("state.register", "None"))
 
 
 @mutant(*FORK, ATTACHED)
@@ -60,9 +60,9 @@ def accept_checks_no_tops(patch: pytest.MonkeyPatch) -> None:
     """A late accept request is obeyed although the log has gone on since, because its ballot is
     still the promised one (or was also used by an earlier incarnation of its sender)."""
     accepted = " and not isinstance(request, Accept)"
-    plant(patch, reception, "_answer", "top > request.top", "top > request.top" + accepted)
-    plant(patch, reception, "_obey", "proposals[0].previous != state.log.top", "False")
-    plant(patch, reception, "is_request", "is_chain(proposed, top)", "is_chain(proposed)")
+    plant(patch, request_handlers, "_answer", "top > request.top", "top > request.top" + accepted)
+    plant(patch, request_handlers, "_obey", "proposals[0].previous != state.log.top", "False")
+    plant(patch, request_handlers, "is_request", "is_chain(proposed, top)", "is_chain(proposed)")
 
 
 @mutant(*FORK, "promises are kept", PROGRESS)

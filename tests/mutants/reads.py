@@ -6,8 +6,8 @@ import pytest
 
 from paxos_ray.core.change_requests import Answer
 from paxos_ray.core.leader import Leader
-from paxos_ray.simulation.inhabitant import Inhabitant
-from paxos_ray.simulation.island import Island
+from paxos_ray.simulation.world.citizen import Inhabitant
+from paxos_ray.simulation.world.random_world import Island
 from tests.core.harness import plant
 from tests.mutants.mutant import mutant
 from tests.scenarios.bugs import BUGS

@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 
-from paxos_ray.machines.replica import Replica
-from paxos_ray.machines.sessions import Session, Sessions
+from paxos_ray.machines.replica.replica import Replica
+from paxos_ray.machines.replica.sessions import Session, Sessions
 from tests.core.harness import plant
 from tests.mutants.mutant import customers, mutant
 

@@ -7,11 +7,11 @@ import inspect
 
 import pytest
 
-from paxos_ray.storage import survey
+from paxos_ray.storage import inventory
 from paxos_ray.storage.disk import Disk
 from paxos_ray.storage.file import CitizenFile
 from tests.core.harness import plant
-from tests.storage import test_disk, test_file, test_survey
+from tests.storage import test_disk, test_file, test_inventory
 
 BUGS = {
     "two processes use one file": (
@@ -27,24 +27,24 @@ BUGS = {
         test_disk.test_a_failed_write_ends_the_citizen_without_a_reply,
     ),
     "a file that was copied back has a vote": (
-        (survey, "_is_old_copy", "file.reach < top", "False"),
-        test_survey.test_a_file_that_was_copied_back_counts_as_missing,
+        (inventory, "_is_old_copy", "file.reach < top", "False"),
+        test_inventory.test_a_file_that_was_copied_back_counts_as_missing,
     ),
     "an island starts with the files of a minority": (
-        (survey, "plan", "can_go_on(governments, there)", "True"),
-        test_survey.test_a_majority_of_the_voters_is_enough,
+        (inventory, "plan", "can_go_on(governments, there)", "True"),
+        test_inventory.test_a_majority_of_the_voters_is_enough,
     ),
     "a restart overlooks a pending change": (
-        (survey, "plan", "can_go_on(governments, there)", "can_go_on(governments[:1], there)"),
-        test_survey.test_a_pending_change_needs_a_majority_of_its_own,
+        (inventory, "plan", "can_go_on(governments, there)", "can_go_on(governments[:1], there)"),
+        test_inventory.test_a_pending_change_needs_a_majority_of_its_own,
     ),
     "the island before a recovery starts again": (
-        (survey, "plan", "max(succession(", "min(succession("),
-        test_survey.test_citizens_that_were_removed_and_earlier_islands_are_stale,
+        (inventory, "plan", "max(succession(", "min(succession("),
+        test_inventory.test_citizens_that_were_removed_and_earlier_islands_are_stale,
     ),
     "a recovery counts before its state is stored": (
-        (survey, "describe_file", "_lacks_inherited_state(head)", "False"),
-        test_survey.test_a_recovery_that_ended_before_it_had_stored_the_state_is_passed_over,
+        (inventory, "describe_file", "_lacks_inherited_state(head)", "False"),
+        test_inventory.test_a_recovery_that_ended_before_it_had_stored_the_state_is_passed_over,
     ),
 }
 
@@ -53,7 +53,7 @@ BUGS = {
 def test_a_broken_rule_is_noticed(name, monkeypatch, request):
     bug, test = BUGS[name]
     plant(monkeypatch, *bug)
-    monkeypatch.setattr(test_survey, "plan", survey.plan)  # it was imported by name
+    monkeypatch.setattr(test_inventory, "plan", inventory.plan)  # it was imported by name
     fixtures = [request.getfixturevalue(each) for each in inspect.signature(test).parameters]
     with pytest.raises((AssertionError, pytest.fail.Exception)):
         test(*fixtures)

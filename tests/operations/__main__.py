@@ -12,7 +12,7 @@ from typing import Annotated
 
 import typer
 
-from paxos_ray.cli.swarm import parse_seeds
+from paxos_ray.cli.commands.swarm import parse_seeds
 from tests.operations.run import SeedFailed, run
 from tests.support.lean_ray import lean_ray
 

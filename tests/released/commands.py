@@ -19,8 +19,11 @@ import typer
 import paxos_ray
 from paxos_ray import Citizen, Government, Promise
 from paxos_ray import chaos as chaos_runs
-from paxos_ray.cli import chaos, demo, demonstration, main
+from paxos_ray.cli import main
 from paxos_ray.cli.app import app
+from paxos_ray.cli.commands import chaos
+from paxos_ray.cli.demo import command as demo
+from paxos_ray.cli.demo import word_count
 from tests.released.surface import Surface, plain
 
 VARIABLE = re.compile(r"(PAXOS_RAY|RAY)_\w+")
@@ -149,11 +152,11 @@ def reports() -> dict[str, dict[str, Any]]:
     government = Government(
         promise=founded, majority=("a",), arrived={"a": founded}, citizens={"a": citizen}
     )
-    shown = demonstration.Findings(
+    shown = word_count.Findings(
         expected=Counter(the=3),
         counted={"the": 2},
         digests={"a": "d"},
-        occasions=[demonstration.Occasion("launched", 1.5, government)],
+        occasions=[word_count.Occasion("launched", 1.5, government)],
         seconds=1.5,
     )
     event = chaos_runs.Event(1, "kill", "process 1, killed", 0.5, 1.5, 2.5)

@@ -16,7 +16,7 @@ from ray import cloudpickle
 
 from paxos_ray.citizen.actor import CitizenActor
 from paxos_ray.coordinator.coordinator import CoordinatorActor
-from paxos_ray.coordinator.members import _GROUPS
+from paxos_ray.coordinator.relaying.members import _GROUPS
 from paxos_ray.transport.ray_calls import as_remote
 
 (WHEEL,) = Path(__file__).with_name("0.3.0").glob("*.whl")

@@ -10,13 +10,13 @@ from pathlib import Path
 import pytest
 
 import paxos_ray
-from paxos_ray.citizen.snapshot_pieces import PieceReader
+from paxos_ray.citizen.snapshots.chunks import PieceReader
 from paxos_ray.core import Entry, Position
 from paxos_ray.machines import Replica
-from paxos_ray.machines.blueprint import PYTHON
+from paxos_ray.machines.classes.deployed_class import PYTHON
+from paxos_ray.machines.classes.results import value_of
 from paxos_ray.machines.operations import encode_pass
-from paxos_ray.machines.outcomes import value_of
-from paxos_ray.machines.travel import pack
+from paxos_ray.machines.pickling.by_value import pack
 from paxos_ray.storage.file import SUFFIX, CitizenFile
 from tests.released.shop import HERE, LARGE_VALUES, SUMMARY, shop_module
 

@@ -8,7 +8,7 @@ import json
 import pytest
 
 from paxos_ray.machines import LEVEL
-from paxos_ray.machines.blueprint import PYTHON
+from paxos_ray.machines.classes.deployed_class import PYTHON
 from tests.released.states import HERE, answers, pass_time, read
 
 FILES = sorted(HERE.glob("state-*.json"))

@@ -9,11 +9,11 @@ from pathlib import Path
 import pytest
 
 import paxos_ray
-from paxos_ray.citizen.snapshot_pieces import PieceReader
+from paxos_ray.citizen.snapshots.chunks import PieceReader
 from paxos_ray.core import Entry, Legislator, Position
 from paxos_ray.core.messages import Kept
 from paxos_ray.machines import ClassNeeded, Replica
-from paxos_ray.machines.blueprint import PYTHON
+from paxos_ray.machines.classes.deployed_class import PYTHON
 from paxos_ray.storage import archive, archive_search, backup
 from paxos_ray.storage.backup import BackupFile
 from paxos_ray.storage.file import FORMAT, SUFFIX, CitizenFile

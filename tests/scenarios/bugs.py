@@ -10,7 +10,7 @@ from typing import Any, NamedTuple
 
 import pytest
 
-from paxos_ray.core import dissemination, next_change, reception, state
+from paxos_ray.core import dissemination, next_change, request_handlers, state
 from paxos_ray.core.census import Census
 from paxos_ray.core.election import Proposer
 from paxos_ray.core.follower import Follower
@@ -96,16 +96,18 @@ ELECTIONS = {
 }
 
 PROMISES = {
-    "a promise not checked": Bug(reception, "_answer", "request.ballot < state.promised", "False"),
+    "a promise not checked": Bug(
+        request_handlers, "_answer", "request.ballot < state.promised", "False"
+    ),
     "a synchronize is not refused": Bug(
-        reception,
+        request_handlers,
         "_answer",
         "request.ballot < state.promised",
         "request.ballot < state.promised and not isinstance(request, Synchronize)",
     ),
-    "an accept from another top": Bug(reception, "_answer", "top > request.top", "False"),
+    "an accept from another top": Bug(request_handlers, "_answer", "top > request.top", "False"),
     "refused before the entries are taken in": Bug(
-        reception,
+        request_handlers,
         "_answer",
         "if request.entries:",
         "if request.ballot < state.promised:\n"
@@ -119,16 +121,16 @@ PROMISES = {
         "contact.accepted = None",
     ),
     "another cookie is the same citizen": Bug(
-        reception,
+        request_handlers,
         "_objection",
         "request.to != state.id or request.cookie != state.cookie",
         "request.to != state.id",
     ),
     "another republic is heard": Bug(
-        reception, "_objection", "request.republic != state.republic", "False"
+        request_handlers, "_objection", "request.republic != state.republic", "False"
     ),
     "exiles are not told": Bug(
-        reception, "receive", "return Exiled(government.position.government)", "pass"
+        request_handlers, "receive", "return Exiled(government.position.government)", "pass"
     ),
 }
 

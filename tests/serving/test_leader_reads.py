@@ -10,15 +10,8 @@ import pytest
 
 from paxos_ray import Position, TooLarge
 from paxos_ray.core.log import NOTHING, Entry
-from paxos_ray.machines import (
-    Replica,
-    decode_replies,
-    encode_batch,
-    encode_open,
-    excerpts,
-    long_queries,
-    value_of,
-)
+from paxos_ray.machines import Replica, decode_replies, encode_batch, encode_open, value_of
+from paxos_ray.machines.replica import long_answers, long_queries
 from paxos_ray.serving import leader_reads as answers
 from paxos_ray.serving.leader_reads import LeaderReads, LocalState
 from paxos_ray.wire import messages
@@ -71,7 +64,7 @@ def values(result: Result) -> list[Any]:
 
 @pytest.fixture(autouse=True)
 def _small(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(excerpts, "PIECE", 4)
+    monkeypatch.setattr(long_answers, "PIECE", 4)
     monkeypatch.setattr(long_queries, "PIECE", 4)
 
 

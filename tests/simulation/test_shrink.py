@@ -11,13 +11,13 @@ from paxos_ray.core import election
 from paxos_ray.core.follower import Follower
 from paxos_ray.core.leader import Leader
 from paxos_ray.core.legislator import Legislator
-from paxos_ray.simulation.network import Weather
-from paxos_ray.simulation.plan import Plan
 from paxos_ray.simulation.scenario import parse, perform
-from paxos_ray.simulation.scribe import Scribe
-from paxos_ray.simulation.script import Script
+from paxos_ray.simulation.scenario.commands import Script
+from paxos_ray.simulation.scenario_writer import Scribe
+from paxos_ray.simulation.schedules.plan import Plan
+from paxos_ray.simulation.seeds import run_schedule, schedule_of
 from paxos_ray.simulation.shrink import FAULTS, NotFailing, shrink
-from paxos_ray.simulation.workloads import run_schedule, schedule_of
+from paxos_ray.simulation.world.network import Weather
 
 
 def standing(legislator: Legislator) -> tuple[Any, ...]:

@@ -19,7 +19,7 @@ from paxos_ray.storage.archive_search import find, following
 from paxos_ray.storage.archive_writer import ArchiveWriter
 from paxos_ray.storage.backup import BackupFile
 from paxos_ray.storage.container import Container
-from paxos_ray.storage.places import reading
+from paxos_ray.storage.locations import reading
 
 
 def signed(_: str, text: bytes) -> bytes:

@@ -19,7 +19,7 @@ from paxos_ray.storage import archive, archive_writer
 from paxos_ray.storage.archive import spans
 from paxos_ray.storage.archive_search import find, following
 from paxos_ray.storage.archive_writer import ArchiveWriter
-from paxos_ray.storage.places import delete, names_in, read_bytes, write_bytes
+from paxos_ray.storage.locations import delete, names_in, read_bytes, write_bytes
 from tests.citizen import test_archiver
 from tests.storage.test_archive import Clock, begun, check, entries, restored, state, writer
 from tests.storage.test_archive import clock as clock

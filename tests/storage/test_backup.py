@@ -11,7 +11,7 @@ import pytest
 
 from paxos_ray import InvalidArgument, Position, StorageError
 from paxos_ray.storage.backup import Backup, BackupFile, save
-from paxos_ray.storage.places import named, reading, url_of, writing
+from paxos_ray.storage.locations import named, reading, url_of, writing
 
 STATE = [b"one" * 1000, memoryview(b"two"), os.urandom(5000)]
 

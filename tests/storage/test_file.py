@@ -11,7 +11,7 @@ import pytest
 
 from paxos_ray import StorageError
 from paxos_ray.core import Legislator, Position
-from paxos_ray.simulation.disks import ScheduleWithDisks
+from paxos_ray.simulation.schedules.disks import ScheduleWithDisks
 from paxos_ray.storage.contents import Contents
 from paxos_ray.storage.file import FORMAT, CitizenFile, Found, Owner
 from paxos_ray.storage.journal import Change, Journal

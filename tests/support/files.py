@@ -7,7 +7,7 @@ from pathlib import Path
 from paxos_ray.core import Citizen, Entry, Government, Position
 from paxos_ray.core.log import NOTHING
 from paxos_ray.core.position import NO_BALLOT
-from paxos_ray.simulation.records import safe_name
+from paxos_ray.recording.files import safe_name
 from paxos_ray.storage.file import CitizenFile, Owner, file_name
 from paxos_ray.storage.journal import Change
 

@@ -15,10 +15,10 @@ from typing import Any, NamedTuple
 from paxos_ray.core.log import Entry
 from paxos_ray.core.position import Position
 from paxos_ray.machines.operations import Operation as Call
-from paxos_ray.simulation.histories import HistoryRecorder, OpenCall, Operation
-from paxos_ray.simulation.models import Where
-from paxos_ray.simulation.object_customers import ObjectCustomer
-from paxos_ray.simulation.object_replay import ObjectReplay
+from paxos_ray.simulation.histories.history import HistoryRecorder, OpenCall, Operation
+from paxos_ray.simulation.workloads.models import Where
+from paxos_ray.simulation.workloads.object_clients import ObjectCustomer
+from paxos_ray.simulation.workloads.reference_replay import ObjectReplay
 
 
 class Ending(NamedTuple):

@@ -16,8 +16,8 @@ from itertools import pairwise
 from typing import Any
 
 from paxos_ray.core.position import Position
-from paxos_ray.simulation.bank import ACCOUNTS, EACH
-from paxos_ray.simulation.models import BANK, Refused
+from paxos_ray.simulation.workloads.bank import ACCOUNTS, EACH
+from paxos_ray.simulation.workloads.models import BANK, Refused
 from tests.support.object_histories import Heard, Replay
 
 DONE = ("acknowledge", "answer")

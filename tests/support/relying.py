@@ -5,9 +5,9 @@ from __future__ import annotations
 
 import sys
 
-from paxos_ray.citizen.hosting.remote_object import RemoteObject
+from paxos_ray.citizen.object_process.proxy import RemoteObject
+from tests.machines.classes.test_deployed_object import Shop
 from tests.machines.conftest import Chronicle
-from tests.machines.test_hosted import Shop
 from tests.machines.users import Inventory
 
 

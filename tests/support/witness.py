@@ -14,22 +14,27 @@ from random import Random
 from typing import Any, TypeVar
 
 from paxos_ray import Island, IslandShutDown, OutcomeUnknown, Position
-from paxos_ray.client.calls import Call as Sent
 from paxos_ray.client.client import Client
 from paxos_ray.client.event_loop import shared_loop
-from paxos_ray.client.log_reader import LogReader
-from paxos_ray.client.read_batches import Consistency
+from paxos_ray.client.leader_calls import Call as Sent
+from paxos_ray.client.reads.read_batches import Consistency
 from paxos_ray.client.response import Response
+from paxos_ray.client.streams.log_reader import LogReader
 from paxos_ray.core.log import Entry
 from paxos_ray.handles import acquisition
 from paxos_ray.machines.operations import Operation as Call
-from paxos_ray.machines.standard import kind_meant
-from paxos_ray.simulation.customers import Wish
-from paxos_ray.simulation.exactly_once import Place, faults
-from paxos_ray.simulation.histories import CounterModel, HistoryRecorder, OpenCall, Operation
-from paxos_ray.simulation.linearizability import check
-from paxos_ray.simulation.models import MODELS, Refused
-from paxos_ray.simulation.object_habits import untimed
+from paxos_ray.machines.standard.base import kind_meant
+from paxos_ray.simulation.histories.exactly_once import Place, faults
+from paxos_ray.simulation.histories.history import (
+    CounterModel,
+    HistoryRecorder,
+    OpenCall,
+    Operation,
+)
+from paxos_ray.simulation.histories.linearizability import check
+from paxos_ray.simulation.workloads.clients import Wish
+from paxos_ray.simulation.workloads.models import MODELS, Refused
+from paxos_ray.simulation.workloads.random_calls import untimed
 from paxos_ray.transport.link import RayLink
 from tests.support.object_histories import Replay, heard, history
 from tests.support.object_invariants import broken

@@ -26,8 +26,8 @@ from paxos_ray import (
     UnknownMethod,
 )
 from paxos_ray.testing import CopyLost, Diverged, NotCheckedFirst, Twice, twice, upgrade
-from paxos_ray.testing.nursery import nursery
-from paxos_ray.testing.pair import NURSERIES, RENEWED_EVERY
+from paxos_ray.testing.determinism.fork_server import nursery
+from paxos_ray.testing.determinism.pair import NURSERIES, RENEWED_EVERY
 from tests.machines.users import Careful, Cellar, Inventory, Item, OutOfStock
 from tests.testing.flawed import (
     Alarm,

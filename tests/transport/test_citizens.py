@@ -14,11 +14,11 @@ import pytest
 from paxos_ray.lines.server import Answer, LineServer
 from paxos_ray.transport import citizens
 from paxos_ray.transport.citizens import Citizens
-from paxos_ray.transport.endpoints import pack_answer
-from paxos_ray.transport.line_calls import ECHO, called_by_line
+from paxos_ray.transport.line_rpc import ECHO, called_by_line
+from paxos_ray.transport.rpc import pack_answer
 from paxos_ray.wire.reports import LineAddress
 from paxos_ray.wire.signing import OPEN
-from tests.coordinator.test_joining import INTRODUCTION
+from tests.coordinator.membership.test_joining import INTRODUCTION
 
 SOON_S = 30.0
 

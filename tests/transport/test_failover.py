@@ -12,8 +12,8 @@ import ray
 
 from paxos_ray.transport import failover as lookout
 from paxos_ray.transport import ray_calls as connection
-from paxos_ray.transport.endpoints import SignedHandle
 from paxos_ray.transport.failover import DEPUTY_S, PATIENCE_S, SILENCE_S, Failover
+from paxos_ray.transport.rpc import SignedHandle
 from paxos_ray.wire.errors import RayNotInitialised
 from paxos_ray.wire.settings import DEPUTY
 from paxos_ray.wire.signing import OPEN

@@ -23,9 +23,9 @@ from ray.exceptions import ActorDiedError
 
 import paxos_ray
 from paxos_ray import Counter
-from paxos_ray.coordinator.placement import living_nodes
-from paxos_ray.transport.endpoints import SignedHandle, signed_methods
+from paxos_ray.coordinator.membership.placement import living_nodes
 from paxos_ray.transport.ray_calls import actor_id
+from paxos_ray.transport.rpc import SignedHandle, signed_methods
 from paxos_ray.wire.signing import OPEN
 
 LIMIT_S = 60.0

@@ -15,10 +15,10 @@ from ray.exceptions import ActorDiedError
 
 from paxos_ray import IslandReplaced, IslandShutDown, RayNotInitialised
 from paxos_ray.handles.counter import Counter
-from paxos_ray.transport import identity as greeting
+from paxos_ray.transport import lookup as greeting
 from paxos_ray.transport import registry as clients
-from paxos_ray.transport.endpoints import pack_answer
 from paxos_ray.transport.registry import client, connect
+from paxos_ray.transport.rpc import pack_answer
 from paxos_ray.wire.settings import COORDINATOR, namespace
 from paxos_ray.wire.signing import Credentials, credentials_of
 

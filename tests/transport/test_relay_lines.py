@@ -11,9 +11,9 @@ import pytest
 from paxos_ray.lines.line import connect
 from paxos_ray.lines.server import Answer, LineServer
 from paxos_ray.transport import link as links
-from paxos_ray.transport.endpoints import SignedHandle
-from paxos_ray.transport.line_calls import ECHO
+from paxos_ray.transport.line_rpc import ECHO
 from paxos_ray.transport.link import RayLink
+from paxos_ray.transport.rpc import SignedHandle
 from paxos_ray.wire.reports import DeputyReport, LineAddress
 from paxos_ray.wire.signing import OPEN
 

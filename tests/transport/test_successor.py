@@ -8,7 +8,7 @@ import pytest
 import ray
 from ray.exceptions import RpcError
 
-from paxos_ray.transport.identity import successor
+from paxos_ray.transport.lookup import successor
 from paxos_ray.wire.settings import COORDINATOR, RECOVERY
 
 

@@ -7,7 +7,7 @@ from dataclasses import fields
 from pathlib import Path
 
 from paxos_ray import Limits
-from paxos_ray.machines.values import BYTES, DEPTH, PARTS
+from paxos_ray.machines.values.limits import BYTES, DEPTH, PARTS
 
 DOCS = Path(__file__).resolve().parents[2] / "docs"
 

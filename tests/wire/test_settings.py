@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from paxos_ray.client.iteration import LONG_S, limit_of, seconds_of
+from paxos_ray.client.live_iterator import LONG_S, limit_of, seconds_of
 from paxos_ray.core.government import Citizen, Government
 from paxos_ray.core.position import Position
 from paxos_ray.island.checks import check_leaving, check_name

@@ -12,8 +12,8 @@ from fsspec.implementations.memory import MemoryFileSystem
 
 from paxos_ray import ArchiveStatus, InvalidArgument, StorageError, ValuesMissing, archived
 from paxos_ray.island.large_values import stored_values
+from paxos_ray.storage.locations import check_replaces, write_bytes
 from paxos_ray.storage.paths import local_path, url_of
-from paxos_ray.storage.places import check_replaces, write_bytes
 from paxos_ray.wire.large_values import Content
 from paxos_ray.wire.settings import Settings
 from paxos_ray.wire.urls import redact_text, redact_url

@@ -22,8 +22,8 @@ from pydantic import BaseModel
 from paxos_ray import Position, launch
 from paxos_ray.citizen import citizen
 from paxos_ray.coordinator.coordinator import Coordinator
-from paxos_ray.coordinator.members import launch as launch_citizen
-from paxos_ray.coordinator.standby import Standby
+from paxos_ray.coordinator.deputy import Standby
+from paxos_ray.coordinator.relaying.members import launch as launch_citizen
 from paxos_ray.core import Entry, messages
 from paxos_ray.core.government import Citizen, Government
 from paxos_ray.core.messages import Denied, Lacks, Register
@@ -38,8 +38,8 @@ from paxos_ray.wire.reports import Identity, Inheritance, IslandReport
 from paxos_ray.wire.settings import Settings, TargetSize
 from paxos_ray.wire.signing import OPEN
 from paxos_ray.wire.tags import TAGS, class_of
-from tests.support import theatre
-from tests.support.theatre import Theatre, until, write
+from tests.support import fake_cluster
+from tests.support.fake_cluster import Theatre, until, write
 
 SOON_S = 60.0
 MORE = "a field more"
@@ -258,7 +258,7 @@ def perform(monkeypatch: pytest.MonkeyPatch) -> Callable[[Play], None]:
             await play(stage)
             stage.close()
 
-        with theatre.clockwork(monkeypatch) as loop:
+        with fake_cluster.clockwork(monkeypatch) as loop:
             loop.run_until_complete(whole())
 
     return run

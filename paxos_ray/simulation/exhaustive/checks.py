@@ -5,11 +5,11 @@ from __future__ import annotations
 from paxos_ray.core.legislator import Legislator
 from paxos_ray.core.log import NOTHING
 from paxos_ray.core.messages import Outcome
-from paxos_ray.simulation.inhabitant import Inhabitant, Ticket
-from paxos_ray.simulation.schedule import invariants
-from paxos_ray.simulation.stage import Stage
-from paxos_ray.simulation.watch import Watch
-from paxos_ray.simulation.world import apply
+from paxos_ray.simulation.scenario.scripted_world import Stage
+from paxos_ray.simulation.schedules.schedule import invariants
+from paxos_ray.simulation.world.base import apply
+from paxos_ray.simulation.world.citizen import Inhabitant, Ticket
+from paxos_ray.simulation.world.monitor import Watch
 
 
 class Checks:

@@ -15,8 +15,8 @@ from paxos_ray.core.log import Entry
 from paxos_ray.core.messages import Outcome, Pulse, Receipt, Register
 from paxos_ray.core.position import Ballot, Position
 from paxos_ray.simulation.exhaustive.copying import Copier, Table
-from paxos_ray.simulation.inhabitant import Ticket
-from paxos_ray.simulation.world import REPUBLIC
+from paxos_ray.simulation.world.base import REPUBLIC
+from paxos_ray.simulation.world.citizen import Ticket
 
 Input = tuple[Any, ...]
 """The name of an input and its arguments; `Citizens._give` lists them. A message is a number."""

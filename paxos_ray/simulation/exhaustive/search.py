@@ -16,7 +16,7 @@ from paxos_ray.core.describe import (
 from paxos_ray.simulation.exhaustive.bounds import Bounds
 from paxos_ray.simulation.exhaustive.citizens import LOST, LocalState
 from paxos_ray.simulation.exhaustive.states import DEAD, Event, Model, State
-from paxos_ray.simulation.watch import Violation
+from paxos_ray.simulation.world.monitor import Violation
 
 STATES_PER_REPORT = 200
 

@@ -16,10 +16,10 @@ from paxos_ray.simulation.exhaustive.citizens import (
     Step,
 )
 from paxos_ray.simulation.exhaustive.copying import Copier, Table
-from paxos_ray.simulation.running import grow, run
-from paxos_ray.simulation.stage import Stage
-from paxos_ray.simulation.watch import Violation, Watch
-from paxos_ray.simulation.world import Settings
+from paxos_ray.simulation.scenario.run_until import grow, run
+from paxos_ray.simulation.scenario.scripted_world import Stage
+from paxos_ray.simulation.world.base import Settings
+from paxos_ray.simulation.world.monitor import Violation, Watch
 
 T = TypeVar("T")
 

@@ -8,7 +8,7 @@ from uuid import UUID
 
 from hypothesis import strategies as st
 
-from paxos_ray.machines.queue import KEPT_FROM
+from paxos_ray.machines.standard.queue import KEPT_FROM
 
 # Few values of each type, so that several calls use the same ones.
 numbers = st.integers(0, 9)

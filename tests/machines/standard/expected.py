@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from typing import Any
 
-from paxos_ray.simulation.models.queue import outcome
+from paxos_ray.simulation.workloads.models.queue import outcome
 
 Events = list[tuple[Any, Any]]
 

@@ -17,8 +17,8 @@ from paxos_ray.machines import (
     UnknownMethod,
     from_reply,
 )
-from paxos_ray.machines.digest import digest
-from paxos_ray.machines.values import BYTES, DEPTH, PARTS, is_plain, same
+from paxos_ray.machines.values.digest import digest
+from paxos_ray.machines.values.limits import BYTES, DEPTH, PARTS, is_plain, same
 from tests.machines.standard.twins import SESSIONS, Twins
 
 TOKEN = [-1, True, None, "1", 1.0]

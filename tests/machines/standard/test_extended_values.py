@@ -22,7 +22,7 @@ from paxos_ray.machines import (
     encode_batch,
     replicated,
 )
-from paxos_ray.machines.blueprint import blueprint_of, pack_arguments
+from paxos_ray.machines.classes.deployed_class import blueprint_of, pack_arguments
 
 NOON = datetime(2026, 1, 1, 12, tzinfo=UTC)
 ORDER = {"at": NOON, "price": Decimal("1.10"), "ids": [UUID(int=1)], "within": timedelta(1)}

@@ -7,9 +7,10 @@ from typing import Any
 import pytest
 
 from paxos_ray.core.position import Position
-from paxos_ray.machines import Context, InvalidArguments, QueueFull, UnknownMethod, queue
+from paxos_ray.machines import Context, InvalidArguments, QueueFull, UnknownMethod
 from paxos_ray.machines.context import Event
-from paxos_ray.machines.queue import KEPT_FROM, REQUEST_BYTES, Queue
+from paxos_ray.machines.standard import queue
+from paxos_ray.machines.standard.queue import KEPT_FROM, REQUEST_BYTES, Queue
 from tests.machines.standard.twins import SESSIONS, Twins
 
 ANN, BOB, CAT = SESSIONS

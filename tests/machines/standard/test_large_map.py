@@ -11,14 +11,16 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from paxos_ray.core.position import Position
-from paxos_ray.machines import Context, MachineError, map_entries, marks, pages, standard
-from paxos_ray.machines import map as map_module
+from paxos_ray.machines import Context, MachineError
 from paxos_ray.machines.context import MISSED
-from paxos_ray.machines.digest import digest
-from paxos_ray.machines.frozen import PAGED, stored_at
-from paxos_ray.machines.gradual_release import release_to
-from paxos_ray.machines.map import Map
-from paxos_ray.machines.marks import Owned
+from paxos_ray.machines.paging import paged_map
+from paxos_ray.machines.paging.deferred_free import release_to
+from paxos_ray.machines.standard import base, key_index, map_entries
+from paxos_ray.machines.standard import map as map_module
+from paxos_ray.machines.standard.key_index import Owned
+from paxos_ray.machines.standard.map import Map
+from paxos_ray.machines.values.digest import digest
+from paxos_ray.machines.values.paged_snapshot import PAGED, stored_at
 from tests.machines.standard.twins import SESSIONS, Twins
 
 KEYS = [f"{letter}{number:02}" for letter in "abc" for number in range(25)]
@@ -27,10 +29,10 @@ KEYS = [f"{letter}{number:02}" for letter in "abc" for number in range(25)]
 @pytest.fixture(autouse=True)
 def small(monkeypatch: pytest.MonkeyPatch) -> None:
     for module, name, size in (
-        (pages, "PAGE", 8),
-        (pages, "_FEW", 2),
-        (marks, "PART", 8),
-        (marks, "_FEW", 2),
+        (paged_map, "PAGE", 8),
+        (paged_map, "_FEW", 2),
+        (key_index, "PART", 8),
+        (key_index, "_FEW", 2),
         (map_entries, "_MANY", 4),
     ):
         monkeypatch.setattr(module, name, size)
@@ -201,7 +203,7 @@ def check(made: Owned, model: dict[str, int]) -> None:
 def test_a_mass_expiry_is_spread_over_several_entries(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(standard, "AT_ONCE", 8)
+    monkeypatch.setattr(base, "AT_ONCE", 8)
     one, other = filled(20), filled(20)
     left, again = [], True
     while one.due() is not None:

@@ -11,11 +11,11 @@ import pytest
 from paxos_ray.core.position import Position
 from paxos_ray.machines import Context, MachineError
 from paxos_ray.machines.context import MANY_EVENTS, MISSED, Event
-from paxos_ray.machines.digest import digest
-from paxos_ray.machines.frozen import stored_at
-from paxos_ray.machines.gradual_release import release_to
-from paxos_ray.machines.pages import Pages
-from paxos_ray.machines.queue import Queue
+from paxos_ray.machines.paging.deferred_free import release_to
+from paxos_ray.machines.paging.paged_map import Pages
+from paxos_ray.machines.standard.queue import Queue
+from paxos_ray.machines.values.digest import digest
+from paxos_ray.machines.values.paged_snapshot import stored_at
 
 SESSIONS = Position(1, 1), Position(1, 2)
 

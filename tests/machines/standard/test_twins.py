@@ -10,18 +10,18 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, rule, run_state_machine_as_test
 
 from paxos_ray.core.position import Position
-from paxos_ray.machines.barrier import Barrier
-from paxos_ray.machines.election import Election
-from paxos_ray.machines.grants import Grants
-from paxos_ray.machines.list import List
-from paxos_ray.machines.lock import Lock
-from paxos_ray.machines.map import Map
-from paxos_ray.machines.queue import Queue
-from paxos_ray.machines.semaphore import Semaphore
-from paxos_ray.machines.sequence import Sequence
-from paxos_ray.machines.set import Set
-from paxos_ray.machines.standard import Standard
-from paxos_ray.simulation.models import READS
+from paxos_ray.machines.standard.barrier import Barrier
+from paxos_ray.machines.standard.base import Standard
+from paxos_ray.machines.standard.election import Election
+from paxos_ray.machines.standard.list import List
+from paxos_ray.machines.standard.lock import Lock
+from paxos_ray.machines.standard.map import Map
+from paxos_ray.machines.standard.permits import Grants
+from paxos_ray.machines.standard.queue import Queue
+from paxos_ray.machines.standard.semaphore import Semaphore
+from paxos_ray.machines.standard.sequence import Sequence
+from paxos_ray.machines.standard.set import Set
+from paxos_ray.simulation.workloads.models import READS
 from tests.core.harness import plant
 from tests.machines.standard.calls import CHANGES, QUERIES, calls
 from tests.machines.standard.twins import SESSIONS, Twins

@@ -8,9 +8,9 @@ import pytest
 
 from paxos_ray.core.position import Position
 from paxos_ray.machines import Context, MachineError
-from paxos_ray.machines.digest import canonical, digest
-from paxos_ray.machines.standard import Standard
-from paxos_ray.simulation.models import MODELS, Refused, Where, passed
+from paxos_ray.machines.standard.base import Standard
+from paxos_ray.machines.values.digest import canonical, digest
+from paxos_ray.simulation.workloads.models import MODELS, Refused, Where, passed
 from tests.machines.standard.expected import expected_events
 
 SESSIONS = tuple(Position(1, number) for number in (1, 2, 3))

@@ -1,0 +1,195 @@
+"""Checks the results of the clients against each other, the log, and the states of the citizens."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Any, NamedTuple
+
+from paxos_ray.chaos.random_calls import is_own
+from paxos_ray.core.position import Position
+from paxos_ray.machines.replica.log_entries import LogEntry, LogOperation
+from paxos_ray.simulation.histories.exactly_once import Applied, Attempt, Place, faults
+from paxos_ray.simulation.histories.history import CounterModel, InvalidHistory, Operation
+from paxos_ray.simulation.histories.linearizability import TooManyOrders, check
+
+MOST = 10
+"""How many errors a check lists. Further ones are only counted."""
+
+
+@dataclass(frozen=True, slots=True)
+class Check:
+    """The result of one check. `says` is what it is based on. `wrong` has the errors, each as a
+    sentence or a table."""
+
+    name: str
+    says: str
+    wrong: tuple[str, ...] = ()
+
+    @property
+    def good(self) -> bool:
+        """Whether the check found no errors."""
+        return not self.wrong
+
+
+def linearizable(history: Sequence[Operation]) -> Check:
+    """Whether the calls are linearizable. If that cannot be decided, the check fails."""
+    unknown = sum(operation.returned is None for operation in history)
+    objects = len({operation.object for operation in history})
+    says = f"{len(history):,} calls of {objects} objects, {unknown:,} of unknown outcome"
+    try:
+        window = check(history)
+    except (TooManyOrders, InvalidHistory) as error:
+        return Check("linearizable", says, (f"not decided: {error}",))
+    return Check("linearizable", says, () if window is None else (str(window),))
+
+
+class Told(NamedTuple):
+    """A report of a client about one of its calls: one before the call, and one with the outcome.
+
+    `number` identifies the call among those of the client. `ended` is when the client got the
+    result or stopped waiting; None in the first report."""
+
+    number: int
+    operation: Operation
+    ended: int | None = None
+
+
+class Book:
+    """The calls of all clients. A report that arrives twice counts once."""
+
+    def __init__(self, run: str) -> None:
+        self._run = run
+        self._calls: dict[tuple[str, int], Told] = {}
+        self.troubles: list[str] = []
+        self.answered = 0
+
+    def add(self, told: Iterable[Told | str]) -> None:
+        """Add reports of a client, in any order: the first report about a call does not replace the
+        one with its outcome."""
+        for news in told:
+            if isinstance(news, str):
+                self.troubles.append(news)
+                continue
+            key = (news.operation.client, news.number)
+            known = self._calls.get(key)
+            if known is None or known.ended is None:
+                self._calls[key] = news
+                if news.operation.returned is not None:
+                    self.answered += 1
+
+    def calls(self) -> list[Told]:
+        """All calls, in the order in which they began."""
+        return sorted(self._calls.values(), key=lambda told: told.operation.invoked)
+
+    def shared(self) -> list[Operation]:
+        """The calls of objects that several clients use."""
+        return [call.operation for call in self.calls() if not self._is_owned(call)]
+
+    def owned(self) -> list[Operation]:
+        """The calls of counters that only one client uses."""
+        return [call.operation for call in self.calls() if self._is_owned(call)]
+
+    def _is_owned(self, call: Told) -> bool:
+        return is_own(self._run, call.operation.object)
+
+
+class Tale:
+    """The log as it was read during the run: the operations on counters that only one client uses.
+    `wrong` has the errors that were found in it."""
+
+    def __init__(self, run: str) -> None:
+        self.applied: dict[Place, Applied] = {}
+        self.wrong: list[str] = []
+        self.entries = 0
+        self._run = run
+        self._model = CounterModel()
+        self._states: dict[str, int] = {}
+        self._last: Position | None = None
+
+    def add(self, entry: LogEntry) -> None:
+        """Add the next entry of the log."""
+        self.entries += 1
+        if self._last is not None and entry.position <= self._last:
+            self.wrong.append(f"the log has {entry.position} after {self._last}")
+        self._last = entry.position
+        for operation in entry.operations:
+            if entry.session is not None and is_own(self._run, operation.object):
+                self._apply((entry.session, operation.sequence), operation, entry.position)
+
+    def _apply(self, place: Place, operation: LogOperation, position: Position) -> None:
+        name, call = operation.object, (operation.object, operation.method, operation.arguments)
+        state = self._states.get(name, 0)
+        self._states[name], result = self._model.step(state, operation.method, operation.arguments)
+        if operation.value != result:
+            self.wrong.append(
+                f"{position}: {call} returned {operation.value!r} instead of {result!r}"
+            )
+        before = self.applied.get(place)
+        if before is not None:
+            self.wrong.append(
+                f"{call} was applied at {before.position} and again at {position}, both times as "
+                f"number {place[1]} of session {place[0]}"
+            )
+        self.applied[place] = Applied(call, result, position)
+
+
+def exactly_once(owned: Sequence[Operation], tale: Tale) -> Check:
+    """Compares the log with the calls of counters that only one client uses. The log must have each
+    acknowledged operation exactly once and with the same result, each operation with an unknown
+    outcome at most once, and no others."""
+    places: dict[Any, list[Place]] = {}
+    for place, applied in tale.applied.items():
+        places.setdefault(applied.call, []).append(place)
+    attempts = []
+    for operation in owned:
+        call = (operation.object, operation.method, operation.arguments)
+        known = operation.returned is not None
+        at = tuple(places.get(call, ()))
+        attempts.append(Attempt(operation.client, call, at, known, operation.result))
+    wrong = [*tale.wrong, *faults(tale, attempts)]
+    acknowledged = sum(attempt.acknowledged for attempt in attempts)
+    says = (
+        f"{acknowledged:,} acknowledged and {len(attempts) - acknowledged:,} other operations "
+        f"compared with {tale.entries:,} entries of the log"
+    )
+    return Check("exactly once", says, _few(wrong))
+
+
+def same_state(digests: Mapping[str, str | None], divergences: Sequence[object]) -> Check:
+    """Whether all citizens have the same state after the run, and audits found no differences
+    during it."""
+    wrong = [f"an audit has found {divergence}" for divergence in divergences]
+    wrong += [f"{id} did not return a digest" for id, digest in digests.items() if digest is None]
+    if len(set(digests.values())) != 1:
+        wrong.append(", ".join(f"{id}: {str(digest)[:16]}" for id, digest in digests.items()))
+    return Check("same state", f"the states of {len(digests)} citizens", _few(wrong))
+
+
+def healed(troubles: Sequence[str]) -> Check:
+    """Whether the island has recovered after each round of faults, and after the run."""
+    return Check("healed", "the status after each round and after the run", _few(troubles))
+
+
+def tried(asked: Iterable[str], took_place: Mapping[str, int]) -> Check:
+    """Whether each requested kind of fault took place. Otherwise the run says nothing about it."""
+    kinds = list(asked)
+    wrong = [
+        f"{kind} was requested, but never took place" for kind in kinds if not took_place[kind]
+    ]
+    return Check("all tried", f"{len(kinds)} kinds of fault", _few(wrong))
+
+
+def undisturbed(troubles: Sequence[str], answered: int) -> Check:
+    """Whether clients got answers, and no errors that the faults do not explain."""
+    same = Counter(troubles)
+    wrong = [f"{error} ({count} times)" for error, count in same.most_common()]
+    if not answered:
+        wrong.append("no call was answered")
+    return Check("no other errors", f"{answered:,} answers", _few(wrong))
+
+
+def _few(wrong: Sequence[str]) -> tuple[str, ...]:
+    more = len(wrong) - MOST
+    return (*wrong[:MOST], *([f"and {more:,} more"] if more > 0 else []))

@@ -1,0 +1,87 @@
+"""Keeps the pauses for memory management short in a citizen's process.
+
+**Garbage collection.** To find unused objects with reference cycles, Python searches all objects at
+once, while nothing else runs. That takes 100 ms per million lists, dicts or instances. When a full
+collection has taken longer than `LONG_S`, all present objects are excluded from later ones
+(`gc.freeze`). The price: if such an object is part of a reference cycle, it stays in memory until
+the process ends. All other objects are freed as usual, and so are cycles of newer objects. Standard
+objects have no cycles. If an object of a user's class drops many parts that refer to each other, it
+should cut the references first (`part.parent = None`).
+
+**Large values** are freed in steps, in a separate thread: see `machines.release`.
+
+**Threads.** A thread that loads or pickles a state works for a long time. Threads that answer calls
+need the interpreter lock several times per call. They get it after 1 ms, instead of Python's 5 ms.
+"""
+
+from __future__ import annotations
+
+import gc
+import sys
+import threading
+import time
+from collections.abc import Callable, Mapping
+from functools import cache
+from queue import SimpleQueue
+
+import ray
+
+from paxos_ray.machines.paging.deferred_free import Large, release_to
+from paxos_ray.serving.pauses import Pauses
+
+LONG_S = 0.01
+"""If a full collection takes more CPU time than this, later ones exclude the present objects."""
+
+SWITCH_S = 0.001
+"""How long a thread waits until the working thread must release the interpreter lock."""
+
+_FULL = 2
+
+
+class Collections:
+    """Called by Python at the begin and the end of each garbage collection."""
+
+    def __init__(self) -> None:
+        self._began = 0.0
+
+    def __call__(self, phase: str, about: Mapping[str, int]) -> None:
+        """See `gc.callbacks`."""
+        if about["generation"] < _FULL:
+            return
+        if phase == "start":
+            self._began = time.thread_time()
+        elif time.thread_time() - self._began > LONG_S:
+            gc.freeze()
+
+
+def releaser() -> Callable[[Large], None]:
+    """Start a thread that frees large values. Returns the function that gives it one."""
+    given: SimpleQueue[Large] = SimpleQueue()
+
+    def free() -> None:
+        pause = Pauses()
+        while True:
+            large = given.get()
+            while large.let_go():
+                pause()
+
+    threading.Thread(target=free, name="release", daemon=True).start()
+    return given.put
+
+
+@cache
+def keep_house() -> None:
+    """Set all of this up, once, if this is the process of a Ray actor. Other processes may have
+    other users, and stay as they are."""
+    if not in_actor():
+        return
+    gc.callbacks.append(Collections())
+    gc.freeze()  # the imported modules stay in use
+    release_to(releaser())
+    sys.setswitchinterval(SWITCH_S)
+
+
+def in_actor() -> bool:
+    """Whether this is a worker process of Ray."""
+    mode: object = ray.get_runtime_context().worker.mode
+    return mode == ray.WORKER_MODE

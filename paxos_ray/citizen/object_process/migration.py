@@ -1,0 +1,86 @@
+"""Moves an object that has grown large from the citizen's process to a separate one."""
+
+from __future__ import annotations
+
+import gc
+import sys
+from collections import OrderedDict, defaultdict, deque
+from collections.abc import Callable
+from contextlib import AbstractContextManager
+from typing import Any
+
+from paxos_ray.citizen.object_process.proxy import RemoteObject
+from paxos_ray.machines.classes.deployed_object import Hosted
+from paxos_ray.machines.paging.deferred_free import release
+
+_STEP = 500
+
+_TAKE: dict[type, Callable[[Any], Any]] = {
+    dict: dict.popitem,
+    defaultdict: dict.popitem,
+    OrderedDict: OrderedDict.popitem,
+    list: list.pop,
+    set: set.pop,
+    deque: deque.pop,
+}
+"""How to take a part out of a large value. Others are taken apart at once."""
+
+
+def moving(hosted: Hosted, lock: AbstractContextManager[None]) -> Callable[[], None]:
+    """Prepare to move the object. Returns a function that does it, in a thread of its own, and
+    raises whatever makes that impossible.
+
+    The citizen's `lock` must be held for this call, but not for that function. Meanwhile, calls of
+    the object are still answered in this process."""
+    snapshot, journal = hosted.snapshot(), hosted.journal
+
+    def move() -> None:
+        apart = RemoteObject(hosted.name, snapshot)
+        known = _catch_up(apart, journal, len(snapshot["journal"]))
+        with lock:
+            if hosted.journal is journal and hosted.outgrown:
+                apart.again(journal[known:])
+                apart.rely()
+                release(Useless([hosted.settle(apart)]))
+
+    return move
+
+
+def _catch_up(apart: RemoteObject, journal: list[Any], known: int) -> int:
+    """Repeat the later calls in the new process, then those that came meanwhile, and so on, while
+    their number still halves each time. `known` is how many calls of the journal the new process
+    has at the beginning; returns how many it has at the end. The caller repeats the rest with the
+    lock held."""
+    left = len(journal) - known
+    while left:
+        apart.again(journal[known : known + left])
+        known += left
+        before, left = left, len(journal) - known
+        if left > before // 2:
+            break
+    return known
+
+
+class Useless:
+    """Values that are freed in steps, see `release`: to free all at once would block other threads.
+    Values that are still referred to elsewhere stay as they are."""
+
+    def __init__(self, parts: list[Any]) -> None:
+        self._parts = parts
+
+    def let_go(self) -> bool:
+        """Free some of them. Returns False if none are left."""
+        parts = self._parts
+        for _ in range(_STEP):
+            if not parts:
+                return False
+            each = parts.pop()
+            if sys.getrefcount(each) > 2:  # `each` and the argument
+                continue
+            take = _TAKE.get(type(each))
+            if take is not None and len(each) > _STEP:
+                parts.append(each)
+                parts.extend([take(each) for _ in range(_STEP)])
+            else:
+                parts.extend(gc.get_referents(each))
+        return True

@@ -1,0 +1,1 @@
+"""Snapshots of the application's state, for citizens that cannot catch up from the log."""

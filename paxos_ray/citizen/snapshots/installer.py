@@ -1,0 +1,143 @@
+"""Installs a snapshot from another citizen in the background. Meanwhile the citizen answers calls,
+and takes part in the protocol.
+
+The state is read in pieces, rebuilt, and brought up to date with entries from the log, all without
+the citizen's lock. The lock is held only for the last few entries, after which the new state takes
+effect.
+"""
+
+from __future__ import annotations
+
+import logging
+import threading
+import time
+from collections.abc import Callable, Sequence
+from contextlib import AbstractContextManager
+from typing import Any
+
+from paxos_ray.citizen.snapshots.chunks import Reader
+from paxos_ray.core import Entry, Position
+from paxos_ray.machines import Replica
+from paxos_ray.serving.applied_log import AppliedLog
+from paxos_ray.storage.disk import CheckpointWriter
+from paxos_ray.wire.reports import InstallProgress
+from paxos_ray.wire.signing import Credentials
+
+log = logging.getLogger("paxos_ray")
+
+BRIEF_S = 0.02
+"""The last entries are applied with the citizen's lock held, if that takes at most this long."""
+
+PATIENT_ROUNDS = 50
+"""If the log grows as fast as it is applied, `BRIEF_S` is doubled after this many rounds."""
+
+
+class SnapshotInstall:
+    """Installs snapshots at one citizen, one at a time.
+
+    - `lock`: the lock of the citizen. It is held for calls of `following` and `take_over`.
+    - `upon`: creates the applied log for a new state.
+    - `following`: returns the log's entries after a position; None if the log does not continue
+      from it.
+    - `take_over`: gets the new state, with its applied log, when it is up to date.
+    - `begin_copy`: returns the file object that gets a copy of the snapshot; None: it is not
+      copied. `take_over` finds it in `copied`, with the position of the state in it.
+    """
+
+    copied: tuple[CheckpointWriter, Position] | None = None
+
+    def __init__(
+        self,
+        lock: AbstractContextManager[None],
+        credentials: Credentials,
+        upon: Callable[[Replica], AppliedLog],
+        following: Callable[[Position], Sequence[Entry] | None],
+        take_over: Callable[[AppliedLog], None],
+        begin_copy: Callable[[], CheckpointWriter | None] = lambda: None,
+    ) -> None:
+        self.start: Callable[[Callable[[], None]], None] = _in_thread
+        """Runs the work in the background. Tests replace it."""
+        self._lock = lock
+        self._credentials = credentials
+        self._upon = upon
+        self._following = following
+        self._take_over = take_over
+        self._begin_copy = begin_copy
+        self._doing = ""
+        self._reader: Reader | None = None
+        self._failures = 0
+        self._why = ""
+
+    @property
+    def busy(self) -> bool:
+        """Whether a snapshot is being installed."""
+        return bool(self._doing)
+
+    @property
+    def stage(self) -> InstallProgress:
+        """The progress of the installation, and earlier failures."""
+        reader, doing = self._reader, self._doing
+        if reader is not None:
+            doing = f"{doing}: {reader.share:.0%}"
+        return InstallProgress(doing, self._failures, self._why)
+
+    def begin(self, references: Sequence[Any]) -> None:
+        """Install the snapshot in these Ray objects. Does nothing if another one is being
+        installed."""
+        if self._doing:
+            return
+        self._doing = "installs the state"
+        left = list(references)
+        self.start(lambda: self._load(left))
+
+    # -- in the background thread -------------------------------------------------------------
+
+    def _load(self, references: list[Any]) -> None:
+        try:
+            replica, entries = self._read(references)
+            self._catch_up(replica, entries)
+        except Exception as error:  # noqa: BLE001 - invalid input can raise nearly anything
+            self._failures += 1
+            self._why = f"{type(error).__name__}: {error}".partition("\n")[0]
+            log.warning("a snapshot could not be installed: %s", self._why)
+        finally:
+            self._reader, self.copied, self._doing = None, None, ""
+
+    def _read(self, references: list[Any]) -> tuple[Replica, Sequence[Entry]]:
+        copy = self._begin_copy()
+        write = None if copy is None else copy.write
+        replica, reader = Replica(), Reader(references, self._credentials, write)
+        references.clear()
+        self._reader = reader
+        replica.restore(reader.next())
+        entries = reader.following()
+        if copy is not None:
+            self.copied = copy, entries[-1].position if entries else replica.applied
+        return replica, entries
+
+    def _catch_up(self, replica: Replica, entries: Sequence[Entry]) -> None:
+        self._reader, self._doing = None, "catches up with the log"
+        chronicle = self._upon(replica)
+        each_s, rounds = BRIEF_S, 0
+        while True:
+            began = time.perf_counter()
+            for entry in entries:
+                chronicle.perform(entry)
+            if entries:
+                each_s = (time.perf_counter() - began) / len(entries)
+            rounds += 1
+            brief_s = BRIEF_S * 2 ** (rounds // PATIENT_ROUNDS)
+            with self._lock:
+                following = self._following(replica.applied)
+                if following is None:
+                    raise LookupError("the log does not continue from this snapshot")
+                if len(following) * each_s <= brief_s:
+                    for entry in following:
+                        chronicle.perform(entry)
+                    self._take_over(chronicle)
+                    return
+            entries = following
+
+
+def _in_thread(work: Callable[[], None]) -> None:
+    threading.Thread(target=work, name="loading", daemon=True).start()

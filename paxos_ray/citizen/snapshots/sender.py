@@ -1,0 +1,167 @@
+"""Makes snapshots of the application's state in the background, while the citizen continues."""
+
+from __future__ import annotations
+
+import logging
+import threading
+import time
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field
+from typing import Any
+
+from paxos_ray.citizen.snapshots.chunks import SMALL, Writer, in_store
+from paxos_ray.core import Entry, Position
+from paxos_ray.core.log import NOTHING
+from paxos_ray.wire.codec import seal_into
+from paxos_ray.wire.signing import OPEN, Credentials
+
+log = logging.getLogger("paxos_ray")
+
+KEPT = 8
+"""How many requests are kept at a time. As many citizens are launched at once, and each needs
+one."""
+
+UNFETCHED_S = 120.0
+"""How long a finished snapshot is kept for its requester, which normally fetches it in a second."""
+
+SHARED_S = 5.0
+"""How long a snapshot is kept for further citizens, after it was finished or last requested."""
+
+
+@dataclass(slots=True)
+class _Snapshot:
+    """A snapshot at the position `applied`. `done` is set when it is `whole` or has failed.
+    `wanted_at` is when that was, or when it was last requested."""
+
+    applied: Position
+    writer: Writer
+    wanted_at: float
+    done: threading.Event = field(default_factory=threading.Event)
+    whole: bool = False
+
+
+@dataclass(slots=True)
+class _Asked:
+    """A request for a snapshot. `references` are those of its pieces, when it is ready since
+    `at`."""
+
+    snapshot: _Snapshot
+    references: list[Any] | None = None
+    at: float = 0.0
+
+
+class Snapshots:
+    """The snapshots that are requested of a citizen. They are in Ray's store until they are
+    fetched.
+
+    Requests that come soon after each other share a snapshot. The later ones also get the entries
+    that were applied after it. `since` returns the entries after a position; None if they were
+    dropped."""
+
+    def __init__(
+        self,
+        credentials: Credentials = OPEN,
+        since: Callable[[Position], Sequence[Entry] | None] = lambda _: None,
+    ) -> None:
+        self._credentials = credentials
+        self._since = since
+        self._made: dict[int, _Asked] = {}  # by number
+        self._last: _Snapshot | None = None  # the latest that can be shared
+        self._count = 0
+
+    def share(self) -> int | None:
+        """Request a snapshot that was made for another citizen. Returns the number to `fetch` it
+        by; None if there is none."""
+        snapshot = self._last
+        if snapshot is None:
+            return None
+        snapshot.wanted_at = time.monotonic()
+        return self._add(snapshot, lambda: self._join(snapshot))
+
+    def freeze(self, copy: object, applied: Position = NOTHING, in_pieces: bool = False) -> int:
+        """Make a snapshot of `copy`, a copy of the state at the position `applied`, in a new
+        thread. Returns the number to `fetch` it by. With `in_pieces`, later requests can share
+        it."""
+        snapshot = _Snapshot(applied, Writer(self._credentials, in_pieces), time.monotonic())
+        if in_pieces:
+            self._last = snapshot
+        copies = [copy]
+        return self._add(snapshot, lambda: self._make(snapshot, copies))
+
+    def fetch(self, number: int) -> list[Any] | int | None:
+        """A list of references to the pieces of the snapshot. After that, the request is deleted,
+        to free the memory.
+
+        While the snapshot is not ready, returns how many bytes of it are, or None if it is in one
+        piece. Raises `LookupError` if it has failed, has expired or was fetched already.
+        """
+        asked = self._made[number]
+        if asked.references is None:
+            writer = asked.snapshot.writer
+            return writer.written if writer.in_pieces else None
+        del self._made[number]
+        return in_store(asked.references)
+
+    def fetch_small(self, number: int) -> list[bytes] | int | None:
+        """As `fetch`, but returns the pieces themselves. None if the snapshot is too large for
+        that: then `fetch` still has it."""
+        asked = self._made[number]
+        pieces, written = asked.references, asked.snapshot.writer.written
+        if pieces is None:
+            return written if written <= SMALL else None
+        if not all(type(piece) is bytes for piece in pieces):
+            return None
+        del self._made[number]
+        return pieces
+
+    def expire(self) -> None:
+        """Delete snapshots that were not fetched in time. To be called regularly."""
+        now = time.monotonic()
+        for number, asked in list(self._made.items()):
+            if asked.references is not None and asked.at < now - UNFETCHED_S:
+                self._made.pop(number, None)
+        last = self._last
+        if last is not None and last.done.is_set() and last.wanted_at < now - SHARED_S:
+            self._last = None
+
+    # -- inside -------------------------------------------------------------------------------
+
+    def _add(self, snapshot: _Snapshot, wait: Callable[[], Sequence[Entry] | None]) -> int:
+        """Add a request for this snapshot. Returns its number. In a new thread, `wait` waits for
+        the snapshot, and returns the entries that follow it; None if it cannot be used."""
+        asked = _Asked(snapshot)
+        self._count += 1
+        number = self._count
+        self._made[number] = asked
+        self._made.pop(number - KEPT, None)
+
+        def run() -> None:
+            try:
+                following = wait()
+                if following is not None:
+                    asked.at = time.monotonic()
+                    asked.references = snapshot.writer.followed_by(tuple(following))
+            finally:
+                if asked.references is None:
+                    self._made.pop(number, None)
+                    if self._last is snapshot:
+                        self._last = None
+
+        threading.Thread(target=run, name=f"snapshot {number}", daemon=True).start()
+        return number
+
+    def _make(self, snapshot: _Snapshot, copies: list[object]) -> Sequence[Entry]:
+        try:
+            seal_into(snapshot.writer, copies.pop())
+            snapshot.writer.finish()
+            snapshot.whole = True
+        finally:
+            snapshot.wanted_at = time.monotonic()
+            snapshot.done.set()
+        return ()
+
+    def _join(self, snapshot: _Snapshot) -> Sequence[Entry] | None:
+        """Wait for a shared snapshot. Returns None if it has failed, or if entries after it were
+        dropped."""
+        snapshot.done.wait()
+        return self._since(snapshot.applied) if snapshot.whole else None

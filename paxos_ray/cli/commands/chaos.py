@@ -1,0 +1,225 @@
+"""`paxos-ray chaos`: injects faults into a running island, and checks what its clients see."""
+
+from __future__ import annotations
+
+import secrets
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated, Any
+
+import typer
+
+from paxos_ray.cli import cluster, options, secret
+from paxos_ray.cli.exit_codes import CommandError, Exit
+from paxos_ray.cli.options import Address, IslandName, Json, number
+from paxos_ray.cli.output.render import (
+    cell,
+    fields_json,
+    print_json,
+    print_line,
+    print_table,
+    say,
+    table,
+)
+from paxos_ray.cli.signals import export
+
+if TYPE_CHECKING:
+    from paxos_ray.chaos import Event, Findings
+
+_SEEDS = 1 << 32
+_ALONE = "kill,freeze,coordinator,scale"
+"""The faults that need no preparation of the cluster."""
+
+
+def chaos(
+    name: IslandName,
+    minutes: Annotated[
+        float, typer.Option(min=0.05, metavar="MINUTES", help="How long to run.")
+    ] = 3.0,
+    faults: Annotated[
+        str,
+        typer.Option(
+            metavar="KINDS",
+            help="The faults to inject, separated by commas, or all: kill, freeze, partition, "
+            "oneway, coordinator, node, rpc, scale. partition, oneway and node need --driver. rpc "
+            "needs a cluster that was started with RAY_testing_rpc_failure in its environment.",
+        ),
+    ] = _ALONE,
+    seed: Annotated[
+        int | None,
+        number("The same seed gives the same faults. By default it is random.", least=0),
+    ] = None,
+    driver: Annotated[
+        str | None,
+        typer.Option(
+            metavar="COMMAND",
+            help="The program that breaks the network and kills nodes: see above.",
+        ),
+    ] = None,
+    majority: Annotated[
+        bool, typer.Option(help="Also freeze or cut off a majority, for a while.")
+    ] = False,
+    clients: Annotated[int, number("The number of client processes.")] = 4,
+    rate: Annotated[
+        float,
+        typer.Option(min=1, metavar="RATE", help="The calls per second of all clients together."),
+    ] = 200.0,
+    html: Annotated[
+        Path | None,
+        typer.Option(
+            metavar="FILE",
+            parser=options.path("file"),
+            help="Also write the results to this file, as a web page.",
+        ),
+    ] = None,
+    schedule: Annotated[
+        bool, typer.Option("--schedule", help="Only print the planned faults. Run nothing.")
+    ] = False,
+    address: Address = None,
+    as_json: Json = False,
+) -> None:
+    """Break a running island on purpose, and check the results of its clients.
+
+    Client processes increment and read counters while the command kills and freezes citizens, kills
+    nodes, cuts the network, and scales the island. It hits at most a minority at a time, unless you
+    pass --majority, and lets the island recover in between. At the end it checks three things: the
+    results are linearizable, the log has each acknowledged operation exactly once, and all citizens
+    have the same state.
+
+    Ray cannot cut the network or kill nodes. For these faults, pass a program as --driver. It is
+    called as `COMMAND hosts` (print the addresses of the nodes that may be broken, one per line),
+    `COMMAND block FROM TO ...` (for each pair of addresses, drop all traffic from the first to the
+    second), `COMMAND heal` (allow all traffic again), `COMMAND kill ADDRESS` and `COMMAND start
+    ADDRESS` (stop and start Ray on a node). It must exit with 0 when this is done.
+    """
+    if not schedule:
+        cluster.choose(address)
+    # Imported here, because it imports Ray, which takes a second.
+    from paxos_ray.chaos import KINDS, Chaos, Plan, Program, page
+
+    chosen = secrets.randbelow(_SEEDS) if seed is None else seed
+    kinds = KINDS if faults == "all" else tuple(filter(None, map(str.strip, faults.split(","))))
+    if schedule:
+        _print_schedule(chosen, kinds, majority, 60 * minutes)
+        return
+    plan = Plan(
+        kinds=kinds,
+        seconds=60 * minutes,
+        seed=chosen,
+        clients=clients,
+        rate=rate,
+        majority=majority,
+        driver=None if driver is None else Program(driver),
+    )
+    say(f"To repeat these faults, use --seed {chosen}.")
+    with _writable(html), cluster.running(address):
+        findings = Chaos(secret.attach(name), plan, lambda what: say(what, "dim")).run()
+    if as_json:
+        print_json(findings_json(findings))
+    else:
+        show(findings)
+    if html is not None:  # last, so that a full disk does not cost the results
+        export(html, page(findings))
+    if not findings.good:
+        raise typer.Exit(Exit.WRONG)
+
+
+@contextmanager
+def _writable(file: Path | None) -> Iterator[None]:
+    """A context for a run whose results go to this file. It fails at once if the file cannot be
+    written. If the run is broken off, it says that there are no results, and leaves the file as
+    it was."""
+    is_new = file is not None and not file.exists()
+    try:
+        if file is not None:
+            file.touch()
+    except OSError as error:
+        raise CommandError(f"{file}: {error.strerror}", Exit.USAGE) from None
+    try:
+        yield
+    except BaseException as error:
+        if file is not None and is_new:
+            file.unlink(missing_ok=True)
+        if isinstance(error, KeyboardInterrupt | SystemExit):
+            say("The run was broken off, so there are no results.")
+        raise
+
+
+def _print_schedule(seed: int, kinds: tuple[str, ...], majority: bool, seconds: float) -> None:
+    from paxos_ray.chaos import rounds
+
+    try:
+        for each in rounds(seed, kinds, majority):
+            seconds -= each.calm_s + each.lasts_s
+            if seconds < 0:
+                break
+            print_line(str(each))
+    except ValueError as error:
+        raise CommandError(str(error), Exit.USAGE) from None
+
+
+def findings_json(findings: Findings) -> dict[str, Any]:
+    """The findings as a JSON object."""
+    plan = findings.plan
+    return {
+        "good": findings.good,
+        "island": findings.island,
+        "seed": plan.seed,
+        "faults_asked_for": list(plan.kinds),
+        **fields_json(plan, "majority", "clients", "rate"),
+        "seconds": round(findings.seconds, 3),
+        "calls": dict(sorted(findings.calls.items())),
+        **fields_json(findings, "answered", "governments"),
+        "usual_ms": round(findings.usual_ms, 2),
+        "pauses": {
+            kind: {
+                "times": pauses.times,
+                "median_ms": round(pauses.median_ms, 1),
+                "worst_ms": round(pauses.worst_ms, 1),
+            }
+            for kind, pauses in findings.pauses.items()
+        },
+        "checks": [
+            {"name": c.name, "good": c.good, "looked_at": c.says, "wrong": list(c.wrong)}
+            for c in findings.checks
+        ],
+        "faults": [_event_json(event) for event in findings.events],
+    }
+
+
+def _event_json(event: Event) -> dict[str, Any]:
+    return {
+        **fields_json(event, "round", "kind", "what"),
+        "began_s": round(event.began_s, 3),
+        "ended_s": round(event.ended_s, 3),
+        "over_s": round(event.over_s, 3),
+        "pause_ms": round(event.pause_ms, 1),
+        "left_out": event.why,
+    }
+
+
+def show(findings: Findings) -> None:
+    """Print the findings as tables, and whether all checks passed."""
+    rows = table("at", "lasted", "healed after", "pause", "fault", "what")
+    for event in findings.events:
+        rows.add_row(*event.times, event.kind, cell(str(event)))
+    print_table("Faults", rows)
+    pauses = table("fault", "count", "median", "worst", right=(1, 2, 3))
+    for kind, each in findings.pauses.items():
+        median, worst = f"{each.median_ms:,.0f} ms", f"{each.worst_ms:,.0f} ms"
+        pauses.add_row(kind, str(each.times), median, worst)
+    usual = f"The median of all calls is {findings.usual_ms:,.1f} ms."
+    print_table("Pauses of clients", pauses, [usual])
+    checks = table("", "check", "based on")
+    for check in findings.checks:
+        checks.add_row("good" if check.good else "BAD", check.name, cell(check.says))
+    print_table("Checks", checks)
+    for check in findings.checks:
+        for wrong in check.wrong:
+            print_line(f"{check.name}: {wrong}", "red")
+    print_line(str(findings))
+    if findings.good:
+        print_line("All checks passed.", "green")
+    else:
+        print_line("BAD: a check failed, or a requested fault never took place.", "bold red")

@@ -1,0 +1,73 @@
+"""`paxos-ray counter increment` and `paxos-ray counter value`."""
+
+from __future__ import annotations
+
+from typing import Annotated, Any, Literal
+
+import typer
+
+from paxos_ray.cli import cluster, secret
+from paxos_ray.cli.commands import registration
+from paxos_ray.cli.exact import LARGE_BITS
+from paxos_ray.cli.exit_codes import CommandError, Exit, exit_codes
+from paxos_ray.cli.options import Address, IslandName, Json, TakesNumbers, Timeout, integer
+from paxos_ray.cli.output.render import print_json, print_line
+
+app = registration.new_app("counter", "Increment and read replicated counters.", exit_codes())
+
+CounterName = Annotated[str, typer.Argument(metavar="COUNTER", help="The name of the counter.")]
+
+
+def increment(
+    name: IslandName,
+    counter: CounterName,
+    n: Annotated[
+        int, typer.Argument(metavar="N", help="The amount; may be negative.", parser=integer())
+    ] = 1,
+    address: Address = None,
+    timeout: Timeout = 30.0,
+    as_json: Json = False,
+) -> None:
+    """Increment a counter exactly once, and print its new value."""
+    with cluster.running(address):
+        counted = secret.attach(name).counter(counter).increment(n, timeout_s=timeout)
+    _print(name, counter, counted, as_json)
+
+
+def value(
+    name: IslandName,
+    counter: CounterName,
+    address: Address = None,
+    timeout: Timeout = 30.0,
+    as_json: Json = False,
+    eventual: Annotated[
+        bool,
+        typer.Option(
+            "--eventual",
+            help="Read from any citizen. The value may be old. This needs no majority.",
+        ),
+    ] = False,
+) -> None:
+    """Print the value of a counter, including all acknowledged increments."""
+    consistency: Literal["eventual", "linearizable"] = "eventual" if eventual else "linearizable"
+    with cluster.running(address):
+        value = secret.attach(name).counter(counter).value.options(consistency=consistency)
+        # In programs, an unknown counter is 0. Here the user may have mistyped its name.
+        response: Any = value.remote()
+        counted = response.if_unknown(None).result(timeout_s=timeout)
+    if counted is None:
+        what = f"island {name!r} has no counter {counter!r}: it was never incremented"
+        raise CommandError(what, Exit.REFUSED)
+    _print(name, counter, counted, as_json)
+
+
+registration.add(app, increment, cls=TakesNumbers)
+registration.add(app, value)
+
+
+def _print(island: str, counter: str, value: int, as_json: bool) -> None:
+    if as_json:
+        shown = value if value.bit_length() <= LARGE_BITS else hex(value)
+        print_json({"island": island, "counter": counter, "value": shown})
+    else:
+        print_line(str(value))

@@ -1,0 +1,400 @@
+"""`paxos-ray map`, `queue`, `call` and `objects`: the data of an island, from the command line."""
+
+from __future__ import annotations
+
+import json
+from typing import TYPE_CHECKING, Annotated, Any
+
+import typer
+
+import paxos_ray
+from paxos_ray.cli import cluster, secret
+from paxos_ray.cli.commands import registration
+from paxos_ray.cli.exact import decode, encode, is_json
+from paxos_ray.cli.exit_codes import CommandError, Exit, exit_codes
+from paxos_ray.cli.options import Address, IslandName, Json, TakesNumbers, Timeout, number
+from paxos_ray.cli.output.render import cell, print_json, print_table, print_text, table, to_json
+from paxos_ray.cli.signals import while_read
+
+if TYPE_CHECKING:
+    from paxos_ray import Change, Island
+
+maps = registration.new_app("map", "Use replicated maps.", exit_codes())
+queues = registration.new_app("queue", "Use replicated queues.", exit_codes())
+
+_CONSTANTS = ("true", "false", "null", "none", "nan", "inf", "infinity")
+
+MapName = Annotated[str, typer.Argument(metavar="MAP", help="The name of the map.")]
+QueueName = Annotated[str, typer.Argument(metavar="QUEUE", help="The name of the queue.")]
+DeadId = Annotated[
+    int | None, typer.Argument(metavar="[ID]", help="The id of the item; by default all.")
+]
+Key = Annotated[str, typer.Argument(metavar="KEY", help="The key.")]
+Value = Annotated[str, typer.Argument(metavar="VALUE", help="The value: text, unless --exact.")]
+IdempotencyKey = Annotated[
+    str | None,
+    typer.Option(
+        metavar="TEXT",
+        help="Make it safe to repeat: within an hour, only one call with this key is applied.",
+    ),
+]
+Exact = Annotated[
+    bool,
+    typer.Option(
+        "--exact",
+        help='Read values as JSON: 5, true, [1, "a"]. Types that JSON lacks are written as --json '
+        'prints them, such as {"tuple": [1, 2]}.',
+    ),
+]
+
+
+# -- values ----------------------------------------------------------------------------------
+
+
+def _read(text: str, exact: bool) -> Any:
+    """The value that the user has typed."""
+    if not exact:
+        return text
+    try:
+        return decode(json.loads(text))
+    except ValueError as error:
+        raise typer.BadParameter(f"{text!r} is not a value as --exact needs it: {error}") from None
+
+
+def _read_argument(text: str, exact: bool) -> Any:
+    """One of several values. With `exact`, text that begins with a letter needs no quotes, unless
+    it looks like a constant of JSON or Python."""
+    is_word = text[:1].isalpha() and text.strip().lower() not in _CONSTANTS
+    return _read(text, exact and not is_word)
+
+
+def _shown(value: Any) -> str:
+    """The value for people: text as it is, all else as JSON if possible."""
+    if isinstance(value, str):
+        return value
+    return to_json(value) if is_json(value) else repr(value)
+
+
+def _told(value: Any) -> dict[str, Any]:
+    """The value for programs. If JSON lacks a type in it, `value` is text, and `exact` has the
+    value in a form that --exact reads."""
+    if is_json(value):
+        return {"value": value}
+    return {"value": repr(value), "exact": encode(value)}
+
+
+# -- maps ------------------------------------------------------------------------------------
+
+
+def get(
+    name: IslandName,
+    map: MapName,
+    key: Key,
+    address: Address = None,
+    timeout: Timeout = 30.0,
+    as_json: Json = False,
+) -> None:
+    """Print the value of a key."""
+    with cluster.running(address):
+        entry = secret.attach(name).map(map).entry(key, timeout_s=timeout)
+    if entry is None:
+        raise CommandError(f"map {map!r} of island {name!r} has no key {key!r}", Exit.REFUSED)
+    value, version, *_ = entry
+    if as_json:
+        print_json({"island": name, "map": map, "key": key, "version": version, **_told(value)})
+    else:
+        print_text(_shown(value))
+
+
+def put(
+    name: IslandName,
+    map: MapName,
+    key: Key,
+    value: Value,
+    ttl: Annotated[
+        float | None,
+        typer.Option(min=0.001, metavar="SECONDS", help="Delete the key after this time."),
+    ] = None,
+    exact: Exact = False,
+    address: Address = None,
+    timeout: Timeout = 30.0,
+    as_json: Json = False,
+) -> None:
+    """Set the value of a key, and print its new version."""
+    meant, ttl_ms = _read(value, exact), None if ttl is None else round(1000 * ttl)
+    with cluster.running(address):
+        version = secret.attach(name).map(map).put(key, meant, ttl_ms, timeout_s=timeout)
+    _print(as_json, version, island=name, map=map, key=key, version=version)
+
+
+def delete(
+    name: IslandName,
+    map: MapName,
+    key: Key,
+    prefix: Annotated[
+        bool, typer.Option("--prefix", help="Delete all keys that begin with KEY.")
+    ] = False,
+    address: Address = None,
+    timeout: Timeout = 30.0,
+    as_json: Json = False,
+) -> None:
+    """Delete a key, and print how many were deleted."""
+    with cluster.running(address):
+        found = secret.attach(name).map(map)
+        deleted = int((found.delete_prefix if prefix else found.delete)(key, timeout_s=timeout))
+    _print(as_json, deleted, island=name, map=map, deleted=deleted)
+
+
+def ls(
+    name: IslandName,
+    map: MapName,
+    prefix: Annotated[
+        str, typer.Argument(metavar="PREFIX", help="Only keys that begin with this.")
+    ] = "",
+    address: Address = None,
+    timeout: Timeout = 30.0,
+    as_json: Annotated[
+        bool, typer.Option("--json", help="Print one JSON object per key, each on a line.")
+    ] = False,
+) -> None:
+    """List the keys of a map with their values, in the order of the keys."""
+    with cluster.running(address):
+        for key, value, version in secret.attach(name).map(map).scan(prefix, timeout_s=timeout):
+            row = {"key": key, "version": version, **_told(value)}
+            print_text(to_json(row) if as_json else f"{key}\t{_shown(value)}")
+
+
+def watch(
+    name: IslandName,
+    map: MapName,
+    prefix: Annotated[
+        str, typer.Argument(metavar="PREFIX", help="Only keys that begin with this.")
+    ] = "",
+    count: Annotated[int | None, number("End after this many changes.")] = None,
+    timeout: Annotated[
+        float | None,
+        typer.Option(min=0.1, metavar="SECONDS", help="Give up if nothing changes for this long."),
+    ] = None,
+    address: Address = None,
+    as_json: Annotated[
+        bool, typer.Option("--json", help="Print one JSON object per change, each on a line.")
+    ] = False,
+) -> None:
+    """Print the changes of a map as they happen.
+
+    The command runs until Ctrl-C. Each line has the position of the change in the log, the key, and
+    what happened.
+    """
+    with while_read(), cluster.running(address):
+        found = secret.attach(name).map(map)
+        with found.watch(prefix=prefix, timeout_s=timeout) as changes:
+            for seen, change in enumerate(changes, 1):
+                print_text(_change(change, as_json))
+                if seen == count:
+                    return
+
+
+def _change(change: Change, as_json: bool) -> str:
+    what, *rest = change.event
+    values = rest[:1] if what == "put" else []
+    if as_json:
+        told = {"position": str(change.position), "key": change.key, "event": what}
+        return to_json({**told, **(_told(values[0]) if values else {})})
+    return "\t".join([str(change.position), change.key, what, *map(_shown, values)])
+
+
+# -- queues ----------------------------------------------------------------------------------
+
+
+def put_item(
+    name: IslandName,
+    queue: QueueName,
+    value: Value,
+    priority: Annotated[
+        int, typer.Option(metavar="NUMBER", help="Items with a lower one are taken first.")
+    ] = 0,
+    exact: Exact = False,
+    address: Address = None,
+    timeout: Timeout = 30.0,
+    as_json: Json = False,
+    idempotency_key: IdempotencyKey = None,
+) -> None:
+    """Put an item into a queue, and print its id. Waits for room."""
+    meant = _read(value, exact)
+    with cluster.running(address):
+        put = secret.attach(name).queue(queue).put.options(idempotency_key=idempotency_key)
+        id = put(meant, priority, timeout_s=timeout)
+    _print(as_json, id, island=name, queue=queue, id=id)
+
+
+def take(
+    name: IslandName,
+    queue: QueueName,
+    address: Address = None,
+    timeout: Timeout = 30.0,
+    as_json: Json = False,
+) -> None:
+    """Take an item from a queue, and print it. Waits for one.
+
+    The item is removed when it was printed.
+    """
+    with cluster.running(address):
+        found = secret.attach(name).queue(queue)
+        taken = found.take(timeout_s=timeout)
+        if as_json:
+            about = {"id": taken.id, "priority": taken.priority, "attempts": taken.attempts}
+            print_json({"island": name, "queue": queue, **about, **_told(taken.value)})
+        else:
+            print_text(_shown(taken.value))
+        found.acknowledge(taken.delivery, timeout_s=timeout)
+
+
+def size(
+    name: IslandName,
+    queue: QueueName,
+    address: Address = None,
+    timeout: Timeout = 30.0,
+    as_json: Json = False,
+) -> None:
+    """Print how many items a queue has."""
+    with cluster.running(address):
+        items = secret.attach(name).queue(queue).size(timeout_s=timeout)
+    _print(as_json, items, island=name, queue=queue, size=items)
+
+
+def dead(
+    name: IslandName,
+    queue: QueueName,
+    address: Address = None,
+    timeout: Timeout = 30.0,
+    as_json: Annotated[
+        bool, typer.Option("--json", help="Print one JSON object per item, each on a line.")
+    ] = False,
+) -> None:
+    """List the items of a queue that have failed for good: the id, the attempts and the value of
+    each, and the reason if there is one."""
+    with cluster.running(address):
+        found = secret.attach(name).queue(queue).dead(timeout_s=timeout)
+    for id, value, priority, attempts, reason in found:
+        row = {"id": id, "priority": priority, "attempts": attempts, **_told(value)}
+        if as_json:
+            print_text(to_json({**row, "reason": reason if is_json(reason) else repr(reason)}))
+            continue
+        why = "" if reason is None else f"\t{_shown(reason)}"
+        print_text(f"{id}\t{attempts}\t{_shown(value)}{why}")
+
+
+def revive(
+    name: IslandName,
+    queue: QueueName,
+    id: DeadId = None,
+    address: Address = None,
+    timeout: Timeout = 30.0,
+    as_json: Json = False,
+) -> None:
+    """Put a dead item back into a queue, or all of them, and print how many there were."""
+    with cluster.running(address):
+        items = secret.attach(name).queue(queue).revive(id, timeout_s=timeout)
+    _print(as_json, items, island=name, queue=queue, revived=items)
+
+
+def drop(
+    name: IslandName,
+    queue: QueueName,
+    id: DeadId = None,
+    address: Address = None,
+    timeout: Timeout = 30.0,
+    as_json: Json = False,
+) -> None:
+    """Delete a dead item of a queue, or all of them, and print how many there were."""
+    with cluster.running(address):
+        items = secret.attach(name).queue(queue).drop(id, timeout_s=timeout)
+    _print(as_json, items, island=name, queue=queue, dropped=items)
+
+
+# -- objects of any kind ---------------------------------------------------------------------
+
+
+def call(
+    name: IslandName,
+    object: Annotated[str, typer.Argument(metavar="OBJECT", help="The name of the object.")],
+    method: Annotated[str, typer.Argument(metavar="METHOD", help="The name of its method.")],
+    arguments: Annotated[
+        list[str] | None,
+        typer.Argument(metavar="ARGUMENTS…", help="Its arguments: text, unless --exact."),
+    ] = None,
+    exact: Exact = False,
+    address: Address = None,
+    timeout: Timeout = 30.0,
+    as_json: Json = False,
+    idempotency_key: IdempotencyKey = None,
+) -> None:
+    """Call a method of an object, and print what it returns.
+
+    The object can be of any kind: a counter, a lock, or one of your own classes. With --exact, text
+    that begins with a letter needs no quotes: `paxos-ray call shop stock add rope 2 --exact`.
+    """
+    given = [_read_argument(argument, exact) for argument in arguments or ()]
+    with cluster.running(address):
+        asked = _method(secret.attach(name), object, method)
+        asked = asked.options(idempotency_key=idempotency_key)
+        try:
+            value = asked.remote(*given).result(timeout_s=timeout)
+        except Exception as error:
+            if not isinstance(error.__cause__, paxos_ray.RemoteTraceback):
+                raise
+            message = f"{object}.{method} raised {type(error).__name__}: {error}".removesuffix(": ")
+            if isinstance(error, TypeError) and given and not exact:
+                message += ". Its arguments were text: pass --exact for numbers and other values"
+            raise CommandError(message, Exit.REFUSED) from error
+    if as_json:
+        print_json({"island": name, "object": object, "method": method, **_told(value)})
+    elif value is not None:
+        print_text(_shown(value))
+
+
+def _method(island: Island, object: str, method: str) -> Any:
+    """The method of that object, ready to be called."""
+    kind = island.objects().get(object)
+    if kind is None:
+        raise CommandError(f"island {island.name!r} has no object {object!r}", Exit.REFUSED)
+    make = getattr(type(island), kind, None)
+    handle = island.get(object) if make is None else make(island, object)
+    found = None if method.startswith("_") else getattr(handle, method, None)
+    if not hasattr(found, "remote"):
+        raise CommandError(f"a {kind} has no method {method!r}", Exit.REFUSED)
+    return found
+
+
+def objects(
+    name: IslandName, address: Address = None, timeout: Timeout = 30.0, as_json: Json = False
+) -> None:
+    """List the objects of an island, with their kinds."""
+    with cluster.running(address):
+        found = secret.attach(name).objects()
+    if as_json:
+        print_json({"island": name, "objects": found})
+        return
+    shown = table("object", "kind")
+    for object, kind in sorted(found.items()):
+        shown.add_row(cell(object), cell(kind))
+    print_table(f"{name}: {len(found)} objects", shown)
+
+
+def _print(as_json: bool, plain: object, **fields: Any) -> None:
+    if as_json:
+        print_json(fields)
+    else:
+        print_text(str(plain))
+
+
+for _command in (get, delete, ls):
+    registration.add(maps, _command)
+registration.add(maps, put, cls=TakesNumbers)
+registration.add(maps, watch, timeout="nothing changed within --timeout")
+registration.add(queues, put_item, "put", cls=TakesNumbers)
+registration.add(queues, take, timeout="no item came within --timeout")
+registration.add(queues, size)
+registration.add(queues, dead)
+registration.add(queues, revive)
+registration.add(queues, drop)

@@ -1,0 +1,127 @@
+"""`paxos-ray explore`: searches all states of a small simulated island, within bounds."""
+
+from __future__ import annotations
+
+import sys
+import time
+from typing import Annotated, Any
+
+import typer
+from rich.progress import SpinnerColumn, TextColumn, TimeElapsedColumn
+
+from paxos_ray.cli.exit_codes import Exit
+from paxos_ray.cli.options import Json, number
+from paxos_ray.cli.output.render import Minutes, Progress, fields_json, print_json
+from paxos_ray.simulation import Bounds, Exploration
+from paxos_ray.simulation import explore as search
+from paxos_ray.system import peak_memory_bytes
+
+
+def explore(
+    citizens: Annotated[
+        int, typer.Option(metavar="NUMBER", help="How many citizens to begin with: 1, 3 or 5.")
+    ] = 3,
+    entries: Annotated[int, number("How many entries are proposed.", 0, 100)] = 2,
+    reads: Annotated[int, number("How many reads are made.", 0, 100)] = 0,
+    changes: Annotated[int, number("How many changes are made.", 0, 100)] = 0,
+    change: Annotated[
+        str,
+        typer.Option(
+            metavar="CHANGE",
+            help="The kind of change: emigrate (a citizen leaves) or embark (one joins).",
+        ),
+    ] = "emigrate",
+    elections: Annotated[
+        int, number("How many elections begin because a death is reported.", 0, 100)
+    ] = 1,
+    crashes: Annotated[int, number("How many citizens die.", 0, 100)] = 1,
+    faults: Annotated[int, number("How many messages are lost, late or repeated.", 0, 100)] = 0,
+    alarms: Annotated[
+        int, number("How many timers expire. Without them, no time passes.", 0, 100)
+    ] = 0,
+    limit: Annotated[int | None, number("Stop after this many states, or a few more.")] = None,
+    jobs: Annotated[int | None, number("Has no effect: the search uses one process.")] = None,
+    plain: Annotated[
+        bool,
+        typer.Option("--plain", help="Also search deaths that no other citizen can notice yet."),
+    ] = False,
+    as_json: Json = False,
+) -> None:
+    """Search all states that a small simulated island can reach within bounds.
+
+    Messages can arrive in any order, and all events that the bounds allow can happen at any moment.
+    The checks of the simulator run in each state. If one fails, the command prints a shortest
+    sequence of events that leads there. After Ctrl-C, it prints the results so far.
+    """
+    try:
+        bounds = Bounds(
+            citizens=citizens,
+            entries=entries,
+            reads=reads,
+            changes=changes,
+            elections=elections,
+            crashes=crashes,
+            faults=faults,
+            alarms=alarms,
+            change=change,
+        )
+    except ValueError as error:
+        raise typer.BadParameter(str(error)) from None
+    began, minutes, seen = time.monotonic(), Minutes(), Exploration(bounds, not plain)
+    columns = (SpinnerColumn(), TextColumn("{task.description}"), TimeElapsedColumn())
+    progress = Progress(*columns, shown=sys.stderr.isatty())
+    task = progress.add_task("0 states", total=None)
+
+    def report(exploration: Exploration) -> None:
+        nonlocal seen
+        seen = exploration
+        rate = exploration.states / max(time.monotonic() - began, 1e-3)
+        line = (
+            f"{exploration.states:,} states, {rate:,.0f} a second, depth {exploration.depth}, "
+            f"frontier {exploration.frontier:,}"
+        )
+        progress.update(task, description=line)
+        minutes.tell(line)
+
+    try:
+        with progress:
+            search(bounds, limit, not plain, report, jobs or 1)
+    finally:  # also after Ctrl-C
+        told = _json(seen, time.monotonic() - began)
+        if as_json:
+            print_json(told)
+        else:
+            _tell(seen, told)
+    if seen.finding is not None:
+        raise typer.Exit(Exit.WRONG)
+    raise typer.Exit(Exit.OK if seen.complete else Exit.TIMEOUT)
+
+
+def _json(exploration: Exploration, seconds: float) -> dict[str, Any]:
+    finding = exploration.finding
+    return {
+        "bounds": fields_json(exploration.bounds),
+        **fields_json(exploration, "reduced", "complete", "states", "transitions", "quiet"),
+        **fields_json(exploration, "depth", "frontier", "postures", "steps", "courts"),
+        "seconds": round(seconds, 1),
+        "states_per_s": round(exploration.states / max(seconds, 1e-3)),
+        "peak_mib": peak_memory_bytes() >> 20,
+        "finding": finding and fields_json(finding),
+    }
+
+
+def _tell(exploration: Exploration, told: dict[str, Any]) -> None:
+    finding = exploration.finding
+    if finding is not None:
+        for number, line in enumerate(finding.path, 1):
+            typer.echo(f"{number:3d} {line}")
+        typer.echo(f"{finding.name}: {finding.detail}")
+    end = "all states" if exploration.complete else f"{exploration.frontier:,} states left"
+    if finding is not None:
+        end = "a violation"
+    typer.echo(
+        f"{exploration.states:,} states, {exploration.transitions:,} transitions, depth "
+        f"{exploration.depth}, {exploration.quiet:,} quiet, {exploration.postures:,} local "
+        f"states of a citizen; {told['seconds']:,} s, {told['states_per_s']:,} states/s, "
+        f"{told['peak_mib']:,} MiB: {end}"
+    )

@@ -1,0 +1,329 @@
+"""The commands `launch`, `scale`, `autoscale`, `renew`, `status` and `shutdown`."""
+
+from __future__ import annotations
+
+import re
+import signal
+import warnings
+from datetime import timedelta
+from threading import Event
+from typing import TYPE_CHECKING, Annotated, Any
+
+import typer
+
+import paxos_ray
+from paxos_ray.cli import cluster, local_clusters, secret
+from paxos_ray.cli.exit_codes import CommandError, Exit
+from paxos_ray.cli.options import Address, IslandName, Json, Record, Timeout, integer
+from paxos_ray.cli.output import advice
+from paxos_ray.cli.output.render import print_json, print_line, say
+from paxos_ray.cli.output.status_table import show_status, status_json
+from paxos_ray.cli.prompts import can_ask, confirm
+
+if TYPE_CHECKING:
+    from paxos_ray import Cluster, IslandStatus
+
+_SOON_S = 10.0
+
+
+def _population(metavar: str, help: str) -> Any:
+    """An argument for a number of citizens."""
+    return typer.Argument(metavar=metavar, min=1, parser=integer(1), help=help)
+
+
+Citizens = Annotated[
+    int,
+    typer.Option(
+        "--citizens", "-n", min=1, metavar="NUMBER", help="The number of citizens (replicas)."
+    ),
+]
+StorageSync = Annotated[
+    bool,
+    typer.Option(
+        "--storage-sync/--no-storage-sync",
+        help="Acknowledge a write when it is on the disks. Otherwise the island survives the "
+        "end of its processes, but perhaps not a loss of power.",
+    ),
+]
+StorageShared = Annotated[
+    bool,
+    typer.Option("--storage-shared", help="Allow a directory on a server that all nodes share."),
+]
+Archive = Annotated[
+    str | None,
+    typer.Option(
+        metavar="URL",
+        help="Write the log and the state to this folder all the time, so that `restore` can bring "
+        "back any moment. A URL, or a path that all nodes share.",
+    ),
+]
+Keep = Annotated[
+    float,
+    typer.Option(min=0.001, metavar="DAYS", help="How long each moment stays in the archive."),
+]
+Lines = Annotated[
+    bool,
+    typer.Option(
+        "--lines/--no-lines",
+        help="Use direct connections between the processes. Without them, all calls go by Ray, "
+        "and take several times as long.",
+    ),
+]
+Ports = Annotated[
+    str | None,
+    typer.Option(metavar="FIRST-LAST", help="The range of ports for these connections."),
+]
+
+
+def line_options(lines: bool, ports: str | None) -> dict[str, Any]:
+    """The arguments of `paxos_ray.launch` for these options. Raises `typer.BadParameter`."""
+    if ports is None:
+        return {"lines": lines}
+    found = re.fullmatch(r"(\d{1,5}) *[-–:] *(\d{1,5})", ports.strip())
+    if found is None or not 1 <= int(found[1]) <= int(found[2]) <= 65_535:
+        why = f"{ports!r} is no range of ports, such as 20000-20100"
+        raise typer.BadParameter(why, param_hint="--ports")
+    return {"lines": lines, "ports": (int(found[1]), int(found[2]))}
+
+
+def archive_options(archive: str | None, keep: float) -> dict[str, Any]:
+    """The arguments of `paxos_ray.launch` for these options."""
+    return {"archive": archive, "keep": timedelta(days=keep)}
+
+
+def launch(
+    name: IslandName,
+    citizens: Citizens = 3,
+    record: Record = None,
+    storage: Annotated[
+        str | None,
+        typer.Option(
+            metavar="DIR",
+            help="Store the island in this directory, on the disks of its nodes. If it is stored "
+            "there already, it goes on where it was, with the number of citizens given now.",
+        ),
+    ] = None,
+    storage_sync: StorageSync = True,
+    storage_shared: StorageShared = False,
+    archive: Archive = None,
+    keep: Keep = 7.0,
+    address: Address = None,
+    timeout: Timeout = 120.0,
+    as_json: Json = False,
+    get_if_exists: Annotated[
+        bool,
+        typer.Option(
+            "--get-if-exists", help="If the island is running already, show it and exit with 0."
+        ),
+    ] = False,
+    lines: Lines = True,
+    ports: Ports = None,
+) -> None:
+    """Launch an island.
+
+    On a running Ray cluster (see --address), the island continues to run after this command has
+    ended. If there is no cluster, or with --address local, the command starts one. The island then
+    runs until Ctrl-C, and other commands on this machine can use it.
+    """
+    options = {
+        "record": record,
+        "storage": storage,
+        "storage_sync": storage_sync,
+        "storage_shared": storage_shared,
+        **archive_options(archive, keep),
+        "timeout_s": timeout,
+        "get_if_exists": get_if_exists,
+        **line_options(lines, ports),
+    }
+    run(name, citizens, options, address, as_json)
+
+
+def run(
+    name: str, citizens: int, options: dict[str, Any], address: str | None, as_json: bool
+) -> None:
+    """Launch the island, with these `options` of `paxos_ray.launch`, and show it. Without a running
+    cluster, start one, and stay until the user ends it."""
+    if not name or "/" in name:
+        raise CommandError(
+            f"the name of an island must not be empty or have a slash: {name!r}", Exit.REFUSED
+        )
+    own = not cluster.is_there(address)
+    with cluster.embedded() if own else cluster.running(address) as there:
+        with warnings.catch_warnings(record=True) as warned:
+            for each in (paxos_ray.FewCitizens, paxos_ray.SharedDisk, paxos_ray.NotStored):
+                warnings.simplefilter("always", each)
+            with advice.when_late(lambda: advice.launching(name, address)):
+                island = paxos_ray.launch(name, citizens, secret=secret.given(), **options)
+        for warning in dict.fromkeys(str(each.message) for each in warned):
+            say(f"paxos-ray: {warning}", style="yellow")
+        launched = island.status()
+        _show(launched, as_json)
+        if own:
+            _stay(launched, there)
+            return
+    end = advice.to_type("shutdown", name, address=address)
+    say(f"The island {name} is running on the Ray cluster at {there.address}. {end} ends it.")
+
+
+def scale(
+    name: IslandName,
+    citizens: Annotated[int, _population("CITIZENS", "The new number of citizens.")],
+    address: Address = None,
+    timeout: Timeout = 120.0,
+    as_json: Json = False,
+) -> None:
+    """Grow or shrink an island to a number of citizens.
+
+    The command waits until the island has that size. It also turns off `autoscale`.
+    """
+    with cluster.running(address):
+        island = secret.attach(name)
+        with advice.when_late(lambda: advice.scaling(island, citizens, address)):
+            island.scale(citizens, timeout_s=timeout)
+        scaled = island.status()
+    _show(scaled, as_json)
+
+
+def autoscale(
+    name: IslandName,
+    minimum: Annotated[int, _population("MINIMUM", "The fewest citizens.")],
+    maximum: Annotated[int, _population("MAXIMUM", "The most citizens.")],
+    reads_per_citizen: Annotated[
+        float,
+        typer.Option(
+            min=0.001,
+            metavar="RATE",
+            help="How many session and eventual reads per second one citizen should answer.",
+        ),
+    ],
+    address: Address = None,
+    timeout: Timeout = 30.0,
+    as_json: Json = False,
+) -> None:
+    """Let an island grow and shrink with the rate of reads.
+
+    `scale` turns this off.
+    """
+    with cluster.running(address):
+        island = secret.attach(name)
+        rules = paxos_ray.Autoscale(minimum, maximum, reads_per_citizen)
+        island.autoscale(rules, timeout_s=timeout)
+        shown = island.status()
+    _show(shown, as_json)
+
+
+def renew(
+    name: IslandName, address: Address = None, timeout: Timeout = 600.0, as_json: Json = False
+) -> None:
+    """Replace all citizens of an island by new ones, one at a time.
+
+    The new citizens run the paxos_ray that is now installed on their nodes. So this command
+    upgrades an island after a new release was installed.
+    """
+    with cluster.running(address):
+        island = secret.attach(name)
+        with advice.when_late(lambda: advice.renewing(name, address)):
+            island.renew(timeout_s=timeout)
+        renewed = island.status()
+    _show(renewed, as_json)
+
+
+def status(
+    name: Annotated[
+        str | None,
+        typer.Argument(
+            metavar="ISLAND", help="The name of the island. Without it, all islands are listed."
+        ),
+    ] = None,
+    address: Address = None,
+    timeout: Timeout = 30.0,
+    digests: Annotated[
+        bool, typer.Option("--digests", help="Also show a hash of each citizen's state.")
+    ] = False,
+    as_json: Json = False,
+) -> None:
+    """Show an island's government and citizens, or list all islands."""
+    if name is None:
+        with cluster.running(address) as there:
+            names = paxos_ray.islands()
+        if as_json:
+            print_json({"islands": names})
+        elif names:
+            print_line("\n".join(names))
+        else:
+            say(f"There is no island on the Ray cluster at {there.address}.")
+        return
+    with cluster.running(address):
+        found = secret.attach(name).status(digests=digests, timeout_s=timeout)
+    _show(found, as_json)
+
+
+def shutdown(
+    name: IslandName,
+    yes: Annotated[bool, typer.Option("--yes", "-y", help="Do not ask for confirmation.")] = False,
+    archive: Annotated[
+        bool,
+        typer.Option(
+            "--archive/--no-archive",
+            help="Write the rest of the log to the archive first, if the island has one.",
+        ),
+    ] = True,
+    address: Address = None,
+    timeout: Timeout = 30.0,
+) -> None:
+    """End an island. Its state is lost, unless the island is stored.
+
+    On a terminal, the command asks for confirmation first. A stored island stays on the disks of
+    its nodes: `paxos-ray launch` starts it again, and `paxos-ray storage erase` deletes it.
+    """
+    with cluster.running(address) as there:
+        island = secret.attach(name)
+        left = _left(island)
+        if not yes and can_ask():
+            question = f"End the island {name} on the Ray cluster at {there.address}?"
+            confirm(f"{question} {left or 'Its state will be lost.'}")
+        island.shutdown(timeout, archive=archive)
+    say(f"The island {name} has ended. {left}".strip())
+
+
+def _left(island: paxos_ray.Island) -> str:
+    """What is left of the island after its end; `""`: nothing."""
+    try:
+        return _stored(island.status(timeout_s=_SOON_S))
+    except paxos_ray.TimedOut:
+        return "If it is stored, it stays stored."
+
+
+def _stored(status: IslandStatus) -> str:
+    """Where an island stays stored; `""` if it is not."""
+    if status.storage is not None:
+        archive = () if status.archive is None else ("--archive", status.archive.url)
+        again = advice.to_type("launch", status.name, "--storage", status.storage, *archive)
+        return f"It stays stored in {status.storage} on its nodes: {again} starts it again."
+    if status.archive is not None:
+        url = paxos_ray.redact_url(status.archive.url)
+        again = advice.to_type("restore", status.name, url, "--archive", url)
+        return f"It stays in the archive {url}: {again} launches it again."
+    return ""
+
+
+def _show(shown: IslandStatus, as_json: bool) -> None:
+    if as_json:
+        print_json(status_json(shown))
+    else:
+        show_status(shown)
+
+
+def _stay(launched: IslandStatus, own: Cluster) -> None:
+    """Tell the user how to use the island, and wait for Ctrl-C or SIGTERM."""
+    ended, name = Event(), launched.name
+    for number in (signal.SIGINT, signal.SIGTERM):
+        signal.signal(number, lambda _number, _frame: ended.set())
+    alone = len(local_clusters.clusters()) < 2
+    look = advice.to_type("status", name, address=None if alone else own.address)
+    say(
+        f"The island {name} is running on a new Ray cluster at {own.address}. Both end with this "
+        f"command, by Ctrl-C. Until then, use the island from another terminal: {look}"
+    )
+    ended.wait()
+    say(f"Ending the island {name}. {_stored(launched)}".strip())

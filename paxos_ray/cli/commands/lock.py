@@ -1,0 +1,246 @@
+"""`paxos-ray lock`: runs a command while holding a lock, and no longer."""
+
+from __future__ import annotations
+
+import os
+import signal
+import subprocess
+import sys
+import threading
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from multiprocessing import Pipe
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+import paxos_ray
+from paxos_ray.cli import cluster, secret
+from paxos_ray.cli.commands.lock_supervisor import (
+    STOP_SIGNALS,
+    Deadline,
+    Descendants,
+    Ended,
+    Renewed,
+    Stop,
+)
+from paxos_ray.cli.exit_codes import CommandError, Exit
+from paxos_ray.cli.options import Address, IslandName
+from paxos_ray.cli.output.render import say
+
+if TYPE_CHECKING:
+    from paxos_ray import Island, Lock
+
+LOST_GRACE_S = 1.0
+"""The most time between SIGTERM and SIGKILL once the lock is lost: another process may hold it."""
+
+RENEWALS = 8
+"""How often the lock is renewed in the lifetime of a session."""
+
+TERMINATE_AFTER, KILL_AFTER = 0.8, 0.9
+"""Without a renewal, the command is ended after these parts of a session's lifetime. After all of
+it, the island may grant the lock to another process."""
+
+_SETTINGS_TIMEOUT_S = 30.0
+_RELEASE_TIMEOUT_S = 10.0
+_RETRY_DELAY_S = 0.1
+_WATCH_DELAY_S = 1.0
+_REVOKED = "it was revoked, or its session has ended"
+
+_SUPERVISOR = (
+    "import sys; sys.path.insert(0, sys.argv.pop(1)); "
+    "from paxos_ray.cli.commands.lock_supervisor import main; main()"
+)
+
+
+def lock(
+    name: IslandName,
+    lock: Annotated[str, typer.Argument(metavar="LOCK", help="The name of the lock.")],
+    command: Annotated[
+        list[str], typer.Argument(metavar="COMMAND…", help="The command to run, after `--`.")
+    ],
+    address: Address = None,
+    timeout: Annotated[
+        float | None,
+        typer.Option(min=0.1, metavar="SECONDS", help="How long to wait for the lock."),
+    ] = None,
+    grace: Annotated[
+        float,
+        typer.Option(
+            min=0.1,
+            metavar="SECONDS",
+            help="How long the command may take to end after SIGTERM. Then it is killed.",
+        ),
+    ] = 10.0,
+) -> None:
+    """Run a command while holding a lock: `paxos-ray lock shop till -- ./count.sh`.
+
+    The exit code is that of the command. The variable PAXOS_RAY_TOKEN has the fencing token, which
+    is higher each time that the lock is granted.
+
+    The command and its children are ended before the lock is released, and when it is lost.
+    """
+    with cluster.running(address):
+        island = secret.attach(name)
+        run = Run(island.lock(lock), session_s(island), grace)
+        code = run.run(command, timeout)
+    raise typer.Exit(code)
+
+
+def session_s(island: Island) -> float:
+    """How long the island keeps the lock of a process that it does not hear from."""
+    progress = island.ask("progress", time.monotonic() + _SETTINGS_TIMEOUT_S, -1, 0.0)
+    return float(progress.settings.session_ms / 1_000)
+
+
+class Run:
+    """One run of a command under a lock. This process holds the lock, and a supervisor runs the
+    command."""
+
+    def __init__(self, lock: Lock, session_s: float, grace_s: float) -> None:
+        self._lock, self._session_s, self._grace_s = lock, session_s, grace_s
+        self._shared_group = _terminal_group()
+        self._connection, self._far_end = Pipe()
+        self._finished, self._in_doubt = threading.Event(), threading.Event()
+        self._signal: int | None = None
+        self._loss: str | None = None
+
+    def run(self, command: list[str], timeout_s: float | None) -> int:
+        """Wait for the lock, run the command, and release the lock. Returns the exit code. Raises
+        `CommandError`, and the errors of `Lock.acquire`."""
+        with self._connection, self._far_end:
+            token = self._lock.acquire(timeout_s=timeout_s)
+            try:
+                with self._forwarding_signals(), self._renewing(token):
+                    ended = self._supervise(command, token)
+            finally:
+                self._release(token)
+        if self._signal is not None:
+            return 128 + self._signal
+        if ended.expired:
+            self._loss = f"it could not be renewed for {TERMINATE_AFTER * self._session_s:g} s"
+        if self._loss is not None:
+            lost = f"lock {self._lock.name!r} was lost before the command had finished"
+            raise CommandError(f"{lost}: {self._loss}", Exit.REFUSED)
+        if ended.leftovers:
+            say(
+                f"paxos-ray: ended {ended.leftovers} process(es) that the command had left "
+                "running. Let a script `wait` for its children."
+            )
+        return ended.code if ended.code >= 0 else 128 - ended.code
+
+    def _supervise(self, command: list[str], token: int) -> Ended:
+        """Start the supervisor, and wait until the command and its children have ended."""
+        descriptor, root = self._far_end.fileno(), Path(paxos_ray.__file__).parents[1]
+        arguments = map(str, (root, descriptor, self._grace_s, self._shared_group))
+        with subprocess.Popen(
+            [sys.executable, "-P", "-c", _SUPERVISOR, *arguments, *command],
+            env={**os.environ, "PAXOS_RAY_TOKEN": str(token)},
+            pass_fds=[descriptor],
+            process_group=0,
+        ):
+            self._far_end.close()
+            descendants: Descendants | None = None
+            try:
+                while isinstance(message := self._connection.recv(), Descendants):
+                    descendants = message
+            except (EOFError, OSError):
+                if descendants is not None:
+                    descendants.kill()
+                why = f"the supervisor of {command[0]} has died, so the command was killed"
+                raise CommandError(why, Exit.BROKEN) from None
+        if isinstance(message, Ended):
+            return message
+        raise CommandError(f"{command[0]} cannot be run: {message.strerror}", Exit.REFUSED)
+
+    @contextmanager
+    def _forwarding_signals(self) -> Iterator[None]:
+        """A context in which signals end the command instead of this process."""
+
+        def stop(number: int, _: object) -> None:
+            self._signal = self._signal or number
+            # Ctrl-C has reached the command, too. SIGTERM would interrupt its cleanup.
+            from_keyboard = self._shared_group and number in (signal.SIGINT, signal.SIGQUIT)
+            self._stop(self._grace_s / 2 if from_keyboard else 0.0, self._grace_s)
+
+        heeded = [each for each in STOP_SIGNALS if signal.getsignal(each) is not signal.SIG_IGN]
+        before = {number: signal.signal(number, stop) for number in heeded}
+        try:
+            yield
+        finally:
+            for number, handler in before.items():
+                signal.signal(number, signal.SIG_DFL if handler is None else handler)
+
+    @contextmanager
+    def _renewing(self, token: int) -> Iterator[None]:
+        for work in (self._renew, self._watch):
+            threading.Thread(target=work, args=(token,), name=self._lock.name, daemon=True).start()
+        try:
+            yield
+        finally:
+            self._finished.set()
+            self._in_doubt.set()
+
+    def _renew(self, token: int) -> None:
+        """Confirm that the lock is held: regularly, and whenever that is in doubt."""
+        while not self._finished.is_set():
+            self._in_doubt.clear()
+            began = time.monotonic()
+            try:
+                self._lock.renew(token, timeout_s=self._session_s)
+            except (paxos_ray.NotHeld, paxos_ray.WrongKind):
+                self._lose(_REVOKED)
+                return
+            except paxos_ray.IslandShutDown as error:
+                self._lose(str(error))
+                return
+            except paxos_ray.PaxosError:  # if it lasts, the supervisor's deadline passes
+                time.sleep(_RETRY_DELAY_S)
+            else:
+                times = (began + part * self._session_s for part in (TERMINATE_AFTER, KILL_AFTER))
+                self._send(Renewed(Deadline(*times)))
+                self._in_doubt.wait(self._session_s / RENEWALS)
+
+    def _watch(self, token: int) -> None:
+        """Have the lock confirmed after each event about the token, and after a gap in the events.
+        This has its own thread, because a slow watch must not delay a renewal."""
+        while not self._finished.is_set():
+            with suppress(paxos_ray.PaxosError), self._lock.watch(keys=(token, None)) as events:
+                self._in_doubt.set()
+                events.next()
+            self._in_doubt.set()
+            self._finished.wait(_WATCH_DELAY_S)
+
+    def _lose(self, why: str) -> None:
+        if not self._finished.is_set():  # otherwise this process has released the lock itself
+            self._loss = why
+            self._stop(0.0, min(self._grace_s, LOST_GRACE_S))
+
+    def _release(self, token: int) -> None:
+        try:
+            self._lock.release(token, timeout_s=_RELEASE_TIMEOUT_S)
+        except (paxos_ray.NotHeld, paxos_ray.WrongKind, paxos_ray.OutcomeUnknown):
+            self._loss = self._loss or _REVOKED
+        except paxos_ray.IslandError:
+            pass  # the lock ends with the session
+
+    def _stop(self, terminate_in_s: float, kill_in_s: float) -> None:
+        now = time.monotonic()
+        self._send(Stop(Deadline(now + terminate_in_s, now + kill_in_s)))
+
+    def _send(self, message: Renewed | Stop) -> None:
+        """For any thread, and for signal handlers: a small message is written in one piece."""
+        with suppress(OSError):  # the supervisor has ended
+            self._connection.send(message)
+
+
+def _terminal_group() -> int:
+    """This process's group if it has a terminal, otherwise 0. Only in that group can the command
+    read the terminal, and be stopped and continued by the shell."""
+    try:
+        os.close(os.open("/dev/tty", os.O_RDONLY | os.O_NONBLOCK))
+    except OSError:
+        return 0
+    return os.getpgrp()

@@ -1,0 +1,147 @@
+"""`paxos-ray log`: prints the entries of an island's log as they are committed."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from typing import TYPE_CHECKING, Annotated, Any
+
+import typer
+
+from paxos_ray import Position
+from paxos_ray.cli import cluster, secret
+from paxos_ray.cli.exact import encode, is_json
+from paxos_ray.cli.options import Address, IslandName, number
+from paxos_ray.cli.output.render import government_json, print_text, results, to_json
+from paxos_ray.cli.signals import while_read
+
+if TYPE_CHECKING:
+    from paxos_ray import Government, Island, LogEntry, LogOperation
+
+_POSITION = re.compile(r"(\d+)/(\d+)")
+_CONTROL = re.compile(r"[\x00-\x1f\x7f-\x9f]")
+EARLIEST = Position(0, 0)
+_LONG = 200  # a terminal shows this many characters of a value
+
+
+def log(
+    name: IslandName,
+    since: Annotated[
+        str | None,
+        typer.Option(
+            metavar="POSITION",
+            help="Begin after this position, for example 7/12, or with the earliest entry that the "
+            "island still has: earliest. By default only new entries are printed.",
+        ),
+    ] = None,
+    count: Annotated[int | None, number("End after this many entries.")] = None,
+    timeout: Annotated[
+        float | None,
+        typer.Option(
+            min=0.1, metavar="SECONDS", help="Give up if no entry is committed for this long."
+        ),
+    ] = None,
+    address: Address = None,
+    as_json: Annotated[
+        bool, typer.Option("--json", help="Print one JSON object per entry, each on a line.")
+    ] = False,
+) -> None:
+    """Print the entries of an island's log as they are committed.
+
+    The command runs until Ctrl-C, or until the island ends. Each line begins with the position of
+    its entry in the log. To continue later, pass the last position as --since.
+    """
+    begin = None if since is None else _position(since)
+    short = results().isatty()
+    with while_read(), cluster.running(address):
+        island = secret.attach(name)
+        if begin == EARLIEST:
+            begin = _earliest(island)
+        with island.log(begin, timeout_s=timeout) as stream:
+            for number, entry in enumerate(stream, 1):
+                for line in _as_json(entry) if as_json else _as_text(entry, short):
+                    print_text(line)
+                if number == count:
+                    return
+
+
+def _position(text: str) -> Position:
+    """The position that `text` names; `EARLIEST` for "earliest"."""
+    if text == "earliest":
+        return EARLIEST
+    found = _POSITION.fullmatch(text)
+    if found is None:
+        what = f"{text!r} is no position: write it like 7/12, or write earliest."
+        raise typer.BadParameter(what, param_hint="--since")
+    return Position(int(found[1]), int(found[2]))
+
+
+def _earliest(island: Island) -> Position | None:
+    """The earliest position after which a citizen can start a stream; None if none answers."""
+    told = (citizen.stream_from for citizen in island.status().citizens)
+    return min((since for since in told if since is not None), default=None)
+
+
+def _as_json(entry: LogEntry) -> Iterator[str]:
+    told: dict[str, Any] = {"promise": str(entry.position), "stamp_ms": entry.stamp_ms}
+    if entry.government is not None:
+        told["government"] = government_json(entry.government)
+    if entry.session is not None:
+        told["session"] = str(entry.session)
+        told["operations"] = [_operation_json(operation) for operation in entry.operations]
+    if entry.raw is not None:
+        told["raw"] = repr(entry.raw)
+        told["exact"] = {"raw": encode(entry.raw)}
+    yield to_json(told)
+
+
+def _operation_json(operation: LogOperation) -> dict[str, Any]:
+    """An operation as a JSON object. If it has values that JSON lacks, they are text, and `exact`
+    has them in the exact form."""
+    told = operation.jsonable()
+    values: dict[str, Any] = {"arguments": list(operation.arguments)}
+    if operation.error is None:
+        values["value"] = operation.value
+    if not is_json(values):
+        told["exact"] = {name: encode(value) for name, value in values.items()}
+    return told
+
+
+def _as_text(entry: LogEntry, short: bool) -> Iterator[str]:
+    """The lines for an entry, one for each operation. If `short`, long values are cut."""
+    show = _short if short else repr
+    head = f"{entry.position}\t{entry.stamp_ms / 1000:.3f}\t"
+    if entry.government is not None:
+        yield head + _government(entry.government)
+    elif entry.session == entry.position:
+        yield f"{head}session {entry.session} opens"
+    elif entry.raw is not None:
+        yield f"{head}unreadable: {show(entry.raw)}"
+    elif entry.session is None:
+        yield head + "time passes"
+    elif not entry.operations:
+        yield f"{head}session {entry.session} is alive"
+    for operation in entry.operations:
+        arguments = ", ".join(map(show, operation.arguments))
+        outcome = (
+            f"-> {show(operation.value)}"
+            if operation.error is None
+            else f"raises {type(operation.error).__name__}: {operation.error}"
+        )
+        yield head + _on_one_line(f"{operation.object}.{operation.method}({arguments}) {outcome}")
+
+
+def _government(government: Government) -> str:
+    seats = ((seat, getattr(government, seat)) for seat in ("majority", "minority", "constituents"))
+    return "government: " + ", ".join(f"{seat} {' '.join(ids)}" for seat, ids in seats if ids)
+
+
+def _short(value: Any) -> str:
+    text = repr(value)
+    return text if len(text) <= _LONG else f"{text[:_LONG]}… ({len(text)} characters)"
+
+
+def _on_one_line(text: str) -> str:
+    """The text with escaped control characters: names and messages may have line breaks or terminal
+    escape sequences."""
+    return _CONTROL.sub(lambda found: repr(found[0])[1:-1], text)

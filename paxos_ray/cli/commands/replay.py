@@ -1,0 +1,220 @@
+"""`paxos-ray replay`: repeats recorded runs of citizens, and compares their outputs."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable
+from dataclasses import dataclass
+from functools import partial
+from itertools import takewhile
+from operator import eq
+from pathlib import Path
+from typing import Annotated, Any
+
+import typer
+from rich.progress import BarColumn, DownloadColumn, TextColumn, TimeRemainingColumn
+
+from paxos_ray.cli import options
+from paxos_ray.cli.exit_codes import CommandError, Exit
+from paxos_ray.cli.options import Json
+from paxos_ray.cli.output.render import (
+    Progress,
+    cell,
+    err,
+    fields_json,
+    print_json,
+    print_line,
+    print_table,
+    say,
+    table,
+)
+from paxos_ray.simulation import Difference, RecordError, Replayed, Torn, records, replay
+
+_WIDTH = 600  # how many characters of a long line are shown
+_LEAD = 200  # how many of them come before the difference
+
+
+@dataclass(frozen=True, slots=True)
+class Finding:
+    """The result for one file: a replay, or why the file was refused."""
+
+    file: str
+    replayed: Replayed | None
+    refused: str | None = None
+    line: int | None = None  # the invalid line, if it was refused because of one
+
+    @property
+    def difference(self) -> Difference | None:
+        """The first difference between the replay and the record; None if there is none."""
+        return None if self.replayed is None else self.replayed.difference
+
+    @property
+    def identical(self) -> bool:
+        """Whether the replay has given the recorded outputs."""
+        return self.refused is None and self.difference is None
+
+
+def replay_records(
+    place: Annotated[
+        Path,
+        typer.Argument(
+            metavar="DIR|FILE",
+            parser=options.path("any", exists=True),
+            help="A record, or a directory with records, which may be in subdirectories.",
+        ),
+    ],
+    up_to_torn: Annotated[
+        bool,
+        typer.Option(
+            "--up-to-torn",
+            help="If the last line of a record is cut off, replay the lines before it. By default "
+            "such a record is refused.",
+        ),
+    ] = False,
+    as_json: Json = False,
+) -> None:
+    """Replay the records of citizens, and compare the results.
+
+    The command gives each recorded input to a new Legislator (the state machine of the protocol),
+    which must give the recorded output. For each citizen, it prints how many inputs, entries and
+    governments were the same, and the first difference with the lines before it.
+    """
+    try:
+        files = records(place)
+    except OSError as error:
+        raise CommandError(f"{error.filename}: {error.strerror}", Exit.REFUSED) from None
+    if not files:
+        raise CommandError(f"there is no record in {place}", Exit.REFUSED)
+    columns = (TextColumn("replaying"), BarColumn(), DownloadColumn(), TimeRemainingColumn())
+    with Progress(*columns, shown=err.is_terminal) as progress:
+        bar = progress.add_task(
+            "", total=sum(file.stat().st_size for file in files if file.exists())
+        )
+        passed = partial(progress.advance, bar)
+        findings = [_replayed(file, place, up_to_torn, passed) for file in files]
+    if as_json:
+        identical = all(finding.identical for finding in findings)
+        print_json({"identical": identical, "records": [*map(_finding_json, findings)]})
+    else:
+        _show(findings)
+    if any(finding.difference is not None for finding in findings):
+        raise typer.Exit(Exit.WRONG)
+    if any(finding.refused is not None for finding in findings):
+        raise typer.Exit(Exit.REFUSED)
+
+
+def _replayed(file: Path, place: Path, up_to_torn: bool, passed: Callable[[int], None]) -> Finding:
+    name = str(file.relative_to(place)) if file != place else file.name
+    try:
+        return Finding(name, replay(file.absolute(), up_to_torn=up_to_torn, passed=passed))
+    except RecordError as error:
+        some = isinstance(error, Torn) and error.line > 1
+        hint = "; --up-to-torn replays the lines before it" if some else ""
+        return Finding(name, None, f"{error}{hint}", error.line)
+    except OSError as error:
+        return Finding(name, None, f"{file}: {error.strerror}")
+
+
+# -- JSON ------------------------------------------------------------------------------------
+
+
+def _finding_json(finding: Finding) -> dict[str, Any]:
+    """The result for one record as a JSON object. Values that do not apply are null."""
+    replayed, difference = finding.replayed, finding.difference
+    return {
+        "file": finding.file,
+        "citizen": replayed and replayed.citizen,
+        "inputs": replayed and replayed.inputs,
+        "entries": replayed and replayed.entries,
+        "governments": replayed and replayed.governments,
+        "torn_line": replayed and replayed.torn,
+        "refused": finding.refused and {"why": finding.refused, "line": finding.line},
+        "difference": difference
+        and {
+            **fields_json(difference, "line", "parts", "recorded", "came"),
+            "before": [{"line": line, "text": text} for line, text in difference.before],
+        },
+    }
+
+
+# -- text ------------------------------------------------------------------------------------
+
+
+def _show(findings: list[Finding]) -> None:
+    rows = table("record", "citizen", "inputs", "entries", "governments", "", right=(2, 3, 4))
+    for finding in findings:
+        replayed = finding.replayed
+        if replayed is None:
+            rows.add_row(cell(finding.file), "", "", "", "", "REFUSED", style="red")
+            continue
+        counts = (replayed.inputs, replayed.entries, replayed.governments)
+        verdict = "identical"
+        if replayed.difference is not None:
+            verdict = f"DIFFERS in line {replayed.difference.line}"
+        who = (cell(finding.file), cell(replayed.citizen))
+        rows.add_row(*who, *(f"{each:,}" for each in counts), verdict)
+    print_table("Replay", rows)
+    for finding in findings:
+        if finding.refused is not None:
+            say(f"paxos-ray: {finding.refused}", "red")
+        elif finding.difference is not None:
+            _show_difference(finding.file, finding.difference)
+        elif finding.replayed is not None and finding.replayed.torn is not None:
+            print_line(
+                f"{finding.file}: line {finding.replayed.torn}, the last, is cut off and skipped"
+            )
+    if all(finding.identical for finding in findings):
+        total = sum(finding.replayed.inputs for finding in findings if finding.replayed)
+        many = f"{len(findings)} citizens" if len(findings) > 1 else "one citizen"
+        print_line(f"All {total:,} inputs of {many} gave the recorded outputs.", "green")
+
+
+def _show_difference(file: str, difference: Difference) -> None:
+    """Print the lines before the difference, the input, and each part of the output that
+    differs."""
+    print_line(f"{file}, line {difference.line}: the first difference", "bold red")
+    for number, text in difference.before:
+        print_line(f"{number:>8}  {_short(text)}", "dim")
+    outputs = ("gives", "raises", "state")
+    asked = {name: each for name, each in difference.recorded.items() if name not in outputs}
+    print_line(f"{difference.line:>8}  {_short(json.dumps(asked))}")
+    for part in difference.parts:
+        _show_part(part, difference)
+    if not difference.parts:
+        print_line("          the values are equal, but are written differently", "red")
+
+
+def _show_part(part: str, difference: Difference) -> None:
+    """Print where this part first differs, and the text around it in the record and in the
+    replay."""
+    lines = (difference.recorded, difference.came)
+    recorded, came = (json.dumps(line[part]) if part in line else "nothing" for line in lines)
+    if all(part in line for line in lines):
+        if path := _path(*(line[part] for line in lines)):
+            print_line(f"          {part} differs first at {'/'.join(path)}", "red")
+    same = sum(1 for _ in takewhile(bool, map(eq, recorded, came)))
+    for word, text in (("recorded", recorded), ("replayed", came)):
+        print_line(f"          {part}, {word}: {_short(text, max(0, same - _LEAD))}", "red")
+
+
+def _path(one: Any, other: Any) -> list[str]:
+    """The path of keys and indexes to the first difference between two values."""
+    if type(one) is type(other) is list:
+        one, other = (dict(enumerate(each)) for each in (one, other))
+    if type(one) is type(other) is dict:
+        for key in {**one, **other}:
+            if key not in one or key not in other:
+                return [str(key)]
+            if json.dumps(one[key]) != json.dumps(other[key]):
+                return [str(key), *_path(one[key], other[key])]
+    return []
+
+
+def _short(text: str, start: int = 0) -> str:
+    """The text. If it is long, only `_WIDTH` characters of it, from `start` on."""
+    if len(text) <= _WIDTH:
+        return text
+    cut, end = "…" if start else "", start + _WIDTH
+    if end >= len(text):
+        return f"{cut}{text[start:]} ({len(text):,} characters)"
+    return f"{cut}{text[start:end]}… ({len(text):,} characters)"

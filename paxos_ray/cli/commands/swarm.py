@@ -1,0 +1,257 @@
+"""`paxos-ray swarm`: runs random schedules of faults against simulated islands, and reports and
+shrinks those that fail."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Callable, Generator
+from contextlib import closing
+from functools import partial
+from pathlib import Path
+from tempfile import TemporaryFile
+from typing import Annotated, Any
+
+import typer
+from rich.progress import TextColumn, TimeRemainingColumn
+
+from paxos_ray.cli import options
+from paxos_ray.cli.exit_codes import CommandError, Exit
+from paxos_ray.cli.options import Json, number
+from paxos_ray.cli.output.render import Minutes, Progress, fields_json, print_json
+from paxos_ray.cli.signals import export
+from paxos_ray.simulation import (
+    PATIENCE,
+    NotFailing,
+    RecordExists,
+    Shrunk,
+    Summary,
+    Tally,
+    WorkerDied,
+    Workload,
+    records,
+    run_schedules,
+    shrink,
+)
+from paxos_ray.system import usable_cores
+
+_NOT_AGAIN = "it did not fail when it was run again, so it depends on more than the seed"
+_NOT_SHOWN = (
+    "the inputs and outputs of the citizens alone do not show the failure: a scenario has neither "
+    "clients nor a coordinator"
+)
+
+
+def parse_seeds(text: str) -> range:
+    """The range of seeds for `3..7` (both included) or `3`. Raises `ValueError`."""
+    first, dots, last = text.partition("..")
+    try:
+        seeds = range(int(first), int(last if dots else first) + 1)
+    except ValueError:
+        seeds = range(0)
+    if seeds and seeds[-1] - seeds[0] >= sys.maxsize:
+        raise ValueError(f"{text} has more seeds than the command can count")
+    if not seeds or seeds[0] < 0:
+        raise ValueError(f"seeds must be A..B (both included) or one number, not {text!r}")
+    return seeds
+
+
+def swarm(
+    seeds: Annotated[
+        str, typer.Option(metavar="A..B", help="The seeds: from A to B, or one number.")
+    ] = "0..999",
+    jobs: Annotated[
+        int | None, number("How many processes to use. By default one for each core.")
+    ] = None,
+    most: Annotated[int, number("Stop after this many failures.")] = 20,
+    trace: Annotated[
+        bool, typer.Option(help="Print each event of each schedule. Uses one process.")
+    ] = False,
+    scenarios: Annotated[
+        Path,
+        typer.Option(
+            metavar="DIR",
+            parser=options.path("any"),
+            help="The directory for the scenarios of failures.",
+        ),
+    ] = Path("swarm-failures"),
+    shrinks: Annotated[
+        bool, typer.Option("--shrink/--no-shrink", help="Shrink each failure to a scenario.")
+    ] = True,
+    record: Annotated[
+        Path | None,
+        typer.Option(
+            metavar="DIR",
+            parser=options.path("directory"),
+            help="Record the citizens of each schedule in the directory DIR/SEED.",
+        ),
+    ] = None,
+    workload: Annotated[
+        Workload,
+        typer.Option(help="The kind of calls that clients make. By default the seed decides."),
+    ] = Workload.SEED,
+    as_json: Json = False,
+) -> None:
+    """Run random schedules of faults against simulated islands.
+
+    The seed decides everything: the island, its clients and all faults. So the same seed gives the
+    same schedule on any machine. Safety is checked after each input of each citizen. Then the
+    faults end, and the island must come to rest within 400 pings and 20 timeouts.
+
+    Failures are printed at once. At the end, each one is shrunk to the few steps that cause it, and
+    written to a file as a scenario, which the tests of this package can run. That is not possible
+    if the failure only shows at a client or the coordinator. With --json, the JSON is on standard
+    output, and everything else on standard error.
+    """
+    try:
+        chosen = parse_seeds(seeds)
+    except ValueError as error:
+        raise typer.BadParameter(str(error), param_hint="--seeds") from None
+    if record is not None:
+        _check_writable(record, "--record")
+        _check_unrecorded(record, chosen)
+    if shrinks:
+        _check_writable(scenarios, "--scenarios")
+    run = _Run(chosen, workload, partial(typer.echo, err=as_json))
+    note = run.say if trace else None
+    try:
+        try:
+            summaries = run_schedules(chosen, jobs or usable_cores(), record, workload, note)
+            run.run(summaries, most, bar=not trace)
+        finally:  # also after Ctrl-C
+            if not as_json:
+                run.sum_up()
+        if shrinks:
+            run.shrink(scenarios)
+    except WorkerDied as error:
+        raise CommandError(str(error), Exit.BROKEN) from None
+    finally:
+        if as_json:
+            print_json(run.json())
+    raise typer.Exit(Exit.WRONG if run.tally.failures else Exit.OK)
+
+
+def _check_writable(directory: Path, option: str) -> None:
+    """Fail now, and not after the run, if nothing can be written in the directory."""
+    try:
+        there = next(each for each in (directory, *directory.absolute().parents) if each.exists())
+        with TemporaryFile(dir=there):
+            pass
+    except OSError as error:
+        why = f"{directory} cannot be written: {error.strerror}"
+        raise typer.BadParameter(why, param_hint=option) from None
+
+
+def _check_unrecorded(directory: Path, seeds: range) -> None:
+    """Raise `RecordExists` if one of these seeds was recorded there before. Otherwise the run would
+    fail only when it comes to that seed."""
+    for each in sorted(directory.iterdir()) if directory.is_dir() else ():
+        if each.name.isdecimal() and int(each.name) in seeds and each.is_dir() and records(each):
+            raise RecordExists(f"there are records in {each} already")
+
+
+class _Run:
+    """One run of the command, with its results so far. `say` prints a line."""
+
+    def __init__(self, seeds: range, workload: Workload, say: Callable[[str], None]) -> None:
+        self.seeds = seeds
+        self.tally = Tally()
+        self.say = say
+        self._workload = workload
+        self._shrunk: dict[int, dict[str, Any]] = {}  # what shrinking has found out, by seed
+
+    def run(self, summaries: Generator[Summary, None, None], most: int, bar: bool) -> None:
+        """Run the schedules until `most` have failed, with a progress bar if `bar` is set."""
+        tally, seeds, minutes = self.tally, self.seeds, Minutes()
+        rest = (TimeRemainingColumn(), TextColumn("{task.fields[failed]}", style="red"))
+        shown = bar and sys.stderr.isatty()
+        with closing(summaries), Progress.counting(*rest, shown=shown) as progress:
+            task = progress.add_task("schedules", total=len(seeds), failed="")
+            for summary in summaries:
+                tally.add(summary)
+                if summary.failure is not None:
+                    self._tell(summary)
+                failed = f"{len(tally.failures)} failed" if tally.failures else ""
+                progress.update(task, advance=1, failed=failed)
+                minutes.tell(f"{tally.schedules:,} of {len(seeds):,} schedules {failed}".rstrip())
+                if len(tally.failures) >= most:
+                    break
+
+    def _tell(self, failure: Summary) -> None:
+        """Print what failed, and the command that repeats it."""
+        self.say(f"seed {failure.seed}, at {failure.elapsed_ms} ms: {failure.failure}")
+        self.say(f"    {failure.detail}")
+        chosen = "" if self._workload is Workload.SEED else f" --workload {self._workload}"
+        again = f"paxos-ray swarm --seeds {failure.seed}{chosen}"
+        self.say(f"    {again} --trace")
+        self.say(f"    {again} --record records; paxos-ray ui records/{failure.seed}")
+
+    def sum_up(self) -> None:
+        """Print the totals of all schedules so far."""
+        tally, of = self.tally, len(self.seeds)
+        many = f"{tally.schedules}" if tally.schedules == of else f"{tally.schedules} of {of}"
+        self.say(
+            f"{many} schedules, {len(tally.failures)} failed: {tally.messages} messages, "
+            f"{tally.acknowledged} writes acknowledged, {tally.confirmed} reads confirmed, "
+            f"at rest after at most {tally.rested_pings} pings"
+        )
+        if tally.undecided:
+            self.say(f"{tally.undecided} histories of clients were too large to check")
+        for what, counts in (("deeds", tally.deeds), ("changes", tally.changes)):
+            told = ", ".join(f"{count} {name}" for name, count in sorted(counts.items()))
+            self.say(f"{what}: {told}")
+
+    def shrink(self, directory: Path) -> None:
+        """Write each failure as a scenario, or say why there is none."""
+        failures = self.tally.failures
+        with Progress.counting(shown=sys.stderr.isatty()) as progress:
+            task = progress.add_task("shrinking", total=len(failures) * PATIENCE)
+            for number, failure in enumerate(failures, 1):
+                self.say(self._shrink(failure.seed, directory, lambda _: progress.advance(task)))
+                progress.update(task, completed=number * PATIENCE)
+
+    def _shrink(self, seed: int, directory: Path, progress: Callable[[int], None]) -> str:
+        """Shrink one failure, and return a line about the result."""
+        found = self._shrunk[seed] = {}
+        try:
+            shrunk = shrink(seed, progress=progress, workload=self._workload)
+        except NotFailing:
+            found["no_scenario"] = _NOT_AGAIN
+            return f"seed {seed}: no scenario, since {_NOT_AGAIN}"
+        found |= fields_json(shrunk, "needed", "without")
+        if shrunk.scenario is None:
+            found["no_scenario"] = _NOT_SHOWN
+            return f"seed {seed}: no scenario, since {_NOT_SHOWN}\n    {_faults(shrunk)}"
+        path = directory / f"seed_{seed}.txt"
+        export(path, shrunk.scenario)
+        found["scenario"] = str(path)
+        return f"seed {seed}: {shrunk.steps:,} of {shrunk.steps_before:,} steps are left: {path}"
+
+    def json(self) -> dict[str, Any]:
+        """The results as a JSON object. Unknown values are null."""
+        tally = self.tally
+        return {
+            "seeds": [self.seeds[0], self.seeds[-1]],
+            **fields_json(tally, "schedules", "messages", "acknowledged", "confirmed"),
+            **fields_json(tally, "undecided", "rested_pings"),
+            "deeds": dict(sorted(tally.deeds.items())),
+            "changes": dict(sorted(tally.changes.items())),
+            "failures": [self._failure_json(each) for each in tally.failures],
+        }
+
+    def _failure_json(self, failure: Summary) -> dict[str, Any]:
+        return {
+            "seed": failure.seed,
+            "at_ms": failure.elapsed_ms,
+            "name": failure.failure,
+            "why": failure.detail,
+            **dict.fromkeys(("scenario", "no_scenario", "needed", "without")),
+            **self._shrunk.get(failure.seed, {}),
+        }
+
+
+def _faults(shrunk: Shrunk) -> str:
+    """Which of the seed's faults the failure needs."""
+    if not shrunk.needed:
+        return "it fails without any of the seed's faults"
+    without = ", ".join(shrunk.without) or "none of the seed's faults"
+    return f"it fails without {without}; it needs {', '.join(shrunk.needed)}"

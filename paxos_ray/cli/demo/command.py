@@ -1,0 +1,194 @@
+"""`paxos-ray demo`: counts the words of a text on an island, and shows whether all counts are
+exact."""
+
+from __future__ import annotations
+
+import secrets
+from contextlib import AbstractContextManager, ExitStack
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated, Any
+
+import typer
+
+import paxos_ray
+from paxos_ray.cli import cluster, options, secret
+from paxos_ray.cli.demo.text import chunks, own_text
+from paxos_ray.cli.demo.word_count import CITIZENS, Demonstration, Findings, Occasion
+from paxos_ray.cli.encodings import read_text
+from paxos_ray.cli.exit_codes import CommandError, Exit
+from paxos_ray.cli.options import Address, Json, Record, number
+from paxos_ray.cli.output.render import (
+    Progress,
+    beginning,
+    cell,
+    err,
+    government_json,
+    print_json,
+    print_line,
+    print_table,
+    say,
+    table,
+)
+
+if TYPE_CHECKING:
+    from rich.table import Table
+
+    from paxos_ray import Cluster
+
+_CHUNK_WORDS = 2_500
+_TOP = 10
+
+
+def demo(
+    files: Annotated[
+        list[Path] | None,
+        typer.Argument(
+            metavar="FILE",
+            parser=options.path("file", exists=True),
+            help="Texts to count. Without any, text that comes with Python is counted.",
+        ),
+    ] = None,
+    address: Address = None,
+    increments: Annotated[
+        int, number("How many words to count, at least. A shorter text is repeated.")
+    ] = 200_000,
+    record: Record = None,
+    encoding: Annotated[
+        str | None,
+        typer.Option(
+            metavar="NAME",
+            help="The encoding of the files, for example latin-1. By default the command detects "
+            "it, and says so if it had to guess.",
+        ),
+    ] = None,
+    as_json: Json = False,
+) -> None:
+    """Count words exactly while the leader is killed and the island grows and shrinks.
+
+    The command launches an island of five citizens. Ray tasks count the words of the text with one
+    replicated counter for each different word. Meanwhile the leader's process is killed (SIGKILL),
+    and the island scales to 7 citizens and then to 3. At the end, all counts must equal those of
+    collections.Counter, and all citizens must have the same state.
+
+    Without --address and RAY_ADDRESS, the command starts a Ray cluster of its own.
+    """
+    texts = _read(files, encoding) if files else own_text(increments)
+    size = max(1, min(_CHUNK_WORDS, increments // 20))
+    try:
+        cut = chunks(texts, increments, size)
+    except ValueError as error:
+        raise CommandError(str(error), Exit.USAGE) from None
+    where: AbstractContextManager[Cluster]
+    where = cluster.running(address) if cluster.asked_for(address) else cluster.embedded()
+    name, key, shown = f"demo-{secrets.token_hex(3)}", secret.given(), err.is_terminal
+    with where as found, ExitStack() as stack:
+        island = paxos_ray.launch(name, CITIZENS, record=record, secret=key, progress=shown)
+        stack.callback(island.shutdown)
+        progress = stack.enter_context(Progress.counting(shown=shown))
+        findings = Demonstration(island, cut, max(2, int(2 * found.cpus)), progress).run()
+    if as_json:
+        print_json(findings_json(findings))
+    else:
+        show(findings)
+    if not findings.exact:
+        raise typer.Exit(Exit.WRONG)
+
+
+def _read(files: list[Path], encoding: str | None) -> list[str]:
+    """The text of each file. Tells the user about each encoding that was guessed."""
+    texts = []
+    for file in files:
+        try:
+            text, doubt = read_text(file, encoding)
+        except LookupError:
+            raise typer.BadParameter(
+                f"unknown encoding {encoding!r}.", param_hint="--encoding"
+            ) from None
+        except UnicodeError as error:
+            raise CommandError(f"{file} is not in {encoding}: {error}", Exit.USAGE) from None
+        except OSError as error:
+            raise CommandError(f"{file}: {error.strerror}", Exit.USAGE) from None
+        if doubt is not None:
+            say(f"{file} {doubt}. If that is wrong, pass --encoding.")
+        texts.append(text)
+    return texts
+
+
+def findings_json(findings: Findings) -> dict[str, Any]:
+    """The findings as a JSON object. `wrong` has each word whose count is not exact."""
+    top = [word for word, _ in findings.expected.most_common(_TOP)]
+    return {
+        "exact": findings.exact,
+        "total": {"expected": findings.expected.total(), "counted": sum(findings.counted.values())},
+        "distinct": len(findings.expected),
+        "top": {word: _pair(findings, word) for word in top},
+        "wrong": {word: _pair(findings, word) for word in findings.wrong},
+        "probe": {"expected": findings.probe_expected, "counted": findings.probe_counted},
+        "seconds": round(findings.seconds, 3),
+        "increments_per_s": round(findings.expected.total() / findings.seconds),
+        "killed": findings.killed,
+        "pause_ms": round(findings.pause_ms, 1),
+        "usual_ms": round(findings.usual_ms, 2),
+        "governments": [
+            {"when": when, "at_s": round(at_s, 3), **government_json(government)}
+            for when, at_s, government in findings.occasions
+        ],
+        "digests": findings.digests,
+        "reflects": findings.reflects,
+    }
+
+
+def _pair(findings: Findings, word: str) -> dict[str, int | None]:
+    return {"expected": findings.expected[word], "counted": findings.counted.get(word)}
+
+
+def show(findings: Findings) -> None:
+    """Print the findings as tables, and whether all counts are exact."""
+    print_table("Words", _counts(findings))
+    print_table("Governments", _governments(findings.occasions))
+    states = table("citizen", "log applied up to", "digest of the state")
+    for citizen, digest in findings.digests.items():
+        states.add_row(citizen, findings.reflects, beginning(digest or "none", 32))
+    print_table("States", states)
+    total = findings.expected.total()
+    print_line(
+        f"{total:,} increments of {len(findings.expected):,} counters in {findings.seconds:.1f} s "
+        f"({total / findings.seconds:,.0f}/s). After the leader {findings.killed} was killed, no "
+        f"increment was acknowledged for {findings.pause_ms:.0f} ms; usually one takes "
+        f"{findings.usual_ms:.1f} ms."
+    )
+    if findings.exact:
+        print_line("Every count is exact, and all citizens have the same state.", "green")
+    else:
+        print_line(
+            f"NOT EXACT: {len(findings.wrong)} counters are wrong; the counter of the probe is "
+            f"{findings.probe_counted} instead of {findings.probe_expected}; the citizens have "
+            f"{len(set(findings.digests.values()))} different states.",
+            "bold red",
+        )
+
+
+def _governments(occasions: list[Occasion]) -> Table:
+    rows = table("when", "at", "government", "majority", "minority", "constituents")
+    for when, at_s, government in occasions:
+        seats = (government.majority, government.minority, government.constituents)
+        rows.add_row(when, f"{at_s:.1f} s", str(government.position), *map(" ".join, seats))
+    return rows
+
+
+def _counts(findings: Findings) -> Table:
+    shown = table("word", "collections.Counter", "island", "", right=(1, 2))
+    rows = [(word, count) for word, count in findings.expected.most_common(_TOP)]
+    rows += [(word, findings.expected[word]) for word in findings.wrong[:_TOP]]
+    for word, count in rows:
+        counted = findings.counted.get(word)
+        verdict = "=" if counted == count else "WRONG"
+        shown.add_row(cell(word), f"{count:,}", f"{counted or 0:,}", verdict)
+    rest = len(findings.expected) - len(rows)
+    total, counted = findings.expected.total(), sum(findings.counted.values())
+    if rest > 0:
+        verdict = "" if findings.wrong else "="
+        shown.add_row(f"… and {rest:,} more words", "", "", verdict)
+    verdict = "=" if total == counted else "WRONG"
+    shown.add_row("total", f"{total:,}", f"{counted:,}", verdict, style="bold")
+    return shown

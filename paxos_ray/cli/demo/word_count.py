@@ -1,0 +1,219 @@
+"""The work of `paxos-ray demo`: counts words on an island, while it kills the leader and scales."""
+
+from __future__ import annotations
+
+import time
+from collections import Counter
+from collections.abc import Callable, Sequence
+from concurrent.futures import Future, ThreadPoolExecutor
+from dataclasses import dataclass, field
+from functools import cache, partial
+from itertools import pairwise
+from threading import Event
+from typing import TYPE_CHECKING, NamedTuple
+
+import paxos_ray
+from paxos_ray.cli.demo.text import words
+
+if TYPE_CHECKING:
+    from paxos_ray import Government, Island, Task
+    from paxos_ray.cli.output.render import Progress
+
+CITIZENS = 5
+PROBE = "#probe"
+"""A counter that is incremented by one call after the other, to measure how long the island pauses.
+Its name has a `#`, so it is different from all words."""
+
+_LIMIT_S = 60.0
+_LOOK_S = 0.01
+_AROUND_S = 5.0  # a pause that begins later than this after the kill has another cause
+
+
+def count_words(island: Island, chunk: str) -> int:
+    """Increment the counter of each word in `chunk`, once for each occurrence. Returns the number
+    of words."""
+    counter = cache(island.counter)
+    responses = [counter(word).increment.remote(1) for word in words(chunk)]
+    for response in responses:
+        response.result(timeout_s=_LIMIT_S)
+    return len(responses)
+
+
+def longest_gap_s(acknowledged: Sequence[float], at: float, within_s: float) -> float:
+    """The longest time without an acknowledgement, in seconds, that overlaps with the `within_s`
+    seconds after `at`."""
+    gaps = [
+        after - before
+        for before, after in pairwise(acknowledged)
+        if after >= at and before <= at + within_s
+    ]
+    return max(gaps, default=0.0)
+
+
+class Occasion(NamedTuple):
+    """A government: after which event it was seen, and when, in seconds since the start."""
+
+    when: str
+    at_s: float
+    government: Government
+
+
+@dataclass(slots=True)
+class Findings:
+    """The results.
+
+    - `expected`, `counted`: the right count of each word, and the value of its counter.
+    - `probe_expected`, `probe_counted`: the same for the counter of the probe.
+    - `reflects`: the position up to which the citizens have applied the log.
+    - `killed`: the id of the leader that was killed.
+    - `pause_ms`: the longest time without an acknowledgement after that.
+    - `usual_ms`: the median time between two acknowledgements.
+    """
+
+    expected: Counter[str]
+    counted: dict[str, int] = field(default_factory=dict)
+    probe_expected: int = 0
+    probe_counted: int = 0
+    occasions: list[Occasion] = field(default_factory=list)
+    digests: dict[str, str | None] = field(default_factory=dict)
+    reflects: str = ""
+    killed: str = ""
+    pause_ms: float = 0.0
+    usual_ms: float = 0.0
+    seconds: float = 0.0
+
+    @property
+    def wrong(self) -> list[str]:
+        """The words whose counter is wrong."""
+        return [word for word, count in self.expected.items() if self.counted.get(word) != count]
+
+    @property
+    def exact(self) -> bool:
+        """Whether all counters are right, with that of the probe, and all states are equal."""
+        return (
+            not self.wrong
+            and self.probe_counted == self.probe_expected
+            and None not in self.digests.values()
+            and len(set(self.digests.values())) == 1
+        )
+
+
+class Demonstration:
+    """One run on an island of five citizens. Up to `tasks` Ray tasks count `chunks` of text at the
+    same time. `progress` gets a bar with the words that were counted, and the present step."""
+
+    def __init__(
+        self, island: Island, chunks: Sequence[str], tasks: int, progress: Progress
+    ) -> None:
+        self._island = island
+        self._chunks = chunks
+        self._width = tasks
+        self._acknowledged: list[float] = []  # when the increments of the probe were
+        self._began = self._killed_at = 0.0
+        self.findings = Findings(Counter(word for chunk in chunks for word in words(chunk)))
+        bar = progress.add_task("counting words", total=self.findings.expected.total())
+        self._report = partial(progress.update, bar)
+
+    def run(self) -> Findings:
+        """Run the demonstration. Raises the errors of the island."""
+        self._began = time.monotonic()
+        self._note("launched")
+        self._increment()  # a pause is measured between two increments
+        counted = Event()
+        with ThreadPoolExecutor(2) as background:
+            probe = background.submit(self._probe, counted)
+            try:
+                self._count(background)
+            finally:
+                counted.set()
+        probe.result()
+        self.findings.seconds = time.monotonic() - self._began
+        self._check()
+        return self.findings
+
+    def _probe(self, counted: Event) -> None:
+        while not counted.is_set():
+            self._increment()
+
+    def _increment(self) -> None:
+        self._island.counter(PROBE).increment.remote(1).result(timeout_s=_LIMIT_S)
+        self._acknowledged.append(time.monotonic())
+
+    def _count(self, background: ThreadPoolExecutor) -> None:
+        """Count all chunks, and kill and scale meanwhile.
+
+        Each event begins at a certain fraction of the text, after the event before it has ended.
+        The text after that point is held back until the event begins. So words are being counted
+        during each event.
+        """
+        events: list[tuple[float, Callable[[], None]]] = [
+            (0.2, self._kill_leader),
+            (0.4, lambda: self._scale(7)),
+            (0.7, lambda: self._scale(3)),
+        ]
+        tasks: list[Task[int]] = []
+        under_way: Future[None] | None = None
+        given = 0
+        while given < len(self._chunks) or tasks or events:
+            if under_way is not None and under_way.done():
+                under_way.result()
+                under_way = None
+            limit = int(events[0][0] * len(self._chunks)) if events else len(self._chunks)
+            if events and under_way is None and given >= limit:
+                under_way = background.submit(events.pop(0)[1])
+                continue
+            while given < limit and len(tasks) < self._width:
+                tasks.append(paxos_ray.start(count_words, self._island, self._chunks[given]))
+                given += 1
+            done = [task for task in tasks if task.ready()]
+            tasks = [task for task in tasks if task not in done]
+            for task in done:
+                self._report(advance=task.result())
+            if not done:
+                time.sleep(_LOOK_S)
+        if under_way is not None:
+            under_way.result()
+
+    def _kill_leader(self) -> None:
+        from paxos_ray.chaos import kill  # imported here, because it imports Ray
+
+        leader = self._island.status().citizens[0]
+        if leader.pid is None:
+            raise paxos_ray.TimedOut(f"the leader, {leader.id}, does not answer")
+        self._report(description=f"killing the leader, {leader.id}, process {leader.pid}")
+        self._killed_at = time.monotonic()
+        paxos_ray.start(kill, leader.pid, node_id=leader.node_id, num_cpus=0).result(_LIMIT_S)
+        self.findings.killed = leader.id
+        deadline = time.monotonic() + _LIMIT_S
+        while self._island.government().leader == leader.id:
+            if time.monotonic() > deadline:
+                raise paxos_ray.TimedOut(
+                    f"the leader, {leader.id}, was killed, and no other was elected in "
+                    f"{_LIMIT_S:g} s"
+                )
+            time.sleep(2 * _LOOK_S)
+        self._note("leader killed")
+
+    def _scale(self, citizens: int) -> None:
+        self._report(description=f"scaling to {citizens} citizens")
+        self._island.scale(citizens, timeout_s=_LIMIT_S, progress=False)
+        self._note(f"scaled to {citizens}")
+
+    def _note(self, occasion: str) -> None:
+        at_s = time.monotonic() - self._began
+        self.findings.occasions.append(Occasion(occasion, at_s, self._island.government()))
+        self._report(description="counting words")
+
+    def _check(self) -> None:
+        findings = self.findings
+        self._report(description="reading every counter")
+        findings.pause_ms = 1e3 * longest_gap_s(self._acknowledged, self._killed_at, _AROUND_S)
+        gaps = sorted(b - a for a, b in pairwise(self._acknowledged))
+        findings.usual_ms = 1e3 * gaps[len(gaps) // 2] if gaps else 0.0
+        findings.probe_expected = len(self._acknowledged)
+        findings.probe_counted = self._island.counter(PROBE).value(timeout_s=_LIMIT_S)
+        findings.counted = self._island.values(list(findings.expected), timeout_s=_LIMIT_S)
+        self._report(description="comparing the citizens' states")
+        settled = self._island.settled(timeout_s=_LIMIT_S)
+        findings.digests = {citizen.id: citizen.digest for citizen in settled.citizens}
+        findings.reflects = str(settled.citizens[0].applied)

@@ -1,0 +1,112 @@
+"""Prints the status of an island, as JSON or as tables."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import TYPE_CHECKING, Any
+
+from paxos_ray import redact_url
+from paxos_ray.cli.output.render import (
+    beginning,
+    cell,
+    fields_json,
+    government_json,
+    print_table,
+    table,
+)
+
+if TYPE_CHECKING:
+    from rich.table import Table
+
+    from paxos_ray import CitizenStatus, IslandStatus, NodeStatus
+
+COLUMNS = ("citizen", "seat", "process", "node", "applied")
+"""The first columns of each table of citizens, see `cells_of`."""
+
+
+def status_json(status: IslandStatus) -> dict[str, Any]:
+    """The status as a JSON object. Positions are text, such as `7/0`; the leader comes first."""
+    government, archive = status.government, status.archive
+    return {
+        "island": status.name,
+        **fields_json(status, "republic", "population"),
+        "autoscale": status.autoscale and fields_json(status.autoscale),
+        **fields_json(status, "reads_per_s", "shaped", "underway", "alarms", "storage"),
+        "archive": archive and {**fields_json(archive), "url": redact_url(archive.url)},
+        "divergences": [
+            {"promise": str(each.position), **fields_json(each, "object", "citizens", "decided")}
+            for each in status.divergences
+        ],
+        "limits": fields_json(status.limits),
+        "leader": government and government.leader,
+        "coordinator": fields_json(status.coordinator),
+        "government": government and government_json(government),
+        "nodes": [fields_json(node) for node in status.nodes],
+        "citizens": [fields_json(citizen) for citizen in status.citizens],
+    }
+
+
+def show_status(status: IslandStatus) -> None:
+    """Print a table with a row for each citizen, and notes below it."""
+    position = "none yet" if status.government is None else status.government.position
+    title = f"{status.name}: {status.population} citizens (target), government {position}"
+    print_table(title, _citizens(status), notes(status))
+
+
+def _citizens(status: IslandStatus) -> Table:
+    digests = any(citizen.digest for citizen in status.citizens)
+    columns = [*COLUMNS, "entries", "bytes"]
+    columns += [] if status.storage is None else ["checkpoint", "file bytes", "disk lag"]
+    shown = table(*columns, *(["digest"] if digests else []))
+    for citizen in status.citizens:
+        row = [
+            *cells_of(citizen, status),
+            f"{citizen.log_entries or 0:,}",
+            f"{citizen.log_heft or 0:,}",
+        ]
+        if status.storage is not None:
+            held = (citizen.storage_bytes or 0, citizen.storage_lag or 0)
+            row += [str(citizen.checkpoint or ""), *(f"{each:,}" for each in held)]
+        if digests:
+            row.append(beginning(citizen.digest or "", 16))
+        shown.add_row(*map(cell, row))
+    return shown
+
+
+def cells_of(citizen: CitizenStatus, status: IslandStatus) -> tuple[str, ...]:
+    """What the `COLUMNS` say about one of the citizens."""
+    nodes = [_address(node) for node in status.nodes if node.id == citizen.node_id]
+    process = str(citizen.pid) if citizen.alive else "silent"
+    return citizen.id, citizen.seat, process, "".join(nodes), str(citizen.applied or "")
+
+
+def _address(node: NodeStatus) -> str:
+    """The address of the node, and its zone if it has one."""
+    return f"{node.address} ({node.zone})" if node.zone else node.address
+
+
+def notes(status: IslandStatus) -> Iterator[str]:
+    """The notes, one line each: first problems, then changes under way, then settings."""
+    yield from status.alarms
+    yield from map(str, status.divergences)
+    if not status.shaped:
+        yield "the island has not reached its target yet"
+    yield from status.underway
+    if status.autoscale is not None:
+        yield f"autoscale: {status.autoscale}; now {status.reads_per_s or 0:,.0f} reads a second"
+    if status.storage is not None:
+        yield f"stored in {status.storage} on the nodes of its citizens"
+    if status.archive is not None:
+        lag_s, upto = status.archive.lag_s, status.archive.position
+        behind = "" if upto is None or lag_s is None else f" up to {upto}, {lag_s:.1f} s behind"
+        yield f"archived in {redact_url(status.archive.url)}{behind}"
+    if len(status.nodes) > 1:
+        yield _placement(status)
+
+
+def _placement(status: IslandStatus) -> str:
+    """Where the coordinator runs, and whether the loss of a node would stop writes."""
+    here = [node.address for node in status.nodes if node.coordinator]
+    vital = [node.address for node in status.nodes if node.vital]
+    loss = f"of {' or '.join(vital)} would stop" if vital else "of any one node would not stop"
+    return f"coordinator on {', '.join(here) or 'a lost node'}; the loss {loss} writes"

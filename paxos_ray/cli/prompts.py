@@ -1,0 +1,24 @@
+"""Questions to the user on a terminal."""
+
+from __future__ import annotations
+
+import sys
+
+import typer
+
+from paxos_ray.cli.exit_codes import CommandError, Exit
+
+
+def can_ask() -> bool:
+    """Whether the user can see a question and answer it: stdin and stderr are terminals."""
+    return all(stream is not None and stream.isatty() for stream in (sys.stdin, sys.stderr))
+
+
+def confirm(question: str) -> None:
+    """Ask on the terminal. Raises `CommandError` unless the answer is `y` or `yes`."""
+    typer.echo(f"{question} [y/N] ", nl=False, err=True)
+    answer = sys.stdin.readline()
+    if not answer.endswith("\n"):  # Ctrl-D does not end the line
+        typer.echo(err=True)
+    if answer.strip().lower() not in ("y", "yes"):
+        raise CommandError("nothing was changed", Exit.REFUSED)

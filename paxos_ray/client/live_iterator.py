@@ -1,0 +1,192 @@
+"""Iterators over items that keep arriving, for threads and coroutines."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import threading
+import time
+from collections.abc import Callable, Iterator
+from enum import Enum
+from typing import Any, Final, Generic, Self, TypeVar
+
+from paxos_ray.client.program_end import end_daemon_thread, suspend_daemon_task
+from paxos_ray.machines.values.checks import Duration, seconds
+from paxos_ray.procession import EMPTY, Absent
+from paxos_ray.wire.errors import TimedOut
+
+T = TypeVar("T")
+
+LONG_S = 1e8
+"""Time limits above this number of seconds, three years, mean no limit."""
+
+
+ANSWER_S = 5.0
+"""The least time, in seconds, that a waiting call gives the island to answer, even if its own
+`timeout_s` is shorter. Otherwise it could report a timeout though there was a result. It is longer
+than the loss of a leader or a coordinator takes."""
+
+
+class Own(Enum):
+    """The default of `timeout_s` in `next` methods: the limit that the iterator was created
+    with."""
+
+    OWN = "as long as an iteration waits"
+
+
+OWN: Final = Own.OWN
+
+
+class Listeners:
+    """Callbacks for new items, which may arrive in any thread. No lock is needed, as each change of
+    a list is a single step; so finalizers may use this object at any moment."""
+
+    def __init__(self) -> None:
+        self._calls: list[Callable[[], object]] = []
+
+    @contextlib.contextmanager
+    def calling(self, call: Callable[[], object]) -> Iterator[None]:
+        """While this context lasts, call `call` for each new item, from any thread."""
+        self._calls.append(call)
+        try:
+            yield
+        finally:
+            self._calls.remove(call)
+
+    def ring(self) -> None:
+        """Call all callbacks: there is a new item."""
+        for call in list(self._calls):
+            call()
+
+
+class LiveIterator(Generic[T]):
+    """An iterator for threads and coroutines. Used as a context manager, it first waits until its
+    starting position is known."""
+
+    def __init__(self, calls: Listeners, timeout_s: Duration | None) -> None:
+        self._calls = calls
+        self._timeout_s = limit_of(timeout_s)
+
+    def close(self) -> None:
+        """Stop the iteration. Further calls do nothing."""
+        raise NotImplementedError
+
+    def _take(self) -> T | Absent:
+        """The next item, `EMPTY` if there is none yet, or `END` if there will be none. Raises the
+        iterator's errors."""
+        raise NotImplementedError
+
+    def _stand(self) -> Absent | None:
+        """`EMPTY` until the starting position is known. Raises the error that prevents it."""
+        raise NotImplementedError
+
+    def _next(self, timeout_s: Duration | Own | None) -> T | None:
+        found = self._wait(self._take, self._limit(timeout_s))
+        return None if isinstance(found, Absent) else found
+
+    async def _next_async(self, timeout_s: Duration | Own | None) -> T | None:
+        found = await self._wait_async(self._take, self._limit(timeout_s))
+        return None if isinstance(found, Absent) else found
+
+    def _limit(self, timeout_s: Duration | Own | None) -> float | None:
+        return self._timeout_s if timeout_s is OWN else limit_of(timeout_s)
+
+    def _wait(self, look: Callable[[], Any], timeout_s: float | None) -> Any:
+        """The result of `look` as soon as it is not `EMPTY`. Raises `TimedOut`."""
+        end_daemon_thread()
+        found = look()
+        if found is EMPTY:
+            deadline = None if timeout_s is None else time.monotonic() + timeout_s
+            event = threading.Event()
+            with self._calls.calling(event.set):
+                while (found := look()) is EMPTY:
+                    left_s = None if deadline is None else deadline - time.monotonic()
+                    if not event.wait(left_s):
+                        raise self._late(timeout_s)
+                    end_daemon_thread()
+                    event.clear()
+        return found
+
+    async def _wait_async(self, look: Callable[[], Any], timeout_s: float | None) -> Any:
+        """Async version of `_wait`. Cancelling it loses no item."""
+        await suspend_daemon_task()
+        found = look()
+        if found is EMPTY:
+            loop = asyncio.get_running_loop()
+            event = asyncio.Event()
+
+            def call() -> None:
+                with contextlib.suppress(RuntimeError):  # the loop may be closed by now
+                    loop.call_soon_threadsafe(event.set)
+
+            with self._calls.calling(call):
+                try:
+                    async with asyncio.timeout(timeout_s):
+                        while (found := look()) is EMPTY:
+                            await event.wait()
+                            await suspend_daemon_task()
+                            event.clear()
+                except TimeoutError:
+                    raise self._late(timeout_s) from None
+        return found
+
+    def _late(self, timeout_s: float | None) -> TimedOut:
+        return TimedOut(f"{self!r}: nothing new within {timeout_s:g} s; you can continue to wait")
+
+    def __iter__(self) -> Self:
+        return self
+
+    def __next__(self) -> T:
+        found = self._next(OWN)
+        if found is None:
+            raise StopIteration
+        return found
+
+    def __aiter__(self) -> Self:
+        return self
+
+    async def __anext__(self) -> T:
+        found = await self._next_async(OWN)
+        if found is None:
+            raise StopAsyncIteration
+        return found
+
+    def __enter__(self) -> Self:
+        try:
+            self._wait(self._stand, at_least_an_answer(self._timeout_s))
+        except BaseException:
+            self.close()
+            raise
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    async def __aenter__(self) -> Self:
+        try:
+            await self._wait_async(self._stand, at_least_an_answer(self._timeout_s))
+        except BaseException:
+            self.close()
+            raise
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        self.close()
+
+
+def at_least_an_answer(limit_s: float | None) -> float | None:
+    """`limit_s`, but at least `ANSWER_S`; None means no limit."""
+    return None if limit_s is None else max(limit_s, ANSWER_S)
+
+
+def limit_of(timeout_s: Duration | None) -> float | None:
+    """The time limit in seconds; None means no limit. Raises `InvalidArgument`."""
+    if timeout_s is None:
+        return None
+    limit_s = seconds("timeout_s", timeout_s)
+    return None if limit_s >= LONG_S else limit_s
+
+
+def seconds_of(timeout_s: Duration) -> float:
+    """The time limit in seconds, for calls that always have one. Raises `InvalidArgument`."""
+    return min(seconds("timeout_s", timeout_s), LONG_S)

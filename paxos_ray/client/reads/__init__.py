@@ -1,0 +1,1 @@
+"""Session and eventual reads, which the client sends to citizens directly."""

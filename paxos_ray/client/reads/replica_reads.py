@@ -1,0 +1,345 @@
+"""Reads that any citizen can answer: the client sends them directly to the citizens, in turn.
+
+`session` reads are answered from a state that is at least as new as all answers this client has
+had. `eventual` reads are answered from any state. One exception: if a citizen behind this client
+does not know the object, the read is repeated as a `session` read.
+
+Waiting reads are sent together, in one call to the next citizen without a call in progress, as a
+call costs the same for any number of them. Reads change nothing, so if a citizen does not answer,
+another is asked.
+
+The coordinator is asked for the citizens once, and again only if none is left. After that, answers
+bring the new list when the government has changed.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import Any, NamedTuple
+
+from paxos_ray.client.event_loop import Waker
+from paxos_ray.client.interfaces import ProcessEnded, ProcessLost
+from paxos_ray.client.reads.read_batches import (
+    Batch,
+    BatchCall,
+    Consistency,
+    Read,
+    ReadQueue,
+    is_unknown,
+    tell,
+)
+from paxos_ray.client.reads.replicas import Ask, Replica, Replicas
+from paxos_ray.client.response import Response
+from paxos_ray.client.session import BATCH, deliver
+from paxos_ray.core.log import NOTHING
+from paxos_ray.core.position import Position
+from paxos_ray.machines import Operation, Reply, decode_replies
+from paxos_ray.machines.replica.long_queries import may_be_long
+from paxos_ray.wire.codec import seal, unseal
+from paxos_ray.wire.errors import NoQuorum
+from paxos_ray.wire.fields import from_fields
+from paxos_ray.wire.messages import Answer, QueryAnswer, Roster
+
+log = logging.getLogger("paxos_ray")
+
+WAIT_S = 0.1
+"""How long a citizen that is behind waits to catch up before it answers, in seconds."""
+
+SILENCE_S = 0.5
+"""If a citizen does not answer within this time, in seconds, another is asked. The time doubles
+with each attempt."""
+
+LONG_S = 20.0
+"""The same for queries whose answer may be long, see `may_be_long`: reading a million map entries
+takes seconds. If the citizen dies, that is noticed at once."""
+
+PATIENCE_S = 2.0
+"""If no citizen has answered within this time, in seconds, the caller gets `NoQuorum`."""
+
+_LOOK_S = 0.05
+_LEARN_S = 1.0
+_PAUSE_S = 0.05
+_PAUSE_MOST_S = 1.0
+
+
+class Access(NamedTuple):
+    """The functions that `ReplicaReads` needs, which it calls in its event loop.
+
+    - `learn` returns the present citizens, and `find` the way to call one. Both can take time, and
+      return None if that cannot be found out.
+    - `ask_leader` sends sealed queries to the leader, and calls one of its two callbacks.
+    - `leave` is told the total weight and number of the reads that were answered.
+    """
+
+    learn: Callable[[], Awaitable[Roster | None]]
+    find: Callable[[str], Awaitable[Ask | None]]
+    ask_leader: Callable[[bytes, Callable[[Answer], None], Callable[[Exception], None]], None]
+    leave: Callable[[int, int], None]
+
+
+class ReplicaReads:
+    """All `session` and `eventual` reads of one client, and the latest position that the client has
+    seen. Everything happens in the event loop `loop`, except for `read`."""
+
+    def __init__(self, island: str, access: Access, loop: asyncio.AbstractEventLoop) -> None:
+        self.seen = NOTHING
+        """The latest position that an answer to this client has reflected."""
+        self._island = island
+        self._access = access
+        self._loop = loop
+        self._queues = {name: ReadQueue(name) for name in ("session", "eventual")}
+        self._replicas = Replicas()
+        self._learning: asyncio.Task[None] | None = None
+        self._learned = False  # whether it was tried to find the citizens
+        self._learn_at = 0.0  # not before
+        # First calls to citizens, by number; the event loop does not keep these tasks alive.
+        self._finding: dict[int, asyncio.Task[None]] = {}
+        self._calls: dict[int, BatchCall] = {}
+        self._count = 0
+        self._at_leader: Batch | None = None
+        self._timer: asyncio.TimerHandle | None = None
+        self._closed: Exception | None = None
+        self._wake = Waker(loop, self._work)
+
+    def saw(self, position: Position) -> None:
+        """Note that an answer reflects `position`. Called before the answer is delivered."""
+        if position > self.seen:
+            self.seen = position
+
+    def read(self, query: Operation, response: Response[Any], consistency: Consistency) -> None:
+        """Send the query. Can be called from any thread."""
+        self._queues[consistency].waiting.append(Read(query, response))
+        self._wake()
+
+    def waiting_for_leader(self) -> list[Response[Any]]:
+        """The responses of the reads that no citizen could answer."""
+        batches = [batch for batch in self._queues["session"].again if batch.rounds]
+        batches += () if self._at_leader is None else (self._at_leader,)
+        return [read.response for batch in batches for read in batch.reads]
+
+    def close(self, error: Exception) -> None:
+        """Let all present and future reads fail with this error."""
+        self._closed = error
+        batches = [call.batch for call in self._calls.values()]
+        batches += () if self._at_leader is None else (self._at_leader,)
+        for queue in self._queues.values():
+            batches += queue.again
+            queue.again.clear()
+            while queue.waiting:  # other threads may append meanwhile
+                batches.append(Batch([queue.waiting.popleft()]))
+        for batch in batches:
+            for read in batch.reads:
+                if not read.answered:
+                    read.answered = True
+                    read.response.set_error(error)
+
+    # -- sending ------------------------------------------------------------------------------
+
+    def _work(self) -> None:
+        """Do everything that can be done now."""
+        if self._closed is not None:
+            self.close(self._closed)
+            return
+        now = self._loop.time()
+        if self._learning is None and now >= self._learn_at and not self._replicas.any_able(now):
+            self._learn_at = now + _LEARN_S
+            self._learning = self._loop.create_task(self._learn())
+        if self._learned:
+            self._look(now)
+            for queue in self._queues.values():
+                self._send(queue, now)
+        if self._timer is not None:
+            self._timer.cancel()
+        if self._calls or any(queue.again or queue.waiting for queue in self._queues.values()):
+            self._timer = self._loop.call_at(now + _LOOK_S, self._work)
+
+    def _send(self, queue: ReadQueue, now: float) -> None:
+        """Send all calls of this queue that can be sent now."""
+        for _ in range(len(queue.again)):
+            batch = queue.again.popleft()
+            batch.reads = [read for read in batch.reads if not read.answered]
+            if batch.reads:
+                self._ask(queue, batch, now)
+        # All free citizens get their share.
+        share = -(-len(queue.waiting) // max(1, self._replicas.free(queue.name, now)))
+        while queue.waiting:
+            replica, has_more = self._replicas.choose(queue.name, (), self._since(queue), now)
+            if replica is None and (has_more or queue.again):
+                return
+            self._ask(queue, Batch(self._take(queue, share), began=now), now)
+
+    def _take(self, queue: ReadQueue, most: int) -> list[Read]:
+        """The next reads to send together. A query that may take long is sent alone."""
+        taken = [queue.waiting.popleft()]
+        if not may_be_long(taken[0].query):
+            for _ in range(min(len(queue.waiting), queue.pace - 1, most - 1)):
+                if may_be_long(queue.waiting[0].query):
+                    break
+                taken.append(queue.waiting.popleft())
+        return taken
+
+    def _ask(self, queue: ReadQueue, batch: Batch, now: float) -> None:
+        """Send this batch, or put it into the queue again if it must wait."""
+        if batch.not_before <= now:
+            since = self._since(queue)
+            replica, has_more = self._replicas.choose(queue.name, batch.tried, since, now)
+            if replica is not None:
+                self._call(queue, batch, replica, since, now)
+                return
+            if not has_more and queue.name == "session" and self._at_leader is None:
+                self._at_leader = batch
+                self._ask_leader(queue, batch)
+                return
+            if not has_more and queue.name == "eventual":
+                self._postpone(batch, now)
+        queue.again.append(batch)
+
+    def _since(self, queue: ReadQueue) -> Position:
+        return self.seen if queue.name == "session" else NOTHING
+
+    def _call(
+        self, queue: ReadQueue, batch: Batch, replica: Replica, since: Position, now: float
+    ) -> None:
+        self._count += 1
+        limit_s = SILENCE_S * 2 ** len(batch.tried)
+        if may_be_long(batch.reads[0].query):
+            limit_s = max(limit_s, LONG_S)
+        call = BatchCall(self._count, replica, queue, batch, batch.reads, now + limit_s)
+        self._calls[call.number] = call
+        replica.used = replica.busy[queue.name] = call.number
+        queries = seal([read.query for read in call.reads])
+        request = seal((since, WAIT_S, self._replicas.number, queries))
+        done = partial(self._on_answer, call)
+        if replica.ask is None:
+            self._finding[call.number] = self._loop.create_task(self._find(call, request, done))
+        else:
+            replica.ask(request, done)
+
+    async def _find(self, call: BatchCall, request: bytes, done: Callable[..., None]) -> None:
+        """Call a citizen for the first time."""
+        replica = call.replica
+        try:
+            replica.ask = await self._access.find(replica.id)
+        finally:
+            del self._finding[call.number]
+        if replica.ask is None:
+            done(None, ProcessLost("it cannot be found"))
+        else:
+            replica.ask(request, done)
+
+    def _ask_leader(self, queue: ReadQueue, batch: Batch) -> None:
+        reads = batch.reads
+
+        def done(answer: Answer) -> None:
+            heard = list(zip(reads, decode_replies(answer.replies), strict=True))
+            self._at_leader = None
+            self._deliver(tell(heard))
+            self._wake()
+
+        def failed(error: Exception) -> None:
+            self._at_leader = None
+            self._postpone(batch, self._loop.time())
+            queue.again.append(batch)
+            self._wake()
+
+        self._access.ask_leader(seal([read.query for read in reads]), done, failed)
+
+    def _postpone(self, batch: Batch, now: float) -> None:
+        """All citizens were tried: start again after a pause, longer each time."""
+        batch.tried = []
+        batch.not_before = now + min(_PAUSE_S * 2**batch.rounds, _PAUSE_MOST_S)
+        batch.rounds += 1
+
+    # -- answers ------------------------------------------------------------------------------
+
+    def _on_answer(self, call: BatchCall, sealed: Any, error: Exception | None) -> None:
+        now, replica, queue = self._loop.time(), call.replica, call.queue
+        in_time = self._calls.pop(call.number, None) is not None
+        if replica.busy.get(queue.name) == call.number:
+            del replica.busy[queue.name]
+        left = call.reads
+        try:
+            if error is not None:
+                raise error
+            left = self._take_in(call, sealed, now, in_time)
+        except Exception as wrong:  # noqa: BLE001 - malformed data can raise nearly anything
+            self._on_failure(replica, wrong, now)
+        if in_time and len(left) < len(call.reads):
+            queue.waiting.extendleft(reversed(left))
+            queue.pace = len(call.reads) - len(left) if left else min(2 * queue.pace, BATCH)
+        elif in_time and left:
+            self._retry(call, left)
+        self._work()
+
+    def _take_in(self, call: BatchCall, sealed: Any, now: float, in_time: bool) -> list[Read]:
+        """Note what the answer says, and deliver the replies. Returns the reads without a reply.
+        Errors of reading the answer are raised before it has an effect."""
+        answer = from_fields(QueryAnswer, unseal(sealed))
+        replies = None if answer.replies is None else decode_replies(answer.replies)
+        if answer.roster is not None and answer.roster.number > self._replicas.number:
+            self._replicas.update(answer.roster)
+        self._replicas.answers(call.replica, answer.position, now)
+        if answer.position is None or replies is None:
+            return call.reads
+        heard = list(zip(call.reads, replies, strict=False))
+        if answer.position < self.seen:  # an object that is unknown there may exist by now
+            early = [read for read, reply in heard if is_unknown(reply)]
+            heard = [(read, reply) for read, reply in heard if not is_unknown(reply)]
+            if in_time:
+                self._queues["session"].waiting.extend(early)
+        self.saw(answer.position)
+        self._deliver(tell(heard))
+        return call.reads[len(replies) :]
+
+    def _retry(self, call: BatchCall, left: list[Read]) -> None:
+        """Send these reads again, before later ones."""
+        call.batch.tried.append(call.replica.id)
+        call.batch.reads = left
+        call.queue.again.appendleft(call.batch)
+
+    def _on_failure(self, replica: Replica, error: Exception, now: float) -> None:
+        if isinstance(error, ProcessEnded):
+            replica.ask = None  # a citizen of a stored island may start again
+            self._replicas.avoid(replica, now, silent=True)
+            return
+        if not isinstance(error, ProcessLost):
+            log.warning("island %s, citizen %s: %s", self._island, replica.id, error)
+        self._replicas.avoid(replica, now, silent=False)
+
+    def _deliver(self, told: list[tuple[Read, Reply]]) -> None:
+        for read, reply in told:
+            deliver(read.response, reply)
+        if told:
+            self._access.leave(sum(read.response.weight for read, _ in told), len(told))
+
+    # -- the citizens -------------------------------------------------------------------------
+
+    async def _learn(self) -> None:
+        """Ask the coordinator for the citizens, as none can be called."""
+        try:
+            roster = await self._access.learn()
+            if roster is not None:
+                self._replicas.update(roster)
+        except Exception:
+            log.exception("island %s: the citizens could not be found", self._island)
+        finally:
+            self._learned, self._learning = True, None
+            self._work()
+
+    def _look(self, now: float) -> None:
+        """Repeat the reads of calls that are overdue, and interrupt those that have waited too
+        long."""
+        for call in [call for call in self._calls.values() if call.deadline <= now]:
+            del self._calls[call.number]
+            call.replica.busy.pop(call.queue.name, None)
+            self._replicas.avoid(call.replica, now, silent=True)
+            self._retry(call, call.reads)
+        for batch in self._queues["eventual"].again:
+            if batch.rounds and now - batch.began > PATIENCE_S:
+                for read in batch.reads:
+                    read.response.interrupt(
+                        NoQuorum(f"no citizen of island {self._island!r} answers")
+                    )

@@ -1,0 +1,1 @@
+"""Watches and log streams, which follow one citizen at a time."""

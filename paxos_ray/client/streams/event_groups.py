@@ -1,0 +1,77 @@
+"""Combines the watches of one object that are at the same position, so that thousands of clients in
+line for a lock cost a citizen as much as one."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from typing import Any
+
+from paxos_ray.client.streams.event_buffer import EventBuffer
+from paxos_ray.core.log import NOTHING
+from paxos_ray.core.position import Position
+from paxos_ray.machines.replica.event_buffer import Found, Prefix, minds
+from paxos_ray.wire.messages import EventRequest
+
+
+class Group:
+    """Buffers that need events of the same object after the same position. If there are several,
+    either each has a set of keys or each needs all events."""
+
+    def __init__(self, buffer: EventBuffer) -> None:
+        self.buffers = [buffer]
+        self.since: Position = buffer.reached or NOTHING
+
+    def want(self) -> EventRequest:
+        """The request for all events that any of the buffers needs."""
+        buffer, keys = self.buffers[0], self.buffers[0].keys
+        room = min(each.room for each in self.buffers)
+        if isinstance(keys, Prefix):
+            return EventRequest(self.since, buffer.object, None, room, keys.text)
+        if isinstance(keys, frozenset):
+            keys = keys.union(*(each.keys for each in self.buffers))  # type: ignore[arg-type]
+        return EventRequest(self.since, buffer.object, keys, room)
+
+    def put(self, found: Found) -> None:
+        """Give each buffer its part of these events, and tell all how far they go."""
+        if len(self.buffers) == 1:
+            self.buffers[0].put(self.since, found.events, found.upto)
+            return
+        for_all = found.events if self.buffers[0].keys is None else ()
+        events = self._divided(found.events) if found.events and not for_all else {}
+        for buffer in self.buffers:
+            buffer.put(self.since, events.get(buffer, for_all), found.upto)
+
+    def _divided(
+        self, events: Sequence[tuple[Position, int, Any, Any]]
+    ) -> dict[EventBuffer, list[Any]]:
+        """The events of each buffer."""
+        by_key: dict[Any, list[EventBuffer]] = {}
+        for buffer in self.buffers:
+            assert isinstance(buffer.keys, frozenset)
+            for key in buffer.keys:
+                by_key.setdefault(key, []).append(buffer)
+        found: dict[EventBuffer, list[Any]] = {}
+        for event in events:
+            try:
+                buffers = by_key.get(event[2], ())
+            except TypeError:  # the key is not hashable, but may equal one that is
+                buffers = [
+                    b for b in self.buffers if b.keys is not None and minds(b.keys, event[2])
+                ]
+            for buffer in buffers:
+                found.setdefault(buffer, []).append(event)
+        return found
+
+
+def together(buffers: Iterable[EventBuffer]) -> list[Group]:
+    """The buffers in as few groups as possible, in the order of the first buffer of each."""
+    groups: dict[object, Group] = {}
+    for buffer in buffers:
+        place: object = buffer  # it shares its group with no other
+        if isinstance(buffer.keys, frozenset | None):
+            place = buffer.object, buffer.reached, buffer.keys is None
+        if place in groups:
+            groups[place].buffers.append(buffer)
+        else:
+            groups[place] = Group(buffer)
+    return list(groups.values())

@@ -1,0 +1,340 @@
+"""Fetches events from the citizens for all watches of one client. If a citizen is lost, it
+continues at another. Each citizen has at most one call in progress, which waits for events of all
+watches.
+
+An answer says where its events start and end, so that late and repeated answers can be told from
+those that leave a gap.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import random
+import time
+import uuid
+from collections.abc import Callable, Coroutine, Sequence
+from typing import Any, Protocol
+
+from paxos_ray.client.citizen_directory import CitizenDirectory, Pause, result_of
+from paxos_ray.client.event_loop import Waker, in_thread, shared_loop
+from paxos_ray.client.interfaces import Link, ProcessEnded
+from paxos_ray.client.streams.event_buffer import EventBuffer
+from paxos_ray.client.streams.event_groups import together
+from paxos_ray.core.position import Position
+from paxos_ray.machines.replica.event_buffer import ABSENT, GONE, HELD, Found
+from paxos_ray.wire.codec import seal, unseal
+from paxos_ray.wire.errors import EventsGone, NotAdmitted, ended
+from paxos_ray.wire.fields import from_fields
+from paxos_ray.wire.messages import Answer
+
+WAIT_S = 2.0
+"""How long a citizen waits for new events before it answers, in seconds."""
+
+_DOUBT_S = 0.25  # the same, until the starting position is known to be in the log
+_SHORT_S = 0.005  # the same, for a watch whose time is up
+_LATE_S = 1.0  # how late an answer may be
+_STILL_S = 3.0  # a citizen without new entries for this time may be cut off
+_LOOK_S = 0.5
+
+
+class Source(Protocol):
+    """The parts of a `Client` that an `EventReader` needs."""
+
+    link: Link
+
+    @property
+    def closed_by(self) -> Exception | None:
+        """See `Client.closed_by`."""
+
+    def follow(self) -> bool:
+        """See `Client.follow`."""
+
+    def locate(self, done: Callable[[Answer], None], failed: Callable[[Exception], None]) -> None:
+        """See `Client.locate`."""
+
+
+class Poll:
+    """A call in progress, and the buffers that it is for. A `short` one is answered soon, with or
+    without events."""
+
+    def __init__(self, buffers: Sequence[EventBuffer]) -> None:
+        self.asked = set(buffers)
+        self.groups = together(buffers)
+        self.short = any(buffer.behind for buffer in buffers)
+
+    def serves(self, buffers: Sequence[EventBuffer]) -> bool:
+        """Whether this call is for all of `buffers`, and answered soon enough for each."""
+        return all(buffer in self.asked and (self.short or not buffer.behind) for buffer in buffers)
+
+
+class EventReader:
+    """One for each client. `add` and `nudge` can be called from any thread; all else runs in the
+    clients' event loop."""
+
+    def __init__(self, client: Source) -> None:
+        self._client = client
+        self._id = uuid.uuid4().hex
+        self._loop = shared_loop()
+        self.nudge = Waker(self._loop, self._work)
+        """Call this when the state of a buffer has changed: all of them are checked soon."""
+        self._buffers: list[EventBuffer] = []
+        self._timer: asyncio.TimerHandle | None = None
+        self._tasks: set[asyncio.Task[None]] = set()  # the event loop does not keep them alive
+        self._polls: dict[str, Poll] = {}
+        self._citizens: tuple[str, ...] = ()
+        self._early: Sequence[str] = ()  # the majority without the leader: they get entries first
+        self._directory = CitizenDirectory(client.link)
+        self._preferred: str | None = None  # the citizen to call if possible
+        self._unchanged: dict[str, tuple[Position, float]] = {}  # last position, and since when
+        self._outdated = False  # a citizen was lost: find the present ones
+        self._finding = False
+        self._locating = False
+        self._not_before = 0.0
+        self._pauses = Pause()
+
+    def add(self, buffer: EventBuffer) -> None:
+        """Fetch events for this buffer until it is closed."""
+        closed_by = self._client.closed_by
+        if closed_by is None:
+            self._loop.call_soon_threadsafe(self._add, buffer)
+        else:
+            _end([buffer], closed_by)
+
+    def orphan(self, error: Exception) -> None:
+        """See `Client.orphan`."""
+        _end(self._buffers, error)
+
+    # -- in the event loop --------------------------------------------------------------------
+
+    def _add(self, buffer: EventBuffer) -> None:
+        self._buffers.append(buffer)
+        self._work()
+
+    def _work(self) -> None:
+        """Make all calls that can be made now."""
+        if self._timer is not None:
+            self._timer.cancel()
+        self._buffers = [buffer for buffer in self._buffers if not buffer.over]
+        if not self._buffers:
+            return
+        closed_by = self._client.closed_by
+        if closed_by is not None:
+            _end(self._buffers, closed_by)
+        elif not self._client.link.known.is_set():
+            self._pause()
+        else:
+            if self._outdated and not self._finding:
+                self._find_citizens()
+            if self._not_before <= time.monotonic():
+                self._call_citizens()
+        pause_s = self._not_before - time.monotonic()
+        self._timer = self._loop.call_later(pause_s if pause_s > 0 else _LOOK_S, self._work)
+
+    def _call_citizens(self) -> None:
+        new = [buffer for buffer in self._buffers if buffer.reached is None]
+        if new and not self._locating:
+            self._locate(new, EventBuffer.begin)
+        by_citizen: dict[str, list[EventBuffer]] = {}
+        for buffer in self._buffers:
+            if buffer.reached is not None and buffer.room:
+                if buffer.citizen is None:
+                    self._assign(buffer)
+                if buffer.citizen is not None:
+                    by_citizen.setdefault(buffer.citizen, []).append(buffer)
+        for id, buffers in by_citizen.items():
+            poll = self._polls.get(id)
+            if poll is None or not poll.serves(buffers):
+                # The size of an answer is limited, so another buffer is first each time.
+                first = random.randrange(len(buffers))
+                poll = self._polls[id] = Poll(buffers[first:] + buffers[:first])
+                self._start(self._poll(id, poll))
+
+    def _start(self, work: Coroutine[Any, Any, None]) -> None:
+        """Run `work` in a task. Its errors are raised in the watches."""
+
+        async def run() -> None:
+            try:
+                await work
+            except Exception as error:  # noqa: BLE001 - see above
+                _end(self._buffers, error)
+            self._work()
+
+        task = self._loop.create_task(run())
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+
+    # -- calls --------------------------------------------------------------------------------
+
+    async def _poll(self, id: str, poll: Poll) -> None:
+        wait_s = WAIT_S if all(buffer.trusted for buffer in poll.asked) else _DOUBT_S
+        if poll.short:
+            wait_s = _SHORT_S
+        asked = self._id, seal([tuple(group.want()) for group in poll.groups]), wait_s
+        try:
+            result = await self._directory.result_of(id, "watch", *asked, limit_s=wait_s + _LATE_S)
+        except Exception as error:
+            if isinstance(error, NotAdmitted):
+                raise
+            result = None
+        counts = self._polls.get(id) is poll  # else it was replaced or abandoned
+        if counts:
+            del self._polls[id]
+        if result is not None:
+            self._answered(id, poll, [from_fields(Found, each) for each in unseal(result)])
+        elif counts:
+            self._avoid(id)
+
+    def _answered(self, id: str, poll: Poll, found: Sequence[Found]) -> None:
+        idle, doubted = True, []
+        for group, each in zip(poll.groups, found, strict=True):
+            if each.verdict == HELD:
+                for buffer in group.buffers:
+                    buffer.search.found()
+                    buffer.trusted = True
+                group.put(each)
+                idle = idle and not each.events
+            elif each.verdict == ABSENT:
+                self._avoid(id)
+                return
+            elif each.verdict == GONE:
+                idle = False
+                for buffer in group.buffers:
+                    if group.since == buffer.reached and buffer.citizen == id:
+                        buffer.search.gone(id, each.earliest)
+                        buffer.citizen = None
+            else:
+                doubted += [buffer for buffer in group.buffers if not buffer.trusted]
+        self._pauses.over()
+        if doubted and not self._locating:
+            self._locate(doubted, EventBuffer.check)
+        upto, now = max(each.upto for each in found), time.monotonic()
+        before, since_s = self._unchanged.get(id, (None, now))
+        if not idle or before != upto:
+            self._unchanged[id] = upto, now
+        elif now - since_s > _STILL_S:
+            self._unchanged[id] = upto, now
+            self._start(self._check_progress(id, upto))
+
+    async def _check_progress(self, id: str, upto: Position) -> None:
+        """This citizen has had no new events or log entries for a while: it may be cut off from the
+        leader."""
+        holders = await self._ask_coordinator("holders", upto, id, 0.0)
+        if holders and id not in holders:
+            self._avoid(id)
+
+    async def _ask_coordinator(self, method: str, *arguments: Any) -> Any:
+        """The result of a call to the coordinator; None if it does not answer. Raises
+        `NotAdmitted`, and `IslandShutDown` if it has ended and no other has replaced it."""
+        link = self._client.link
+        try:
+            return await result_of(link.coordinator, method, *arguments, limit_s=_LATE_S)
+        except ProcessEnded:
+            if not await in_thread(self._client.follow):
+                raise ended(link.island) from None
+        except Exception as error:
+            if isinstance(error, NotAdmitted):
+                raise
+        return None
+
+    def _locate(
+        self, buffers: list[EventBuffer], then: Callable[[EventBuffer, Position], None]
+    ) -> None:
+        def done(answer: Answer) -> None:
+            self._locating = False
+            for buffer in buffers:
+                then(buffer, answer.position)
+            self.nudge()
+
+        def failed(_: Exception) -> None:
+            self._locating = False
+            self._pause()
+            self.nudge()
+
+        self._locating = True
+        self._client.locate(done, failed)
+
+    # -- choosing citizens ---------------------------------------------------------------------
+
+    def _assign(self, buffer: EventBuffer) -> None:
+        """Choose a citizen for this buffer, if possible the same as for the others."""
+        fresh = self._fresh(buffer)
+        if fresh:
+            self._choose(buffer, fresh)
+        elif not self._finding:
+            self._find_citizens()
+
+    def _fresh(self, buffer: EventBuffer) -> list[str]:
+        """The known citizens that may have the next events for this buffer."""
+        return buffer.search.left(self._directory.able(self._citizens))
+
+    def _choose(self, buffer: EventBuffer, able: list[str]) -> None:
+        buffer.citizen = self._preferred
+        if self._preferred not in able:
+            buffer.citizen = random.choice([id for id in able if id in self._early] or able)
+        if not buffer.search.on:
+            self._preferred = buffer.citizen
+
+    def _find_citizens(self) -> None:
+        self._finding, self._outdated = True, False
+        self._start(self._find())
+
+    async def _find(self) -> None:
+        """Find out the present citizens."""
+        try:
+            progress = await self._ask_coordinator("progress")
+            government = None if progress is None else progress.government
+            if government is not None:
+                # The leader has the most work; the minority and constituents get entries later.
+                self._early = government.majority[1:]
+                self._citizens = (*government.parliament, *government.constituents)
+                early = self._directory.able(self._early)
+                if early and self._preferred is not None and self._preferred not in self._early:
+                    self._leave(self._preferred)  # it was only a fallback
+            else:
+                self._citizens = await self._directory.ids()
+            if not self._directory.able(self._citizens):
+                self._pause()
+            if any(buffer.search.on for buffer in self._buffers):
+                self._search(await self._directory.ids())
+        finally:
+            self._finding = False
+
+    def _search(self, all_ids: Sequence[str]) -> None:
+        """For buffers whose next events all known citizens have trimmed, choose others that may
+        still have them. Buffers for which none is left end with `EventsGone`."""
+        for buffer in self._buffers:
+            if not buffer.search.on or buffer.citizen is not None or self._fresh(buffer):
+                continue
+            able = self._directory.able(buffer.search.left(all_ids))
+            if buffer.search.in_vain(all_ids):
+                assert buffer.reached is not None, "something was asked for"
+                buffer.end(EventsGone(buffer.reached, buffer.search.earliest))
+            elif able:
+                self._choose(buffer, able)
+            else:
+                self._pause()
+
+    def _avoid(self, id: str) -> None:
+        """Do not call this citizen for a while."""
+        self._directory.avoid(id)
+        self._polls.pop(id, None)
+        self._unchanged.pop(id, None)
+        self._leave(id)
+        self._outdated = True
+
+    def _leave(self, id: str) -> None:
+        if self._preferred == id:
+            self._preferred = None
+        for buffer in self._buffers:
+            if buffer.citizen == id:
+                buffer.citizen = None
+
+    def _pause(self) -> None:
+        """Wait a little before the next call, longer each time until a citizen answers."""
+        self._not_before = time.monotonic() + self._pauses.next_s()
+
+
+def _end(buffers: Sequence[EventBuffer], error: Exception) -> None:
+    """End the watches because of this error."""
+    for buffer in buffers:
+        buffer.end(error)

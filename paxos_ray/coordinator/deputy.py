@@ -1,0 +1,193 @@
+"""The deputy: a standby process that replaces a lost coordinator until Ray has restarted it.
+
+Starting a process takes a second, or several on a busy machine. The deputy is already running, but
+idle until a client calls it. Clients have a line to it, but call it only if the coordinator does
+not answer. Then the deputy relays messages. It does not replace lost citizens: the coordinator does
+that later. The coordinator regularly tells it which citizens there are, because Ray's control
+service may be down when the deputy is needed.
+
+For the imports within functions, see `coordinator`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any
+
+import ray
+from ray.exceptions import ActorDiedError, RayError
+
+from paxos_ray.released_names import keep_names
+from paxos_ray.transport.node_check import Port, cut_off, measure
+from paxos_ray.transport.ray_calls import named
+from paxos_ray.transport.rpc import SignedHandle, signed_methods
+from paxos_ray.wire.errors import NotAdmitted
+from paxos_ray.wire.reports import DeputyReport, LineAddress
+from paxos_ray.wire.settings import DEPUTY, STAYS_S, SWEEP_S, Settings, TargetSize
+from paxos_ray.wire.signing import OPEN, Credentials
+
+if TYPE_CHECKING:
+    from paxos_ray.coordinator.membership.placement import Nodes
+    from paxos_ray.coordinator.relay import Relay
+    from paxos_ray.coordinator.relaying.leader_queue import Outcome
+    from paxos_ray.coordinator.relaying.router import Engine
+
+INFORM_S = 5.0
+"""How often the coordinator tells it the citizens when nothing changes: it may have restarted."""
+
+
+LONGEST_S = 0.04
+"""See `AnswerTimes`. Clients call the deputy when the coordinator is silent. Then the leader, which
+is usually on the same node, may be lost, too, and must be suspected soon."""
+
+
+class Standby:
+    """The methods of the actor, see `StandbyActor`."""
+
+    def __init__(
+        self, island: str, republic: str, settings: Settings, credentials: Credentials = OPEN
+    ) -> None:
+        from paxos_ray.coordinator.relay import Relay
+        from paxos_ray.coordinator.relaying.failure_detector import settle
+        from paxos_ray.coordinator.relaying.router import Engine
+
+        self._credentials, self._settings, self._settle = credentials, settings, settle
+        arguments = (island, settings, republic, credentials, LONGEST_S)
+        self._new_relay: Callable[[], Relay] = lambda: Relay(Engine(*arguments), TargetSize(0, 0))
+        self._relay: Relay | None = None
+        self._citizens: dict[str, Any] = {}  # those that this process has called successfully
+        self._greeted: set[str] = set()  # those that have not answered their first call yet
+        self._ports: dict[str, Port] = {}  # at which the nodes of citizens can be checked
+        self._line: LineAddress | None = None
+
+    async def know(self, citizens: tuple[tuple[str, Any], ...]) -> str:
+        """Note the citizens of the island: the id and the actor of each. Returns the id of this
+        node."""
+        ids = dict(citizens)
+        self._citizens = {id: handle for id, handle in self._citizens.items() if id in ids}
+        self._ports = {id: port for id, port in self._ports.items() if id in ids}
+        known = self._citizens.keys() | self._greeted
+        new = [(id, handle) for id, handle in citizens if id not in known]
+        self._greeted.update(id for id, _ in new)
+        await asyncio.gather(*(self._greet(id, handle) for id, handle in new))
+        return str(ray.get_runtime_context().get_node_id())
+
+    async def _greet(self, id: str, handle: Any) -> None:
+        # The first call to an actor needs Ray's control service, to find the actor. So it is made
+        # now, and not when the deputy is needed.
+        try:
+            await self._settle(handle.probe.remote())
+        finally:
+            self._greeted.discard(id)
+        self._citizens[id] = handle
+        with contextlib.suppress(RayError, NotAdmitted):
+            door = (await SignedHandle(handle, self._credentials).introduce.remote()).door
+            if door is not None and (port := await measure(door)) is not None:
+                self._ports[id] = port
+
+    async def known(self) -> DeputyReport:
+        """What clients need to know in advance. Does not start relaying."""
+        return DeputyReport(tuple(self._citizens), self._line)
+
+    async def open(self) -> bytes:
+        """See `Relay.open`."""
+        return await self._awake().open()
+
+    async def write(self, body: bytes) -> bytes:
+        """See `Relay.write`."""
+        return await self._awake().write(body)
+
+    async def read(self, queries: bytes) -> bytes:
+        """See `Relay.read`."""
+        return await self._awake().read(queries)
+
+    async def alive(self) -> int:
+        """See `Relay.alive`."""
+        return await self._awake().alive()
+
+    async def leave(self) -> None:
+        """See `Relay.leave`. Does nothing if the deputy is not relaying. It must not begin to: it
+        would take a pulse of the leader, which would then wait for the replies in vain."""
+        if self._relay is not None:
+            self._relay.leave()
+
+    def _submit(self, kind: str, matter: bytes, outcome: Outcome) -> None:
+        """See `Engine.submit`."""
+        self._awake().engine.submit(kind, matter, outcome)
+
+    def _awake(self) -> Relay:
+        if self._relay is None:
+            self._relay = self._new_relay()
+            self._relay.engine.spawn(self._run(self._relay))
+        return self._relay
+
+    async def _check_nodes(self, engine: Engine) -> None:
+        """Suspect the citizens whose nodes are cut off: the coordinator may have been on one."""
+        ports = dict(self._ports)
+        silent = await cut_off(list(ports.values()))
+        for member in list(engine.members.values()):
+            if member.able and member.introduction is None and ports.get(member.id) in silent:
+                probe = asyncio.ensure_future(self._settle(member.handle.probe.remote()))
+                engine.death_notices.suspect(member, probe)
+
+    async def _run(self, relay: Relay) -> None:
+        relay.engine.spawn(self._check_nodes(relay.engine))
+        await relay.begin(tuple(self._citizens.items()))
+        asking = relay.engine.queue
+        while asking.calls or relay.engine.times.since(asking.asked_at) < STAYS_S:
+            await asyncio.sleep(SWEEP_S)
+            relay.sweep()
+        self._relay = None
+        relay.engine.close()
+
+
+@signed_methods
+class StandbyActor(Standby):
+    """The Ray actor: a `Standby` that checks the signature of each call, and accepts lines."""
+
+    async def __init__(self, *arguments: Any) -> None:  # type: ignore[misc]  # Ray awaits it
+        from paxos_ray.coordinator.relaying.lines import accept_lines
+
+        super().__init__(*arguments)
+        self._line = await accept_lines(self._submit, self._settings, self._credentials)
+
+
+async def inform(engine: Engine, deputy: SignedHandle, sites: Nodes) -> bool:
+    """Tell the deputy which citizens there are, after each change and regularly.
+
+    A deputy on the node of this process would be lost together with it. So if there is another
+    node, it is ended. Returns True when it has ended, and another is to be appointed."""
+    heard = -1
+    while True:
+        alive = [m for m in engine.members.values() if not (m.dead or m.stopped)]
+        try:
+            async with asyncio.timeout(INFORM_S):
+                node = await deputy.know.remote(tuple((m.id, m.handle) for m in alive))
+                # Deputies of earlier releases do not say where they are.
+                if node == sites.here and sites.relay_node([]) not in (None, node):
+                    await asyncio.to_thread(ray.kill, deputy.actor)
+        except ActorDiedError:
+            return True
+        except (RayError, NotAdmitted, TimeoutError):
+            pass  # it is told again
+        heard = await engine.changed.heard(heard, INFORM_S)
+
+
+def appoint(
+    island: str, republic: str, settings: Settings, node: str | None, credentials: Credentials
+) -> Any:
+    """The deputy of an island. If there is none, starts one, on `node` if possible. Raises
+    `ValueError` if the present one is just ending, and errors of Ray."""
+    from paxos_ray.coordinator.relay import start
+
+    try:
+        return start(
+            StandbyActor, DEPUTY, island, settings, node, island, republic, settings, credentials
+        )
+    except ValueError:
+        return named(DEPUTY, island)
+
+
+keep_names(__name__)

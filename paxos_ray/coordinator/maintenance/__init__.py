@@ -1,0 +1,1 @@
+"""The coordinator's background tasks, which no write waits for."""

@@ -1,0 +1,177 @@
+"""Metrics of an island, in Ray's own: Prometheus finds them where it finds Ray's.
+
+The coordinator asks the citizens regularly, as for `Island.status`. So only the coordinator does
+anything for them when it relays a write. After its restart, counters begin at 0 again.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import os
+from collections.abc import Awaitable, Callable, Iterable, Iterator
+from math import ceil
+from typing import NamedTuple
+
+from ray.util.metrics import Gauge
+
+from paxos_ray.coordinator.relaying.router import Engine
+from paxos_ray.wire import messages
+from paxos_ray.wire.reports import Divergence, IslandReport
+
+log = logging.getLogger("paxos_ray")
+
+VARIABLE = "PAXOS_RAY_METRICS"
+"""There are no metrics if this variable is 0 in the environment of the nodes."""
+
+PERIOD_S = 5.0
+LIMIT_S = 2.0
+"""How long to wait for the report of a citizen."""
+
+PREFIX = "paxos_ray_"
+
+
+class Metric(NamedTuple):
+    """A metric: the names of its tags beside `island`, and its meaning."""
+
+    tags: tuple[str, ...]
+    meaning: str
+
+
+METRICS = {
+    "shaped": Metric((), "1 if the island has its target size, and all its voters answer"),
+    "citizens": Metric((), "citizens that answer"),
+    "voters": Metric((), "citizens with a vote"),
+    "voters_missing": Metric((), "voters that do not answer; writes wait if half are"),
+    "leader_changes_total": Metric((), "changes of the leader"),
+    "writes_total": Metric((), "log entries of clients that have an answer"),
+    "write_seconds": Metric(
+        ("quantile",), "time from the arrival of a write at the coordinator to its answer"
+    ),
+    "reads_total": Metric(("by",), "groups of reads answered by the leader, reads by any citizen"),
+    "calls_waiting": Metric((), "calls of clients without an answer"),
+    "calls_refused_total": Metric((), "calls that were refused because too many had no answer"),
+    "sessions": Metric((), "open sessions of clients"),
+    "queue_bytes": Metric((), "proposals that wait at the leader"),
+    "log_bytes": Metric(("citizen",), "memory that the log takes"),
+    "lag_entries": Metric(("citizen",), "committed entries that are not applied yet"),
+    "storage_bytes": Metric(("citizen",), "size of the citizen's file"),
+    "storage_lag_entries": Metric(("citizen",), "entries that are not in the file yet"),
+    "storage_writes_total": Metric(("citizen",), "transactions written to the file"),
+    "method_stuck_seconds": Metric((), "for how long a method has not returned; 0 below 5 s"),
+    "divergences_total": Metric((), "differences between replicas that comparisons have found"),
+    "archive_lag_seconds": Metric((), "how far the archive is behind"),
+}
+"""All metrics by name, without `PREFIX`."""
+
+Sample = tuple[str, tuple[str, ...], float]
+"""The name of a metric, the values of its tags, and its value."""
+
+
+class Exporter:
+    """Exports the samples of one island.
+
+    Counters are exported as gauges, too: a counter of Ray appears only with its first event, which
+    Prometheus then cannot see as an increase."""
+
+    def __init__(self, island: str) -> None:
+        self._island = island
+        self._metrics: dict[str, Gauge] = {}
+        self._last: set[tuple[str, tuple[str, ...]]] = set()
+
+    def export(self, samples: Iterable[Sample]) -> None:
+        """Export these samples. What is not among them any more, as a citizen has left, is 0."""
+        present = {(name, tags): value for name, tags, value in samples}
+        for name, tags in sorted(self._last - set(present)):
+            self._set(name, tags, 0.0)
+        for (name, tags), value in present.items():
+            self._set(name, tags, value)
+        self._last = set(present)
+
+    def _set(self, name: str, tags: tuple[str, ...], value: float) -> None:
+        about = METRICS[name]
+        if name not in self._metrics:
+            labels = ("island", *about.tags)
+            self._metrics[name] = Gauge(PREFIX + name, about.meaning, labels)
+        told = dict(zip(("island", *about.tags), (self._island, *tags), strict=True))
+        self._metrics[name].set(value, told)
+
+
+async def keep_metrics(engine: Engine, survey: Callable[[], Awaitable[IslandReport]]) -> None:
+    """Run for ever: export the metrics regularly."""
+    if os.environ.get(VARIABLE) == "0":
+        return
+    exporter, totals = Exporter(engine.island), Totals()
+    while True:
+        await asyncio.sleep(PERIOD_S)
+        try:
+            report = await survey()
+            exporter.export(samples(report, engine, totals))
+        except Exception:
+            log.exception("island %s: its metrics could not be exported", engine.island)
+
+
+class Totals:
+    """What has to be added up, as the citizens change."""
+
+    def __init__(self) -> None:
+        self.leader_changes = 0
+        self.reads = 0
+        """Reads that citizens have answered without the leader."""
+        self.divergences = 0
+        self._divergences: tuple[Divergence, ...] = ()  # in the last report
+        self._leader: tuple[int, str] | None = None  # the latest government, and its leader
+        self._reads: dict[str, int] = {}
+
+    def add(self, report: IslandReport) -> None:
+        """Add what has happened since the last report."""
+        for reign in report.reigns:
+            if self._leader is None or reign[0] > self._leader[0]:
+                self.leader_changes += self._leader is not None and reign[1] != self._leader[1]
+                self._leader = reign
+        self.divergences += len(set(report.divergences) - set(self._divergences))
+        self._divergences = report.divergences
+        for each in report.portraits:
+            count = each.reads or 0
+            self.reads += max(0, count - self._reads.get(each.id, 0))
+            self._reads[each.id] = count
+
+
+def samples(report: IslandReport, engine: Engine, totals: Totals) -> Iterator[Sample]:
+    """The present value of each metric that the island has."""
+    totals.add(report)
+    government, queue = report.progress.government, engine.queue
+    reports = {each.id: each for each in report.portraits}
+    leader = None if government is None else reports.get(government.leader)
+    yield "shaped", (), float(report.progress.shaped)
+    yield "citizens", (), len(reports)
+    if government is not None:
+        voters = government.parliament
+        yield "voters", (), len(voters)
+        yield "voters_missing", (), sum(id not in reports for id in voters)
+    yield "leader_changes_total", (), totals.leader_changes
+    yield "writes_total", (), queue.answered[messages.WRITE]
+    yield "reads_total", ("leader",), queue.answered[messages.READ]
+    yield "reads_total", ("citizen",), totals.reads
+    times = sorted(queue.write_s)
+    queue.write_s.clear()
+    for quantile in (0.5, 0.99):
+        if times:
+            yield "write_seconds", (str(quantile),), times[ceil(quantile * len(times)) - 1]
+    yield "calls_waiting", (), report.calls
+    yield "calls_refused_total", (), report.refused
+    yield "method_stuck_seconds", (), max((e.stuck_s or 0 for e in reports.values()), default=0)
+    yield "divergences_total", (), totals.divergences
+    if leader is not None:
+        yield "sessions", (), leader.sessions or 0
+        yield "queue_bytes", (), leader.queue_weight
+    for id, each in reports.items():
+        yield "log_bytes", (id,), each.log_weight
+        if leader is not None:
+            yield "lag_entries", (id,), each.applied.entries_to(leader.top)
+        if each.storage_file is not None:
+            yield "storage_bytes", (id,), each.storage_bytes or 0
+            yield "storage_lag_entries", (id,), each.storage_lag or 0
+            yield "storage_writes_total", (id,), each.storage_writes or 0
+        if each.archive_lag_s is not None:
+            yield "archive_lag_seconds", (), each.archive_lag_s

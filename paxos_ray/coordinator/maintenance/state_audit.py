@@ -1,0 +1,149 @@
+"""Audits: compares the states of the citizens, which must be equal.
+
+Regularly, if anything was written, the coordinator writes an entry that asks each citizen for
+digests of its state at that entry. The digest that more than half of them have wins. Without such a
+majority the leader's wins, because callers got its answers. A citizen with another digest has
+diverged, because a method of an object was not deterministic. It is killed, and replaced from a
+winning copy.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+from collections import Counter
+from collections.abc import Mapping, Set
+
+import ray
+from ray.exceptions import RayError
+
+from paxos_ray.coordinator.relaying.members import Lost, Member
+from paxos_ray.coordinator.relaying.router import Engine
+from paxos_ray.core.government import Government
+from paxos_ray.core.position import Position
+from paxos_ray.machines import FIRST, encode_pass
+from paxos_ray.wire import messages
+from paxos_ray.wire.codec import unseal
+from paxos_ray.wire.reports import Digests, Divergence
+
+log = logging.getLogger("paxos_ray")
+
+SHARE = 50
+"""The pause before the next audit is at least this many times as long as the last audit took."""
+
+_LIMIT_S = 300.0
+_LOOK_S = 0.1
+_KEPT = 16
+_CHECKPOINTS_ON_REQUEST = 8  # citizens that know this feature level have `checkpoint_objects`
+
+
+def compare(
+    position: Position, said: Mapping[str, Mapping[str, str]], leader: str
+) -> list[Divergence]:
+    """The differences between the digests of these citizens. `said` has the digests of each
+    citizen, by part of its state."""
+    found = []
+    for part in sorted({part for parts in said.values() for part in parts}):
+        told = {id: parts.get(part, "") for id, parts in sorted(said.items())}
+        ((most, count), *others) = Counter(told.values()).most_common()
+        if not others:
+            continue
+        winner = most if 2 * count > len(told) else told.get(leader)
+        wrong = tuple(id for id, digest in told.items() if digest != winner)
+        found.append(Divergence(position, part, wrong, decided=winner is not None))
+    return found
+
+
+def next_to_replace(diverged: Set[str], answering: Set[str], government: Government) -> str | None:
+    """One of the `diverged` citizens without which the `answering` voters are still a majority;
+    None if there is none. The leader comes last: its copy of another object may have won."""
+    voters = set(government.parliament)
+    for id in sorted(diverged, key=lambda id: (id == government.leader, id)):
+        if 2 * len((voters & answering) - {id}) > len(voters):
+            return id
+    return None
+
+
+class StateAudit:
+    """Runs the audits of one island, every `every_s` seconds. `found` has the latest
+    differences."""
+
+    def __init__(self, engine: Engine, every_s: float) -> None:
+        self.found: list[Divergence] = []
+        self._engine = engine
+        self._every_s = every_s
+        self._last: Position | None = None
+
+    async def keep(self) -> None:
+        """Run audits for ever. Returns at once if `every_s` is 0."""
+        pause_s = self._every_s
+        while self._every_s > 0:
+            await asyncio.sleep(pause_s)
+            took_s = 0.0
+            try:
+                leader = self._engine.leader
+                if leader is not None and leader.told not in (None, self._last):
+                    took_s = await self._look()
+            except Exception:
+                log.exception("island %s: an audit failed", self._engine.island)
+            pause_s = max(self._every_s, SHARE * took_s)
+
+    async def _look(self) -> float:
+        """Run one audit. Returns how many seconds of CPU time the slowest citizen needed."""
+        engine = self._engine
+        body = encode_pass(audit=True)
+        answer: messages.Answer = unseal(await engine.ask(messages.WRITE, body))
+        position = self._last = answer.position
+        leader = "" if engine.government is None else engine.government.leader
+        members = [member for member in engine.members.values() if member.able and member.listed]
+        made = await asyncio.gather(*(self._digests(member, position) for member in members))
+        said = {m.id: digests for m, digests in zip(members, made, strict=True) if digests}
+        found = compare(position, {id: each.parts for id, each in said.items()}, leader)
+        for divergence in found:
+            log.error("island %s: %s", engine.island, divergence)
+            self.found[:] = [*self.found, divergence][-_KEPT:]
+        await self._repair([member for member in members if member.id in said], found)
+        return max((each.took_s for each in said.values()), default=0.0)
+
+    async def _repair(self, compared: list[Member], found: list[Divergence]) -> None:
+        """Replace one of the citizens whose copy has lost, so that the others can continue."""
+        engine = self._engine
+        diverged = {id for each in found if each.decided for id in each.citizens}
+        for member in compared:
+            member.diverged = member.id in diverged
+        if not diverged:
+            return
+        names = tuple(each.object for each in found)
+        for member in compared:
+            level = FIRST if member.introduction is None else member.introduction.level
+            if not member.diverged and level >= _CHECKPOINTS_ON_REQUEST:
+                asked = member.citizen.checkpoint_objects.remote(names)
+                await engine.citizens.attempt(member, asked)
+        answering = {member.id for member in compared if member.able}
+        if engine.government is not None:
+            id = next_to_replace(diverged & answering, answering, engine.government)
+            await self._stop(None if id is None else engine.members.get(id))
+
+    async def _digests(self, member: Member, position: Position) -> Digests | None:
+        """The digests of a citizen; None if it is gone, or has installed a later state."""
+        loop = asyncio.get_running_loop()
+        deadline = loop.time() + _LIMIT_S
+        while loop.time() < deadline:
+            try:
+                asked = member.citizen.audited.remote(position)
+                digests: Digests | None = await self._engine.citizens.call(member, asked)
+            except Lost:
+                return None
+            if digests is not None:
+                return digests if digests.parts else None
+            await asyncio.sleep(_LOOK_S)
+        return None
+
+    async def _stop(self, member: Member | None) -> None:
+        """Kill a citizen, and let the engine notice it at once."""
+        if member is None:
+            return
+        await asyncio.to_thread(ray.kill, member.handle)
+        with contextlib.suppress(Lost, RayError):
+            await self._engine.citizens.call(member, member.citizen.introduce.remote())

@@ -1,0 +1,138 @@
+"""Carries out `Autoscale`: measures the rate of reads, and sets the target size of the island."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import math
+from collections import deque
+from collections.abc import Mapping
+
+from paxos_ray.coordinator.membership.membership import Membership
+from paxos_ray.coordinator.relaying.router import Engine
+from paxos_ray.wire.settings import Autoscale
+
+log = logging.getLogger("paxos_ray")
+
+LOOK_S = 2.0
+"""How often the reads are counted, in seconds. With a short window, it is four times within it."""
+
+SLACK = 0.7
+"""After shrinking, each citizen answers at most this share of `reads_per_citizen`. So the island
+does not grow again at once."""
+
+MOST_GROWTH = 2
+"""In one step, an island grows at most by this factor."""
+
+
+class Autoscaler:
+    """Scales one island. The rules are part of the target size, which the citizens store. The
+    measured rate is lost when the coordinator restarts."""
+
+    def __init__(self, engine: Engine, population: Membership) -> None:
+        self.reads_per_s: float | None = None  # None without rules
+        self._engine = engine
+        self._population = population
+        self._decisions: ScalingRules | None = None
+        self._meter = Meter()
+
+    async def keep(self) -> None:
+        """Run for ever: measure and scale while there are rules, and otherwise wait for them."""
+        engine, heard = self._engine, -1
+        while True:
+            rules = self._population.target.autoscale
+            if rules is None:
+                self._decisions = self.reads_per_s = None
+                heard = await engine.changed.heard(heard, LOOK_S)
+                continue
+            try:
+                await self._look(rules)
+            except Exception:
+                log.exception("island %s: scaling failed", engine.island)
+            await asyncio.sleep(min(LOOK_S, rules.window_s / 4))
+
+    async def _look(self, rules: Autoscale) -> None:
+        population, now = self._population, asyncio.get_running_loop().time()
+        if self._decisions is None or self._decisions.autoscale != rules:
+            self._decisions, self._meter = ScalingRules(rules, now), Meter()
+        members = [m for m in self._engine.members.values() if m.able and m.listed]
+        asked = [self._engine.citizens.attempt(m, m.citizen.answered.remote()) for m in members]
+        counts = await asyncio.gather(*asked)
+        answered = {m.id: n for m, n in zip(members, counts, strict=True) if n is not None}
+        now = asyncio.get_running_loop().time()
+        self.reads_per_s = rate = self._meter.take(now, answered, rules.window_s)
+        target, government = population.target, self._engine.government
+        if target.autoscale != rules or government is None or not population.shaped:
+            self._decisions.unsettled(now)
+            return
+        citizens = self._decisions.decide(now, rate, target.citizens, len(government.parliament))
+        if citizens is not None:
+            told = (self._engine.island, target.citizens, citizens, rate)
+            log.info("island %s: from %d to %d citizens, for %.0f reads a second", *told)
+            await population.want(target.next(citizens, rules))
+
+
+class Meter:
+    """Computes the rate of reads from the counts that the citizens report."""
+
+    def __init__(self) -> None:
+        self._samples: deque[tuple[float, int]] = deque()  # (time, reads since the first sample)
+        self._last: dict[str, int] = {}
+        self._total = 0
+
+    def take(self, now_s: float, answered: Mapping[str, int], window_s: float) -> float:
+        """The reads per second of all citizens together, over the last `window_s` seconds.
+
+        `answered` is how many reads each citizen has answered since its start. For a new citizen,
+        only reads from now on count."""
+        for id, count in answered.items():
+            self._total += max(0, count - self._last.get(id, count))
+        self._last = dict(answered)
+        samples = self._samples
+        samples.append((now_s, self._total))
+        while len(samples) > 2 and samples[1][0] <= now_s - window_s:
+            samples.popleft()
+        (then_s, before), (last_s, total) = samples[0], samples[-1]
+        return (total - before) / (last_s - then_s) if last_s > then_s else 0.0
+
+
+class ScalingRules:
+    """Decides how many citizens an island should have. It is asked at regular intervals, from
+    `now_s` on."""
+
+    def __init__(self, autoscale: Autoscale, now_s: float) -> None:
+        self.autoscale = autoscale
+        self._settled_s = now_s  # since when the island has had its present size
+        # How many citizens were needed within the last `calm_s`, and when; the highest first.
+        self._needs: deque[tuple[int, float]] = deque()
+
+    def unsettled(self, now_s: float) -> None:
+        """The island is changing its size. The rates that were measured before do not count."""
+        self._settled_s = now_s
+        self._needs.clear()
+
+    def decide(self, now_s: float, rate: float, citizens: int, parliament: int) -> int | None:
+        """The number of citizens that the island should have; None if that is the present number.
+
+        `rate` is in reads per second. `citizens` is the present number of citizens, and
+        `parliament` how many of them vote."""
+        rules = self.autoscale
+        lowest = max(rules.minimum, parliament)
+        least = math.ceil(rate / (SLACK * rules.reads_per_citizen))
+        while self._needs and self._needs[-1][0] <= least:
+            self._needs.pop()
+        self._needs.append((least, now_s))
+        while self._needs[0][1] < now_s - rules.calm_s:
+            self._needs.popleft()
+        quiet_s = now_s - self._settled_s
+        wanted = citizens
+        if rate > rules.reads_per_citizen * citizens:
+            if quiet_s >= rules.window_s:
+                full = math.ceil(rate / rules.reads_per_citizen)
+                wanted = max(citizens, min(full, MOST_GROWTH * citizens, rules.maximum))
+        elif quiet_s >= rules.calm_s:
+            wanted = min(citizens, max(self._needs[0][0], lowest))
+        if wanted == citizens:
+            return None
+        self.unsettled(now_s)
+        return wanted

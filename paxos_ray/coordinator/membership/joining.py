@@ -1,0 +1,233 @@
+"""Adds citizens to an island: launches the actor, adds it to the government, and waits until it has
+installed the state."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import uuid
+from collections.abc import Callable, Coroutine
+from typing import Any
+
+from ray.exceptions import RayError
+
+from paxos_ray.coordinator.membership import placement
+from paxos_ray.coordinator.membership.placement import Nodes
+from paxos_ray.coordinator.relaying.members import Member, launch
+from paxos_ray.coordinator.relaying.router import Engine
+from paxos_ray.core.government import Citizen
+from paxos_ray.transport.rpc import refusal
+from paxos_ray.wire import messages
+from paxos_ray.wire.errors import NotAdmitted, line_of
+from paxos_ray.wire.reports import Identity, InstallProgress, Introduction
+from paxos_ray.wire.settings import TargetSize
+
+log = logging.getLogger("paxos_ray")
+
+FOUNDER = "founder"
+"""The id of an island's first citizen."""
+
+LAUNCH_LIMIT_S = 60.0
+"""If a process has not started after this time, the status shows it."""
+
+LAUNCH_LIMITS = 3
+"""After this many times `LAUNCH_LIMIT_S`, the launch is given up. A busy machine may be slow."""
+
+LOADS = 5
+"""A citizen that has failed this often to install the state is replaced."""
+
+_STARTING = "is being launched"
+_WAITS = "waits to be added to the government"
+_LOADS = "installs the state"
+_COPIED = "waits for a snapshot of the state"
+_LOOK_S = 0.5
+_AFTER_FAILURE_S = 1.0
+
+
+class Joining:
+    """The joining citizens of one island, and recent errors. `target` returns the latest target
+    size, which each citizen is told."""
+
+    def __init__(self, engine: Engine, target: Callable[[], TargetSize], sites: Nodes) -> None:
+        self.coming: dict[str, str] = {}  # id -> its progress
+        self.troubles: list[str] = []  # the latest errors
+        self.quiet_until = 0.0  # no citizen is launched before this time
+        self._engine = engine
+        self._target = target
+        self._sites = sites
+
+    @property
+    def starting(self) -> int:
+        """How many joining citizens have no process yet."""
+        return sum(state == _STARTING for state in self.coming.values())
+
+    @property
+    def founding(self) -> bool:
+        """Whether the process of a new island's first citizen is starting."""
+        return FOUNDER in self.coming and FOUNDER in self._engine.members
+
+    def found(self) -> None:
+        """Start the first citizen of a new island. Another call does nothing."""
+        if FOUNDER not in self.coming:
+            self._accompany(FOUNDER, _STARTING, self._found())
+
+    async def launch(self, node: str | None) -> bool:
+        """Launch a citizen, on `node` if possible, and add it to the island in the background.
+        Returns False if Ray refuses to launch it; `troubles` then has the reason."""
+        id = uuid.uuid4().hex[:8]
+        self.coming[id] = _STARTING
+        identity = Identity(id, self._engine.republic, uuid.uuid4().hex, founder=False)
+        member = await self._start(identity, node)
+        if member is None:
+            del self.coming[id]
+            return False
+        self._accompany(id, _STARTING, self._welcome(member))
+        return True
+
+    def welcome(self, member: Member) -> None:
+        """Add an actor that was launched earlier, but is not in the government yet."""
+        self._accompany(member.id, _WAITS, self._welcome(member))
+
+    def see_load(self, member: Member) -> None:
+        """Watch a citizen that is in the government, but has not installed the state yet."""
+        self._accompany(member.id, _LOADS, self._await_state(member))
+
+    def trouble(self, what: str) -> None:
+        """Note an error. No citizen is launched for a moment after it."""
+        log.warning("island %s: %s", self._engine.island, what)
+        self.troubles[:] = [*self.troubles, what][-3:]
+        self.quiet_until = asyncio.get_running_loop().time() + _AFTER_FAILURE_S
+
+    # -- inside -------------------------------------------------------------------------------
+
+    def _accompany(self, id: str, state: str, work: Coroutine[Any, Any, None]) -> None:
+        """Run `work` in the background. Meanwhile the citizen `id` is among those that join."""
+
+        def has_come(_: object) -> None:
+            self.coming.pop(id, None)
+            self._engine.changed.ring()
+
+        self.coming[id] = state
+        self._engine.spawn(work).add_done_callback(has_come)
+
+    async def _found(self) -> None:
+        republic = self._engine.republic
+        identity = Identity(FOUNDER, republic, republic, founder=True)
+        if not self._sites.nodes:
+            await self._sites.refresh()
+        member = await self._start(identity, self._sites.choose([]))
+        self._engine.changed.ring()  # the processes of the others can start, too
+        if member is not None and await self._await_launch(member) is not None:
+            self._engine.schedule(member, 0.0)
+
+    async def _start(self, identity: Identity, node: str | None) -> Member | None:
+        """Launch the actor of a citizen, in a thread, since Ray may take long to accept it. Returns
+        None if Ray does not; `troubles` then has the reason."""
+        engine, id = self._engine, identity.id
+        strategy = placement.strategy(node)
+        arguments = (engine.island, identity, engine.settings, self._target(), strategy, None)
+        try:
+            member = await asyncio.to_thread(launch, *arguments, engine.credentials)
+        except (RayError, ValueError, OSError, RuntimeError) as error:
+            engine.discovery.look_for(id)  # Ray may have launched it in spite of the error
+            self.trouble(f"{id} could not be launched: {error}{self._advice()}")
+            return None
+        member.node = node or ""
+        engine.members[id] = member
+        return member
+
+    async def _welcome(self, member: Member) -> None:
+        """Wait for the actor, add it to the government, and wait until it has installed the
+        state."""
+        engine, id = self._engine, member.id
+        try:
+            introduction = await self._await_launch(member)
+            if introduction is None:
+                return
+            if introduction.level < engine.level:
+                self.trouble(
+                    f"{id} runs an older paxos_ray than the island needs: install the newer one on "
+                    f"node {introduction.node}"
+                )
+                await engine.stop(member)
+                return
+            self.coming[id] = _WAITS
+            engine.changed.ring()
+            if introduction.target < self._target():
+                await engine.citizens.attempt(
+                    member, member.citizen.introduce.remote(self._target())
+                )
+            address = "" if introduction.door is None else introduction.door[0]
+            properties = {"node": introduction.node, "pid": introduction.pid, "address": address}
+            citizen = Citizen(id=id, properties=properties, cookie=introduction.identity.cookie)
+            embarked = asyncio.ensure_future(engine.ask(messages.EMBARK, citizen))
+            embarked.add_done_callback(lambda _: engine.changed.ring())
+            heard = engine.changed.rung
+            while not embarked.done():  # stop waiting if the new citizen dies
+                heard = await engine.changed.heard(heard, _LOOK_S)
+                if member.dead:
+                    embarked.cancel()
+                    return
+            embarked.result()
+            await self._await_state(member)
+        except ValueError as refused:
+            self.trouble(f"{id} was refused: {refused}")
+            await engine.stop(member)
+
+    async def _await_state(self, member: Member) -> None:
+        """Wait until the citizen has installed the state, without a time limit. It is stopped if it
+        fails `LOADS` times."""
+        engine, id = self._engine, member.id
+        self.coming[id] = _LOADS
+        engine.changed.ring()
+        heard = engine.changed.rung
+        while not member.dead and engine.lacks_state(member):
+            heard = await engine.changed.heard(heard, _LOOK_S)
+            stage = await self._stage(member)
+            if stage.failures >= LOADS:
+                self.trouble(f"{id} could not install the state: {stage.why}")
+                await engine.stop(member)
+                return
+            if stage.doing:
+                self.coming[id] = stage.doing
+            elif member.copied is not None:
+                ready = f": {member.copied / 1e6:.0f} MB" if member.copied else ""
+                self.coming[id] = _COPIED + ready
+        self.troubles.clear()
+
+    async def _stage(self, member: Member) -> InstallProgress:
+        """The progress of the installation; empty for older releases and for busy citizens."""
+        stage = None
+        if member.in_pieces and member.able:
+            stage = await self._engine.citizens.attempt(member, member.citizen.loading.remote())
+        return InstallProgress("", 0, "") if stage is None else stage
+
+    async def _await_launch(self, member: Member) -> Introduction | None:
+        """What the citizen says once its process has started. If it does not start, it is stopped,
+        and None is returned; `troubles` then has the reason."""
+        id = member.id
+        asked = asyncio.ensure_future(member.citizen.introduce.remote(self._target()))
+        for times in range(1, LAUNCH_LIMITS + 1):
+            if (await asyncio.wait((asked,), timeout=LAUNCH_LIMIT_S))[0]:
+                break
+            late_s = times * LAUNCH_LIMIT_S
+            self.trouble(f"{id} has not been started for {late_s:g} s{self._advice()}")
+        try:
+            if asked.done():
+                introduction: Introduction = asked.result()
+                self._engine.introduced(member, introduction)
+                return introduction
+            asked.cancel()
+        except (RayError, NotAdmitted) as error:
+            why = refusal(error) or line_of(error, -1)
+            self.trouble(f"{id} could not be started: {why}{self._advice()}")
+        await self._engine.stop(member)
+        return None
+
+    def _advice(self) -> str:
+        cpus = self._engine.settings.num_cpus
+        needs = f"{cpus:g} free CPUs and memory" if cpus else "free memory"
+        return (
+            f"; each citizen needs {needs}, and `ray status` shows what is free: add nodes, end "
+            "other work, or scale to fewer citizens"
+        )

@@ -1,0 +1,359 @@
+"""Keeps an island at its target size: launches new citizens, and removes surplus ones.
+
+The size is the number of citizens in the leader's government, without those that are dead according
+to Ray. Each new citizen gets an id that was never used before. An actor is stopped only after the
+removal of its citizen is committed.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import math
+from collections.abc import Callable, Iterable
+
+from paxos_ray.citizen.recovery import precedes
+from paxos_ray.citizen.snapshots.sender import KEPT
+from paxos_ray.coordinator.membership import placement
+from paxos_ray.coordinator.membership.joining import Joining
+from paxos_ray.coordinator.membership.placement import Nodes, Pace
+from paxos_ray.coordinator.membership.stored_files import start_again, survey
+from paxos_ray.coordinator.relaying.members import Member
+from paxos_ray.coordinator.relaying.quorum import missing_voters
+from paxos_ray.coordinator.relaying.router import Engine
+from paxos_ray.core.government import Government
+from paxos_ray.storage.inventory import plan
+from paxos_ray.transport.worker_process import was_restarted
+from paxos_ray.wire import messages
+from paxos_ray.wire.codec import seal
+from paxos_ray.wire.reports import Introduction
+from paxos_ray.wire.settings import TargetSize
+
+log = logging.getLogger("paxos_ray")
+
+_LOOK_S = 0.5
+_AFTER_DEATH_S = 1.0
+_STARTS = KEPT  # launches at the same time: Ray starts few processes at a time, and each can expire
+_SPARE = 4  # this many lost citizens are replaced at once
+_SEEK_SOON_S = 0.5  # between the first two searches for the files of a stored island
+_SEEK_S = 5.0  # the longest time between two of them: each starts a task on every node
+_INTERVAL_S = 5.0  # after that, one citizen is launched per interval
+
+
+class Membership:
+    """Decides which citizens join and leave one island."""
+
+    def __init__(self, engine: Engine, target: TargetSize) -> None:
+        self.target = target
+        self._engine = engine
+        self._going: dict[str, str] = {}  # id -> why it leaves
+        self._renewed: dict[str, None] = {}  # the citizens to replace, one after the other
+        self._moving: str | None = None  # it leaves when another citizen has joined in its place
+        self._alive: list[str] = []
+        clock = asyncio.get_running_loop().time
+        self.sites = Nodes(engine.island, engine.settings.num_cpus, clock)
+        self.joining = Joining(engine, lambda: self.target, self.sites)
+        self._granted_for = TargetSize(-1, 0)  # the target for which `_pace` was last refilled
+        self._pace = Pace(_INTERVAL_S, clock)
+        self.can_spare: Callable[[bool], bool] = lambda others: True
+        """Whether a citizen that is alive may leave now, given whether `others` are leaving."""
+        self._lacked_at = -math.inf  # when a majority was last missing
+        self._seek_at = clock()  # when files are sought again, if too few citizens are left
+        self._seek_s = _SEEK_SOON_S
+
+    # -- the target ---------------------------------------------------------------------------
+
+    async def want(self, target: TargetSize) -> None:
+        """Set the target size. All citizens that can be reached store it, in case this process is
+        lost."""
+        self.target = max(self.target, target)
+        members = [m for m in self._engine.members.values() if m.able and m.introduction]
+        await asyncio.gather(*(self.introduce(member) for member in members))
+        self._engine.changed.ring()
+
+    async def introduce(self, member: Member) -> Introduction | None:
+        """Tell a citizen the target size, and return what it says about itself; None if it does not
+        answer, or belongs to another cluster id."""
+        engine = self._engine
+        asked = member.citizen.introduce.remote(self.target)
+        introduction: Introduction | None = await engine.citizens.attempt(member, asked)
+        if introduction is None or engine.estranged(member, introduction.identity.republic):
+            return None
+        engine.introduced(member, introduction)
+        return introduction
+
+    def renew(self, ids: Iterable[str]) -> None:
+        """Replace these citizens, one at a time, the leader last. Each leaves after a new one has
+        joined."""
+        asked = [*self._renewed, *ids]
+        government = self._engine.government
+        if government is not None:  # forget those that have left
+            asked = [id for id in asked if id in government.citizens]
+        self._renewed = dict.fromkeys(asked)
+        self._engine.changed.ring()
+
+    @property
+    def shaped(self) -> bool:
+        """Whether the island has its target size, no voter is known to be silent, and no citizen is
+        joining, leaving or to be replaced. Users are told `confirmed_progress` instead."""
+        return self._is_whole() and not self._left_to_renew()
+
+    def _left_to_renew(self) -> list[str]:
+        """The citizens that are still to be replaced, in the order in which they leave."""
+        government = self._engine.government
+        if government is None or not self._renewed:
+            return []
+        return [id for id in reversed(_seniority(government)) if id in self._renewed]
+
+    def _is_whole(self) -> bool:
+        government = self._engine.government
+        if government is None or self.joining.coming or self._going:
+            return False
+        members = [self._engine.members.get(id) for id in government.citizens]
+        return (
+            all(member is not None and not member.dead for member in members)
+            and not missing_voters(government, self._engine.members)
+            and len(members) == self.target.citizens
+            and len(government.acclimated) == len(members)
+            and len(government.parliament) == self._engine.settings.seats(len(members))
+        )
+
+    def describe(self) -> list[str]:
+        """Lines for the status: which voters are silent, which citizens join or leave, what each
+        waits for, and errors."""
+        government = self._engine.government
+        missing = [] if government is None else missing_voters(government, self._engine.members)
+        silent = [f"{id} does not answer" for id in missing]
+        coming = [f"{id} {state}" for id, state in self.joining.coming.items()]
+        going = [f"{id} {state}" for id, state in self._going.items()]
+        ignored = self._engine.death_notices.refused.items()
+        refused = [f"{id} is ignored: {why}" for id, why in ignored]
+        troubles, left = self.joining.troubles, self._left_to_renew()
+        if left:
+            going.append(f"to be replaced, one at a time: {', '.join(left)}")
+        return [*silent, *coming, *going, *self._engine.queue.notes(), *refused, *troubles]
+
+    # -- reaching it --------------------------------------------------------------------------
+
+    async def keep(self) -> None:
+        """Run for ever: compare the island with its target after each change, and regularly."""
+        engine, heard = self._engine, -1
+        while True:
+            heard = await engine.changed.heard(heard, _LOOK_S)
+            try:
+                await self._look()
+            except Exception:
+                log.exception("island %s: adding or removing citizens failed", engine.island)
+
+    async def _look(self) -> None:
+        engine, joining = self._engine, self.joining
+        unknown = [m for m in engine.members.values() if m.able and self._is_unknown(m)]
+        await asyncio.gather(*(self.introduce(member) for member in unknown))
+        government = engine.government
+        if government is None:
+            await self._bring_back(None)
+            if joining.founding:  # the others join when it leads; their processes can start now
+                await self._launch(self.target.citizens - len(joining.coming))
+            return
+        self._sort_out(government)
+        now = asyncio.get_running_loop().time()
+        missing = missing_voters(government, engine.members)
+        has_majority = 2 * len(missing) < len(government.parliament)
+        if has_majority:
+            self._seek_s = _SEEK_SOON_S
+        else:
+            self._lacked_at = now
+            await self._bring_back(government)
+        alive = [id for id in _seniority(government) if id in engine.members]
+        alive = [id for id in alive if id not in self._going and self._is_alive(id)]
+        self._note_losses(alive, now)
+        arriving = [id for id in joining.coming if id not in government.citizens]
+        self._move(alive)
+        wanted = self.target.citizens + (self._moving is not None)
+        surplus = len(alive) + len(arriving) - wanted
+        if has_majority:  # else nobody can join
+            await self._launch(-surplus)
+        while surplus > 0 and alive and self.can_spare(bool(self._going)):
+            surplus -= 1
+            leaving = next((id for id in self.target.leaving if id in alive), None)
+            leaving = leaving or placement.surplus(self._homes(alive))
+            alive.remove(leaving)
+            self._leave(leaving, "is being removed")
+        if self.shaped:
+            self._end_predecessors()
+
+    async def _bring_back(self, government: Government | None) -> None:
+        """There is no majority, or nobody that knows the government. If the island is stored, start
+        the voters again whose processes have ended for good, where their files are. Ray may have
+        tried that elsewhere: after a restart of the whole cluster, nodes have new ids."""
+        engine, now = self._engine, asyncio.get_running_loop().time()
+        storage = engine.settings.storage
+        living = [member.id for member in engine.members.values() if not member.dead]
+        if storage is None or now < self._seek_at:
+            return
+        if government is None:
+            if living or not was_restarted():  # else the island is being launched
+                return
+        elif {*government.parliament} <= {*living}:
+            return
+        self._seek_at = now + self._seek_s
+        self._seek_s = min(_SEEK_S, 2 * self._seek_s)
+        _, files = await asyncio.to_thread(survey, storage, living=living)
+        if government is None:
+            found = plan(engine.island, files)
+            files = list(found.returning) if found is not None and found.enough else []
+        for file in files:
+            known = government is None or government.lists(file.id, file.cookie)
+            if known and not file.problem and file.id not in living:
+                log.warning("island %s: %s starts again from its file", engine.island, file.id)
+                arguments = engine.island, file, engine.settings, self.target, engine.credentials
+                engine.returned(await asyncio.to_thread(start_again, *arguments))
+
+    def _end_predecessors(self) -> None:
+        """Stop the retired citizens of the island from which this one was recovered."""
+        engine = self._engine
+        for member, republic in list(engine.foreign.values()):
+            del engine.foreign[member.id]
+            if precedes(republic, engine.republic):
+                engine.spawn(engine.stop(member))
+
+    def _note_losses(self, alive: list[str], now: float) -> None:
+        """Note the nodes of citizens that were lost since the last call, to avoid them for a
+        while."""
+        lost = [id for id in self._alive if id not in alive and id not in self._going]
+        if lost:  # an election comes first, before a new process takes the CPUs
+            joining = self.joining
+            joining.quiet_until = max(joining.quiet_until, now + _AFTER_DEATH_S)
+        for id in lost:
+            if id in self._engine.members:
+                self.sites.died(self._engine.members[id].node)
+        self._alive = list(alive)
+
+    def _granted(self, missing: int) -> int:
+        """How many of the `missing` citizens to launch now. All of them after a new target; fewer
+        if citizens are lost again and again, so that an unstable node does not cause endless
+        changes of government."""
+        if self._granted_for != self.target:
+            self._granted_for = self.target
+            self._pace.refill(self.target.citizens + _SPARE)
+        return self._pace.take(missing)
+
+    async def _launch(self, missing: int) -> None:
+        """Launch the citizens that are missing, or as many of them as may be launched now."""
+        joining = self.joining
+        if missing <= 0 or asyncio.get_running_loop().time() < joining.quiet_until:
+            return
+        if not self.sites.nodes:  # this process has just started
+            await self.sites.refresh()
+        for _ in range(self._granted(min(missing, _STARTS - joining.starting))):
+            leaving = {*self._going, self._moving}
+            staying = [m for m in self._engine.members.values() if m.able and m.id not in leaving]
+            node = self.sites.choose([member.node for member in staying])
+            if not await joining.launch(node):
+                return
+
+    def _leave(self, id: str, why: str) -> None:
+        self._going[id] = why
+        self._engine.spawn(self._remove(self._engine.members[id]))
+
+    def homes(self) -> list[str]:
+        """The node of each citizen that can be expected to answer."""
+        return [member.node for member in self._engine.members.values() if member.able]
+
+    def _homes(self, ids: Iterable[str]) -> dict[str, str]:
+        """The node of each of these citizens; "" if it is not known."""
+        return {id: self._engine.members[id].node for id in ids}
+
+    def _move(self, alive: list[str]) -> None:
+        """Replace citizens that are on a bad node or to be renewed, one at a time. Each leaves
+        after a new one has joined."""
+        if self._moving is not None:
+            if self._moving not in alive:
+                self._moving = None
+            elif (
+                not self.joining.coming
+                and len(alive) > self.target.citizens
+                and self.can_spare(bool(self._going))
+            ):
+                moving, self._moving = self._moving, None
+                alive.remove(moving)
+                self._leave(moving, "is being removed, since another has joined in its place")
+        elif not self._is_whole():
+            return
+        elif left := self._left_to_renew():
+            self._moving = left[0]
+        else:
+            better = self.sites.move(self._homes(alive))
+            self._moving = better if self._can_leave(better) else None
+
+    def _can_leave(self, id: str | None) -> bool:
+        """Whether another citizen can take its seat. An only voter has nobody to hand it to."""
+        government = self._engine.government
+        seats = () if government is None else government.parliament
+        return id not in seats or len(seats) > 2
+
+    def _is_unknown(self, member: Member) -> bool:
+        """Whether this actor must introduce itself, for the first time or again. Not while it is
+        being launched: it does so by itself then, and an early call would time out."""
+        if member.id in self.joining.coming or member.id in self._going:
+            return False
+        return member.introduction is None or not self._engine.has(member)
+
+    def _is_alive(self, id: str) -> bool:
+        """Whether the citizen is neither dead nor has hung for so long that it should be replaced.
+        After a time without a majority, all get the full time again to come back."""
+        engine, member = self._engine, self._engine.members[id]
+        if member.dead or member.hung_at is None:
+            return not member.dead
+        silent_s = engine.times.since(max(member.hung_at, self._lacked_at))
+        return silent_s <= 2 * engine.settings.timeout_ms / 1000
+
+    def _sort_out(self, government: Government) -> None:
+        """Handle actors that are not in the government: stop those that have left, and add those
+        that are still to join. Also watch citizens that lack the state."""
+        engine, joining = self._engine, self.joining
+        for member in list(engine.members.values()):
+            id = member.id
+            if id in joining.coming or id in self._going:
+                continue
+            if id in government.citizens:
+                if engine.lacks_state(member) and member.introduction and member.able:
+                    joining.see_load(member)
+                continue
+            introduction = member.introduction
+            if member.dead or member.stopped:
+                engine.forget(member)
+            elif introduction is not None and introduction.number <= government.number:
+                if introduction.arrived or member.listed:
+                    self._leave(id, "has left the government")
+                else:
+                    joining.welcome(member)
+
+    # -- leaving ------------------------------------------------------------------------------
+
+    async def _remove(self, member: Member) -> None:
+        """Remove a citizen from the government, and stop its actor after that is committed. If it
+        is not in the government, the leader has to confirm first that this is still in force."""
+        engine = self._engine
+        try:
+            if engine.has(member):
+                await engine.ask(messages.EMIGRATE, member.id)
+                self._going[member.id] = "has left and is being stopped"
+                await engine.stop(member)
+            else:
+                await engine.ask(messages.READ, seal([]))
+                if not engine.has(member):
+                    await engine.stop(member)
+        except ValueError as refused:
+            self.joining.trouble(f"{member.id} cannot leave: {refused}")
+        finally:
+            self._going.pop(member.id, None)
+            engine.changed.ring()
+
+
+def _seniority(government: Government) -> list[str]:
+    """The ids of all citizens, beginning with the one that leaves last: leader, majority, minority,
+    constituents with the state, other constituents."""
+    late = [id for id in government.constituents if id not in government.acclimated]
+    ready = [id for id in government.constituents if id in government.acclimated]
+    return [*government.parliament, *ready, *late]

@@ -1,0 +1,100 @@
+"""Finds the files of a stored island on all nodes, and starts citizens where their files are."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+import ray
+from ray.exceptions import GetTimeoutError, RayError, RayTaskError
+from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
+
+from paxos_ray.coordinator.membership import placement
+from paxos_ray.coordinator.relaying.members import Member, launch
+from paxos_ray.storage.file import citizen_in
+from paxos_ray.storage.inventory import Place, StoredCitizen, distinct, look
+from paxos_ray.transport.ray_calls import as_remote
+from paxos_ray.wire.errors import StorageError
+from paxos_ray.wire.reports import Identity, Node
+from paxos_ray.wire.settings import Settings, TargetSize
+from paxos_ray.wire.signing import Credentials
+
+TASK_LIMIT_S = 60.0
+"""How long a node may take to say what it has, in seconds."""
+
+ENDING_S = 10.0
+"""How long a process may use its file after its island was shut down, in seconds."""
+
+AGAIN_S = 0.2
+"""How long to wait before the files are looked at again, in seconds."""
+
+
+def survey(
+    directory: str, create_for: float | None = None, living: Sequence[str] = ()
+) -> tuple[dict[Node, Place], list[StoredCitizen]]:
+    """What each node has in this directory, see `look`; and all files, each once. If processes that
+    are ending still use some of them, waits for that, but not for the files of citizens that are
+    `living`. With `create_for`, the CPUs of a citizen, the directory is made on the nodes that can
+    hold one. Other nodes need not have it, but may have files of an earlier launch. Raises
+    `StorageError`."""
+    deadline = time.monotonic() + ENDING_S
+    while True:
+        nodes = placement.living_nodes()
+        able = [node for node in nodes if create_for is not None and node.holds(create_for)]
+        places = _gather({node: on_node(node.id, look, directory, node in able) for node in nodes})
+        files = distinct(
+            file._replace(node=node.id) for node, place in places.items() for file in place.citizens
+        )
+        ending = [file for file in files if file.used and citizen_in(file.path) not in living]
+        if not ending or time.monotonic() > deadline:
+            return places, files
+        time.sleep(AGAIN_S)
+
+
+def on_nodes(function: Any, *arguments: Any, num_cpus: float = 0.0) -> dict[Node, Any]:
+    """What the function returns on each node that has at least `num_cpus`. Raises
+    `StorageError`."""
+    nodes = placement.able_nodes(num_cpus)
+    return _gather({node: on_node(node.id, function, *arguments) for node in nodes})
+
+
+def _gather(tasks: Mapping[Node, Any]) -> dict[Node, Any]:
+    results = {}
+    for node, answer in tasks.items():
+        try:
+            results[node] = ray.get(answer, timeout=TASK_LIMIT_S)
+        except RayTaskError as error:
+            if not isinstance(error.cause, StorageError):
+                raise
+            cause = error.cause
+            raise StorageError(cause.path, f"{cause.why} on the node at {node.address}") from None
+        except (RayError, GetTimeoutError):  # the node has just been lost
+            continue
+    return results
+
+
+def on_node(node: str, function: Any, *arguments: Any) -> Any:
+    """Run a function on this node. Returns the reference to its result."""
+    there = NodeAffinitySchedulingStrategy(node, soft=False)
+    options = {"num_cpus": 0, "max_retries": 0, "scheduling_strategy": there}
+    return as_remote(function).options(**options).remote(*arguments)
+
+
+def start_again(
+    island: str,
+    file: StoredCitizen,
+    settings: Settings,
+    target: TargetSize,
+    credentials: Credentials,
+    accepts_loss: bool = False,
+) -> Member:
+    """Start the process of a citizen where its file is; see `members.launch` and `Identity`."""
+    identity = Identity(
+        file.id, file.republic, file.cookie, founder=False, returns=True, accepts_loss=accepts_loss
+    )
+    there = NodeAffinitySchedulingStrategy(file.node, soft=False)
+    credentials = credentials.under(file.republic)
+    member = launch(island, identity, settings, target, there, credentials=credentials)
+    member.node = file.node
+    return member

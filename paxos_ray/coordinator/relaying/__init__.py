@@ -1,0 +1,1 @@
+"""Relays pulses between citizens, and clients' calls to the leader."""

@@ -1,0 +1,113 @@
+"""Calls to the citizens of an island, each with a time limit."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Coroutine
+from typing import Any
+
+from paxos_ray.coordinator.relaying.discovery import Discovery
+from paxos_ray.coordinator.relaying.members import LOST, Done, Expected, Failures, Lost, Member
+from paxos_ray.transport.rpc import tell
+
+IMPATIENT_S = 0.1
+"""The limit for calls to a citizen that did not answer in time before, in seconds."""
+
+PROBE_S = 1.0
+"""The pause between two requests to a citizen that does not answer."""
+
+
+class CitizenCalls:
+    """Calls the citizens `members`, and those that `discovery` finds. `failures` is told of calls
+    without a result. An answer is due within `limit_s` seconds; `spawn` runs background tasks."""
+
+    def __init__(
+        self,
+        members: dict[str, Member],
+        discovery: Discovery,
+        failures: Failures,
+        limit_s: float,
+        spawn: Callable[[Coroutine[Any, Any, Any]], object],
+    ) -> None:
+        self._members = members
+        self._discovery = discovery
+        self._failures = failures
+        self._limit_s = limit_s
+        self._spawn = spawn
+        self._loop = asyncio.get_running_loop()
+
+    def deliver(self, id: str, request: bytes, done: Done) -> None:
+        """Send the citizen `id` a request. `done` gets its reply, or `LOST`."""
+        member = self._members.get(id)
+        if member is None:
+            self._spawn(self._find_and_deliver(id, request, done))
+        else:
+            self._deliver(member, request, done)
+
+    async def _find_and_deliver(self, id: str, request: bytes, done: Done) -> None:
+        self._deliver(await self._discovery.find(id), request, done)
+
+    def _deliver(self, member: Member | None, request: bytes, done: Done) -> None:
+        if member is None or member.dead or member.stopped:
+            done(LOST)
+            return
+        now, limit_s = self._loop.time(), self._limit_s
+        if member.hung_at is not None:
+            # Unanswered requests stay in memory, and grow with what the citizen lacks.
+            if now - member.probed_at < PROBE_S:
+                done(LOST)
+                return
+            member.probed_at, limit_s = now, IMPATIENT_S
+        expected = Expected(member, done, self._failures, now, limit_s)
+        member.citizen.submit("receive", (request,), expected.answered)
+
+    def send(self, member: Member, method: str, arguments: tuple[Any, ...], done: Done) -> None:
+        """Call a method of a citizen, by its line if there is one. `done` gets the result, or
+        `LOST`."""
+        expected = Expected(member, done, self._failures, self._loop.time(), self._limit_s)
+        member.citizen.submit(method, arguments, expected.answered)
+
+    async def by_line(self, member: Member, method: str, *arguments: Any) -> Any:
+        """The result of a method that only the citizen's line has in this form. Raises `Lost` if
+        there is no result, or no such line."""
+        if not member.on_line(method):
+            raise Lost
+        results: asyncio.Queue[Any] = asyncio.Queue()
+        self.send(member, method, arguments, results.put_nowait)
+        if (result := await results.get()) is LOST:
+            raise Lost
+        return result
+
+    async def call(
+        self, member: Member, asked: Awaitable[Any], limit_s: float | None = None, owed: bool = True
+    ) -> Any:
+        """The result of `asked`, a call to a citizen, within `limit_s` seconds. Raises `Lost` if
+        there is none. If the citizen is dead, the others are told. If it did not answer in time, it
+        counts as hung; not so if the limit is shorter than it promises to keep (`owed` is
+        false)."""
+        future: asyncio.Future[Any] = self._loop.create_future()
+
+        def done(result: Any) -> None:
+            if not future.done():
+                future.set_result(result)
+
+        now = self._loop.time()
+        expected = Expected(member, done, self._failures, now, limit_s or self._limit_s, owed)
+        self._spawn(tell(asked, expected.answered))
+        try:
+            result = await future
+        finally:
+            expected.drop()
+        if result is LOST:
+            raise Lost
+        return result
+
+    async def attempt(
+        self, member: Member, asked: Awaitable[Any], limit_s: float | None = None
+    ) -> Any:
+        """As `call`, but returns None instead of raising `Lost`. With a limit, no answer is owed
+        within that time."""
+        try:
+            return await self.call(member, asked, limit_s, owed=limit_s is None)
+        except Lost:
+            return None

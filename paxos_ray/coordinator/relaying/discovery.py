@@ -1,0 +1,132 @@
+"""Finds the actors of citizens of which a relay knows only the id, by asking Ray's control service.
+
+The control service answers within milliseconds, or not at all while it cannot be reached. A relay
+does not wait for it, and continues to serve its clients. But while it does not know all citizens,
+it delivers no pulses: those to an unknown recipient would count as lost, and a majority might seem
+to be missing. Another relay delivers them: the unknown citizen was launched by a coordinator that
+can reach the control service.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable, Collection
+
+from ray.exceptions import RayError
+
+from paxos_ray.coordinator.relaying.members import Member, look_up
+from paxos_ray.wire.signing import Credentials
+
+log = logging.getLogger("paxos_ray")
+
+BRIEFLY_S = 0.1
+AGAIN_S = 1.0
+"""When to ask again after a failure, or after Ray has found no such actor."""
+
+KEPT = 1_000
+"""How many ids are remembered for which Ray has found no actor: the latest ones."""
+
+
+ALONE_TIMES = 10
+"""A relay that has found itself alone relays pulses for this multiple of the timeout. Then it looks
+again whether there is another one."""
+
+
+class Solitude:
+    """Finds out whether there is no other relay. Then citizens keep the pulses that are ready."""
+
+    def __init__(self, timeout_s: float) -> None:
+        self._timeout_s = timeout_s
+        self._since: dict[str, float] = {}  # citizen -> since when it has a pulse ready
+        self._until = float("-inf")
+
+    def saw(self, id: str, has_pulse: bool, now: float) -> None:
+        """Note whether a citizen has a pulse ready that nobody has taken."""
+        if has_pulse:
+            self._since.setdefault(id, now)
+        else:
+            self._since.pop(id, None)
+
+    def is_alone(self, now: float) -> bool:
+        """Whether this relay seems to be alone."""
+        if now >= self._until and any(now - at >= self._timeout_s for at in self._since.values()):
+            self._until = now + ALONE_TIMES * self._timeout_s
+            self._since.clear()
+        return now < self._until
+
+
+class Discovery:
+    """Finds the citizens of one island. `met` is called with each one that Ray finds, and `missed`
+    with the id of each for which it has no actor."""
+
+    def __init__(
+        self,
+        island: str,
+        credentials: Credentials,
+        met: Callable[[Member], None],
+        missed: Callable[[str], None],
+    ) -> None:
+        self._island = island
+        self._credentials = credentials
+        self._met = met
+        self._missed = missed
+        self._loop = asyncio.get_running_loop()
+        self._asked: dict[str, asyncio.Task[Member | None]] = {}  # requests to Ray under way
+        self._nobody: dict[str, float] = {}  # ids without an actor: when Ray said so
+        self._closed = False
+
+    def look_for(self, id: str) -> None:
+        """Ask Ray for the actor of the citizen `id`, unless a request is under way, or Ray has
+        found none a moment ago."""
+        since = self._nobody.get(id)
+        if id not in self._asked and (since is None or self._loop.time() - since >= AGAIN_S):
+            self._asked[id] = self._loop.create_task(self._ask(id))
+
+    async def find(self, id: str) -> Member | None:
+        """The citizen `id`; None if Ray has no such actor, or does not answer at once."""
+        self.look_for(id)
+        asked = self._asked.get(id)
+        if asked is None:
+            return None
+        done, _ = await asyncio.wait((asked,), timeout=BRIEFLY_S)
+        return asked.result() if done else None
+
+    @property
+    def unknown(self) -> tuple[str, ...]:
+        """The ids for which Ray has not answered yet."""
+        return tuple(id for id in self._asked if id not in self._nobody)
+
+    def among(self, ids: Collection[str]) -> bool:
+        """Whether Ray has not answered yet for one of these ids."""
+        return bool(self._asked) and any(id in ids for id in self.unknown)
+
+    def close(self) -> None:
+        """Stop asking."""
+        self._closed = True
+
+    async def _ask(self, id: str) -> Member | None:
+        try:
+            member = await self._look_up(id)
+        finally:
+            del self._asked[id]
+        if member is None:
+            self._nobody.pop(id, None)  # so that it is inserted again at the end
+            self._nobody[id] = self._loop.time()
+            if len(self._nobody) > KEPT:
+                del self._nobody[next(iter(self._nobody))]
+            if not self._closed:
+                self._missed(id)
+        elif not self._closed:
+            self._nobody.pop(id, None)
+            self._met(member)
+        return member
+
+    async def _look_up(self, id: str) -> Member | None:
+        while not self._closed:
+            try:
+                return await asyncio.to_thread(look_up, self._island, id, self._credentials)
+            except (RayError, OSError, RuntimeError) as error:
+                log.warning("island %s: Ray cannot look up citizen %s: %s", self._island, id, error)
+                await asyncio.sleep(AGAIN_S)
+        return None

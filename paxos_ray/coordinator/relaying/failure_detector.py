@@ -1,0 +1,274 @@
+"""Detects citizens that do not answer, and distinguishes them from busy ones, before calls time
+out.
+
+Ray reports the death of a process within milliseconds. But it reports a process that hangs, or
+whose node is cut off, only after seconds or never. So when a citizen keeps a call waiting, it gets
+a probe, which it answers on a separate thread. A few other citizens are probed, too. In case a long
+call into C holds the citizen's interpreter lock, this process also connects to a port of the
+citizen's process, which then still answers (see `transport.port_check`).
+
+A citizen that answers none of this is suspected if another one answers. If no citizen answers, or
+if this process got no CPU time itself, the fault is here, and none is suspected.
+
+Silence must last the longer, the more time other answers have taken lately (`AnswerTimes`).
+
+A citizen that answers, is not busy, and yet keeps calls on its line waiting has lost its line.
+
+A citizen that answers, but is busy with a long piece of work, is "held": calls to it get more time,
+and the other citizens are told.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Iterable, Mapping
+from typing import Any
+
+from ray.exceptions import ActorUnavailableError, RayError
+
+from paxos_ray.coordinator.relaying.members import Member
+from paxos_ray.transport.port_check import answers
+from paxos_ray.wire.errors import NotAdmitted
+
+QUIET_S = 0.25
+"""When a call has taken this long, the citizen is probed; and again after each such time."""
+
+PROBE_LIMIT_S = 0.4
+"""A citizen that is alive answers a probe within this time."""
+
+QUICK_QUIET_S = 0.06
+QUICK_PROBE_LIMIT_S = 0.1
+"""The same where answers have taken little time lately, see `AnswerTimes`."""
+
+HELD_S = 0.1
+"""If a process is alive, but does not answer a probe in this time, its interpreter lock is held."""
+
+HELD_MOST_S = 600.0
+"""A citizen that is alive is suspected when a call has taken this long: it may be stuck."""
+
+MORE_S = 2.0
+"""How much more time calls to a held citizen get. It is probed again long before that is over."""
+
+WITNESSES = 6
+"""How many other citizens are probed, too: in turns, beginning with those that answer their
+calls."""
+
+WINDOW_S = 15.0
+"""The longest answer counts for this time, and up to twice as long."""
+
+TIMES = 4.0
+"""Silence is suspicious after this multiple of the longest answer."""
+
+LOOK_S = 0.05
+LATE_S = 0.15  # if a check is this much too late, this process itself got no CPU time
+
+
+Said = int | Exception
+"""The answer to a probe: for how many ms the citizen has been busy with one piece of work; or the
+error that Ray has raised instead."""
+
+
+class AnswerTimes:
+    """How long citizens have taken to answer lately, which says how soon silence is suspicious. On
+    a quiet machine answers take a millisecond, so a tenth of a second without one means something.
+    On a busy one every process may have to wait that long for the CPU.
+
+    Only the longest answers of the last and the present window count. Until a whole window has
+    passed, `longest_s` counts as the longest of the last one. Times are in seconds of the event
+    loop's clock."""
+
+    def __init__(self, now: float, longest_s: float = float("inf")) -> None:
+        self._ends = now + WINDOW_S
+        self._last = longest_s
+        self._present = 0.0
+        self._seen: dict[str, tuple[float, float]] = {}
+
+    def note(self, took_s: float) -> None:
+        """An answer, or this process's own turn on the CPU, has taken so long."""
+        self._present = max(self._present, took_s)
+
+    def look(self, members: Iterable[Member], now: float) -> None:
+        """Note how long the citizens took for the calls that have ended since the last look.
+
+        One that does not answer at all says nothing about the others. But one that is suspected,
+        and answers within the longest limits, was only slow: its silence counts as an answer."""
+        if now >= self._ends:
+            self._ends = now + WINDOW_S
+            self._last, self._present = self._present, 0.0
+        pending = {}
+        for member in members:
+            began = min(member.calls.values(), default=now)
+            before, took_s = self._seen.get(member.id, (began, 0.0))
+            if not member.able:
+                if member.id in self._seen and now - before < QUIET_S + PROBE_LIMIT_S:
+                    pending[member.id] = before, now - before
+                continue
+            if before != began:
+                self.note(took_s)
+            if began != now:
+                pending[member.id] = began, now - began
+        self._seen = pending
+
+    def limit(self, least_s: float, most_s: float) -> float:
+        """After how many seconds silence is suspicious, within these limits."""
+        return min(most_s, max(least_s, TIMES * max(self._last, self._present)))
+
+
+class FailureDetector:
+    """Watches the citizens that one relay calls.
+
+    `suspect` is called once for each citizen that does not answer, with the unanswered probe.
+    `held` is called repeatedly for a citizen that is busy with a long piece of work, with the time
+    in ms since the last such call. For `longest_s` see `AnswerTimes`."""
+
+    def __init__(
+        self,
+        members: Mapping[str, Member],
+        suspect: Callable[[Member, Any], None],
+        held: Callable[[Member, int], None] = lambda member, past_ms: None,
+        longest_s: float = float("inf"),
+    ) -> None:
+        self._loop = asyncio.get_running_loop()
+        self._members = members
+        self._suspect = suspect
+        self._held = held
+        self._asking: set[asyncio.Task[None]] = set()
+        self._asked = 0
+        self._late_at = float("-inf")
+        self._times = AnswerTimes(self._loop.time(), longest_s)
+        self._closed = False
+
+    async def keep(self) -> None:
+        """End calls whose time is up, and probe citizens that keep calls waiting, until `close`."""
+        pause_s = LOOK_S
+        while not self._closed:
+            due = self._loop.time() + pause_s
+            await asyncio.sleep(pause_s)
+            pause_s = LOOK_S
+            now = self._loop.time()
+            if now - due > LATE_S:
+                self._late_at = now
+            self._times.note(now - due)
+            self._times.look(self._members.values(), now)
+            quiet_s = self._times.limit(QUICK_QUIET_S, QUIET_S)
+            for member in list(self._members.values()):
+                member.expire(now)
+                if not member.able or member.probed:
+                    continue
+                left_s = _quiet_since(member) + quiet_s - now
+                if left_s >= 0:
+                    pause_s = min(pause_s, left_s + 0.001)
+                else:
+                    member.probed = True
+                    task = self._loop.create_task(self._ask(member))
+                    self._asking.add(task)
+                    task.add_done_callback(self._asking.discard)
+
+    def close(self) -> None:
+        """Stop watching."""
+        self._closed = True
+
+    async def _ask(self, member: Member) -> None:
+        began, since = self._loop.time(), _oldest(member)
+        limit_s = self._times.limit(QUICK_PROBE_LIMIT_S, PROBE_LIMIT_S)
+        knock = self._loop.create_task(self._knock(member))
+        try:
+            probe = self._probe(member)
+            others = [self._probe(other) for other in self._witnesses(member)]
+            lives = await self._lives(probe, knock, limit_s)
+            if not lives:  # the others get the same time to answer
+                await asyncio.sleep(began + limit_s - self._loop.time())
+            now = self._loop.time()
+            stuck = now - _oldest(member) > HELD_MOST_S
+            if lives and not stuck:
+                if not probe.done() or (isinstance(said := probe.result(), int) and said > 0):
+                    self._is_held(member, since, now)
+                elif (line := member.citizen.line) is not None and line.silent_s > QUIET_S:
+                    line.close()  # nothing gets through; calls go by Ray until there is another
+                member.excused_at = now
+            elif not stuck and now - member.held_at < MORE_S:
+                member.excused_at = now  # it was held, and may have had no CPU time to answer
+            elif self._late_at < began and (stuck or any(_has_said(o, int) for o in others)):
+                if member.able and not self._closed:
+                    self._suspect(member, probe)
+            else:
+                member.excused_at = now
+        finally:
+            knock.cancel()
+            member.probed = False
+
+    async def _lives(
+        self, probe: asyncio.Future[Said], knock: asyncio.Future[bool], limit_s: float
+    ) -> bool:
+        """Whether the citizen answers the probe or the port check within `limit_s` seconds.
+
+        An error that says that it cannot be reached is no answer. Another error counts as one: it
+        says that the citizen is dead, which is handled elsewhere."""
+        until = self._loop.time() + limit_s
+        await asyncio.wait((probe, knock), timeout=limit_s, return_when=asyncio.FIRST_COMPLETED)
+        knocked = knock.done() and knock.result()
+        if not probe.done():
+            left_s = HELD_S if knocked else max(0.0, until - self._loop.time())
+            await asyncio.wait((probe,), timeout=left_s)
+        if probe.done():
+            return not _has_said(probe, ActorUnavailableError)
+        return knock.done() and knock.result()
+
+    async def _knock(self, member: Member) -> bool:
+        door = None if member.introduction is None else member.introduction.door
+        return door is not None and await answers(door, PROBE_LIMIT_S)
+
+    def _is_held(self, member: Member, since: float, now: float) -> None:
+        """The citizen is held, and has kept a call waiting since the time `since`. Calls to it get
+        more time, and `held` is called."""
+        since = max(min(since, now), member.held_at)  # its calls may have ended since
+        member.held_at = now
+        member.give_time(now + MORE_S)
+        self._held(member, max(0, int(1000 * (now - since))))
+
+    def _witnesses(self, member: Member) -> list[Member]:
+        able = [m for m in self._members.values() if m.able and m.introduction is not None]
+        others = [other for other in able if other is not member]
+        self._asked += WITNESSES
+        first = self._asked % max(1, len(others))
+        others = others[first:] + others[:first]
+        return sorted(others, key=_quiet_since, reverse=True)[:WITNESSES]
+
+    def _probe(self, member: Member) -> asyncio.Future[Said]:
+        """A probe of this citizen: the present one if it is recent, else a new one."""
+        now = self._loop.time()
+        began, probe = member.probe or (now, None)
+        if probe is None or probe.done() or now - began >= PROBE_LIMIT_S:
+            probe = asyncio.ensure_future(_said(member.handle.probe.remote()))
+            member.probe = now, probe
+        return probe
+
+
+def _quiet_since(member: Member) -> float:
+    """Since when this citizen has kept a call waiting without an excuse."""
+    return max(_oldest(member), member.excused_at)
+
+
+def _oldest(member: Member) -> float:
+    """When the oldest pending call to this citizen began; infinity if there is none."""
+    return min(member.calls.values(), default=float("inf"))
+
+
+async def _said(reference: Any) -> Said:
+    """The answer to a probe. Releases up to 0.2.0 return None."""
+    try:
+        return await reference or 0
+    except (RayError, NotAdmitted) as error:
+        return error
+
+
+async def settle(reference: Any) -> Exception | None:
+    """Wait until a call has ended. Returns None if it was answered, else the error."""
+    said = await _said(reference)
+    return said if isinstance(said, Exception) else None
+
+
+def _has_said(probe: asyncio.Future[Said], kind: type) -> bool:
+    """Whether the answer to the probe, or the error that Ray has raised instead, is of this
+    type."""
+    return probe.done() and not probe.cancelled() and isinstance(probe.result(), kind)

@@ -1,0 +1,294 @@
+"""The actor of a citizen, as its coordinator sees it, and the answers that it owes. Launches, finds
+and stops such actors."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass, field
+from typing import Any, Final, Protocol
+
+import ray
+from ray.exceptions import ActorDiedError, RayError
+
+from paxos_ray.citizen.actor import CitizenActor
+from paxos_ray.citizen.large_values import KEEPERS, VALUES
+from paxos_ray.citizen.status import PROBES
+from paxos_ray.core.position import Position
+from paxos_ray.serving.event_feed import THREADS, WATCHES
+from paxos_ray.serving.queries import LOOKERS, LOOKS
+from paxos_ray.transport.ray_calls import (
+    actor_id,
+    actors_of,
+    as_remote,
+    create_named,
+    find_named,
+    normal_priority,
+)
+from paxos_ray.transport.rpc import PendingCall, SignedHandle, pack
+from paxos_ray.wire.codec import VERSION
+from paxos_ray.wire.errors import NotAdmitted
+from paxos_ray.wire.reports import Identity, Inheritance, Introduction
+from paxos_ray.wire.settings import CITIZEN, Settings, TargetSize, namespace
+from paxos_ray.wire.signing import OPEN, Credentials
+
+_GROUPS = ((PROBES, 1), (WATCHES, THREADS), (LOOKS, LOOKERS), (VALUES, KEEPERS))
+"""The number of threads that a citizen has for each kind of call that must not wait for pulses."""
+
+
+_AGAIN_S = 1.0
+_GONE_S = 0.5
+
+log = logging.getLogger("paxos_ray")
+
+
+class Lost(Exception):
+    """A call to a citizen has no result: the citizen is dead or hangs, or the call has failed. The
+    cause was handled already."""
+
+
+LOST: Final = object()
+"""Given instead of a result if there is none. The cause was handled already."""
+
+Done = Callable[[Any], None]
+"""Gets the result of a call, or `LOST`."""
+
+
+class Failures(Protocol):
+    """Handles calls without a result, see `DeathNotices`."""
+
+    def failed(self, member: Member, error: Exception) -> None:
+        """The call to this citizen has raised an error."""
+
+    def hangs(self, member: Member, settled: Awaitable[Exception | None]) -> None:
+        """The citizen has not answered in time. `settled` waits until it does."""
+
+
+class Expected:
+    """An answer of a citizen. `done` is called once: when it arrives, with `LOST` when the call has
+    failed, or when the time is up. If the citizen promises no answer within that time, it is not
+    `owed`, and `failures` is not told.
+
+    There is no timer for each answer, as most arrive within a millisecond: see `expire`."""
+
+    __slots__ = ("_done", "_failures", "_late", "_member", "_owed", "due")
+
+    def __init__(
+        self,
+        member: Member,
+        done: Done,
+        failures: Failures,
+        now: float,
+        limit_s: float,
+        owed: bool = True,
+    ) -> None:
+        self._member = member
+        self._done: Done | None = done
+        self._failures = failures
+        self._owed = owed
+        self._late: asyncio.Future[Exception | None] | None = None
+        member.calls[self] = now
+        self.due = now + limit_s
+        """When the time is up, by the event loop's clock."""
+
+    def drop(self) -> None:
+        """The answer is not needed any more."""
+        self._end()
+
+    def answered(self, result: Any, error: Exception | None = None) -> None:
+        """The result of the call, or the error that it has raised."""
+        done = self._end()
+        if done is None:
+            if self._late is not None and not self._late.done():
+                self._late.set_result(error)
+            return
+        if error is not None:
+            self._failures.failed(self._member, error)
+            result = LOST
+        done(result)
+
+    def expire(self) -> None:
+        """The time is up."""
+        done = self._end()
+        if done is None:
+            return
+        if self._owed and self._member.hung_at is None:
+            self._late = asyncio.get_running_loop().create_future()
+            self._failures.hangs(self._member, self._late)
+        done(LOST)
+
+    def _end(self) -> Done | None:
+        done, self._done = self._done, None
+        if done is not None:
+            del self._member.calls[self]
+        return done
+
+
+@dataclass(slots=True, eq=False)
+class Member:
+    """The actor of a citizen, and what is known about it. Times are in seconds of the event loop's
+    clock."""
+
+    id: str
+    handle: Any
+    credentials: Credentials = OPEN
+    introduction: Introduction | None = None
+    dead: bool = False  # according to Ray
+    listed: bool = False  # it is or was in a government
+    hung_at: float | None = None  # since when it has not answered
+    probed_at: float = 0.0  # when it last got a call after `hung_at`
+    calls: dict[Expected, float] = field(default_factory=dict)  # pending: when each began
+    probe: tuple[float, asyncio.Future[Any]] | None = None  # the latest one, and when it began
+    probed: bool = False  # it is being found out whether it is alive
+    excused_at: float = 0.0  # when it last answered a probe, or no citizen was to blame
+    held_at: float = 0.0  # when it was last found alive, but busy with a long piece of work
+    busy: bool = False  # its turn is under way
+    again: bool = False  # another turn became due meanwhile
+    served: bool = False  # a turn has begun since the next one was scheduled
+    due: float | None = None  # when its next turn is due
+    timer: asyncio.TimerHandle | None = None
+    told: Position | None = None  # the log was replicated to it up to this position
+    loading: bool = False  # a snapshot is being sent to it
+    copied: int | None = None  # it waits for a snapshot, of which so many bytes are ready
+    node: str = ""  # where it runs, or is to be launched
+    stopped: bool = False
+    disk_full: bool = False  # as of its last turn
+    diverged: bool = False  # its copy of an object has lost in the last audit
+    actor_id: str = field(init=False)
+    citizen: SignedHandle = field(init=False)  # signs the calls
+
+    def __post_init__(self) -> None:
+        self.actor_id = actor_id(self.handle)
+        self.citizen = SignedHandle(self.handle, self.credentials)
+
+    def fetch(self, number: int) -> Any:
+        """See `Citizen.fetch`. The result is a reference of Ray, without a signature; the object
+        that it refers to is signed."""
+        return self.handle.fetch.remote(pack(self.credentials, "fetch", (number,)))
+
+    def restore(self, owner: str, known: int, snapshot: list[Any]) -> PendingCall:
+        """See `Citizen.restore`."""
+        signed = pack(self.credentials, "restore", (owner, known))
+        return PendingCall(self.handle.restore.remote(signed, snapshot), self.citizen, "restore")
+
+    def on_line(self, method: str) -> bool:
+        """Whether this method can be called by a line now."""
+        line = self.citizen.line
+        return line is not None and method in line.methods
+
+    def keep_piece(self, content: tuple[Any, ...], number: int, piece: Any) -> PendingCall:
+        """See `Citizen.keep_piece`. `piece` is a reference of Ray."""
+        signed = pack(self.credentials, "keep_piece", (content, number))
+        kept = self.handle.keep_piece.remote(signed, piece)
+        return PendingCall(kept, self.citizen, "keep_piece")
+
+    def read_piece(self, content: tuple[Any, ...], number: int) -> Any:
+        """See `Citizen.read_piece`. The result is a reference of Ray, without a signature."""
+        return self.handle.read_piece.remote(
+            pack(self.credentials, "read_piece", (content, number))
+        )
+
+    @property
+    def number(self) -> int:
+        """The number of its government at its last introduction."""
+        return 0 if self.introduction is None else self.introduction.number
+
+    @property
+    def in_pieces(self) -> bool:
+        """Whether it reads snapshots in pieces, as citizens of releases after 0.2.0 do."""
+        return self.introduction is not None and self.introduction.in_pieces
+
+    @property
+    def stored(self) -> bool:
+        """Whether it has a file, and goes on when its process has ended."""
+        return self.introduction is not None and self.introduction.settings.storage is not None
+
+    @property
+    def able(self) -> bool:
+        """Whether it can be expected to answer a call."""
+        return not (self.dead or self.stopped or self.hung_at is not None)
+
+    def give_time(self, until: float) -> None:
+        """Extend the time limit of all pending calls to it: at least to the time `until`."""
+        for expected in self.calls:
+            expected.due = max(expected.due, until)
+
+    def expire(self, now: float) -> None:
+        """End the calls to it whose time is up. To be called often."""
+        if self.calls:
+            for expected in [each for each in self.calls if each.due <= now]:
+                expected.expire()
+
+    def give_up(self) -> None:
+        """End all pending calls to it, soon."""
+        loop = asyncio.get_running_loop()
+        for expected in self.calls:
+            loop.call_soon(expected.expire)
+
+
+def launch(
+    island: str,
+    identity: Identity,
+    settings: Settings,
+    target: TargetSize,
+    strategy: Any,
+    inherited: Inheritance | None = None,
+    credentials: Credentials = OPEN,
+    version: int = VERSION,
+) -> Member:
+    """Launch the actor of a citizen. Does not wait until it runs: for that, call `introduce`. For
+    the first citizen of a recovered island, `inherited` is what it starts with."""
+    configured = as_remote(CitizenActor, _GROUPS).options(
+        name=CITIZEN + identity.id,
+        namespace=namespace(island),
+        lifetime="detached",
+        num_cpus=settings.num_cpus,
+        # Only a citizen that has its memory on a disk can go on, and only if Ray still has the
+        # arguments.
+        max_restarts=0 if settings.storage is None or inherited is not None else -1,
+        max_task_retries=0,
+        # Otherwise a request whose sender hangs would block all later ones.
+        allow_out_of_order_execution=True,
+        enable_task_events=False,
+        runtime_env=normal_priority(),
+        scheduling_strategy=strategy,
+    )
+    handle = create_named(configured, identity, settings, target, inherited, credentials, version)
+    return Member(identity.id, handle, credentials)
+
+
+async def stop(member: Member) -> None:
+    """Kill the actor, and wait half a second at most until it has ended. Tries again while Ray
+    cannot be reached: nothing else would end a detached actor that has left the island. Its file is
+    deleted, if that is possible."""
+    member.stopped = True
+    if member.stored and not member.dead:
+        with contextlib.suppress(RayError, NotAdmitted, TimeoutError):
+            async with asyncio.timeout(_GONE_S):
+                await member.citizen.discard.remote()
+    while not member.dead:
+        try:
+            await asyncio.to_thread(ray.kill, member.handle)
+            break
+        except (ActorDiedError, ValueError):  # it has ended already
+            break
+        except (RayError, OSError, RuntimeError) as error:
+            log.warning("citizen %s could not be stopped: %s", member.id, error)
+            await asyncio.sleep(_AGAIN_S)
+    with contextlib.suppress(RayError, NotAdmitted, TimeoutError):
+        async with asyncio.timeout(_GONE_S):
+            while True:
+                await member.citizen.introduce.remote()
+
+
+def find(island: str, credentials: Credentials) -> list[Member]:
+    """The citizens of the island whose actors Ray lists by name. Some may be dead."""
+    return [Member(id, handle, credentials) for id, handle in actors_of(island, CITIZEN).items()]
+
+
+def look_up(island: str, id: str, credentials: Credentials) -> Member | None:
+    """The citizen `id`; None if Ray has no such actor."""
+    actor = find_named(CITIZEN + id, island)
+    return None if actor is None else Member(id, actor, credentials)

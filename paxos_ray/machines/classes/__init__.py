@@ -1,0 +1,1 @@
+"""Objects of users' classes: deployment, calls, undo, timers and upgrades."""

@@ -1,0 +1,178 @@
+"""Marks users' classes as replicated, and reads what they are marked with.
+
+@paxos_ray.replicated
+class Inventory:
+    def __init__(self) -> None:
+        self.stock: dict[str, int] = {}
+
+    def add(self, sku: str, n: int) -> int: ...
+
+    @paxos_ray.query
+    def left(self, sku: str) -> int: ...
+"""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Callable, Iterable
+from inspect import Parameter
+from types import FunctionType
+from typing import Any, NamedTuple, TypeVar, overload
+
+from paxos_ray.machines.errors import InvalidClass, UnknownMethod
+from paxos_ray.machines.values.checks import native
+from paxos_ray.released_names import keep_names
+
+T = TypeVar("T")
+F = TypeVar("F", bound=Callable[..., Any])
+
+ARGUMENT_BYTES = 1 << 20
+"""How many bytes the pickled arguments of one call may have, unless the class says otherwise."""
+
+MOST_ARGUMENT_BYTES = 1 << 28
+
+TOLD = frozenset(("arrive", "acclimated", "depart", "government"))
+"""Hooks that are called when the government changes."""
+
+HOOKS = TOLD | {"bootstrap", "snapshot", "join", "session_ended", "due", "tick"}
+"""Methods that only the island calls."""
+
+_MARK = "__paxos_replicated__"
+_QUERY = "__paxos_query__"
+
+
+class Terms(NamedTuple):
+    """The arguments of `replicated` for a class."""
+
+    argument_bytes: int
+    checks_first: bool
+
+
+@overload
+def replicated(cls: type[T], /) -> type[T]: ...
+@overload
+def replicated(
+    *, argument_bytes: int = ..., checks_first: bool = ...
+) -> Callable[[type[T]], type[T]]: ...
+def replicated(
+    cls: type[T] | None = None,
+    /,
+    *,
+    argument_bytes: int = ARGUMENT_BYTES,
+    checks_first: bool = False,
+) -> type[T] | Callable[[type[T]], type[T]]:
+    """Mark a class, so that its instances can be deployed on an island. The class itself is not
+    changed.
+
+    Its public methods are called through the log, on every citizen, except those marked with
+    `query`. They must do the same on each: no clock, no random numbers, no order of a set, nothing
+    from outside. Use `paxos_ray.context()` instead.
+
+    The pickled arguments of one call may have `argument_bytes` bytes. With `checks_first` you
+    promise that a method that raises has changed nothing. Then no copy of the state is kept to undo
+    it, which saves time if the state has many megabytes. Raises `InvalidClass`.
+    """
+    argument_bytes = native(argument_bytes)
+    if type(argument_bytes) is not int or not 0 < argument_bytes <= MOST_ARGUMENT_BYTES:
+        raise InvalidClass(
+            f"argument_bytes must be a whole number from 1 to {MOST_ARGUMENT_BYTES}, "
+            f"not {argument_bytes!r}"
+        )
+    terms = Terms(argument_bytes, bool(checks_first))
+
+    def mark(cls: type[T]) -> type[T]:
+        check_class(cls)
+        setattr(cls, _MARK, tuple(terms))
+        return cls
+
+    return mark if cls is None else mark(cls)
+
+
+def query(method: F) -> F:
+    """Mark a method that only reads. The leader answers it, and it does not go through the log."""
+    if not isinstance(method, FunctionType):
+        raise InvalidClass(f"query can only mark a plain method, not {type(method).__name__}")
+    setattr(method, _QUERY, True)
+    return method
+
+
+def terms_of(cls: object) -> Terms:
+    """The arguments that the class was marked with. Raises `InvalidClass` if it was not marked."""
+    marked = vars(cls).get(_MARK) if isinstance(cls, type) else None
+    if marked is not None:
+        return Terms(*marked)
+    what = "is not a class marked with @paxos_ray.replicated"
+    if not isinstance(cls, type):
+        if hasattr(type(cls), _MARK):
+            what += f": pass the class, {type(cls).__qualname__}, and its arguments"
+        raise InvalidClass(f"{cls!r} {what}")
+    if hasattr(cls, _MARK):
+        what += ": only its base is, so mark it as well"
+    raise InvalidClass(f"{cls.__qualname__} {what}")
+
+
+def unknown_method(cls: str, methods: Iterable[str], name: str, hint: str = "") -> UnknownMethod:
+    """The error for a call of `name`, which lists the methods of the class called `cls`, and ends
+    with `hint`."""
+    what = f"{cls} has no public method {name!r}, but {', '.join(methods)}"
+    if name in HOOKS:
+        return UnknownMethod(f"{what}. Only the island calls a method of that name")
+    return UnknownMethod(
+        f"{what}. Callers only reach plain methods: to read an attribute or a property, write a "
+        f"method that returns it{hint}"
+    )
+
+
+def methods_of(cls: type) -> dict[str, bool]:
+    """The public methods by name, and whether each is a query."""
+    found = {}
+    for name in dir(cls):
+        if name.startswith("_") or name in HOOKS:
+            continue
+        method = inspect.getattr_static(cls, name)
+        if isinstance(method, FunctionType):
+            found[name] = bool(getattr(method, _QUERY, False))
+    return found
+
+
+def parameters_of(cls: type) -> dict[str, list[str]]:
+    """The names of the parameters of each public method, without those that `**kwargs` takes. Plain
+    values."""
+    named = (Parameter.POSITIONAL_OR_KEYWORD, Parameter.KEYWORD_ONLY)
+    found = {}
+    for name in methods_of(cls):
+        given = list(inspect.signature(getattr(cls, name)).parameters.values())[1:]
+        found[name] = [each.name for each in given if each.kind in named]
+    return found
+
+
+def hooks_of(cls: type) -> frozenset[str]:
+    """The hooks that the class defines."""
+    return frozenset(
+        name for name in HOOKS if isinstance(inspect.getattr_static(cls, name, None), FunctionType)
+    )
+
+
+def check_class(cls: object) -> None:
+    """Raises `InvalidClass` if the class cannot be replicated, whatever its methods do."""
+    if not isinstance(cls, type):
+        raise InvalidClass(f"only a class can be marked as replicated, not {cls!r}")
+    name = cls.__qualname__
+    methods, hooks = methods_of(cls), hooks_of(cls)
+    for each in sorted((*methods, *hooks)):
+        method = inspect.getattr_static(cls, each)
+        if inspect.iscoroutinefunction(method) or inspect.isasyncgenfunction(method):
+            raise InvalidClass(f"{name}.{each} is async: a replicated method cannot wait")
+        if inspect.isgeneratorfunction(method):
+            raise InvalidClass(f"{name}.{each} is a generator: it would run outside of the log")
+    for one, other in (("snapshot", "join"), ("due", "tick")):
+        if (one in hooks) != (other in hooks):
+            raise InvalidClass(
+                f"{name} has only one of {one} and {other}: the island calls both, so define both, "
+                "or give a method for callers another name"
+            )
+    if not methods:
+        raise InvalidClass(f"{name} has no public method")
+
+
+keep_names(__name__)

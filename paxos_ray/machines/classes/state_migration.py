@@ -1,0 +1,259 @@
+"""Hands the state and the timers of an object over to another class.
+
+A state is pickled apart from code: its instances refer to their classes by name, and the code of
+classes that the object's class does not refer to is beside it. So another class can take the state
+over, also one that another Python has compiled.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager
+from inspect import signature
+from typing import Any
+
+from paxos_ray.machines.classes.deployed_class import PYTHON, Blueprint
+from paxos_ray.machines.classes.results import Refused
+from paxos_ray.machines.classes.timers import Order, Timers
+from paxos_ray.machines.errors import ClassNeeded, InvalidClass, words
+from paxos_ray.machines.pickling.by_value import (
+    SHARED_CLASSES,
+    Classes,
+    Key,
+    makes_code,
+    pack,
+    unpack,
+)
+from paxos_ray.machines.pickling.changed_classes import BY_NAME, ByName, Mismatch
+from paxos_ray.machines.pickling.layouts import layouts_in
+from paxos_ray.machines.pickling.user_modules import of_user
+
+_REPLACE = "give the new version of the class another name, and let migrate replace the instances"
+
+
+class Transfer:
+    """Loads one pickle of the class `old` for the class `new`. Instances of the former become
+    instances of the latter, and those of other classes get the newest code of these: that of `new`
+    or of `others`. `level` is the island's feature level."""
+
+    def __init__(self, new: Blueprint, old: Blueprint, others: Classes, level: int) -> None:
+        self._new, self._old, self._by_name = new, old, level >= BY_NAME
+        self._shares = level >= SHARED_CLASSES
+        self._sent = {(module, name): packed for module, name, packed in others}
+        self._names = dict.fromkeys((*new.catalogue.names(), *self._sent))
+        self._old_layouts = layouts_in(old.packed) if self._by_name else {}
+        self._loader = ByName(new.catalogue, self._find, self._old_layouts.get)
+        self._moves: dict[Key, Key] = {}  # from old names to new ones
+        self._orphans: dict[type, Key] = {}  # old classes that the new program seems to lack
+
+    def load(self, packed: bytes) -> Any:
+        """The state, for `migrate` and then `finish`. Raises `Refused`, and whatever unpickling
+        raises."""
+        if not self._by_name:
+            with self._loading():
+                return unpack(packed, self._new.catalogue, self._find)
+        try:
+            with self._loading():
+                state = self._loader.load(packed)
+                self._keep_former_names()
+        except Mismatch as error:
+            raise self._refused(f"{error}. Undo that change, or {_REPLACE}") from None
+        return state
+
+    def finish(self, state_of: Callable[[], Any]) -> None:
+        """Check the state after `migrate`. Raises `Refused` if an instance in it lacks a field, or
+        has a class that the new program lacks."""
+        self._loader.drop_removed()
+        if not self._orphans and not self._loader.incomplete:
+            return
+        problems = set()
+
+        def inspect(value: Any) -> tuple[Any, ...] | None:
+            if isinstance(value, type) and value in self._orphans:
+                problems.add(self._orphaned(self._orphans[value]))
+            elif reason := self._loader.lacks(value):
+                problems.add(f"{reason}. Let migrate set it in each instance")
+                return tuple, ()  # it may be impossible to pickle
+            return None
+
+        pack(state_of(), self._new.catalogue, inspect)
+        if problems:
+            raise self._refused(min(problems))
+
+    def load_arguments(self, payload: bytes) -> Any:
+        """The arguments of a timer, which `migrate` cannot change. Raises `Mismatch`, `Refused`,
+        and whatever unpickling raises."""
+        if not self._by_name:
+            return self.load(payload)
+        with self._loading():
+            arguments = self._loader.load_complete(payload)
+        if self._orphans:
+            raise Mismatch(f"the new code has no class {'.'.join(min(self._orphans.values()))}")
+        return arguments
+
+    @contextmanager
+    def _loading(self) -> Iterator[None]:
+        catalogue = self._new.catalogue
+        catalogue.heir = self._successor if self._by_name else self._successor_below_level_8
+        try:
+            with catalogue.sharing(self._shares):
+                yield
+        finally:
+            catalogue.heir = None
+
+    def _successor(self, key: Key, packed: bytes) -> type:
+        """The class that takes the place of the old class `key`."""
+        if key == self._old.key:
+            return self._new.cls
+        if (match := self._match(key)) is not None:
+            return self._new_class(match)
+        catalogue, old = self._new.catalogue, self._old_class(key)
+        if self._shares and packed:
+            # It is loaded again, so that it refers to the same classes as after a snapshot.
+            for each in layouts_in(packed):
+                if each == self._old.key or self._match(each) is not None:
+                    successor = catalogue.find(each, b"")
+                    if catalogue.get(each) is None:
+                        catalogue.former[each] = successor
+            old = None
+        cls = old or catalogue.get(key) or catalogue.load(packed)
+        # A class that has only come with calls may be one that this program does not import.
+        if of_user(key[0]) and (not packed or self._namesakes(key)):
+            self._orphans[cls] = key
+        return cls
+
+    def _successor_below_level_8(self, key: Key, _: bytes) -> type | None:
+        if key == self._old.key:
+            return self._new.cls
+        catalogue = self._new.catalogue
+        if (found := _alike(key, catalogue.names())) is not None:
+            return catalogue.get(found)
+        if (found := _alike(key, self._sent)) is not None:
+            return catalogue.load(self._sent[found])
+        return self._old_class(key)
+
+    def _match(self, key: Key) -> Key | None:
+        """The name in the new program of the old class `key`; None if that is not certain."""
+        if key in self._names:
+            return key
+        found = self._namesakes(key)
+        if len(found) > 1 or key not in self._old_layouts:
+            found = [each for each in found if self._has_moved(key[0], each[0])]
+        if len(found) != 1:
+            return None
+        self._moves[key] = found[0]
+        if len(same := sorted(old for old, new in self._moves.items() if new == found[0])) > 1:
+            first, second, new = map(".".join, (*same[:2], found[0]))
+            raise Mismatch(f"both {first} and {second} would become {new}")
+        return found[0]
+
+    def _namesakes(self, key: Key) -> list[Key]:
+        """The classes of the same name that the new program has and the old one did not."""
+        return [each for each in self._names if each[1] == key[1] and each not in self._old_layouts]
+
+    def _has_moved(self, old: str, new: str) -> bool:
+        """Whether the module `old` is now called `new`: it is or was the main program, has moved
+        into or out of a package, or defines the object's class."""
+        return (
+            "__main__" in (old, new)
+            or new.endswith(f".{old}")
+            or old.endswith(f".{new}")
+            or (old, new) == (self._old.key[0], self._new.key[0])
+        )
+
+    def _new_class(self, key: Key) -> type:
+        catalogue = self._new.catalogue
+        if key in self._sent and key not in catalogue.names():
+            return catalogue.load(self._sent[key])
+        return catalogue.get(key) or self._new.cls
+
+    def _old_class(self, key: Key) -> type | None:
+        """The old class itself; None if its code is in the pickle. Raises `Refused`."""
+        if self._old.python == PYTHON:
+            return self._old.catalogue.get(key)
+        raise Refused(
+            ClassNeeded(
+                f"the state contains instances of {'.'.join(key)}, whose code was compiled by "
+                f"Python {self._old.python}: have {self._new.name} refer to that class"
+            )
+        )
+
+    def _keep_former_names(self) -> None:
+        """Let programs that still have the old names send instances of the new classes."""
+        catalogue = self._new.catalogue
+        for key in self._names:
+            catalogue.former.pop(key, None)
+        aliases = [key for key, packed in self._sent.items() if key not in layouts_in(packed)]
+        for key in dict.fromkeys((*self._old_layouts, *self._moves, *aliases)):
+            if key in aliases or self._match(key) not in (None, key):
+                catalogue.former[key] = catalogue.find(key, b"")
+
+    def _find(self, module: str, name: str) -> Any:
+        old, new = self._old, self._new
+        if old.python != PYTHON and makes_code(module, name):
+            raise Refused(
+                ClassNeeded(
+                    "the state contains a function or a class whose code was compiled by Python "
+                    f"{old.python}, and which has no name by which {new.name} could refer to it"
+                )
+            )
+        key = module, name
+        known = key == old.key or key in self._sent or new.catalogue.get(key) is not None
+        return new.catalogue.find(key, b"") if known else None
+
+    def _orphaned(self, key: Key) -> str:
+        return (
+            f"it contains instances of {'.'.join(key)}, and the new code has no such class. If the "
+            f"class still exists, import it in the module {self._new.key[0]}. If it was renamed, "
+            f"write `{key[1]} = NewName` after its definition. Or let migrate replace the instances"
+        )
+
+    def _refused(self, why: str) -> Refused:
+        return Refused(InvalidClass(f"{self._new.name} cannot take over the state: {why}"))
+
+
+def _alike(key: Key, names: Iterable[Key]) -> Key | None:
+    """The name in `names` of the class that was called `key`. A file's module is `__main__` if it
+    is the main program, and has another name if it is imported."""
+    module, name = key
+    alike = [each for each in names if each[1] == name and "__main__" in (module, each[0])]
+    return key if key in names else next(iter(alike), None)
+
+
+def transfer_timers(
+    object: str, timers: Timers, new: Blueprint, old: Blueprint, others: Classes, level: int
+) -> list[Order]:
+    """The timers of the object called `object`, for its new class. Raises `InvalidClass`."""
+    orders: list[Order] = []
+    for name, timer in timers:
+        what = f"the timer {name!r} of {object!r}"
+        if new.methods.get(timer.method) is not False:
+            raise InvalidClass(
+                f"{new.name} has no method {timer.method!r}, which {what} will call: "
+                "keep it until there is no such timer"
+            )
+        try:
+            arguments = Transfer(new, old, others, level).load_arguments(timer.payload)
+            payload = pack(arguments, new.catalogue)
+        except BaseException as error:
+            why = f"the arguments of {what} cannot be taken over: {words(error)}"
+            raise InvalidClass(why) from error
+        if level >= BY_NAME and (why := _unfit(new, old, timer.method, arguments[0])):
+            raise InvalidClass(
+                f"{new.name}.{timer.method} cannot take the arguments of {what}: {why}. Until "
+                "there is no such timer, only add parameters at the end, with defaults"
+            )
+        orders.append((name, tuple(timer._replace(payload=payload))))
+    return orders
+
+
+def _unfit(new: Blueprint, old: Blueprint, method: str, args: tuple[Any, ...]) -> str:
+    """Says why the new version of a method cannot be called with `args`; empty if it can."""
+    try:
+        signature(new.functions[method]).bind(None, *args)
+    except TypeError as error:
+        return str(error)
+    before = old.about.get("parameters", {}).get(method, [])[: len(args)]
+    after = new.about["parameters"][method]
+    moved = (name for at, name in enumerate(before) if name in after and after.index(name) != at)
+    return next((f"the parameter {name!r} has moved" for name in moved), "")

@@ -1,0 +1,143 @@
+"""Timers: calls of its own methods that a deployed object has ordered for later.
+
+They are part of the replicated state, and each one is called at one position of the log, on all
+citizens alike. The time is the log's, which stands still while the island does.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from inspect import signature
+from typing import Any, NamedTuple
+
+from paxos_ray.machines.classes.decorators import unknown_method
+from paxos_ray.machines.classes.deployed_class import Blueprint
+from paxos_ray.machines.errors import InvalidArguments, UnknownMethod, words
+from paxos_ray.machines.paging.paged_map import Pages
+from paxos_ray.machines.pickling.by_value import pack
+from paxos_ray.machines.replica.event_buffer import heft_of
+
+
+class Timer(NamedTuple):
+    """A call to be made at the stamp `due`, and then every `every` ms, unless that is None.
+    `payload` has its arguments."""
+
+    due: int
+    every: int | None
+    method: str
+    payload: bytes
+
+
+Order = tuple[str, tuple[Any, ...] | None]
+"""The name of a timer, and the fields of the new one; None to cancel it. Plain values, since an
+object may be served by another process."""
+
+
+class Orders:
+    """What one call orders. It takes effect when the call has succeeded.
+
+    No answer here depends on the timers that exist: a call may be repeated later, to restore the
+    object's state, and must then do the same as before."""
+
+    __slots__ = ("_blueprint", "made")
+
+    def __init__(self, blueprint: Blueprint) -> None:
+        self._blueprint = blueprint
+        self.made: list[Order] = []
+
+    def add(
+        self, name: str, stamp: int, every: int | None, method: object, arguments: tuple[Any, ...]
+    ) -> None:
+        """Set the timer `name`, in place of an earlier one. Raises `UnknownMethod`,
+        `InvalidArguments` and `TooLarge`."""
+        blueprint = self._blueprint
+        method = getattr(method, "__name__", method)
+        if type(method) is not str:
+            raise InvalidArguments(f"a timer takes a method of the object, not {method!r}")
+        if method not in blueprint.methods:
+            raise unknown_method(blueprint.name, blueprint.methods, method)
+        if blueprint.methods[method]:
+            raise UnknownMethod(
+                f"{blueprint.name}.{method} is a query: a timer calls methods that may change the "
+                "object"
+            )
+        try:
+            signature(blueprint.functions[method]).bind(None, *arguments)
+        except TypeError as error:
+            raise InvalidArguments(f"a timer for {blueprint.name}.{method}: {error}") from None
+        # The size of the pickle depends on which values are shared, which citizens may differ in.
+        blueprint.check_size(method, heft_of(arguments, blueprint.terms.argument_bytes))
+        try:
+            payload = pack((arguments, {}), blueprint.catalogue)
+        except Exception as error:  # noqa: BLE001 - pickling can raise nearly anything
+            raise InvalidArguments(
+                f"the arguments of {blueprint.name}.{method} cannot be pickled: {words(error)}"
+            ) from None
+        self.made.append((name, (stamp, every, method, payload)))
+
+    def cancel(self, name: str) -> None:
+        """Cancel the timer `name`, if there is one."""
+        self.made.append((name, None))
+
+
+class Timers:
+    """The timers of one object, by name."""
+
+    __slots__ = ("_due", "_named")
+
+    def __init__(self, snapshot: Iterable[Any] = ()) -> None:
+        """With those of a `snapshot`. Raises `TypeError` and `ValueError` if it is malformed."""
+        self._named: dict[str, tuple[int, Timer]] = {}
+        # In the order of calling: of those that are due at the same stamp, the first one that was
+        # set comes first.
+        self._due: Pages[tuple[int, int], str] = Pages()
+        for name, fields in snapshot:
+            self._set(name, Timer(*fields))
+
+    def __len__(self) -> int:
+        return len(self._named)
+
+    def __iter__(self) -> Iterator[tuple[str, Timer]]:
+        """The names and timers, in the order of setting."""
+        return iter([(name, timer) for name, (_, timer) in self._named.items()])
+
+    def follow(self, orders: Iterable[Order]) -> None:
+        """Carry out the orders of a call."""
+        for name, fields in orders:
+            self._drop(name)
+            if fields is not None:
+                self._set(name, Timer(*fields))
+
+    def next(self) -> int | None:
+        """The stamp at which the first timer is due, or None."""
+        return self._due.first()[0][0] if self._due else None
+
+    def take(self, stamp: int) -> tuple[str, Timer]:
+        """The first timer, which is being called at `stamp`. It is gone, unless it is a regular
+        one. That keeps its rhythm, and leaves out the times that have passed already."""
+        name = self._due.first()[1]
+        timer = self._named[name][1]
+        self._drop(name)
+        if timer.every is not None:
+            missed = (stamp - timer.due) // timer.every
+            self._set(name, timer._replace(due=timer.due + (missed + 1) * timer.every))
+        return name, timer
+
+    def snapshot(self) -> list[tuple[str, tuple[Any, ...]]]:
+        """All timers, in plain values."""
+        return [(name, tuple(timer)) for name, timer in self]
+
+    def likeness(self) -> list[tuple[Any, ...]]:
+        """The part that is the same on every citizen. Equal arguments may have different
+        pickles."""
+        return [(name, *timer[:3]) for name, timer in self]
+
+    def _set(self, name: str, timer: Timer) -> None:
+        last = next(reversed(self._named.values()), (0, timer))[0]
+        self._named[name] = last + 1, timer
+        self._due[timer.due, last + 1] = name
+
+    def _drop(self, name: str) -> None:
+        number, timer = self._named.pop(name, (0, None))
+        if timer is not None:
+            del self._due[timer.due, number]

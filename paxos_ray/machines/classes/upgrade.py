@@ -1,0 +1,138 @@
+"""What a program sends to give an object another class, and how that is compared with the present
+one. `transfer` hands the state over."""
+
+from __future__ import annotations
+
+import sys
+from contextlib import nullcontext, suppress
+from io import BytesIO
+from typing import Any, Final, Literal, NamedTuple
+
+from paxos_ray.machines.classes.deployed_class import PYTHON, Blueprint, blueprint_of, companions_of
+from paxos_ray.machines.errors import AlreadyDeployed, InvalidArguments, InvalidClass, words
+from paxos_ray.machines.pickling.by_value import (
+    Classes,
+    Key,
+    key_of,
+    load_class,
+    pack_class,
+    pack_function,
+    was_sent,
+)
+from paxos_ray.machines.pickling.fingerprint import fingerprint as fingerprint_of
+from paxos_ray.machines.pickling.layouts import layouts_in
+from paxos_ray.machines.pickling.structural_digest import differences, examine
+from paxos_ray.machines.pickling.user_modules import including
+
+UPGRADES: Final = 4
+"""From this feature level on (see `level`), an object can get another class."""
+
+Comparison = Literal["same", "moved", "different"]
+"""How a class relates to the deployed one. `moved` is the same code in other modules."""
+
+
+class Successor(NamedTuple):
+    """What a program sends to upgrade an object: the new class, as from `blueprint_of`; a pickled
+    function that adapts the state, or nothing; and further classes of the program."""
+
+    fingerprint: str
+    packed: bytes
+    migrate: bytes = b""
+    others: Classes = ()
+
+    @classmethod
+    def checked(cls, given: tuple[Any, ...]) -> Successor:
+        """The successor in the arguments of a call. Raises `InvalidArguments`."""
+        match given:
+            case str(), bytes(), bytes(), tuple(others):
+                if all(_is_a_class(each) for each in others):
+                    return cls(*given)
+        raise InvalidArguments("the registry's upgrade takes other arguments")
+
+
+def _is_a_class(sent: Any) -> bool:
+    return type(sent) is tuple and [type(part) for part in sent] == [str, str, bytes]
+
+
+def successor_of(cls: type, migrate: object = None) -> Successor:
+    """What to send to upgrade an object to the class `cls`: with the code of its package, even if
+    that is installed, as the nodes may not have the same version of it. Raises `InvalidClass` and
+    `InvalidArguments`."""
+    try:
+        with including(cls):
+            return _successor_of(cls, migrate)
+    except InvalidClass:  # some installed code can only be used by its name
+        return _successor_of(cls, migrate)
+
+
+def _successor_of(cls: type, migrate: object) -> Successor:
+    fingerprint, packed = blueprint_of(cls)
+    change = b""
+    if migrate is not None:
+        if not callable(migrate):
+            raise InvalidArguments(f"migrate must be a function, not {migrate!r}")
+        try:
+            change = pack_function(migrate)
+        except Exception as error:
+            raise InvalidArguments(f"migrate cannot be pickled: {words(error)}") from error
+    companions = companions_of(cls)
+    return Successor(fingerprint, packed, change, companions + _aliases(cls, companions))
+
+
+def _aliases(cls: type, companions: Classes) -> Classes:
+    """The other names that classes have in their modules. After `Item = Article`, instances of a
+    former class `Item` are those of `Article`, as with pickle."""
+    packed = {(module, name): each for module, name, each in companions}
+    named = list(vars(sys.modules.get(cls.__module__, object)).values())
+    classes = [each for each in named if isinstance(each, type) and key_of(each) in packed]
+    found = []
+    for each in dict.fromkeys(examine(cls)[1][1:] + classes):
+        for name, value in list(vars(sys.modules.get(each.__module__, object)).items()):
+            if value is each and name != each.__name__:
+                found.append((each.__module__, name, pack_class(each, BytesIO())))
+    return tuple(found)
+
+
+def other_code(name: str, present: Blueprint, packed: bytes) -> AlreadyDeployed:
+    """The error for deploying a class under the name of an object with another one."""
+    changed = "it is not the class that was deployed"
+    with suppress(Exception):  # whatever is wrong with the new class, all releases reply alike
+        changed = differences(present.cls, load_class(packed))
+    return AlreadyDeployed(
+        f"{name!r} has other code: {changed}. To put the new code under its state, call "
+        f"island.upgrade({name!r}, …)"
+    )
+
+
+def compare(present: Blueprint, fingerprint: str, packed: bytes) -> Comparison:
+    """Compare a class with the deployed one.
+
+    The stored fingerprint alone cannot show a difference: release 0.3 gave some classes another one
+    in each process. So both classes are loaded here, and compared anew. This is for queries only,
+    as the result may depend on the versions of installed libraries."""
+    if present.python != PYTHON:
+        return "different"
+    if present.fingerprint != fingerprint:
+        try:
+            if _loaded_fingerprint(present.packed) != _loaded_fingerprint(packed):
+                return "different"
+        except Exception:  # noqa: BLE001 - an upgrade says why the class cannot be loaded
+            return "different"
+    known = present.catalogue.former.keys()
+    return "same" if known >= moved_classes(present, packed) else "moved"
+
+
+def _loaded_fingerprint(packed: bytes) -> str:
+    cls = load_class(packed)
+    with including(cls) if was_sent(cls) else nullcontext():
+        return fingerprint_of(cls)
+
+
+def moved_classes(present: Blueprint, packed: bytes) -> set[Key]:
+    """The classes in a pickle that the deployed class knows in other modules."""
+    try:
+        old, new = layouts_in(present.packed).keys(), layouts_in(packed).keys()
+    except Exception:  # noqa: BLE001 - what is no pickle of a class has not moved
+        return set()
+    gone = {name for _, name in old - new}
+    return {key for key in new - old if key[1] in gone}

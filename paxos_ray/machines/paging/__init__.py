@@ -1,0 +1,1 @@
+"""Large collections in pages, so that copying or freeing one causes no long pause."""

@@ -1,0 +1,1 @@
+"""Pickles and digests of users' own values, exceptions and classes."""

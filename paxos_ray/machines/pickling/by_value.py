@@ -1,0 +1,446 @@
+"""Pickles users' values and classes with cloudpickle; users' own classes with their code.
+
+All citizens run exactly the class that was deployed, whatever is installed there, as the pickle of
+a class from a user's own module (see `origin`) contains its code. In each process there is only one
+class of a name, wherever its values come from:
+
+* for an object of a citizen, it is the class that the object's class refers to, else the first of
+  that name that arrived (see `Catalogue`);
+* at a caller, it is the caller's own class (see `_same_class`), else the first that arrived.
+"""
+
+from __future__ import annotations
+
+import ast
+import functools
+import itertools
+import pickle
+import sys
+import threading
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from contextvars import ContextVar
+from importlib import import_module
+from io import BytesIO
+from operator import getitem
+from types import CodeType
+from typing import Any, Final
+from weakref import WeakKeyDictionary
+
+import cloudpickle
+
+from paxos_ray.machines.pickling.class_loader import CLASS_MAKERS as CLASS_MAKERS
+from paxos_ray.machines.pickling.class_loader import ClassLoader
+from paxos_ray.machines.pickling.class_loader import Key as Key
+from paxos_ray.machines.pickling.class_loader import key_of as key_of
+from paxos_ray.machines.pickling.class_loader import load_class as load_class
+from paxos_ray.machines.pickling.class_loader import was_sent as was_sent
+from paxos_ray.machines.pickling.fingerprint import fingerprint
+from paxos_ray.machines.pickling.user_modules import of_user
+from paxos_ray.released_names import keep_names
+
+Classes = tuple[tuple[str, str, bytes], ...]
+"""Classes, each as module, name and pickle."""
+
+
+SHARED_CLASSES: Final = 9
+"""From this feature level on (see `level`), a class that arrives adds the classes that it refers to
+to the catalogue. Below it, it has its own copies of those that have not arrived before."""
+
+_REMEMBERED = 64
+
+
+class Catalogue:
+    """The users' classes that one object knows: its own, which are part of its class's pickle; and
+    those that have arrived with values.
+
+    The latter are part of the object's state, and equal on all citizens: otherwise, citizens could
+    run different code after a program has changed such a class. So classes that arrive with a query
+    or with a call that fails must be forgotten."""
+
+    __slots__ = ("_classes", "_loaded", "_own", "_shared", "former", "heir", "shares")
+
+    def __init__(self) -> None:
+        self._classes: dict[Key, type] = {}  # the object's own are first
+        self._own: dict[Key, type] = {}
+        # so that each call need not load its classes again; by pickle and `shares`
+        self._loaded: dict[tuple[bytes, bool], tuple[type, ClassLoader]] = {}
+        self.shares = False
+        """Whether classes arrive as from the feature level `SHARED_CLASSES` on."""
+        # the classes that have arrived while it `shares`; True if they came within another one
+        self._shared: dict[Key, bool] = {}
+        self.former: dict[Key, type] = {}
+        """Classes by the names that they had before an upgrade. Callers may still use these."""
+        self.heir: Callable[[Key, bytes], type | None] | None = None
+        """Finds a class instead of `get` while the object takes over the state of another."""
+
+    def own(self, cls: type) -> None:
+        """Add a class that the object's own class refers to. To be called before `find`."""
+        self._own.setdefault(key_of(cls), cls)
+        self._classes.setdefault(key_of(cls), cls)
+
+    def get(self, key: Key) -> type | None:
+        """The class of this name, or None."""
+        return self._classes.get(key) or self.former.get(key)
+
+    def find(self, key: Key, packed: bytes) -> type:
+        """The class of this name; the packed one if there is none."""
+        found = self.get(key) if self.heir is None else self.heir(key, packed)
+        if found is None:
+            found = self.load(packed)
+        self._classes.setdefault(key_of(found), found)
+        return found
+
+    def load(self, packed: bytes) -> type:
+        """The class of this pickle, in which other classes are those of the catalogue."""
+        sharing = self.shares
+        cached = self._loaded.get((packed, sharing))
+        if cached is None or (sharing and not self._is_as_before(cached[1].lookups)):
+            loader = ClassLoader(packed, self.get)
+            cached = loader.load(), loader
+            if not sharing or cached[0] in loader.made:
+                _made[cached[0]] = packed
+            if len(self._loaded) >= _REMEMBERED:
+                self._loaded.clear()
+            self._loaded[packed, sharing] = cached
+        found, loader = cached
+        if sharing and found in loader.made:
+            for cls in (found, *loader.named_classes()):
+                if key_of(cls) not in self._classes:
+                    self._classes[key_of(cls)], self._shared[key_of(cls)] = cls, cls is not found
+        return found
+
+    def _is_as_before(self, lookups: dict[Key, type | None]) -> bool:
+        return all(self.get(key) is cls for key, cls in lookups.items())
+
+    @contextmanager
+    def sharing(self, shares: bool) -> Iterator[None]:
+        """Within this, the attribute `shares` has this value."""
+        before, self.shares = self.shares, shares
+        try:
+            yield
+        finally:
+            self.shares = before
+
+    def names(self) -> list[Key]:
+        """The names of all classes."""
+        return list(self._classes)
+
+    def __contains__(self, cls: type) -> bool:
+        """Whether the class is one of the object's own. Others may be missing where the object is
+        restored."""
+        return self._own.get(key_of(cls)) is cls
+
+    def __len__(self) -> int:
+        return len(self._classes)
+
+    def forget(self, since: int) -> None:
+        """Forget the classes that have arrived since the catalogue had the length `since`."""
+        while len(self._classes) > since:
+            self._shared.pop(self._classes.popitem()[0], None)
+
+    def with_arrived(self, state: Any) -> Any:
+        """Takes the place of a state in a pickle that also contains the classes that have
+        arrived, and the `former` names. Unpickling it adds them to the reader's catalogue, and
+        returns the state."""
+        arrived: list[Any] = []
+        former = [_FormerNames(self.former)] if self.former else []
+        marked = False
+        for key in list(self._classes)[len(self._own) :]:
+            if key in self._shared and not marked:
+                arrived += [_StartSharing(), *former]  # the next classes may use former names
+                marked = True
+            if not self._shared.get(key):  # else it arrives within another class again
+                arrived.append(self._classes[key])
+        if not marked:
+            arrived += former
+        return _Beside(arrived, state) if arrived else state
+
+
+class _Beside:
+    def __init__(self, classes: list[Any], state: Any) -> None:
+        self._parts = (*classes, state)
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return getitem, (self._parts, -1)
+
+
+class _FormerNames:
+    def __init__(self, classes: dict[Key, type]) -> None:
+        self._classes = classes
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return add_former_names, (self._classes,)
+
+
+class _StartSharing:
+    def __reduce__(self) -> tuple[Any, ...]:
+        return start_sharing, ()
+
+
+def start_sharing() -> None:
+    """Switch on `Catalogue.shares` of the reader, for the classes that follow in a state. Pickles
+    call this function by its name, from feature level 9 on."""
+    catalogue = _catalogue.get()
+    if catalogue is not None:
+        catalogue.shares = True
+
+
+def add_former_names(classes: dict[Key, type]) -> None:
+    """Add to `Catalogue.former` of the reader. Pickles call this function by its name, from feature
+    level 8 on."""
+    catalogue = _catalogue.get()
+    if catalogue is not None:
+        catalogue.former.update(classes)
+
+
+Reduce = Callable[[Any], tuple[Any, ...] | None]
+"""Returns the reduction (see `object.__reduce__`) to use instead of an object's own, or None."""
+
+
+def pack(value: Any, known: Catalogue | None = None, reduce: Reduce | None = None) -> bytes:
+    """The pickle of a value. Classes that are `known`'s own are pickled by name; read them with the
+    same catalogue. `reduce` is asked about each class, and each object that is not of a built-in
+    type.
+
+    Raises whatever pickling raises: nearly anything.
+    """
+    buffer = BytesIO()
+    _packer(buffer, known, reduce).dump(value)
+    return buffer.getvalue()
+
+
+Find = Callable[[str, str], Any]
+"""Returns what a pickle calls by this module and name; None for what has that name here."""
+
+
+def unpack(packed: bytes, catalogue: Catalogue | None = None, find: Find | None = None) -> Any:
+    """The value of a pickle. Its classes are those of the catalogue, if there are any of their
+    names. `find` is asked about installed classes and functions."""
+    token = _catalogue.set(catalogue)
+    try:
+        return pickle.loads(packed) if find is None else _Finder(packed, find).load()
+    finally:
+        _catalogue.reset(token)
+
+
+@contextmanager
+def using(catalogue: Catalogue | None) -> Iterator[None]:
+    """Within this, any unpickler finds classes as `unpack` does."""
+    token = _catalogue.set(catalogue)
+    try:
+        yield
+    finally:
+        _catalogue.reset(token)
+
+
+class _Finder(pickle.Unpickler):
+    def __init__(self, packed: bytes, find: Find) -> None:
+        super().__init__(BytesIO(packed))
+        self._find = find
+
+    def find_class(self, module: str, name: str) -> Any:
+        found = self._find(module, name)
+        return super().find_class(module, name) if found is None else found
+
+
+def makes_code(module: str, name: str) -> bool:
+    """Whether a pickle uses the function of this name to make a function or a class from code."""
+    return module.endswith("cloudpickle.cloudpickle") and name.startswith("_make_")
+
+
+def pack_function(function: Callable[..., Any]) -> bytes:
+    """The pickle of a function, with the code of all of the user's own code that it refers to."""
+    with _by_value():
+        return pack(function)
+
+
+class Limited(BytesIO):
+    """A file for `pack_class` that raises `ValueError` if more than `most` bytes are written."""
+
+    def __init__(self, most: int) -> None:
+        super().__init__()
+        self._left = most
+
+    def write(self, data: Any) -> int:
+        """See `io.BytesIO`."""
+        self._left -= memoryview(data).nbytes
+        if self._left < 0:
+            raise ValueError("the pickle is too large")
+        return super().write(data)
+
+
+def pack_class(cls: type, anew: BytesIO | None = None) -> bytes:
+    """The pickle of a class, with the code of all of the user's own code that it refers to. It is
+    made once, except with an empty file `anew`: notebooks change code in place."""
+    made = _made.get(cls) if anew is None else None
+    if made is None:
+        with _by_value():
+            buffer = anew or BytesIO()
+            _class_packer(buffer, protocol=5).dump(cls)
+            made = _made[cls] = buffer.getvalue()
+    return made
+
+
+_made: WeakKeyDictionary[type, bytes] = WeakKeyDictionary()
+_foreign: dict[Key, type] = {}
+_catalogue: ContextVar[Catalogue | None] = ContextVar("paxos_ray catalogue", default=None)
+_lock = threading.RLock()
+
+
+def use(pickling: Any) -> None:
+    """Pickle with this module from now on, which has cloudpickle's functions. It must be the one
+    that others in this process pickle classes with: only then is a class that arrives twice the
+    same class."""
+    global _pickling, _packer, _class_packer
+    _pickling, _packer, _class_packer = pickling, _packer_of(pickling), _class_packer_of(pickling)
+
+
+def pack_in_parts(value: Any, keep: Callable[[pickle.PickleBuffer], object]) -> bytes:
+    """The pickle of any value. Its buffers are given to `keep`, which returns whether one is to be
+    copied into the pickle."""
+    packed: bytes = _pickling.dumps(value, protocol=5, buffer_callback=keep)
+    return packed
+
+
+def _packer_of(pickling: Any) -> Any:
+    class Packer(pickling.Pickler):  # type: ignore[misc]
+        def __init__(self, buffer: BytesIO, known: Catalogue | None, reduce: Reduce | None) -> None:
+            super().__init__(buffer, protocol=5)
+            self._known_classes = known
+            self._reduce = reduce
+
+        def reducer_override(self, value: Any) -> Any:
+            """See `pickle.Pickler`. It is not called for plain values."""
+            if value is resolve:  # cloudpickle would come to the same result, but takes long
+                return NotImplemented
+            if self._reduce is not None:
+                reduced = self._reduce(value)
+                if reduced is not None:
+                    return reduced
+            if isinstance(value, type) and _travels(value):
+                known = self._known_classes is not None and value in self._known_classes
+                if self._known_classes is None:
+                    _foreign[key_of(value)] = value  # values that come back are of this class
+                # Release 0.2 does not know an object's own classes if their package is installed.
+                by_name = known and of_user(value.__module__)
+                return resolve, (*key_of(value), b"" if by_name else pack_class(value))
+            return super().reducer_override(value)
+
+    return Packer
+
+
+def _class_packer_of(pickling: Any) -> Any:
+    class ClassPacker(pickling.Pickler):  # type: ignore[misc]
+        def reducer_override(self, value: Any) -> Any:
+            """See `pickle.Pickler`. Needed for functions that functools wraps, which pickle
+            refuses, or writes by name, so that they would have to be installed everywhere; and for
+            `itertools.count` in Python 3.14."""
+            if type(value) is functools.cached_property:
+                kept = {name: each for name, each in vars(value).items() if name != "lock"}
+                return functools.cached_property, (value.func,), kept
+            if type(value) is itertools.count:
+                return itertools.count, counted(value)
+            if type(value) is CodeType:
+                make, given = self.dispatch_table[CodeType](value)
+                if _NO_FILE in given:  # tracebacks need it
+                    return make, tuple(value.co_filename if e == _NO_FILE else e for e in given)
+            if isinstance(value, _CACHED) and of_user(value.__module__):
+                given = value.cache_parameters()
+                information: Any = functools._CacheInfo  # noqa: SLF001
+                made = (value.__wrapped__, given["maxsize"], given["typed"], information)
+                kept = {**vars(value), "cache_parameters": functools.partial(dict, given)}
+                return _CACHED, made, kept
+            return super().reducer_override(value)
+
+    return ClassPacker
+
+
+def counted(count: itertools.count[Any]) -> tuple[Any, ...]:
+    """The arguments for an equal `itertools.count`: `(7,)`, or `(7, 2)` with a step."""
+    numbers: tuple[Any, ...]
+    try:
+        numbers = ast.literal_eval(f"{str(count).removeprefix('count')[:-1]},)")
+    except ValueError:  # it counts in fractions, for example
+        numbers = count.__reduce__()[1]  # type: ignore[assignment]
+    return numbers
+
+
+_CACHED: Any = type(functools.lru_cache(len))
+_NO_FILE = "<dynamic-code>"  # what cloudpickle 3.1.2 and later write for the file of a function
+_pickling: Any = cloudpickle
+_packer = _packer_of(cloudpickle)
+_class_packer = _class_packer_of(cloudpickle)
+
+
+def resolve(module: str, name: str, packed: bytes) -> type:
+    """The class of this name in this process, else the packed one. Pickles call this function by
+    its name."""
+    key = (module, name)
+    catalogue = _catalogue.get()
+    if catalogue is not None:
+        return catalogue.find(key, packed)
+    here: Any = sys.modules.get(module)
+    if here is None and not of_user(module):
+        with suppress(ImportError):  # it is installed, and its class may be needed later
+            here = import_module(module)
+    for part in name.split("."):
+        here = getattr(here, part, None)
+    if isinstance(here, type):
+        return here
+    if key not in _foreign:
+        _foreign[key] = _same_class(pickle.loads(packed))
+    return _foreign[key]
+
+
+def _same_class(came: type) -> type:
+    """The class in this process that has the same source, although it comes from another process or
+    has another module name; else `came` itself.
+
+    A file's module is `__main__` if it is the main program, and has another name if it is imported.
+    A Ray worker gets the classes of its driver's `__main__`, but its own `__main__` lacks them.
+    """
+    if not came.__bases__:
+        return came
+    base = came.__bases__[0]
+    if _travels(base):
+        base = _same_class(base)
+    siblings: list[type] = type.__subclasses__(base)  # in the order in which they were made
+    for here in siblings:
+        if here.__qualname__ == came.__qualname__:
+            modules = {here.__module__, came.__module__}
+            if len(modules) == 1 or "__main__" in modules:
+                if fingerprint(here) == fingerprint(came):
+                    return here
+    return came
+
+
+def _travels(cls: type) -> bool:
+    return cls.__module__ not in sys.modules or of_user(cls.__module__) or was_sent(cls)
+
+
+@contextmanager
+def _by_value() -> Iterator[None]:
+    """Within this, all loaded modules of the user's own are pickled with their code."""
+    with _lock:
+        pickling = _pickling
+        before = pickling.list_registry_pickle_by_value()
+        # A module can have several names there, such as `__mp_main__` for `__main__`.
+        mine = [
+            module
+            for name, module in list(sys.modules.items())
+            if name not in before
+            and name != "__main__"
+            and of_user(name)
+            and getattr(module, "__name__", "") == name
+        ]
+        for module in mine:
+            pickling.register_pickle_by_value(module)
+        try:
+            yield
+        finally:
+            for module in mine:
+                pickling.unregister_pickle_by_value(module)
+
+
+keep_names(__name__)

@@ -1,0 +1,368 @@
+"""Loads a pickle that was written with other versions of its classes.
+
+Pickle stores the fields of a `NamedTuple` or of a frozen dataclass with slots by position, and the
+member of an enum by value. Here fields and members are matched by name instead.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import pickle
+import sys
+from collections import OrderedDict, deque
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+from enum import Flag
+from functools import reduce
+from io import BytesIO
+from operator import or_
+from typing import Any, Final
+
+from paxos_ray.machines.pickling.by_value import Catalogue, Find, Key, resolve, unpack, using
+from paxos_ray.machines.pickling.layouts import Layout, layout_of, layouts_in
+from paxos_ray.machines.values.scalar_types import ATOMS
+
+BY_NAME: Final = 8
+"""The feature level from which upgrades and the arguments of calls match fields by name, and
+upgrades match moved classes and check the arguments of timers."""
+
+_FACTORIES = (list, dict, set, frozenset, tuple, deque, OrderedDict, bytearray, str, int, float)
+"""Default factories that give the same value on every citizen. Others, such as `uuid4`, may not."""
+
+_GENERATED = ("_dataclass_setstate", "slots_setstate")
+"""The names of the `__setstate__` functions of `dataclasses` and of attrs."""
+
+
+class Mismatch(Exception):
+    """A value does not fit the present version of its class."""
+
+
+class _Changed(BaseException):
+    """Ends the fast attempt to load a pickle."""
+
+
+class ByName:
+    """Loads one pickle. Its classes are found as by `unpack`, with `catalogue` and `find`."""
+
+    def __init__(
+        self,
+        catalogue: Catalogue | None = None,
+        find: Find | None = None,
+        before: Callable[[Key], Layout | None] = lambda _: None,
+    ) -> None:
+        """`before` gives the old layout of a class whose code is not in the pickle."""
+        self._catalogue, self._find, self._before = catalogue, find, before
+        self._old: dict[type, Layout] = {}  # of the classes that have changed
+        self._unset: dict[int, tuple[Any, dict[str, str]]] = {}  # by id: instance, reason by field
+        self._removed: list[tuple[Any, list[str]]] = []
+        self._fast = True
+
+    def load(self, packed: bytes) -> Any:
+        """The value of the pickle. Instances may lack fields that have no default (see `lacks`),
+        and still have those that were removed (see `drop_removed`). Raises `Mismatch`, and whatever
+        unpickling raises."""
+        with suppress(_Changed):
+            return unpack(packed, self._catalogue, self._find_class)
+        self._fast = False
+        try:
+            with using(self._catalogue):
+                return _Unpickler(packed, self).load()
+        except AttributeError as error:  # from the hash of a key that lacks a field
+            if reason := self.lacks(error.obj):
+                raise Mismatch(reason) from None
+            raise
+
+    def load_complete(self, packed: bytes) -> Any:
+        """As `load`, but all instances have exactly the fields of their classes."""
+        value = self.load(packed)
+        if self._unset:
+            raise Mismatch(min(min(reasons.values()) for _, reasons in self._unset.values()))
+        self.drop_removed()
+        return value
+
+    @property
+    def incomplete(self) -> bool:
+        """Whether an instance was loaded without one of its fields."""
+        return bool(self._unset)
+
+    def lacks(self, instance: Any) -> str:
+        """Says which field a loaded instance still lacks; empty if none."""
+        _, reasons = self._unset.get(id(instance), (None, {}))
+        return next((why for name, why in reasons.items() if not _has(instance, name)), "")
+
+    def drop_removed(self) -> None:
+        """Delete the values of fields that their classes do not pickle any more."""
+        for instance, names in self._removed:
+            for name in names:
+                vars(instance).pop(name, None)
+
+    def _find_class(self, module: str, name: str) -> Any:
+        if (module, name) == (resolve.__module__, resolve.__name__):
+            return self._resolve
+        found = None if self._find is None else self._find(module, name)
+        if found is not None:  # in place of an installed class
+            installed = getattr(sys.modules.get(module), name, None)
+            self._compare(found, layout_of(installed) if isinstance(installed, type) else None)
+        return found
+
+    def _resolve(self, module: str, name: str, packed: bytes) -> type:
+        cls = resolve(module, name, packed)
+        old = next(iter(layouts_in(packed).values()), None) if packed else None
+        self._compare(cls, old or self._before((module, name)))
+        return cls
+
+    def _compare(self, cls: type, old: Layout | None) -> None:
+        if old is not None and old != layout_of(cls):
+            self._old[cls] = old
+            if self._fast:
+                raise _Changed
+
+    def _arguments(self, cls: Any, args: tuple[Any, ...]) -> tuple[Any, ...]:
+        """The arguments with which to create an instance, for those that were pickled."""
+        old = self._old.get(cls) if isinstance(cls, type) else None
+        if old is None:
+            return args
+        new = layout_of(cls)
+        if old.form != new.form and {old.form, new.form} & {"enum", "NamedTuple"}:
+            raise Mismatch(f"{cls.__qualname__} has changed from {old.form} to {new.form}")
+        if new.form == "enum":
+            return (_member(cls, old, args[0]),)
+        if new.form != "NamedTuple" or len(args) != len(old.fields):
+            return args
+        values = dict(zip(old.fields, args, strict=True))
+        for reason in _fill(cls, old, values).values():
+            raise Mismatch(reason)
+        return tuple(values[name] for name in new.fields)
+
+    def _build(self, instance: Any, state: Any) -> bool:
+        """Give an instance its pickled state. Returns False if pickle is to do that."""
+        cls: type = type(instance)
+        old = self._old.get(cls)
+        if old is None or _has_own_setstate(cls):
+            return False
+        new, values = layout_of(cls), _values(cls, old, state)
+        if unset := _fill(cls, old, values):
+            self._unset[id(instance)] = instance, unset
+        removed = _removed(old, new)
+        if new.form == "pydantic model":
+            instance.__setstate__(_model_state(cls, old, state, values))
+        else:
+            if new.form == "attrs class" and new.has_setstate:
+                instance.__setstate__({})  # resets its cached hash
+            for name, value in values.items():
+                if name not in removed:
+                    object.__setattr__(instance, name, value)
+        if removed and hasattr(instance, "__dict__"):
+            vars(instance).update({name: values[name] for name in removed if name in values})
+            self._removed.append((instance, removed))
+        return True
+
+
+def unpack_arguments(payload: bytes, catalogue: Catalogue, find: Find | None, level: int) -> Any:
+    """The arguments of a call, whose caller may have other versions of their classes. Raises
+    `Mismatch`, and whatever unpickling raises."""
+    if level < BY_NAME or (find is None and b"resolve" not in payload):
+        return unpack(payload, catalogue, find)
+    return ByName(catalogue, find).load_complete(payload)
+
+
+def unpack_result(packed: bytes) -> Any:
+    """The result of a call, for a caller that may have other versions of its classes. A field that
+    only the caller knows, and that has no default, stays unset. Raises as `unpack_arguments`."""
+    if b"resolve" not in packed:
+        return unpack(packed)
+    loader = ByName()
+    result = loader.load(packed)
+    loader.drop_removed()
+    return result
+
+
+def _has(instance: Any, name: str) -> bool:
+    """Whether the instance itself has a value for a field, not only its class."""
+    if name in getattr(instance, "__dict__", ()):
+        return True
+    if name in (getattr(instance, "__pydantic_private__", None) or ()):
+        return True
+    return hasattr(getattr(type(instance), name, None), "__set__") and hasattr(instance, name)
+
+
+def _has_own_setstate(cls: type) -> bool:
+    """Whether the user has defined `__setstate__`, which then gets the state as it was pickled."""
+    function: Any = getattr(cls, "__setstate__", None)
+    code: Any = getattr(function, "__code__", None)
+    if code is None or code.co_name in _GENERATED:
+        return False
+    return not str(function.__module__).startswith("pydantic.")
+
+
+def _values(cls: type, old: Layout, state: Any) -> dict[str, Any]:
+    """The values in the pickled state of an instance, by name."""
+    positional: Any = {"dataclass": list, "attrs class": tuple}.get(old.form)
+    if old.slots and old.has_setstate and type(state) is positional:
+        return dict(zip(old.fields, state, strict=True))
+    if old.form == "pydantic model":
+        return {**(state.get("__pydantic_private__") or {}), **state["__dict__"]}
+    parts = state if type(state) is tuple and len(state) == 2 else (state,)
+    if not all(part is None or type(part) is dict for part in parts):
+        raise Mismatch(f"{cls.__qualname__} needs a __setstate__ for the state of its old version")
+    return {name: value for part in parts for name, value in (part or {}).items()}
+
+
+def _removed(old: Layout, new: Layout) -> list[str]:
+    """The old fields whose values are lost. An instance with a plain `__dict__` keeps them."""
+    if new.slots or new.form in ("NamedTuple", "pydantic model"):
+        return [name for name in old.fields if name not in new.fields]
+    return []
+
+
+def _fill(cls: type, old: Layout, values: dict[str, Any]) -> dict[str, str]:
+    """Add the defaults of new fields to `values`. Returns the reason for each that gets none."""
+    new, unset = layout_of(cls), {}
+    removed = _removed(old, new)
+    for name in (*new.fields, *new.private):
+        if name in values or name in old.fields or name in old.private:
+            continue
+        field = f"{cls.__qualname__}.{name}"
+        if removed and name in new.fields:
+            unset[name] = f"the field {field} is new and `{removed[0]}` is gone, as after a rename"
+        elif (default := _default(cls, name)) is None:
+            unset[name] = f"the new field {field} has no constant default"
+        else:
+            values[name] = default()
+    return unset
+
+
+def _default(cls: Any, name: str) -> Callable[[], Any] | None:
+    """The function that makes the default of a field, if that is the same on every citizen."""
+    layout, factory = layout_of(cls), None
+    if layout.form == "NamedTuple":
+        default = cls._field_defaults.get(name, dataclasses.MISSING)
+    elif layout.form == "attrs class":
+        field = next(each for each in cls.__attrs_attrs__ if each.name == name)
+        default, factory = field.default, getattr(field.default, "factory", None)
+        if field.converter is not None or type(default).__name__ == "_Nothing":
+            return None
+    else:
+        if layout.form == "pydantic model":
+            field = (cls.__private_attributes__ | cls.model_fields)[name]
+        else:  # the `Field` of a pydantic dataclass has the default
+            fields = cls.__dataclass_fields__ | getattr(cls, "__pydantic_fields__", {})
+            field = fields[name]
+        default, factory = field.default, field.default_factory
+    if factory is not None and not _is_missing(factory):
+        return factory if factory in _FACTORIES else None
+    if _is_missing(default):
+        return None
+    return field.get_default if layout.form == "pydantic model" else lambda: default
+
+
+def _is_missing(default: Any) -> bool:
+    """Whether this is the mark for no default. An unpickled class has a copy of the mark."""
+    kind = type(default)
+    return kind is type(dataclasses.MISSING) or kind.__name__ == "PydanticUndefinedType"
+
+
+def _model_state(cls: type, old: Layout, state: Any, values: dict[str, Any]) -> dict[str, Any]:
+    """The argument of a pydantic model's `__setstate__`."""
+    new = layout_of(cls)
+    given = dict(state) if old.form == "pydantic model" else {}
+    fields_set = set(given.get("__pydantic_fields_set__", new.fields))
+    extra = given.get("__pydantic_extra__")
+    if extra is None and getattr(cls, "model_config", {}).get("extra") == "allow":
+        extra = {}
+    return {
+        "__dict__": {name: values[name] for name in new.fields if name in values},
+        "__pydantic_fields_set__": fields_set.difference(_removed(old, new)),
+        "__pydantic_extra__": extra and {n: v for n, v in extra.items() if n not in new.fields},
+        "__pydantic_private__": {n: values[n] for n in new.private if n in values}
+        if new.private
+        else None,
+    }
+
+
+def _member(cls: Any, old: Layout, value: Any) -> Any:
+    """The member of an enum that has the name of the old member with this value."""
+    if issubclass(cls, Flag):
+        bits = {name: bit for name, bit in old.members if value & bit}
+        if value != sum(bits.values()):
+            raise Mismatch(f"the flags of {cls.__qualname__} have changed, and {value} has no name")
+        return reduce(or_, (_named(cls, old, name, bit) for name, bit in bits.items()), cls(0))
+    name = next((name for name, each in old.members if each == value), None)
+    return value if name is None else _named(cls, old, name, value)
+
+
+def _named(cls: Any, old: Layout, name: str, value: Any) -> Any:
+    member = getattr(cls, name, None)  # an unpickled enum has aliases only as attributes
+    if isinstance(member, cls):
+        return member
+    if not isinstance(value, int):  # `auto` gives the number of a removed member to another one
+        for member in cls:
+            if member.value == value and member.name not in dict(old.members):
+                return member  # renamed
+    raise Mismatch(f"the member {cls.__qualname__}.{name} is gone")
+
+
+def _before(opcode: bytes, hook: Callable[[Any], bool | None]) -> dict[int, Callable[[Any], None]]:
+    """An entry for the dispatch table of an unpickler: `hook` runs before the opcode, or in its
+    place if it returns True."""
+    load = pickle._Unpickler.dispatch[opcode[0]]  # noqa: SLF001
+    return {opcode[0]: lambda unpickler: None if hook(unpickler) else load(unpickler)}
+
+
+class _Unpickler(pickle._Unpickler):  # noqa: SLF001 - the one in C has no hooks for instances
+    """Several times slower than `unpack`, so it is only used when a class has changed."""
+
+    stack: list[Any]
+    metastack: list[list[Any]]
+
+    def __init__(self, packed: bytes, loader: ByName) -> None:
+        super().__init__(BytesIO(packed))
+        self._loader = loader
+        self._keys: dict[int, set[Any]] = {}  # by the id of a dict or a set
+
+    def find_class(self, module: str, name: str) -> Any:
+        found = self._loader._find_class(module, name)  # noqa: SLF001
+        return super().find_class(module, name) if found is None else found
+
+    def _create(self) -> None:
+        self.stack[-1] = self._loader._arguments(*self.stack[-2:])  # noqa: SLF001
+
+    def _build(self) -> bool:
+        built = self._loader._build(*self.stack[-2:])  # noqa: SLF001
+        if built:
+            self.stack.pop()
+        return built
+
+    def _set_item(self) -> None:
+        self._check_keys(self.stack[-3], self.stack[-2:-1])
+
+    def _set_items(self) -> None:
+        self._check_keys(self.metastack[-1][-1], self.stack[::2])
+
+    def _add_items(self) -> None:
+        self._check_keys(self.metastack[-1][-1], self.stack)
+
+    def _frozenset(self) -> None:
+        _check_distinct(self.stack, set())
+
+    def _check_keys(self, container: Any, keys: list[Any]) -> None:
+        if isinstance(container, dict | set) and not ATOMS.issuperset(map(type, keys)):
+            _check_distinct(keys, self._keys.setdefault(id(container), set()))
+
+    dispatch = {  # noqa: RUF012 - as in the base class
+        **pickle._Unpickler.dispatch,  # noqa: SLF001
+        **_before(pickle.NEWOBJ, _create),
+        **_before(pickle.REDUCE, _create),
+        **_before(pickle.BUILD, _build),
+        **_before(pickle.SETITEM, _set_item),
+        **_before(pickle.SETITEMS, _set_items),
+        **_before(pickle.ADDITEMS, _add_items),
+        **_before(pickle.FROZENSET, _frozenset),
+    }
+
+
+def _check_distinct(keys: Iterable[Any], seen: set[Any]) -> None:
+    for key in keys:
+        if key in seen:
+            raise Mismatch(f"two keys of a dict or members of a set would both become {key!r}")
+        seen.add(key)

@@ -1,0 +1,267 @@
+"""Pickles exceptions that pickle alone would change, or could not restore.
+
+Pickle restores an exception by calling its class with `args`. If the class has its own constructor,
+which sets other `args`, that fails or changes them. The caller gets such an exception made without
+its constructor. It is an instance of the exception's own class, and of `OperationFailed`, which is
+what earlier versions raised.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+from functools import lru_cache
+from types import GetSetDescriptorType, MemberDescriptorType, new_class
+from typing import Any, Self
+
+from paxos_ray.machines.errors import OperationFailed, words
+from paxos_ray.machines.pickling.by_value import pack, unpack
+from paxos_ray.machines.pickling.structural_digest import likeness
+from paxos_ray.released_names import keep_names
+
+_TEXT = "__paxos_text__"
+_CHANGED = "__paxos_changed__"
+"""Marks an exception that pickle alone would have changed."""
+
+_HEAP_TYPE = 1 << 9
+"""In `type.__flags__`: the class was made by a `class` statement, not in C."""
+
+_ENDS_PROCESS = (SystemExit, KeyboardInterrupt, GeneratorExit, asyncio.CancelledError)
+"""A caller gets these as a plain `OperationFailed`, as they would end its process or task."""
+
+
+def pack_raised(error: BaseException) -> bytes:
+    """The pickle of an exception, for `raised_here` at the caller; empty if there is none.
+
+    Earlier versions of this package read it as before: if calling the class fails, they raise a
+    plain `OperationFailed`.
+    """
+    if isinstance(error, _ENDS_PROCESS):
+        return b""
+    with suppress(BaseException):  # pickling can raise nearly anything
+        if isinstance(error, Exception) and _faithful(error):
+            str(error)  # if this raises, the exception gets a text below
+            return _checked(pack(error))
+    with suppress(BaseException):
+        return _checked(pack(_Raised(error), reduce=reduction))
+    return b""
+
+
+def _checked(packed: bytes) -> bytes:
+    """The same bytes. Raises what unpickling them raises."""
+    unpack(packed)
+    return packed
+
+
+def raised_here(packed: bytes) -> Exception | None:
+    """The exception that `pack_raised` was given, to raise it here; None if it cannot be made."""
+    try:
+        error = unpack(packed)
+        if vars(error).pop(_CHANGED, False):
+            error = _remade(type(error), *_state(error))
+    except BaseException:  # noqa: BLE001 - the class may be missing here, or raise anything
+        return None
+    return error if isinstance(error, Exception) else None
+
+
+def reduction(value: Any) -> tuple[Any, ...] | None:
+    """How to pickle an exception, in the form of `object.__reduce__`; None if pickle alone does it
+    right, and for all other values."""
+    return _changed(value) if isinstance(value, BaseException) and not _faithful(value) else None
+
+
+def _changed(error: BaseException) -> tuple[Any, ...]:
+    """The reduction of an exception that pickle alone would change."""
+    if _again(error) is None:
+        return _remade, (type(error), *_portable(error))
+    return _corrected(error)
+
+
+class _Raised:
+    """Takes the place of an exception in the pickle that a caller gets."""
+
+    def __init__(self, error: BaseException) -> None:
+        self._error = error
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        make, arguments, *states = _changed(self._error)
+        return make, arguments, *({**state, _CHANGED: True} for state in states)
+
+
+def _again(error: BaseException) -> BaseException | None:
+    """The exception after pickling and unpickling it; None if that fails."""
+    try:
+        again = unpack(pack(error))
+    except BaseException:  # noqa: BLE001 - a constructor that is called with the wrong arguments
+        return None
+    return again if isinstance(again, BaseException) else None
+
+
+def _faithful(error: BaseException) -> bool:
+    """Whether pickle restores it with the same `args` and attributes, or as its class defines."""
+    made = [vars(each) for each in type(error).__mro__ if each.__flags__ & _HEAP_TYPE]
+    if not any(name in names for names in made for name in ("__init__", "__new__", "__slots__")):
+        return True  # the fast path for most exceptions
+    again = _again(error)
+    if again is None or any("__reduce__" in names or "__reduce_ex__" in names for names in made):
+        return again is not None
+    try:
+        return likeness(_own_state(error)) == likeness(_own_state(again))
+    except Exception:  # noqa: BLE001 - it can be pickled, but not compared
+        return True
+
+
+def _own_state(error: BaseException) -> Any:
+    """What its class has stored in it, except the `name` of an `AttributeError`, which pickle
+    drops."""
+    members = _members(error)
+    members.pop("name", None)
+    return error.args, vars(error), members
+
+
+def _corrected(error: BaseException) -> tuple[Any, tuple[Any, ...], dict[str, Any]]:
+    """Pickle's own reduction, after which `args` and the attributes outside of `__dict__` are set
+    again, as the constructor changes them."""
+    make, arguments, state = (*error.__reduce_ex__(5), None)[:3]
+    return make, arguments, {**(state or {}), **_members(error), "args": error.args}
+
+
+def _members(error: BaseException) -> dict[str, Any]:
+    """The attributes outside of `__dict__`: those in slots, and those of Python's own
+    exceptions."""
+    found: dict[str, Any] = {}
+    for cls in type(error).__mro__:
+        if cls in (BaseExceptionGroup, BaseException, object):
+            continue  # their attributes are made from `args`
+        for name, member in vars(cls).items():
+            if isinstance(member, MemberDescriptorType | GetSetDescriptorType):
+                with suppress(AttributeError):
+                    found[name] = member.__get__(error)
+    # `obj`, the object that lacks an attribute, is mostly the whole deployed object. Setting an
+    # attribute of an `OSError` to None is not the same as leaving it out.
+    left_out = ("__dict__", "__weakref__", "obj")
+    return {
+        name: value for name, value in found.items() if name not in left_out and value is not None
+    }
+
+
+State = tuple[tuple[Any, ...], str, dict[str, Any], dict[str, Any]]
+"""`args`, text, `__dict__`, and what `_members` returns."""
+
+
+def _state(error: BaseException) -> State:
+    return error.args, text_of(error), dict(vars(error)), _members(error)
+
+
+def _portable(error: BaseException) -> State:
+    """The state without what cannot be pickled. In `args`, its `repr` takes its place."""
+    args, text, attributes, members = _state(error)
+    args = tuple(each if _travels(each) else _shown(each) for each in args)
+    return args, text, _travelling(attributes), _travelling(members)
+
+
+def _travelling(attributes: dict[str, Any]) -> dict[str, Any]:
+    return {name: value for name, value in attributes.items() if _travels(value)}
+
+
+def _travels(value: Any) -> bool:
+    try:
+        unpack(pack(value, reduce=reduction))
+    except BaseException:  # noqa: BLE001 - pickling raises nearly anything
+        return False
+    return True
+
+
+def _shown(value: Any) -> str:
+    """The `repr` of a user's value, which may raise."""
+    try:
+        return repr(value)
+    except BaseException:  # noqa: BLE001 - a user's class may raise anything
+        return f"<{type(value).__qualname__}>"
+
+
+def text_of(error: BaseException) -> str:
+    """The text of an exception. A user's class may raise while it makes it."""
+    try:
+        return str(error)
+    except BaseException:  # noqa: BLE001 - a user's class
+        return words(error)
+
+
+def _remade(
+    cls: type[BaseException],
+    args: tuple[Any, ...],
+    text: str,
+    attributes: dict[str, Any],
+    members: dict[str, Any],
+) -> BaseException:
+    """The exception with this state, made without its constructor, as an instance of `cls` and of
+    `OperationFailed`. Pickles call this function by its name."""
+    kind: Any = cls
+    error = _new(_both(kind), args)
+    error.args = args
+    vars(error).update(attributes)
+    for name, value in members.items():
+        with suppress(AttributeError, TypeError):  # some are read-only
+            object.__setattr__(error, name, value)
+    with suppress(BaseException):  # the class may need what could not be pickled
+        if str(error) == text:
+            return error
+    vars(error)[_TEXT] = text
+    return error
+
+
+def _new(cls: type[BaseException], args: tuple[Any, ...]) -> BaseException:
+    """An instance, made by the first of its bases that is written in C."""
+    native: Any = next(each for each in cls.__mro__ if _is_native(each))
+    try:
+        made: BaseException = native.__new__(cls, *args)
+    except Exception:  # noqa: BLE001 - `args` were changed after it was made
+        made = native.__new__(cls)
+    return made
+
+
+def _is_native(cls: type) -> bool:
+    return issubclass(cls, BaseException) and not cls.__flags__ & _HEAP_TYPE
+
+
+class _Both:
+    """The first base of the classes that combine a user's exception with `OperationFailed`."""
+
+    __slots__ = ()
+
+    def __new__(cls, *args: Any, **_: Any) -> Self:
+        """Ray derives a class from that of an exception, and calls it with the exception."""
+        return _new(cls, args)  # type: ignore[arg-type, return-value]
+
+    def __init_subclass__(cls, **_: Any) -> None:
+        """Does nothing: a user's class may register its subclasses."""
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        error: Any = self
+        args, text, attributes, members = _state(error)
+        attributes.pop(_TEXT, None)
+        return _remade, (error.__paxos_class__, args, text, attributes, members)
+
+    def __str__(self) -> str:
+        text: str | None = vars(self).get(_TEXT)
+        return super().__str__() if text is None else text
+
+
+@lru_cache(maxsize=256)
+def _both(cls: Any) -> type[BaseException]:
+    """A class with the name of `cls` that is a subclass of it and of `OperationFailed`."""
+    bases = (OperationFailed,) if issubclass(OperationFailed, cls) else (cls, OperationFailed)
+    names = {
+        "__module__": cls.__module__,
+        "__qualname__": cls.__qualname__,
+        "__doc__": cls.__doc__,
+        "__paxos_class__": cls,
+    }
+    made: type[BaseException] = new_class(
+        cls.__name__, (_Both, *bases), exec_body=lambda namespace: namespace.update(names)
+    )
+    return made
+
+
+keep_names(__name__)

@@ -1,0 +1,112 @@
+"""The fingerprint of a class: a digest of its code that is the same in every process.
+
+Libraries add things to classes that are not code: addresses, salted hashes, and caches that fill as
+a class is used. These are left out here. A class without any of them has the digest that `examine`
+gives it, which is the fingerprint that release 0.3 stored.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Mapping
+from contextlib import suppress
+from enum import Flag
+from types import CodeType
+from typing import Any
+
+from paxos_ray.machines.pickling.structural_digest import Reader, examine, likeness
+
+_SCHEMA = "__pydantic_core_schema__"
+
+_BESIDE_THE_SCHEMA = frozenset(
+    (
+        *("__pydantic_complete__", "__pydantic_decorators__", "__pydantic_parent_namespace__"),
+        *("__pydantic_serializer__", "__pydantic_setattr_handlers__", "__pydantic_validator__"),
+        "__signature__",
+    )
+)
+"""Attributes of a pydantic class that repeat what its schema says, or are caches."""
+
+_ADDRESS = re.compile(r":\d{6,}")
+"""The `id` of a class, in the name by which a pydantic schema refers to it."""
+
+
+def fingerprint(cls: type) -> str:
+    """The digest, in hex, of a class: the code of its methods and of all of the user's own code
+    that they use, constants, defaults, bases, attributes. Installed code counts by its name
+    only."""
+    return examine(cls, _CodeReader(cyclic=True, deep=True))[0]
+
+
+class _CodeReader(Reader):
+    def _members(self, members: Iterable[Any]) -> Iterable[Any]:
+        # Objects are numbered as they are read, so the order must not depend on their hashes.
+        return sorted(members, key=_sort_key)
+
+    def _namespace(self, cls: type) -> Mapping[str, Any]:
+        if _SCHEMA in vars(cls):
+            schema = _schema(vars(cls)[_SCHEMA])  # first, as this may complete the class
+            kept = {name: v for name, v in vars(cls).items() if name not in _BESIDE_THE_SCHEMA}
+            return {**kept, _SCHEMA: schema}
+        namespace = dict(vars(cls))
+        if issubclass(cls, Flag):  # it caches each combination of members
+            declared = {each.value for each in cls.__members__.values()}
+            by_value = namespace["_value2member_map_"].items()
+            namespace["_value2member_map_"] = {v: each for v, each in by_value if v in declared}
+        if _has_copied_init(cls):
+            del namespace["__init__"]
+        return namespace
+
+    def _lenient(self, value: Any) -> bytes:
+        kind = type(value)
+        if (kind.__module__, kind.__name__) == ("pydantic.type_adapter", "TypeAdapter"):
+            return self.of((kind, _schema(value.core_schema), vars(value).get("_config")))
+        if isinstance(value, set | frozenset):  # a subclass, which is reduced to a list
+            return self.of((kind, frozenset(value), getattr(value, "__dict__", None)))
+        return super()._lenient(value)
+
+    def _code(self, code: CodeType) -> bytes:
+        if code.co_name == "__hash__" and code.co_filename.startswith("<attrs generated"):
+            # It contains the salted hash of the class's name.
+            constants = tuple(0 if type(each) is int else each for each in code.co_consts)
+            code = code.replace(co_consts=constants)
+        return super()._code(code)
+
+
+def _sort_key(value: Any) -> bytes:
+    with suppress(Exception):  # not every constant can be reduced
+        return likeness(value)
+    return b""
+
+
+def _has_copied_init(cls: type) -> bool:
+    """Whether `typing.Protocol` has copied an inherited `__init__` into the class. It does so when
+    the first instance is created."""
+    bases = [vars(base) for base in cls.__mro__[1:]]
+    return (
+        "__init__" in vars(cls)
+        and not vars(cls).get("_is_protocol")
+        and any(base.get("_is_protocol") for base in bases)
+        and any(base.get("__init__") is vars(cls)["__init__"] for base in bases)
+    )
+
+
+def _schema(schema: Mapping[str, Any]) -> Any:
+    """A copy of a pydantic schema, with numbers in place of the names that contain addresses. None
+    if it refers to a class that is not defined yet."""
+    numbers: dict[str, int] = {}
+
+    def copied(part: Any, key: Any = None) -> Any:
+        if type(part) is dict:
+            return {name: copied(each, name) for name, each in part.items()}
+        if type(part) in (list, tuple):
+            return type(part)(map(copied, part))
+        if key in ("ref", "schema_ref") and type(part) is str and _ADDRESS.search(part):
+            return numbers.setdefault(part, len(numbers))
+        return part
+
+    try:
+        built = dict(schema)  # pydantic builds a deferred schema when it is first read
+    except Exception:  # noqa: BLE001 - building runs the user's code
+        return None
+    return copied(built)

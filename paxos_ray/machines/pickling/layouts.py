@@ -1,0 +1,160 @@
+"""The layout of a class: the fields or members that pickles of its instances depend on.
+
+A layout can also be read from the pickle of a class. That runs none of its code, so it works for
+classes that another Python has compiled.
+"""
+
+from __future__ import annotations
+
+import pickle
+from collections import ChainMap
+from collections.abc import Mapping
+from contextlib import suppress
+from enum import Enum
+from functools import lru_cache
+from importlib import import_module
+from io import BytesIO
+from typing import Any, Literal, NamedTuple
+
+from paxos_ray.machines.pickling.by_value import CLASS_MAKERS, Key
+from paxos_ray.machines.values.scalar_types import ATOMS
+
+Form = Literal["class", "dataclass", "attrs class", "pydantic model", "NamedTuple", "enum"]
+
+
+class Layout(NamedTuple):
+    """The layout of one class. All classes that declare no fields have the same one."""
+
+    form: Form
+    fields: tuple[str, ...] = ()
+    slots: bool = False
+    has_setstate: bool = False
+    private: tuple[str, ...] = ()
+    """The private attributes of a pydantic model."""
+    members: tuple[tuple[str, Any], ...] = ()
+    """The names and values of an enum's members, as far as the values are plain."""
+
+
+@lru_cache(maxsize=1024)
+def layout_of(cls: type) -> Layout:
+    """The layout of a loaded class."""
+    if issubclass(cls, Enum):
+        return _enum_layout({each.name: each.value for each in cls})
+    return _layout(_attributes(cls))
+
+
+@lru_cache(maxsize=64)
+def layouts_in(packed: bytes) -> Mapping[Key, Layout]:
+    """The layouts of all classes whose code is in a pickle from `pack_class`, beginning with the
+    pickled class. Raises whatever unpickling raises."""
+    reader = _InertUnpickler(BytesIO(packed))
+    pickled = reader.load()
+    layouts: dict[Key, Layout] = {}
+    for made in sorted(reader.classes, key=lambda each: each is not pickled):
+        maker = made.origin[1]
+        is_enum = maker == "_make_skeleton_enum"
+        layout = _enum_layout(made.args[3]) if is_enum else _layout(_attributes(made))
+        layouts.setdefault(CLASS_MAKERS[maker](made.args), layout)
+    return layouts
+
+
+def _enum_layout(members: Mapping[str, Any]) -> Layout:
+    return Layout("enum", members=tuple(each for each in members.items() if _is_plain(each[1])))
+
+
+def _is_plain(value: Any) -> bool:
+    kind = type(value)
+    if kind is tuple:
+        return all(map(_is_plain, value))
+    return kind in ATOMS or (kind.__module__, kind.__name__) in _VALUE_TYPES
+
+
+def _layout(attributes: Mapping[str, Any]) -> Layout:
+    pickling = "__slots__" in attributes, "__setstate__" in attributes
+    if "__private_attributes__" in attributes:
+        fields = attributes.get("__pydantic_fields__", attributes.get("model_fields"))
+        private = tuple(attributes["__private_attributes__"])
+        return Layout("pydantic model", tuple(fields), private=private)
+    if "__dataclass_fields__" in attributes:
+        declared = attributes["__dataclass_fields__"].items()
+        names = tuple(name for name, field in declared if _is_instance_field(field))
+        return Layout("dataclass", names, *pickling)
+    if "__attrs_attrs__" in attributes:
+        fields = attributes["__attrs_attrs__"]
+        if isinstance(fields, _Record):
+            return Layout("attrs class", tuple(each.state[0] for each in fields.args[0]), *pickling)
+        return Layout("attrs class", tuple(each.name for each in fields), *pickling)
+    if "_fields" in attributes and "_field_defaults" in attributes:
+        return Layout("NamedTuple", tuple(attributes["_fields"]))
+    return Layout("class")
+
+
+def _is_instance_field(field: Any) -> bool:
+    """Whether an entry of `__dataclass_fields__` is neither a `ClassVar` nor an `InitVar`."""
+    if isinstance(field, _Record):
+        return bool(field.state[1]["_field_type"].args == ("_FIELD",))
+    return bool(field._field_type.name == "_FIELD")  # noqa: SLF001
+
+
+def _attributes(cls: Any) -> Mapping[str, Any]:
+    """The attributes of a class or of its record, with those that it inherits."""
+    if isinstance(cls, type):
+        return ChainMap(*(dict(vars(each)) for each in cls.__mro__))
+    if cls.origin[1] == "_make_skeleton_class":
+        return ChainMap(cls.state[0], *(dict(_attributes(base)) for base in cls.args[2]))
+    with suppress(ImportError, AttributeError):
+        installed = getattr(import_module(cls.origin[0]), cls.origin[1])
+        if isinstance(installed, type):
+            return _attributes(installed)
+    return {}
+
+
+class _Record:
+    """Stands for a function, a class or an instance in a pickle, and records how it is made.
+    `origin` is the module and the name of the function or class."""
+
+    origin: Key
+    args: tuple[Any, ...] = ()
+    state: Any = None
+
+    def __new__(cls: Any, /, *args: Any, **_: Any) -> Any:
+        made = object.__new__(_Record)
+        made.origin, made.args = getattr(cls, "origin", ("", "")), args
+        return made
+
+    def __call__(self, /, *args: Any) -> Any:
+        return _Record.__new__(self, *args)
+
+    def __setstate__(self, state: Any) -> None:
+        self.state = state
+
+    def _ignore(self, *_: Any) -> None:
+        pass
+
+    __setitem__ = add = append = _ignore
+
+
+_VALUE_TYPES = frozenset((("datetime", "date"), ("datetime", "timedelta"), ("decimal", "Decimal")))
+"""Types that are really loaded, as members of enums have such values."""
+
+
+class _InertUnpickler(pickle._Unpickler):  # noqa: SLF001 - the one in C accepts only real classes
+    def __init__(self, file: BytesIO) -> None:
+        super().__init__(file)
+        self.classes: list[_Record] = []
+
+    def find_class(self, module: str, name: str) -> Any:
+        if (module, name) in _VALUE_TYPES:
+            return super().find_class(module, name)
+        if name == "_class_setstate":
+            return _Record.__setstate__
+        record = _Record()
+        record.origin = module, name
+        if name not in CLASS_MAKERS:
+            return record
+
+        def make(*args: Any) -> _Record:
+            self.classes.append(record(*args))
+            return self.classes[-1]
+
+        return make

@@ -1,0 +1,47 @@
+"""The size of a method's result, the same on every citizen. The length of its pickle is not."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from paxos_ray.machines.pickling.structural_digest import Reader, read_with
+from paxos_ray.machines.pickling.user_modules import of_user
+
+CLASS_BYTES = 4 << 10
+"""The size of a user's class, whose code is in the pickle of a result once."""
+
+_VALUE_BYTES = 8
+
+
+def result_size(value: Any) -> int:
+    """About how many bytes the pickle of a value has. Shared parts count each time they occur, as
+    citizens may differ in what is shared. Raises as `likeness` does."""
+    reader, _ = read_with(_SizeReader, value)
+    return reader.size + CLASS_BYTES * len(reader.class_names)
+
+
+class _SizeReader(Reader):
+    def __init__(self, *, cyclic: bool, deep: bool) -> None:
+        super().__init__(cyclic=cyclic, deep=deep)
+        self.size = 0
+        self.class_names: set[str] = set()
+        self._sizes: dict[bytes, int] = {}  # by encoding, for values that are not read again
+
+    def of(self, value: Any) -> bytes:
+        """See `Reader.of`. Adds the value's size to `size`."""
+        before, kind = self.size, type(value)
+        encoded = super().of(value)
+        if kind is str:
+            self.size += _VALUE_BYTES + len(value.encode("utf-8", "surrogatepass"))
+        elif kind is bytes or kind is bytearray:
+            self.size += _VALUE_BYTES + len(value)
+        elif kind is int:
+            self.size += _VALUE_BYTES + value.bit_length() // 8
+        else:
+            self.size = before + self._sizes.setdefault(encoded, _VALUE_BYTES + self.size - before)
+        return encoded
+
+    def _class(self, cls: type) -> bytes:
+        if of_user(cls.__module__):
+            self.class_names.add(cls.__name__)
+        return super()._class(cls)

@@ -1,0 +1,352 @@
+"""Digests of any Python value by its structure, and of a class by its code.
+
+They are the same in every process. A pickle's bytes are not: they differ between two equal texts
+and one that is shared, and sets are written in an order that differs by process. Here
+
+* shared values count as equal ones (except where objects refer to each other in a circle: there
+  each object counts by its first occurrence);
+* the order of a dict counts, since a method may see it; that of a set and of an object's
+  attributes does not;
+* other objects count as the parts that `pickle` reduces them to.
+"""
+
+from __future__ import annotations
+
+import copyreg
+import struct
+from collections.abc import Callable, Iterable, Mapping
+from enum import Enum
+from functools import cached_property
+from hashlib import blake2b
+from itertools import chain
+from types import (
+    BuiltinFunctionType,
+    CodeType,
+    FunctionType,
+    GetSetDescriptorType,
+    MemberDescriptorType,
+    MethodDescriptorType,
+    ModuleType,
+    WrapperDescriptorType,
+)
+from typing import Any, TypeVar
+
+from paxos_ray.machines.pickling.bytecode import global_names
+from paxos_ray.machines.pickling.user_modules import of_user
+from paxos_ray.released_names import keep_names
+
+R = TypeVar("R", bound="Reader")
+
+SIZE = 16
+"""Bytes of a digest."""
+
+_LONG = 256
+
+_LARGE = 32
+"""An object with more parts than this is read once, however many others refer to it. Otherwise the
+time would double with each object of a chain in which each refers twice to the next. Remembering
+smaller ones, too, would cost more memory than it saves time."""
+
+
+def likeness(value: Any) -> bytes:
+    """The digest of a value. Raises `TypeError` and other errors for a value that cannot be
+    reduced."""
+    return _summed(read_with(Reader, value)[1])
+
+
+def read_with(kind: type[R], value: Any) -> tuple[R, bytes]:
+    """Read a value with a new reader of this kind. Returns the reader and the encoding. Raises as
+    `likeness` does."""
+    reader = kind(cyclic=False, deep=False)
+    try:
+        return reader, reader.of(value)
+    except _Cycle:
+        reader = kind(cyclic=True, deep=False)
+        return reader, reader.of(value)
+
+
+def examine(cls: type, reader: Reader | None = None) -> tuple[str, list[type]]:
+    """The digest of a class in hex, and the user's classes that it covers, beginning with `cls`.
+
+    Stored states refer to these classes by name alone, so the default reader must find the same
+    ones in every release. Its digest may differ between processes: see `fingerprint`."""
+    reader = reader or Reader(cyclic=True, deep=True)
+    return _summed(reader.of(cls)).hex(), reader.classes
+
+
+def differences(old: type, new: type) -> str:
+    """Says in which attributes two classes differ, such as `add changed, price is new`."""
+    if old.__qualname__ != new.__qualname__:
+        return f"its class is {old.__qualname__}, not {new.__qualname__}"
+    before, after = _attributes(old), _attributes(new)
+    told = [
+        f"{name} is {'new' if name not in before else 'gone'}"
+        if (name in before) != (name in after)
+        else f"{name} changed"
+        for name in sorted(before | after)
+        if before.get(name) != after.get(name)
+    ]
+    return ", ".join(told) or f"something that the methods of {new.__qualname__} use changed"
+
+
+def _attributes(cls: type) -> dict[str, bytes]:
+    """The digest of each attribute of a class and of the user's classes that it inherits from. Of a
+    function, what it calls does not count."""
+    found: dict[str, bytes] = {}
+    for each in reversed(cls.__mro__):
+        if of_user(each.__module__):
+            for name, value in vars(each).items():
+                if name not in _ACCIDENTAL:
+                    what = value.__code__ if type(value) is FunctionType else value
+                    found[name] = _summed(Reader(cyclic=True, deep=True).of(what))
+    return found
+
+
+_CONTAINERS = frozenset((list, tuple, dict, set, frozenset))
+_COMMON = (type, FunctionType, Enum)  # few, with many references to them: worth remembering
+
+
+class _Cycle(Exception):
+    pass
+
+
+class Reader:
+    """Encodes values: numbers and texts as they are, all else as a digest of its parts."""
+
+    def __init__(self, *, cyclic: bool, deep: bool) -> None:
+        self.classes: list[type] = []
+        self._cyclic = cyclic
+        self._deep = deep
+        self._known: dict[int, tuple[bytes, Any]] = {}  # kept alive, as ids are used again
+        self._path: dict[int, Any] = {}  # the values being read; if cyclic, all that were read
+        self._numbers: dict[int, int] = {}
+        self._read = 0  # objects and elements so far
+
+    def of(self, value: Any) -> bytes:
+        """The encoding of any value."""
+        atom = _ATOMS.get(type(value))
+        if atom is not None:
+            return atom(value)
+        key = id(value)
+        known = self._known.get(key)
+        if known is not None and known[0]:
+            return known[0]
+        if type(value) in (tuple, frozenset) and self._cyclic:
+            encoded = self._parts(value)
+            # After the first reading all its parts have numbers, so from the second on the encoding
+            # stays.
+            self._known[key] = (b"" if known is None else encoded, value)
+            return encoded
+        if key in self._path:
+            if not self._cyclic:
+                raise _Cycle
+            return b"^%d;" % self._numbers[key]
+        read = self._read
+        self._read = read + 1
+        self._path[key] = value
+        self._numbers[key] = len(self._numbers)
+        encoded = self._parts(value)
+        if not self._cyclic:
+            del self._path[key], self._numbers[key]
+            if self._read - read > _LARGE:
+                self._known[key] = (encoded, value)
+        return encoded
+
+    def _parts(self, value: Any) -> bytes:
+        kind = type(value)
+        of = self.of
+        if kind in _CONTAINERS:
+            self._read += len(value)
+        elif isinstance(value, _COMMON):
+            self._read += _LARGE
+        if kind is list or kind is tuple:
+            return _hashed(b"l" if kind is list else b"t", map(of, value))
+        if kind is dict:
+            return _hashed(b"d", chain(map(of, value), (b"=",), map(of, value.values())))
+        if kind is set or kind is frozenset:
+            return _hashed(b"e" if kind is set else b"z", sorted(map(of, self._members(value))))
+        if isinstance(value, type):
+            return self._class(value)
+        if kind is FunctionType:
+            return self._function(value)
+        named = _NAMED.get(kind)
+        if named is not None:
+            return b"n" + _text(named(value))
+        if kind is CodeType:
+            return self._code(value)
+        if self._deep:
+            return self._lenient(value)
+        return self._object(value)
+
+    def _members(self, members: Iterable[Any]) -> Iterable[Any]:
+        """The members of a set, in the order in which they are read."""
+        return members
+
+    def _namespace(self, cls: type) -> Mapping[str, Any]:
+        """The attributes of a class that are read."""
+        return vars(cls)
+
+    def _object(self, value: Any) -> bytes:
+        kind = type(value)
+        reduce = copyreg.dispatch_table.get(kind)
+        reduced = value.__reduce_ex__(4) if reduce is None else reduce(value)
+        if isinstance(reduced, str):
+            return b"g" + _text(f"{kind.__qualname__} {reduced}")
+        make, arguments, state, items, pairs = (*reduced, None, None, None)[:5]
+        parts = [self.of(make), *map(self.of, arguments), b"|", self._state(state), b"|"]
+        if items is not None:
+            parts.extend(map(self.of, items))
+        parts.append(b"|")
+        if pairs is not None:
+            parts.extend(self.of(each) for pair in pairs for each in pair)
+        if self._cyclic:
+            # kept alive, as the ids of its parts would be used again
+            self._path[id(reduced)] = reduced
+            self._numbers.setdefault(id(reduced), -1)
+        return _hashed(b"o", parts)
+
+    def _state(self, state: Any) -> bytes:
+        """The encoding of an object's state. The order of attributes does not count."""
+        if type(state) is tuple and len(state) == 2 and type(state[1]) is dict:
+            return self._state(state[0]) + b"&" + self._state(state[1])
+        if type(state) is dict and all(type(name) is str for name in state):
+            return _hashed(b"a", (_text(n) + self.of(state[n]) for n in sorted(state)))
+        return self.of(state)
+
+    def _lenient(self, value: Any) -> bytes:
+        """The encoding of a class's attribute. One that cannot be reduced counts by its type and
+        `__dict__`."""
+        if isinstance(value, property):
+            return _hashed(b"p", map(self.of, (value.fget, value.fset, value.fdel)))
+        if isinstance(value, cached_property) and "__module__" in vars(value):
+            # its own reduction contains the module's name
+            return _hashed(b"p", (self.of(value.func),))
+        if isinstance(value, staticmethod | classmethod):
+            return _hashed(type(value).__name__.encode(), (self.of(value.__func__),))
+        try:
+            return self._object(value)
+        except Exception:  # noqa: BLE001 - a user's class may raise anything
+            state = getattr(value, "__dict__", None)
+            names = sorted(state) if type(state) is dict else []
+            return _hashed(
+                b"?" + _text(type(value).__qualname__),
+                (_text(name) + self.of(state[name]) for name in names if state is not None),
+            )
+
+    def _class(self, cls: type) -> bytes:
+        name = cls.__qualname__
+        if not of_user(cls.__module__):
+            return b"c" + _text(f"{cls.__module__}.{name}")
+        if not self._deep:
+            return b"c" + _text(name)
+        self.classes.append(cls)
+        attributes = self._namespace(cls)
+        parts = [_text(name), self.of(type(cls)), *map(self.of, cls.__bases__)]
+        for each in sorted(attributes):
+            if each not in _ACCIDENTAL:
+                parts += (_text(each), self.of(attributes[each]))
+        return _hashed(b"C", parts)
+
+    def _function(self, function: FunctionType) -> bytes:
+        if not of_user(function.__module__):
+            return b"f" + _text(f"{function.__module__}.{function.__qualname__}")
+        around = function.__globals__
+        names = [name for name in global_names(function.__code__) if name in around]
+        parts = [
+            self.of(function.__code__),
+            self.of(function.__defaults__),
+            self._state(function.__kwdefaults__),
+            self._state(dict(vars(function))),
+            *(self.of(content(cell)) for cell in function.__closure__ or ()),
+            *(_text(name) + self.of(around[name]) for name in names),
+        ]
+        return _hashed(b"F", parts)
+
+    def _code(self, code: CodeType) -> bytes:
+        fields = (
+            code.co_name, code.co_code, code.co_names, code.co_varnames, code.co_freevars,
+            code.co_cellvars, code.co_argcount, code.co_posonlyargcount, code.co_kwonlyargcount,
+            code.co_flags, code.co_exceptiontable, code.co_consts,
+        )  # fmt: skip
+        return _hashed(b"k", map(self.of, fields))
+
+
+_ACCIDENTAL = frozenset(
+    (
+        *("__annotate_func__", "__annotations__", "__annotations_cache__"),
+        *("__dict__", "__doc__", "__firstlineno__", "__module__"),
+        *("__slotnames__", "__static_attributes__", "__weakref__", "_abc_impl"),
+        *("__dataclass_fields__", "__dataclass_params__"),
+    )
+)
+"""Attributes of a class that do not matter, follow from its code, or appear when it is used."""
+
+
+class _Empty:  # its name is part of fingerprints
+    pass
+
+
+ABSENT: Any = _Empty
+"""The value of a variable that does not exist."""
+
+
+def content(cell: Any) -> Any:
+    """The value of a variable around a function."""
+    try:
+        return cell.cell_contents
+    except ValueError:
+        return ABSENT
+
+
+def _named(value: Any) -> str:
+    owner = getattr(value, "__objclass__", None) or getattr(value, "__self__", None)
+    place = getattr(owner, "__qualname__", None) or getattr(owner, "__name__", None)
+    return f"{place or getattr(value, '__module__', None)}.{value.__name__}"
+
+
+_NAMED: dict[type, Callable[[Any], str]] = {
+    ModuleType: lambda module: str(module.__name__),
+    MemberDescriptorType: _named,
+    GetSetDescriptorType: _named,
+    MethodDescriptorType: _named,
+    WrapperDescriptorType: _named,
+}
+
+
+def _text(text: str) -> bytes:
+    return _framed(b"s", text.encode("utf-8", "surrogatepass"))
+
+
+def _framed(tag: bytes, content: bytes) -> bytes:
+    if len(content) > _LONG:
+        return b"%c#" % tag + _summed(content)
+    return b"%c%d:%b" % (tag, len(content), content)
+
+
+def _hashed(tag: bytes, parts: Iterable[bytes]) -> bytes:
+    summing = blake2b(tag + b"(", digest_size=SIZE)
+    for part in parts:
+        summing.update(part)
+    return b"#" + summing.digest()
+
+
+def _summed(content: bytes) -> bytes:
+    return blake2b(content, digest_size=SIZE).digest()
+
+
+_ATOMS: dict[type, Callable[[Any], bytes]] = {
+    type(None): lambda _: b"N",
+    bool: lambda value: b"T" if value else b"U",
+    int: lambda value: _framed(b"i", b"%x" % value),
+    float: lambda value: b"r" + struct.pack(">d", value),
+    complex: lambda value: b"x" + struct.pack(">dd", value.real, value.imag),
+    str: _text,
+    bytes: lambda value: _framed(b"b", value),
+    bytearray: lambda value: _framed(b"y", bytes(value)),
+    type(...): lambda _: b"E",
+    type(NotImplemented): lambda _: b"I",
+    BuiltinFunctionType: lambda value: b"n" + _text(_named(value)),
+}
+
+
+keep_names(__name__)

@@ -1,0 +1,5 @@
+"""The replica: applies log entries to the sessions and the objects."""
+
+from paxos_ray.released_names import finder
+
+__getattr__ = finder(__name__)  # for pickles of releases in which this was a module

@@ -1,0 +1,196 @@
+"""Idempotency keys: a call with a key is applied once, whichever sessions send it.
+
+1. A key belongs to one object, and is removed when that is retired.
+2. A call that succeeds stores its key, the digest of its method and arguments, and its result,
+   until its time to live is over. A call that fails has changed nothing, and stores nothing.
+3. A later call with a stored key is not applied. It gets the stored result if it has the same
+   digest, else `IdempotencyConflict`.
+4. No key is removed to make room. While the stored keys have `CAPACITY_BYTES`, calls with new keys
+   get `TooManyKeys`.
+
+The operation is `(object, KEYED, (key, ttl_ms, digest, method, *arguments))`.
+"""
+
+from __future__ import annotations
+
+import pickle
+from collections.abc import Callable
+from hashlib import blake2b
+from itertools import compress
+from math import inf
+from typing import Any, Final
+
+from paxos_ray.machines.errors import IdempotencyConflict, InvalidArguments, TooManyKeys, describe
+from paxos_ray.machines.operations import Operation
+from paxos_ray.machines.paging.paged_map import Pages
+from paxos_ray.machines.replies import ERROR, OK, RESULT, Reply
+from paxos_ray.machines.standard.base import AT_ONCE, natural
+from paxos_ray.machines.values.digest import canonical
+from paxos_ray.machines.values.paged_snapshot import Fields, Frozen, thaw
+
+IDEMPOTENCY_KEYS: Final = 9
+"""From this feature level on (see `level`), calls can have idempotency keys."""
+
+KEYED: Final = "idempotent.call"
+"""The method of an operation with a key. No object has a method of this name."""
+
+CAPACITY_BYTES = 256 << 20
+"""The memory for the keys and results of an island. It must be the same on all citizens, so it is
+not a setting."""
+
+KEY_BYTES: Final = 700
+"""The memory that a stored key needs besides its text, its object's name and its result."""
+
+MAX_KEY_LENGTH: Final = 256
+"""The most characters of a key."""
+
+MAX_TTL_MS: Final = 7 * 24 * 3_600_000
+"""The longest time for which a key is stored: a week."""
+
+_REPEATED: Final = "repeated"
+
+
+def with_key(operation: Operation, key: str, ttl_ms: int, digest: bytes) -> Operation:
+    """The operation with an idempotency key. `digest` stands for its method and arguments."""
+    name, method, arguments = operation
+    return name, KEYED, (key, ttl_ms, digest, method, *arguments)
+
+
+def without_key(operation: Operation) -> Operation:
+    """The operation that `with_key` was given. Any other operation is returned as it is."""
+    name, method, arguments = operation
+    if method != KEYED or len(arguments) < 4 or type(arguments[3]) is not str:
+        return operation
+    return name, arguments[3], arguments[4:]
+
+
+def is_repeated(reply: Reply) -> bool:
+    """Whether the reply has the stored result of an earlier call, so that nothing was applied."""
+    return reply.status is RESULT and reply.value[2:] == (_REPEATED,)
+
+
+class IdempotencyKeys:
+    """The stored keys of all objects."""
+
+    __slots__ = ("_calls", "_results", "_size", "next_expiry")
+
+    def __init__(self) -> None:
+        # (object, key) -> (last stamp, digest of the call, digest of the result, size in bytes)
+        self._calls: Pages[tuple[str, str], Fields] = Pages()
+        # (last stamp, object, key) -> (pickle of the result,). Pickles may differ between citizens.
+        self._results: Pages[tuple[int, str, str], Fields] = Pages()
+        self._size = 0
+        self.next_expiry: float = inf
+        """The last stamp at which all keys are still valid."""
+
+    def __len__(self) -> int:
+        return len(self._calls)
+
+    def call(self, operation: Operation, stamp: int, apply: Callable[[Operation], Reply]) -> Reply:
+        """The reply to an operation with a key. If the key is new, `apply` gets the operation
+        without it; a `RESULT` must have its size as a third field."""
+        name, _, arguments = operation
+        if not _is_valid(operation):
+            return _error(InvalidArguments("the call with an idempotency key is malformed"))
+        key, ttl_ms, digest = arguments[:3]
+        stored = self._calls.get((name, key))
+        if stored is not None:
+            until, first_digest, result_digest, _ = stored
+            if until < stamp:
+                self._remove(until, name, key)
+            elif digest == first_digest:
+                return Reply(RESULT, (result_digest, *self._results[until, name, key], _REPEATED))
+            else:
+                return _error(_conflict(name, key))
+        while self._size >= CAPACITY_BYTES:
+            if self.next_expiry >= stamp:
+                return _error(self._full(stamp))
+            self._remove(*self._results.first()[0])
+        reply = apply(without_key(operation))
+        if reply.status is RESULT:
+            result_digest, packed, size = reply.value
+            reply = Reply(RESULT, (result_digest, packed))
+        elif reply.status is OK:
+            encoded, packed = canonical(reply.value), pickle.dumps(reply.value, protocol=5)
+            result_digest, size = blake2b(encoded, digest_size=16).digest(), len(encoded)
+        else:
+            return reply
+        until, size = stamp + ttl_ms, size + KEY_BYTES + len(name) + len(key)
+        self._calls[name, key] = until, digest, result_digest, size
+        self._results[until, name, key] = (packed,)
+        self._size += size
+        self.next_expiry = min(self.next_expiry, until)
+        return reply
+
+    def expire(self, stamp: int) -> None:
+        """Remove keys whose time is over at `stamp`: at most `AT_ONCE`, to keep the pause short."""
+        for _ in range(AT_ONCE):
+            if self.next_expiry >= stamp:
+                return
+            self._remove(*self._results.first()[0])
+
+    def retire(self, name: str) -> None:
+        """Remove the keys of an object."""
+        removed = self._calls.cut((name, ""), (name + "\0", ""))
+        self._size -= sum(call[3] for _, calls in removed.pages() for call in calls)
+        if len(removed) <= AT_ONCE:
+            for (_, key), call in removed.items():
+                del self._results[call[0], name, key]
+        else:  # filtering all pages is much faster than deleting so many keys one by one
+            before, self._results = self._results, Pages()
+            for keys, results in before.pages():
+                kept = [key[1] != name for key in keys]
+                self._results.extend(list(compress(keys, kept)), list(compress(results, kept)))
+        self._find_next_expiry()
+
+    def snapshot(self) -> tuple[Frozen[Any], Frozen[Any]]:
+        """A copy of the calls and one of the results. Only the first is equal on all citizens."""
+        return Frozen(self._calls), Frozen(self._results)
+
+    def restore(self, snapshot: Any) -> None:
+        """Fill a new table from a snapshot. Raises `TypeError` or `ValueError` if that is
+        malformed."""
+        calls, results = snapshot
+        for keys, columns in thaw(calls, 4):
+            self._calls.extend(keys, list(zip(*columns, strict=True)))
+            self._size += sum(map(natural, columns[3]))
+        for keys, columns in thaw(results, 1):
+            self._results.extend(keys, list(zip(*columns, strict=True)))
+        if len(self._calls) != len(self._results):
+            raise ValueError("idempotency keys and their results differ in number")
+        self._find_next_expiry()
+
+    def _remove(self, until: int, name: str, key: str) -> None:
+        del self._results[until, name, key]
+        self._size -= self._calls.pop((name, key))[3]
+        self._find_next_expiry()
+
+    def _find_next_expiry(self) -> None:
+        self.next_expiry = self._results.first()[0][0] if self._results else inf
+
+    def _full(self, stamp: int) -> TooManyKeys:
+        return TooManyKeys(
+            f"the call was not applied: the island's {len(self):,} idempotency keys and their "
+            f"results fill the {CAPACITY_BYTES >> 20} MiB that it has for them. The next one "
+            f"expires in {(self.next_expiry - stamp) / 1000:,.1f} s. Call again later, and pass a "
+            "shorter idempotency_ttl_ms"
+        )
+
+
+def _is_valid(operation: Operation) -> bool:
+    match operation:
+        case str(name), _, (str(key), int(ttl_ms), bytes(digest), str(method), *_):
+            fits = 0 < len(key) <= MAX_KEY_LENGTH and 0 < ttl_ms <= MAX_TTL_MS and len(digest) <= 32
+            return fits and name != "" and method != KEYED
+    return False
+
+
+def _conflict(name: str, key: str) -> IdempotencyConflict:
+    return IdempotencyConflict(
+        f"the call was not applied: the idempotency key {key!r} of {name!r} was used with another "
+        "method or other arguments. Give each call its own key, and each retry the same arguments"
+    )
+
+
+def _error(error: Exception) -> Reply:
+    return Reply(ERROR, describe(error))

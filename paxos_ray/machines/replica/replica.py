@@ -1,0 +1,410 @@
+"""The replica: everything that is replicated, as of one position of the log."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Generator, Sequence
+from contextlib import suppress
+from copy import deepcopy
+from typing import Any, NamedTuple, TypeVar
+
+from paxos_ray.core.government import Government
+from paxos_ray.core.log import NOTHING, Entry
+from paxos_ray.core.position import Position
+from paxos_ray.core.renamed import formerly_promise
+from paxos_ray.machines.classes.deployed_class import PYTHON
+from paxos_ray.machines.classes.deployed_object import Hosted
+from paxos_ray.machines.classes.recorded_failures import Failures
+from paxos_ray.machines.classes.upgrade import UPGRADES
+from paxos_ray.machines.context import TIMERS, ClockSetting, Context, Event, Reading
+from paxos_ray.machines.errors import ClassNeeded, InvalidSnapshot, Malformed, describe
+from paxos_ray.machines.level import FIRST, LEVEL, WALL_CLOCK
+from paxos_ray.machines.machine import Change
+from paxos_ray.machines.operations import (
+    Batch,
+    Body,
+    Close,
+    Open,
+    Operation,
+    Pass,
+    Raise,
+    Runs,
+    SetClock,
+    decode,
+    may_deploy,
+)
+from paxos_ray.machines.replica.hook_contexts import Telling
+from paxos_ray.machines.replica.idempotency import without_key
+from paxos_ray.machines.replica.registry import HOSTED, Objects
+from paxos_ray.machines.replica.sessions import Sessions
+from paxos_ray.machines.replies import ERROR, EXPIRED, Reply
+from paxos_ray.machines.standard.base import natural, runs_code
+from paxos_ray.machines.values.digest import digest, digesting, finished
+from paxos_ray.machines.values.paged_snapshot import stored_at
+
+_VERSIONS = {1: 2, 2: 3}
+"""The version of a snapshot at each feature level; from level 3 on it is `_VERSION`. A release that
+does not know the level refuses the snapshot."""
+_VERSION = 4
+
+M = TypeVar("M")
+
+
+@formerly_promise
+class Applied(NamedTuple):
+    """What an entry did.
+
+    `position` is the entry's. If the entry opened a session, it is also the session's name, and
+    there are no replies. A batch has one reply for each operation, in order; only a batch without
+    operations, of a session that is not open, has one `EXPIRED`. A malformed body has one `ERROR`.
+    The last `fresh` operations were applied by this entry; those before them were applied earlier,
+    or never. `events` are what objects published meanwhile, in order. With `audit`, every citizen
+    is asked for a digest as of this entry.
+    """
+
+    position: Position
+    replies: list[Reply]
+    fresh: int = 0
+    events: Sequence[Event] = ()
+    audit: bool = False
+
+
+class Replica:
+    """The objects and sessions, made by applying the log in order, from its start or from a
+    snapshot on."""
+
+    __slots__ = (
+        "_acclimated",
+        "_citizens",
+        "_objects",
+        "_sessions",
+        "applied",
+        "clock",
+        "last_stamp",
+        "level",
+        "python",
+    )
+
+    def __init__(self) -> None:
+        self._objects = Objects()
+        self._sessions = Sessions()
+        self._citizens: tuple[str, ...] = ()  # those of the last government
+        self._acclimated: tuple[str, ...] = ()
+        self.applied: Position = NOTHING
+        """The position up to which the log is applied."""
+        self.last_stamp = 0
+        """The stamp of the entry at `applied`, in ms of log time."""
+        self.clock: ClockSetting | None = None
+        """Relates log time to the wall clock; None until the leader has set it."""
+        self.level: int = FIRST
+        """The island's feature level, see `paxos_ray.machines.level`."""
+        self.python = ""
+        """The Python that the citizens run as of `applied`; empty if the log does not say."""
+
+    def apply(self, entry: Entry) -> Applied | None:
+        """Apply the next entry. Returns None for an entry that was applied before, and for a
+        government without events."""
+        position, previous, stamp, body = entry
+        if position <= self.applied:
+            return None
+        assert previous == self.applied, f"{position} of {previous} applied at {self.applied}"
+        assert stamp >= self.last_stamp, f"{position}: stamp {stamp} after {self.last_stamp}"
+        if self._objects.failures.now:
+            self._objects.failures.now = {}
+        if stamp > self._objects.keys.next_expiry:
+            self._objects.keys.expire(stamp)
+        ended = self._sessions.expire(stamp)
+        self.applied, self.last_stamp = position, stamp
+        events: list[Event] = []
+        decoded: Body | Malformed | None
+        try:
+            decoded = decode(body, self.level) if position.entry else None
+        except Malformed as error:
+            decoded = error
+        if type(decoded) is SetClock:  # first, so that timers that are due get the new time
+            self.clock = (decoded.offset_ms, decoded.seed)
+        telling: Telling | None = None
+        if ended or self._objects.alarmed:
+            telling = self._telling(events)
+            for session in ended:
+                self._objects.session_ended(session, telling)
+            self._objects.tick(stamp, telling)
+        if decoded is None:
+            if isinstance(body, Government):
+                self._govern(body, self._telling(events, step=1))
+            return Applied(position, [], 0, events) if events else None
+        if isinstance(decoded, Batch):
+            made = (position, *self._batch(decoded, events), events, False)
+            return tuple.__new__(Applied, made)  # half the time of `Applied(…)`
+        if isinstance(decoded, Malformed):  # it is in the log, so all citizens reply alike
+            return Applied(position, [Reply(ERROR, describe(decoded))], 0, events)
+        if isinstance(decoded, Open):
+            self._sessions.open(position, decoded.lifetime_ms, stamp)
+            return Applied(position, [], 0, events)
+        if isinstance(decoded, Pass):
+            return Applied(position, [], 0, events, audit=decoded.audit)
+        if isinstance(decoded, Close):
+            if self._sessions.close(decoded.session):
+                # Below that level, two hooks of the same entry can get the same ids.
+                if telling is None or self.level < TIMERS:
+                    telling = self._telling(events)
+                self._objects.session_ended(decoded.session, telling)
+        elif isinstance(decoded, Runs):
+            self.python = decoded.python
+        elif isinstance(decoded, Raise) and set(self._citizens) <= set(decoded.citizens):
+            self._raise(decoded.level)
+        return Applied(position, [], 0, events)
+
+    def _telling(self, events: list[Event], step: int = -1) -> Telling:
+        return Telling(self.applied, self.last_stamp, events, self.level, self.clock, step)
+
+    def needs_clock(self, body: object = None) -> bool:
+        """Whether a user's method may run in the next entry, which has this body, and read the wall
+        clock. An island without deployed objects needs no `SetClock`."""
+        return self.level >= WALL_CLOCK and (self._objects.has_deployed or may_deploy(body))
+
+    @property
+    def failures(self) -> Failures:
+        """The calls of users' code that failed in the last entry."""
+        return self._objects.failures
+
+    @property
+    def must_say_python(self) -> bool:
+        """Whether the next write to a stored island must come after an entry that says which Python
+        runs here."""
+        return self.level >= UPGRADES and self.python != PYTHON
+
+    def check(self, entries: Sequence[Entry]) -> None:
+        """Raises `ClassNeeded` if only another Python can apply all these entries. Those up to the
+        present state do not matter."""
+        python = self.python
+        for entry in entries:
+            if entry.position > self.applied and python not in ("", PYTHON):
+                if self._objects.missed_by(entry.stamp):
+                    raise ClassNeeded(_needed(python))
+            if entry.position > self.applied and type(entry.body) is bytes:
+                with suppress(Malformed):
+                    decoded = decode(entry.body)
+                    if isinstance(decoded, Runs):
+                        python = decoded.python
+                    elif isinstance(decoded, Batch):
+                        _check_code(decoded.operations, python)
+
+    def renew(self) -> None:
+        """Make new checkpoints of all deployed objects, so that another Python can read the next
+        snapshot."""
+        for name, kind in self.objects().items():
+            if kind == HOSTED and self.deployed(name).deeds:
+                self.deployed(name).renew()
+
+    def query(self, object: str, method: str, arguments: tuple[Any, ...] = ()) -> Any:
+        """Ask the object called `object`. Returns a copy of its answer. Raises `UnknownObject`, and
+        whatever the object raises."""
+        return deepcopy(self._objects.query(object, method, arguments))
+
+    def ask(self, object: str, method: str, arguments: tuple[Any, ...] = ()) -> Reply:
+        """As `query`, for objects of all kinds. An error is returned as the reply."""
+        reading = Reading(self.applied, self.last_stamp)
+        return self._objects.ask(object, method, arguments, reading)
+
+    def standard(self, name: str, kind: type[M]) -> M | None:
+        """The standard object called `name`, to read only; None if there is none of this kind."""
+        machine = self._objects.standard(name)
+        return machine if isinstance(machine, kind) else None
+
+    def objects(self) -> dict[str, str]:
+        """The kind of each object, sorted by name."""
+        return self._objects.kinds()
+
+    @property
+    def sessions(self) -> int:
+        """How many sessions are open."""
+        return len(self._sessions)
+
+    def due(self) -> int | None:
+        """The least stamp (ms of log time) at which an entry would cause more than it says: an
+        alarm, or the end of a session that an object wants to hear of. None if there is none."""
+        alarm = self._objects.due()
+        if not self._objects.mind_sessions:
+            return alarm
+        deadline = self._sessions.deadline()
+        if deadline is None:
+            return alarm
+        return deadline + 1 if alarm is None else min(alarm, deadline + 1)
+
+    def deployed(self, name: str) -> Hosted:
+        """The deployed object called `name`. Raises `UnknownObject`."""
+        return self._objects.deployed(name)
+
+    def renew_aside(self, on_stale: Callable[[Hosted], None]) -> None:
+        """From now on call `on_stale` for each deployed object that should get a new checkpoint, at
+        each of its calls until it has one, instead of making it within the call."""
+        self._objects.set_on_stale(on_stale)
+
+    def snapshot(self) -> object:
+        """A copy of the whole state, made quickly: large mappings are `Frozen` copies in it. It can
+        be pickled in another thread meanwhile; unpickled, it has plain values."""
+        with stored_at(self.level):
+            objects = self._objects.snapshot()
+            keys = {"keys": self._objects.keys.snapshot()} if self._objects.keys else {}
+        return {
+            "version": _VERSIONS.get(self.level, _VERSION),
+            "applied": tuple(self.applied),
+            "last_stamp": self.last_stamp,
+            "sessions": self._sessions.snapshot(),
+            "citizens": self._citizens,
+            "acclimated": self._acclimated,
+            "objects": objects,
+            "level": self.level,
+            "python": self.python,
+            **({} if self.clock is None else {"clock": self.clock}),
+            **keys,
+        }
+
+    def restore(self, snapshot: Any) -> None:
+        """Take the state of `snapshot`, or raise `InvalidSnapshot` and change nothing."""
+        restored = Replica()
+        restored._objects.on_stale = self._objects.on_stale
+        try:
+            restored.level = natural(snapshot.get("level", FIRST))
+            if snapshot["version"] != _VERSIONS.get(restored.level, _VERSION):
+                raise InvalidSnapshot(
+                    f"the snapshot has the unknown version {snapshot['version']!r}"
+                )
+            if not FIRST <= restored.level <= LEVEL:
+                raise InvalidSnapshot(_too_high(restored.level))
+            government, number = snapshot["applied"]
+            restored.applied = Position(natural(government), natural(number))
+            restored.last_stamp = natural(snapshot["last_stamp"])
+            restored._sessions.restore(snapshot["sessions"])
+            restored.python = str(snapshot.get("python", ""))
+            if "clock" in snapshot:
+                offset_ms, seed = snapshot["clock"]
+                restored.clock = (int(offset_ms), bytes(seed))
+            restored._citizens = _ids(snapshot["citizens"])
+            restored._acclimated = _ids(snapshot["acclimated"])
+            restored._objects.restore(snapshot["objects"])
+            if "keys" in snapshot:
+                restored._objects.keys.restore(snapshot["keys"])
+            stale = restored.applied < self.applied
+        except (AttributeError, LookupError, TypeError, ValueError) as error:
+            if isinstance(error, InvalidSnapshot):
+                raise
+            raise InvalidSnapshot("the snapshot is malformed") from None
+        if stale:
+            raise InvalidSnapshot(
+                f"the snapshot of {restored.applied} is older than the state at {self.applied}"
+            )
+        for field in self.__slots__:
+            setattr(self, field, getattr(restored, field))
+
+    def digest(self) -> str:
+        """The sha256, in hex, of the whole state: objects, sessions, last stamp, `applied`.
+
+        Equal states have equal digests, in every process and whatever led to them.
+        """
+        return digest(self.digests())
+
+    def digests(self) -> dict[str, str]:
+        """The digest of each object by its name, and, as `""`, that of all other state."""
+        return finished(self._digesting(list(self._objects.kinds())))
+
+    def digesting(self) -> Generator[None, None, dict[str, str]]:
+        """As `digests`, in short steps, of the present state: the replica can change meanwhile, and
+        another thread can do the steps. Objects that are `apart` are left out."""
+        kinds = self._objects.kinds()
+        here = [n for n in kinds if kinds[n] != HOSTED or not self._objects.deployed(n).apart]
+        return self._digesting(here)
+
+    def _digesting(self, names: Sequence[str]) -> Generator[None, None, dict[str, str]]:
+        rest = {
+            "applied": tuple(self.applied),
+            "last_stamp": self.last_stamp,
+            "sessions": self._sessions.snapshot(alike=True),
+            "citizens": (self._citizens, self._acclimated),
+        }
+        # citizens of release 0.1.0 leave it out, and their digests are compared with these
+        if self.level > FIRST:
+            rest["level"] = self.level
+        if self.level >= UPGRADES:
+            rest["python"] = self.python
+        if self.level >= TIMERS:
+            rest["timers"] = self._objects.timers()
+        if self.clock is not None:
+            rest["clock"] = self.clock
+        if self._objects.keys:
+            rest["keys"] = self._objects.keys.snapshot()[0]
+        kinds = self._objects.kinds()
+        parts = {name: (kinds[name], self._objects.likeness(name)) for name in names}
+        return _digests({"": rest, **parts}, self.level)
+
+    def _raise(self, level: int) -> None:
+        """Raise the feature level. It is never lowered."""
+        if level > LEVEL:
+            # The entry names all citizens, unless one has joined since. That one must end rather
+            # than differ from the others.
+            raise RuntimeError(_too_high(level))
+        self.level = max(self.level, level)
+
+    def _govern(self, government: Government, telling: Telling) -> None:
+        before, acclimated = self._citizens, self._acclimated
+        self._citizens = tuple(sorted(government.citizens))
+        self._acclimated = tuple(sorted(government.acclimated))
+        change = Change(
+            number=government.number,
+            leader=government.leader,
+            arrived=tuple(id for id in self._citizens if id not in before),
+            acclimated=tuple(id for id in self._acclimated if id not in acclimated),
+            departed=tuple(id for id in before if id not in self._citizens),
+        )
+        self._objects.governed(change, telling)
+
+    def _batch(self, batch: Batch, events: list[Event]) -> tuple[list[Reply], int]:
+        """The replies, and how many of the last operations were applied now."""
+        operations = batch.operations
+        session = self._sessions.use(batch.session, self.last_stamp)
+        if session is None:
+            return [Reply(EXPIRED, None)] * max(1, len(operations)), 0
+        session.acknowledge(batch.acknowledged)
+        replies = session.settled(batch.first, len(operations))
+        fresh: list[Reply] = []
+        if len(replies) < len(operations):
+            first, operations = len(replies), operations[len(replies) :]
+            if self.python and self.python != PYTHON:
+                _check_code(operations, self.python)
+            place = self.applied, self.last_stamp, batch.session, first
+            context = Context(*place, None, events, self.level, operations, fresh, self.clock)
+            self._objects.perform(operations, context, fresh)
+            session.keep(fresh)
+            replies += fresh
+        return replies, len(fresh)
+
+
+def _check_code(operations: Sequence[Operation], python: str) -> None:
+    """Raises `ClassNeeded` if that Python was needed for the results of these operations."""
+    if python not in ("", PYTHON) and any(map(runs_code, map(without_key, operations))):
+        raise ClassNeeded(_needed(python))
+
+
+def _needed(python: str) -> str:
+    return (
+        f"the log has calls of deployed objects that only Python {python} can repeat, and this is "
+        f"Python {PYTHON}. Start the island there once, and shut it down"
+    )
+
+
+def _digests(parts: dict[str, Any], level: int) -> Generator[None, None, dict[str, str]]:
+    digests = {}
+    for name in list(parts):
+        digests[name] = yield from digesting(parts.pop(name), level)
+    return digests
+
+
+def _too_high(level: int) -> str:
+    return f"feature level {level} needs a newer paxos_ray: this one knows levels up to {LEVEL}"
+
+
+def _ids(value: Any) -> tuple[str, ...]:
+    """The ids in a snapshot. Raises `TypeError`."""
+    if type(value) not in (tuple, list) or not all(type(id) is str for id in value):
+        raise TypeError
+    return tuple(value)

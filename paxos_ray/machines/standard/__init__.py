@@ -1,0 +1,1 @@
+"""The standard objects: counter, map, queue, lock and the others."""

@@ -1,0 +1,43 @@
+"""The kinds of standard objects."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from paxos_ray.machines.errors import InvalidArguments
+from paxos_ray.machines.level import FIRST, LEVEL
+from paxos_ray.machines.machine import Machine
+from paxos_ray.machines.standard.barrier import Barrier
+from paxos_ray.machines.standard.base import Standard
+from paxos_ray.machines.standard.counter import Counter
+from paxos_ray.machines.standard.election import Election
+from paxos_ray.machines.standard.list import List
+from paxos_ray.machines.standard.lock import Lock
+from paxos_ray.machines.standard.map import Map
+from paxos_ray.machines.standard.queue import Queue
+from paxos_ray.machines.standard.semaphore import Semaphore
+from paxos_ray.machines.standard.sequence import Sequence
+from paxos_ray.machines.standard.set import Set
+
+STANDARD: tuple[type[Standard], ...] = (
+    *(Barrier, Election, Lock, Map, Queue, Semaphore, Sequence),
+    *(List, Set),
+)
+"""The kinds whose methods are declared in tables, see `Standard`."""
+
+KINDS: dict[str, Callable[[], Machine]] = {
+    "counter": Counter,
+    **{machine.kind: machine for machine in STANDARD},
+}
+"""All kinds, by name."""
+
+_SINCE = {each.kind: each.since for each in STANDARD}
+
+
+def new(kind: str, level: int = LEVEL) -> Machine:
+    """A new object of this kind. Raises `InvalidArguments` if there is no such kind at this feature
+    level."""
+    known = [each for each in KINDS if _SINCE.get(each, FIRST) <= level]
+    if kind not in known:
+        raise InvalidArguments(f"there is no kind {kind!r}, only {', '.join(known)}")
+    return KINDS[kind]()

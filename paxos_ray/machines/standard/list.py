@@ -1,0 +1,144 @@
+"""The replicated list: values in order, which is changed at both ends."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any, Generic, cast
+
+from paxos_ray.machines.context import Context
+from paxos_ray.machines.errors import OutOfRange
+from paxos_ray.machines.level import COLLECTIONS
+from paxos_ray.machines.paging.deferred_free import release
+from paxos_ray.machines.paging.paged_map import Pages
+from paxos_ray.machines.standard.base import Standard, change, query
+from paxos_ray.machines.values.limits import INTEGER, PLAIN, SEVERAL, V, all_plain, maybe, shown
+from paxos_ray.machines.values.paged_snapshot import Frozen, thaw
+
+
+class List(Standard, Generic[V]):
+    """Values in order. All calls are fast, however long the list is. So values are added and
+    removed at its ends only; those between can be replaced.
+
+    An index counts from 0, or from -1 backwards. Events have no key: `("added", index, value)`,
+    `("removed", index, value)`, `("set", index, value)`, and `("trimmed", start, end)` if only the
+    values from `start` on and below `end` are left. Their indices are not negative.
+    """
+
+    __slots__ = ("_first", "_rows")
+
+    kind = "list"
+    since = COLLECTIONS
+
+    def __init__(self) -> None:
+        self._rows: Pages[int, tuple[V]] = Pages()  # by consecutive numbers
+        self._first = 0  # the number of the first value, or of the next one if there is none
+
+    @change(value=PLAIN)
+    def append(self, context: Context, value: V) -> int:
+        """Add a value at the end. Returns how many there are."""
+        index = len(self._rows)
+        self._rows[self._first + index] = (value,)
+        context.publish(("added", index, value))
+        return index + 1
+
+    @change(values=SEVERAL)
+    def extend(self, context: Context, values: Sequence[V]) -> int:
+        """Add several values at the end, all or none. Returns how many there are then."""
+        for value in values:
+            self.append(context, value)
+        return len(self._rows)
+
+    @change(value=PLAIN)
+    def appendleft(self, context: Context, value: V) -> int:
+        """Add a value at the beginning. Returns how many there are."""
+        self._first -= 1
+        self._rows[self._first] = (value,)
+        context.publish(("added", 0, value))
+        return len(self._rows)
+
+    @change()
+    def pop(self, context: Context) -> V:
+        """Remove the last value, and return it. Raises `OutOfRange` if the list is empty."""
+        return self._remove(context, len(self._rows) - 1)
+
+    @change()
+    def popleft(self, context: Context) -> V:
+        """Remove the first value, and return it. Raises `OutOfRange` if the list is empty."""
+        value = self._remove(context, 0)
+        self._first += 1
+        return value
+
+    @change(index=INTEGER, value=PLAIN)
+    def set(self, context: Context, index: int, value: V) -> V:
+        """Replace the value at an index, and return the old one. Raises `OutOfRange`."""
+        number = self._number(index)
+        (before,) = self._rows[number]
+        self._rows[number] = (value,)
+        context.publish(("set", number - self._first, value))
+        return before
+
+    @change(start=INTEGER, end=maybe(INTEGER))
+    def trim(self, context: Context, start: int, end: int | None = None) -> int:
+        """Keep only the values from `start` on and below `end` (None: to the last), as a slice
+        does. Returns how many were removed."""
+        low, high, _ = slice(start, end).indices(len(self._rows))
+        high = max(low, high)
+        removed = len(self._rows) - (high - low)
+        if removed:
+            release(self._rows.cut(self._first + high))
+            release(self._rows.cut(None, self._first + low))
+            self._first += low
+            context.publish(("trimmed", low, high))
+        return removed
+
+    @change()
+    def clear(self, context: Context) -> int:
+        """Remove all values. Returns how many there were."""
+        return self.trim(context, 0, 0)
+
+    @query(index=INTEGER)
+    def get(self, index: int) -> V:
+        """The value at an index. Raises `OutOfRange`."""
+        (value,) = self._rows[self._number(index)]
+        return value
+
+    @query(start=INTEGER, end=maybe(INTEGER))
+    def items(self, start: int = 0, end: int | None = None) -> list[V]:
+        """The values from `start` on and below `end` (None: to the last), as a slice has them."""
+        low, high, _ = slice(start, end).indices(len(self._rows))
+        found = self._rows.items(self._first + low, self._first + max(low, high))
+        return [value for _, (value,) in found]
+
+    @query()
+    def size(self) -> int:
+        """How many values there are."""
+        return len(self._rows)
+
+    def snapshot(self) -> Any:
+        """The number of the first value, and all values by their numbers."""
+        return self._first, Frozen(self._rows)
+
+    def load(self, snapshot: Any) -> None:
+        """See `Standard.load`."""
+        self._first, rows = snapshot
+        if type(self._first) is not int:
+            raise TypeError
+        for numbers, (values,) in thaw(rows, 1):
+            begin = self._first + len(self._rows)
+            if tuple(numbers) != tuple(range(begin, begin + len(numbers))) or not all_plain(values):
+                raise ValueError
+            self._rows.extend(numbers, list(zip(values, strict=True)))
+
+    def _number(self, index: int) -> int:
+        length = len(self._rows)
+        if not -length <= index < length:
+            has = f"the list has {length:,} values" if length else "the list is empty"
+            raise OutOfRange(f"there is nothing at index {shown(index)}: {has}")
+        return self._first + index + (length if index < 0 else 0)
+
+    def _remove(self, context: Context, index: int) -> V:
+        if not self._rows:
+            raise OutOfRange("the list is empty")
+        (value,) = self._rows.pop(self._first + index)
+        context.publish(("removed", index, value))
+        return cast("V", value)

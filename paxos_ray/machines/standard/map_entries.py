@@ -1,0 +1,132 @@
+"""The entries of a map, with the times and sessions that end them, and how changes are undone."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any, NamedTuple
+
+from paxos_ray.machines.paging.deferred_free import release
+from paxos_ray.machines.paging.paged_map import Pages
+from paxos_ray.machines.standard.base import Standard, natural, session_of
+from paxos_ray.machines.standard.compares import Row
+from paxos_ray.machines.standard.key_index import Marks, Owned
+from paxos_ray.machines.values.limits import is_plain
+from paxos_ray.machines.values.scalar_types import ATOMS
+
+_MANY = 500
+"""If more keys than this are deleted together, their marks are removed as a whole."""
+
+_TEXTS, _INTEGERS = frozenset((str,)), frozenset((int,))
+
+
+class Cut(NamedTuple):
+    """Keys that were deleted together: the range, the rows, and their marks if these were cut as
+    well."""
+
+    start: str
+    end: str | None
+    rows: Pages[str, Row]
+    due: Marks | None
+    owned: Marks | None
+
+
+Step = tuple[str, Row | None] | Cut
+"""One step of a transaction, as needed to undo it: a key and its entry before, or a `Cut`."""
+
+
+class Entries(Standard):
+    """The base of `Map`: it stores the entries. Each has a *mark* for the stamp at which it
+    expires, and one for the session with which it is deleted."""
+
+    __slots__ = ("_due", "_owned", "_rows", "_undo")
+
+    def __init__(self) -> None:
+        self._rows: Pages[str, Row] = Pages()
+        self._due = Marks()  # the stamp at which a key expires
+        self._owned = Owned()  # the session with which a key is deleted
+        self._undo: list[Step] | None = None  # only set within a transaction
+
+    def _version(self, key: str) -> int:
+        row = self._rows.get(key)
+        return 0 if row is None else row[1]
+
+    def _store(self, key: str, old: Row | None, new: Row | None) -> None:
+        """Replace the entry `old` of a key (None: absent) by `new`. All changes of single keys come
+        through here."""
+        if self._undo is not None:
+            self._undo.append((key, old))
+        if old is not None:
+            if old[3] is not None:
+                self._due.remove(old[3], key)
+            if old[4] is not None:
+                self._owned.remove(old[4], key)
+        if new is not None:
+            self._rows[key] = new
+            if new[3] is not None:
+                self._due.add(new[3], key)
+            if new[4] is not None:
+                self._owned.add(new[4], key)
+        elif old is not None:
+            del self._rows[key]
+
+    def _mark(self, key: str, row: Row, marked: bool) -> None:
+        for marks, mark in ((self._due, row[3]), (self._owned, row[4])):
+            if mark is not None:
+                (marks.add if marked else marks.remove)(mark, key)
+
+    def _unmark(self, start: str, end: str | None, rows: Pages[str, Row]) -> Cut:
+        """Remove the marks of the rows that were deleted from this range."""
+        if len(rows) > _MANY:
+            due, owned = (
+                marks.cut(start, end) if marks else None for marks in (self._due, self._owned)
+            )
+            return Cut(start, end, rows, due, owned)
+        if self._due or self._owned:
+            for key, row in rows.items():
+                self._mark(key, row, marked=False)
+        return Cut(start, end, rows, None, None)
+
+    def _take_back(self, step: Step) -> None:
+        """Undo one step of a transaction. Steps are undone last to first."""
+        if not isinstance(step, Cut):
+            key, old = step
+            self._store(key, self._rows.get(key), old)
+            return
+        start, end, rows, due, owned = step
+        self._rows.paste(rows)
+        if len(rows) > _MANY:
+            for marks, gone in ((self._due, due), (self._owned, owned)):
+                if gone is not None:
+                    marks.paste(start, end, gone)
+        else:
+            for key, row in rows.items():
+                self._mark(key, row, marked=True)
+
+
+def forget(cut: Cut) -> None:
+    """Free the rows of a range that will not be restored."""
+    if len(cut.rows) > _MANY:
+        for large in (cut.rows, cut.due, cut.owned):
+            if large is not None:
+                release(large)
+
+
+def checked_rows(keys: Sequence[Any], columns: list[tuple[Any, ...]]) -> list[Row]:
+    """The rows of a snapshot, checked. Raises `TypeError` or `ValueError`."""
+    values, versions, created, expires, owners = columns
+    if not _TEXTS.issuperset(map(type, keys)):
+        raise TypeError
+    if not (ATOMS.issuperset(map(type, values)) or all(map(is_plain, values))):
+        raise TypeError
+    for numbers in (versions, created):
+        if not _INTEGERS.issuperset(map(type, numbers)) or min(numbers, default=0) < 0:
+            raise TypeError
+    if created is not versions:  # most are equal, and sharing one number saves memory
+        created = tuple(
+            one if one == other else other for one, other in zip(versions, created, strict=True)
+        )
+    if expires.count(None) < len(expires):
+        expires = tuple(None if each is None else natural(each) for each in expires)
+    if owners.count(None) < len(owners):
+        owners = tuple(None if each is None else session_of(each) for each in owners)
+    return list(zip(values, versions, created, expires, owners, strict=True))

@@ -1,0 +1,235 @@
+"""Grants in fair order, for locks, semaphores and elections.
+
+1. Each request gets a *number*, higher than all before. It is the ticket while the request waits,
+   and the fencing token once it is granted. Requests are granted in the order of their numbers, so
+   a later grant has a higher token.
+2. The line is served strictly in order: while the first has to wait, nobody overtakes it.
+3. A grant lasts until it is given back, its session ends, or its lease is over. A lease begins with
+   the grant, and lasts while stamps (log time) are below its end.
+4. A number belongs to the session that asked. Other sessions cannot give it back, renew or cancel
+   it.
+"""
+
+from __future__ import annotations
+
+from typing import Any, ClassVar, NamedTuple
+
+from paxos_ray.machines.context import Context
+from paxos_ray.machines.errors import InvalidArguments, NotHeld
+from paxos_ray.machines.paging.paged_map import Pages
+from paxos_ray.machines.standard.base import (
+    change,
+    first,
+    natural,
+    query,
+    session_of,
+    stamp_after,
+    whole_ms,
+)
+from paxos_ray.machines.standard.leases import GONE, WAITING, Numbered
+from paxos_ray.machines.values.checks import Duration
+from paxos_ray.machines.values.limits import NATURAL, POSITIVE, is_plain, maybe, shown
+
+
+class Grant(NamedTuple):
+    """A grant: the session, the permits, and the stamp of its end (None: when the session ends)."""
+
+    session: tuple[int, ...]
+    permits: int
+    expires: int | None
+    label: Any
+
+
+class Waiter(NamedTuple):
+    """A request in line, with the lease that it asks for."""
+
+    session: tuple[int, ...]
+    permits: int
+    lease_ms: int | None
+    label: Any
+
+
+class Grants(Numbered):
+    """The base of objects with `limit` permits, grants of them, and a line of requests.
+
+    Publishes `(what, number, label)`, with the number as key. `what` is `granted` if a request had
+    to wait, `released`, `cancelled`, `expired` for a lease, or `ended` for a session. An election
+    has other names for the first two.
+    """
+
+    __slots__ = ("_limit", "_used")
+
+    held: dict[int, Grant]
+    waiting: Pages[int, Waiter]
+    _released: ClassVar[str] = "released"
+    _has_many: ClassVar[bool] = False  # whether there may be more than one permit
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._limit = 1
+        self._used = 0
+
+    @property
+    def free(self) -> int:
+        """How many permits are not granted; negative after the limit was lowered."""
+        return self._limit - self._used
+
+    def fits(self, permits: int) -> bool:
+        """Whether so many permits can be granted now."""
+        return permits <= self.free
+
+    def ask(
+        self, context: Context, permits: int, lease_ms: Duration | None, wait: bool, label: Any
+    ) -> tuple[bool, int | None]:
+        """Ask for permits. Returns whether they are granted at once, and the number; None instead
+        of a number if they are not, and `wait` is False.
+
+        Raises `InvalidArguments` for more permits than the limit.
+        """
+        if permits > self._limit:
+            raise InvalidArguments(
+                f"there are only {shown(self._limit)} permits, not {shown(permits)}"
+            )
+        at_once = not self.waiting and self.fits(permits)
+        if not at_once and not wait:
+            return False, None
+        self._last = number = self._last + 1
+        session = tuple(context.session)
+        self._owned.add(session, number)
+        waiter = Waiter(session, permits, whole_ms(lease_ms), label)
+        if at_once:
+            self._hold(number, waiter, context.stamp)
+        else:
+            self.waiting[number] = waiter
+        return at_once, number
+
+    def give_back(self, context: Context, number: int) -> None:
+        """End a grant. Raises `NotHeld`."""
+        self.mine(context, number)
+        self.end(context, number, self._released)
+        self.serve(context)
+
+    @change(token=NATURAL, lease_ms=maybe(POSITIVE))
+    def renew(self, context: Context, token: int, lease_ms: Duration | None = None) -> int | None:
+        """Let the lease end `lease_ms` from now. Returns the stamp of its end. Raises `NotHeld`."""
+        grant = self.mine(context, token)
+        expires = stamp_after(context, lease_ms)
+        self._end_lease(token, grant.expires)
+        self._lease(token, expires)
+        self.held[token] = grant._replace(expires=expires)
+        return expires
+
+    def serve(self, context: Context) -> None:
+        """Grant what can be granted, in order."""
+        while self.waiting:
+            number, waiter = self.waiting.first()
+            if not self.fits(waiter.permits):
+                return
+            del self.waiting[number]
+            self._hold(number, waiter, context.stamp)
+            context.publish((self._granted, number, waiter.label), number)
+
+    @query(number=NATURAL)
+    def state(self, number: int) -> tuple[str, int]:
+        """`granted`, `waiting` or `gone`, and how many are before it in line."""
+        if number in self.held:
+            return self._granted, 0
+        if number in self.waiting:
+            return WAITING, self.waiting.position(number)
+        return GONE, 0
+
+    def granted(self) -> list[tuple[int, Any, int, int | None, tuple[int, ...]]]:
+        """`(number, label, permits, expires, session)` of each grant, in order."""
+        return [
+            (number, grant.label, grant.permits, grant.expires, grant.session)
+            for number, grant in sorted(self.held.items())
+        ]
+
+    def line(self, most: int | None) -> list[tuple[int, Any, int, tuple[int, ...]]]:
+        """`(number, label, permits, session)` of the first `most` requests in line."""
+        return [
+            (number, waiter.label, waiter.permits, waiter.session)
+            for number, waiter in first(self.waiting.items(), most)
+        ]
+
+    def snapshot(self) -> Any:
+        """The limit, the last number, the grants and the line."""
+        held = {number: tuple(grant) for number, grant in self.held.items()}
+        waiting = {}
+        if self.waiting:  # most locks have no line, and there may be very many locks
+            waiting = {number: tuple(waiter) for number, waiter in self.waiting.items()}
+        return self._limit, self._last, held, waiting
+
+    def load(self, snapshot: Any) -> None:
+        """Fill a new object from `snapshot`. May raise anything if that is malformed."""
+        limit, last, held, waiting = snapshot
+        self._limit, self._last = natural(limit), natural(last)
+        for number, (session, permits, expires, label) in held.items():
+            expires = None if expires is None else natural(expires)
+            grant = Grant(session_of(session), natural(permits), expires, label)
+            self.held[natural(number)] = grant
+            self._used += grant.permits
+            self._lease(number, expires)
+        for number, (session, permits, lease_ms, label) in waiting.items():
+            lease_ms = None if lease_ms is None else natural(lease_ms)
+            waiter = Waiter(session_of(session), natural(permits), lease_ms, label)
+            self.waiting[natural(number)] = waiter
+        there: dict[int, Grant | Waiter] = {**self.held, **dict(self.waiting.items())}
+        for number, each in there.items():
+            assert number <= self._last and is_plain(each.label)
+            self._owned.add(each.session, number)
+        assert self._has_many or (self._limit == 1 and self._used <= 1)
+
+    def mine(self, context: Context, number: int) -> Grant:
+        """The caller's grant with this number. Raises `NotHeld`."""
+        grant = self.held.get(number)
+        if grant is not None and grant.session == context.session:
+            return grant
+        if grant is not None:
+            raise NotHeld(f"number {number} belongs to another session")
+        if number in self.waiting:
+            raise NotHeld(f"number {number} is still waiting")
+        if number <= self._last:
+            raise NotHeld(f"number {number} is no longer held")
+        raise NotHeld(f"there was never a number {shown(number)}")
+
+    def _hold(self, number: int, waiter: Waiter, stamp: int) -> None:
+        session, permits, lease_ms, label = waiter
+        expires = None if lease_ms is None else stamp + lease_ms
+        self.held[number] = Grant(session, permits, expires, label)
+        self._used += permits
+        self._lease(number, expires)
+
+    def end(self, context: Context, number: int, why: str) -> None:
+        """End a grant, or remove a request from the line."""
+        ended: Grant | Waiter
+        if number in self.held:
+            ended = grant = self.held.pop(number)
+            self._used -= grant.permits
+            self._end_lease(number, grant.expires)
+        else:
+            ended = self.waiting.pop(number)
+        self._owned.remove(ended.session, number)
+        context.publish((why, number, ended.label), number)
+
+
+class Held(Grants):
+    """An object that is held with a *token*, and waited for with a *ticket*: a lock or a
+    semaphore."""
+
+    __slots__ = ()
+
+    @change(token=NATURAL)
+    def release(self, context: Context, token: int) -> None:
+        """Give back all that was granted with this token, to the next in line. Raises `NotHeld` if
+        the session holds nothing with it, because it was lost or given back before."""
+        self.give_back(context, token)
+
+    @change(token=NATURAL)
+    def revoke(self, context: Context, token: int) -> bool:
+        """Take it from the session that holds it with this token. Returns False if none does."""
+        if token not in self.held:
+            return False
+        self.end(context, token, self._released)
+        self.serve(context)
+        return True

@@ -1,0 +1,1 @@
+"""Plain values: their checks, conversion, limits, sizes, pickles and digests."""

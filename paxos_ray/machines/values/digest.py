@@ -1,0 +1,119 @@
+"""A digest of plain values that is the same in every process, whatever the order of dicts."""
+
+from __future__ import annotations
+
+import marshal
+import struct
+from collections.abc import Generator, Iterable
+from hashlib import blake2b, sha256
+from operator import itemgetter
+from typing import Any, TypeVar
+
+from paxos_ray.machines.values.paged_snapshot import PAGED, Frozen
+from paxos_ray.machines.values.scalar_types import ATOMS, EXTENDED, equal_text
+
+T = TypeVar("T")
+
+_LEVELS = 3
+"""How many levels of a value `digesting` handles in steps. Anything deeper is small."""
+
+_STEP = 200
+"""How many parts of a list or dict make one step."""
+
+
+def digest(value: Any) -> str:
+    """The sha256, in hex, of a plain value. Raises `TypeError` for a value that is not plain."""
+    return sha256(canonical(value)).hexdigest()
+
+
+def digesting(value: Any, level: int) -> Generator[None, None, str]:
+    """A digest, made in short steps. `Frozen` mappings may be near the top of the value.
+
+    Below the feature level `PAGED` it equals `digest(value)`, with each mapping as a dict, and is
+    made in one step. From then on a mapping counts as the sum of `weigh` over its entries, most of
+    which its pages remember.
+    """
+    if level < PAGED:
+        return digest(value)
+    whole = sha256()
+    for piece in (yield from _pieces(value, _LEVELS)):
+        whole.update(piece)
+        yield
+    return whole.hexdigest()
+
+
+def finished(steps: Generator[None, None, T]) -> T:
+    """Do all steps, and return their result."""
+    while True:
+        try:
+            next(steps)
+        except StopIteration as done:
+            return done.value  # type: ignore[no-any-return]
+
+
+def weigh(key: Any, fields: tuple[Any, ...]) -> int:
+    """A number below 2**128 for an entry of a mapping. Equal entries have equal numbers."""
+    if ATOMS.issuperset(map(type, fields)):
+        # Several times as fast as `canonical`. For these types, version 2 of marshal's format
+        # writes equal values as equal bytes.
+        written = marshal.dumps((key, fields), 2)
+    else:
+        written = canonical((key, fields))
+    return int.from_bytes(blake2b(written, digest_size=16).digest(), "big")
+
+
+def canonical(value: Any) -> bytes:
+    """Bytes that two plain values share only if they are equal, with equal types throughout."""
+    kind = type(value)
+    if kind is str:
+        return _framed(b"s", value.encode("utf-8", "surrogatepass"))
+    if kind is int:  # hex, as Python limits the length of decimal text
+        return _framed(b"i", b"%x" % value)
+    if kind is bytes:
+        return _framed(b"b", value)
+    if kind is bytearray:
+        return _framed(b"y", bytes(value))
+    if kind is float:
+        return b"f" + struct.pack(">d", value)
+    if value is None or kind is bool:
+        return {None: b"N", True: b"T", False: b"F"}[value]
+    if kind is list or kind is tuple:
+        return _joined(b"l" if kind is list else b"t", map(canonical, value))
+    if kind is dict or kind is Frozen:
+        return _joined(b"d", sorted(canonical(k) + canonical(v) for k, v in value.items()))
+    if kind is set or kind is frozenset:
+        return _joined(b"e" if kind is set else b"z", sorted(map(canonical, value)))
+    if kind in EXTENDED:
+        return _framed(b"x", " ".join(equal_text(value)).encode())
+    raise TypeError(f"{kind.__name__} is not a plain value")
+
+
+def _framed(tag: bytes, content: bytes) -> bytes:
+    return b"%c%d:%b" % (tag, len(content), content)
+
+
+def _joined(tag: bytes, parts: Iterable[bytes]) -> bytes:
+    return _framed(tag, b"".join(parts))
+
+
+_TAGS: dict[Any, bytes] = {dict: b"d", list: b"l", tuple: b"t"}
+
+
+def _pieces(value: Any, levels: int) -> Generator[None, None, list[bytes]]:
+    """Make `canonical(value)` in steps. The result is in pieces."""
+    kind = type(value)
+    if kind is Frozen:
+        total = yield from value.pages.summing(weigh)
+        return [_framed(b"m", canonical((len(value), total)))]
+    if not levels or kind not in _TAGS:
+        return [canonical(value)]
+    parts: Iterable[tuple[bytes, Any]] = ((b"", each) for each in value)
+    if kind is dict:
+        # No key's bytes are a prefix of another's, so sorting by keys alone is enough.
+        parts = sorted(((canonical(key), each) for key, each in value.items()), key=itemgetter(0))
+    pieces: list[bytes] = []
+    for at, (key, each) in enumerate(parts):
+        pieces += [key, *(yield from _pieces(each, levels - 1))]
+        if at % _STEP == 0:
+            yield
+    return [b"%c%d:" % (_TAGS[kind], sum(map(len, pieces))), *pieces]

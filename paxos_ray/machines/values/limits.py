@@ -1,0 +1,186 @@
+"""The kinds of arguments of standard objects, the limits of values, and equality."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from decimal import Decimal
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+from paxos_ray.machines.values.digest import canonical
+from paxos_ray.machines.values.scalar_types import EXTENDED, is_settled, write
+
+if TYPE_CHECKING:
+    from typing_extensions import TypeVar
+
+    V = TypeVar("V", default=Any)
+    """The type of the values in a collection. In the signature of a machine's method, it marks what
+    a handle with `of` converts; the machine itself only sees plain values."""
+else:  # a default needs Python 3.13, and only type checkers use it
+    from typing import TypeVar
+
+    V = TypeVar("V")
+
+DEPTH = 50
+"""How deep a value may be nested, so that comparing it does not reach Python's recursion limit."""
+
+PARTS = 1_000_000
+"""How many parts a value may have. A part counts each time that it occurs: bodies share equal
+parts, so a small body can describe a huge value, even an endless one."""
+
+BYTES = 64 << 20
+"""How many bytes the texts, bytes and large integers in a value may have, also counted each time. A
+single text or bytes that is the whole value may have any size."""
+
+_ATOMS = frozenset((bool, int, float, str, bytes, bytearray, type(None)))
+_LONG = frozenset((str, bytes, bytearray))
+_SEQUENCES = frozenset((list, tuple, set, frozenset))
+_LISTED = frozenset((list, tuple))
+
+
+Size = tuple[int, int, int, bool]
+"""How many parts and bytes a value has, how deep it is nested, and whether it contains a date or
+another of the `extended` types."""
+
+
+class Kind(NamedTuple):
+    """A kind of argument: its name in errors, the check, and how deep its values may be nested (0
+    for numbers, texts and flags)."""
+
+    says: str
+    fits: Callable[[Any], bool]
+    depth: int = 0
+
+
+def is_plain(value: Any, depth: int = DEPTH) -> bool:
+    """Whether it is a plain value (see `Machine`) within the limits."""
+    return type(value) in _ATOMS or size_of(value, depth) is not None
+
+
+def size_of(value: Any, depth: int = DEPTH) -> Size | None:
+    """The size of a plain value; None if it is not plain, nested deeper than `depth`, or too
+    large."""
+    if type(value) in _ATOMS:
+        return 1, 0, 0, False  # a single text may have any size
+    if type(value) in EXTENDED:
+        return (1, 0, 0, True) if is_settled(value) else None
+    return _size(value, depth, {})
+
+
+def all_plain(values: Iterable[Any]) -> bool:
+    """Whether all are plain values within the limits."""
+    return _ATOMS.issuperset(map(type, values)) or all(map(is_plain, values))
+
+
+def same(one: Any, other: Any) -> bool:
+    """Whether two values are equal, with equal types throughout: True does not equal 1 here."""
+    kind = type(one)
+    if kind is not type(other):
+        return False
+    if kind is int or kind is str or kind is bytes:
+        return bool(one == other)
+    return canonical(one) == canonical(other)
+
+
+def shown(number: int | None) -> str:
+    """A number in an error's text: short, and the same in every process, as Python's limit for
+    decimal text can be set for each."""
+    if number is None or abs(number) < 10**18:
+        return str(number)
+    return f"an integer of {number.bit_length()} bits"
+
+
+def maybe(kind: Kind) -> Kind:
+    """The same kind, or None."""
+    fits = kind.fits
+    return Kind(f"{kind.says} or None", lambda value: value is None or fits(value))
+
+
+TEXT = Kind("text", lambda value: type(value) is str)
+INTEGER = Kind("an integer", lambda value: type(value) is int)
+POSITIVE = Kind("a positive integer", lambda value: type(value) is int and value > 0)
+NATURAL = Kind("an integer, not below 0", lambda value: type(value) is int and value >= 0)
+DELAY = Kind(
+    "a whole number of milliseconds, not below 0", lambda value: type(value) is int and value >= 0
+)
+FLAG = Kind("True or False", lambda value: type(value) is bool)
+PLAIN = Kind(
+    f"a plain value, nested at most {DEPTH} deep, of at most {PARTS:,} parts and {BYTES >> 20} MiB",
+    is_plain,
+    DEPTH,
+)
+SEVERAL = Kind(
+    f"a list of plain values, {PLAIN.says.partition(', ')[2]}",
+    lambda value: type(value) in (list, tuple) and is_plain(value),
+    DEPTH,
+)
+
+
+def _flat_size(value: Any) -> int | None:
+    """The bytes of a list or tuple that has nothing nested in it, else None. Most nested
+    collections are like that, with few parts, and not worth remembering."""
+    size = 0
+    for each in value:
+        kind = type(each)
+        if kind is str:
+            size += len(each)
+        elif kind is int:
+            size += each.bit_length() >> 3
+        elif kind in _LONG:
+            size += len(each)
+        elif kind not in _ATOMS:
+            return None
+    return size
+
+
+def _size(value: Any, depth: int, known: dict[int, Size]) -> Size | None:
+    """The size of a nested value; None if it is not plain, nested deeper than `depth`, or too
+    large.
+
+    `known` has the sizes of all parts so far by their ids, so that shared parts are measured once.
+    """
+    kind = type(value)
+    each: Any
+    inner: Iterable[Any]
+    if kind in _SEQUENCES:
+        inner = value
+    elif kind is dict:
+        inner = (each for item in value.items() for each in item)
+    else:
+        return None
+    if depth <= 0:
+        return None
+    parts, size, deepest, extended = 1, 0, 0, False
+    for each in inner:
+        kind = type(each)
+        if kind in _LONG:
+            parts += 1
+            size += len(each)
+        elif kind is int:
+            parts += 1
+            size += each.bit_length() >> 3
+        elif kind in _ATOMS:
+            parts += 1
+        elif kind in EXTENDED:
+            if not is_settled(each):
+                return None
+            parts += 1
+            extended = True
+            if kind is Decimal:
+                size += len(write(each)[1])
+        elif depth > 1 and kind in _LISTED and (flat := _flat_size(each)) is not None:
+            parts += 1 + len(each)
+            size += flat
+            deepest = deepest or 1
+        else:
+            found = known.get(id(each)) or _size(each, depth - 1, known)
+            if found is None or found[2] >= depth:
+                return None
+            parts += found[0]
+            size += found[1]
+            if found[2] > deepest:
+                deepest = found[2]
+            extended = extended or found[3]
+        if parts > PARTS or size > BYTES:
+            return None
+    known[id(value)] = unfolded = (parts, size, deepest + 1, extended)
+    return unfolded

@@ -1,0 +1,111 @@
+"""Plain values as bytes: pickles that contain no classes.
+
+So reading one runs no code, and gives the same value on every citizen, whatever is installed there.
+Dates, times, decimals and UUIDs are written as texts, in pickle's form for external objects
+("persistent ids").
+"""
+
+from __future__ import annotations
+
+import pickle
+import pickletools
+from io import BytesIO
+from typing import Any, NoReturn
+
+from paxos_ray.machines.errors import Malformed
+from paxos_ray.machines.values import scalar_types
+
+
+class TooLong(Exception):
+    """A pickle would have more bytes than it may."""
+
+
+def dumps(value: object, most: int | None = None) -> bytes:
+    """The pickle (protocol 5) of a plain value. Raises `Malformed` for anything else, and `TooLong`
+    as soon as it has more than `most` bytes."""
+    try:
+        return _dumped(_Pickler, value, most)
+    except _Extended:
+        return _dumped(_ExtendedPickler, value, most)
+
+
+def loads(body: bytes, with_extended: bool = True) -> Any:
+    """The value that `dumps` was given.
+
+    Raises `Malformed` for all other bytes, and for values of the `extended` types unless
+    `with_extended`. Raises `MemoryError` if this process lacks memory that others may have.
+    """
+    reader = _ExtendedUnpickler if with_extended else _Unpickler
+    try:
+        return reader(BytesIO(body)).load()
+    except MemoryError:
+        if _is_sound(body):
+            raise
+        raise Malformed("a body is shorter than it says") from None
+    except Exception:  # noqa: BLE001 - forged bytes raise nearly anything
+        # The same text as in release 0.1.0: replies are replicated.
+        raise Malformed("a body is a pickle of plain values") from None
+
+
+class _Extended(Exception):
+    """The value contains one of the `extended` types."""
+
+
+class _Pickler(pickle.Pickler):
+    """Raises `Malformed` for values that are not plain. pickle does not call the override for plain
+    ones."""
+
+    def reducer_override(self, value: object) -> NoReturn:
+        if type(value) in scalar_types.EXTENDED:
+            raise _Extended
+        raise Malformed(f"arguments must be plain values, which {type(value).__name__} is not")
+
+
+class _ExtendedPickler(_Pickler):
+    """Also writes the `extended` types. It calls a method for each part of a value, so it is only
+    used for values that contain one."""
+
+    def persistent_id(self, value: object) -> tuple[str, str] | None:
+        return scalar_types.write(value) if type(value) in scalar_types.EXTENDED else None
+
+
+class _Unpickler(pickle.Unpickler):
+    def find_class(self, module: str, name: str) -> NoReturn:
+        raise Malformed(f"plain values only, not {module}.{name}")
+
+
+class _ExtendedUnpickler(_Unpickler):
+    def persistent_load(self, written: Any) -> Any:
+        name, text = written
+        return scalar_types.read(name, text)
+
+
+class _Limited(BytesIO):
+    def __init__(self, most: int) -> None:
+        super().__init__()
+        self._most = most
+
+    def write(self, part: Any) -> int:
+        if self.tell() + len(part) > self._most:
+            raise TooLong
+        return super().write(part)
+
+
+def _dumped(pickler: type[_Pickler], value: object, most: int | None) -> bytes:
+    buffer = BytesIO() if most is None else _Limited(most)
+    try:
+        pickler(buffer, protocol=5).dump(value)
+    except RecursionError:
+        raise Malformed("arguments are nested too deeply") from None
+    return buffer.getvalue()
+
+
+def _is_sound(body: bytes) -> bool:
+    """Whether no part of the pickle claims to be larger than the whole. If one does, reading fails
+    in every process."""
+    try:
+        found = pickletools.genops(body)
+        places = [argument for opcode, argument, _ in found if opcode.name.endswith("PUT")]
+    except ValueError:
+        return False
+    return all(isinstance(place, int) and place <= len(body) for place in places)

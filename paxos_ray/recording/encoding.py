@@ -1,0 +1,361 @@
+"""The arguments and results of a Legislator as JSON, for records. `decoding` is the inverse.
+
+The text depends on the value only: not on the process, the hash seed or object identity.
+
+The general form, `Encoder.value`, is for any value. Text, numbers, lists, true, false and null are
+JSON's own; everything else is an object with one key, which names its type. Fields of messages
+whose type is known have a shorter form: a position is `"7/3"`, a ballot `[7, "a"]`. If a faulty
+peer has sent another type there, it is `{"!": …}` around the general form.
+
+Log entries are written in full in arguments, and as a digest in results: a record has each entry
+that a result contains in an earlier argument.
+"""
+
+from __future__ import annotations
+
+from binascii import b2a_base64
+from collections.abc import Callable, Collection, Iterable, Mapping
+from dataclasses import fields
+from functools import partial
+from hashlib import sha1
+from json.encoder import encode_basestring_ascii as quoted
+from math import isfinite
+from typing import Any
+
+from paxos_ray.core import messages
+from paxos_ray.core.government import Citizen, Government
+from paxos_ray.core.log import NOTHING, Entry
+from paxos_ray.core.messages import Envelope, Kept, Outcome, Pulse, Receipt, Register, Report
+from paxos_ray.core.position import Ballot, Position
+from paxos_ray.machines.values.scalar_types import EXTENDED, write
+
+MESSAGES: dict[str, Any] = {
+    name: getattr(messages, name)
+    for name in (
+        *("Synchronize", "Prepare", "Write", "Accept"),
+        *("Received", "Promised", "Refused", "Behind", "Lacks", "Exiled", "Denied"),
+    )
+}
+"""The dataclasses of requests and replies, each written as an object of its fields."""
+
+TUPLES: dict[str, Any] = {
+    "promise": Position,
+    "ballot": Ballot,
+    "entry": Entry,
+    "register": Register,
+    "report": Report,
+    "envelope": Envelope,
+    "pulse": Pulse,
+    "kept": Kept,
+}
+"""The named tuples, each written as a list in the general form."""
+
+FORMS = {
+    **dict.fromkeys(("ballot", "written", "promised"), "ballot"),
+    **dict.fromkeys(("top", "minimum"), "position"),
+    **dict.fromkeys(("entries", "proposals", "chain"), "entries"),
+    "start": "government",
+    "register": "register",
+    "report": "report",
+}
+"""The short form of a message's field, by the field's name. Other fields have the general form."""
+
+DIGEST_LENGTH = 16
+"""Hexadecimal digits kept of the SHA-1 of entries: against accidents, not against forgery."""
+
+LARGE_BYTES = 1_024
+"""From this size on, the text of a `bytes` object is cached."""
+
+LARGE_BITS = 4_096
+"""Integers of more bits are written in hexadecimal: Python limits decimal ones."""
+
+DEEPEST = 100
+"""Values nested more deeply are not recorded: both JSON and Python limit the depth."""
+
+_CACHED = 24  # texts
+
+
+Form = Callable[[Any], str]
+
+
+class Foreign:
+    """Stands for a value whose type is not recorded; `name` is the type's name."""
+
+    def __init__(self, name: str) -> None:
+        self.name = name
+
+    def __repr__(self) -> str:
+        return f"Foreign({self.name!r})"
+
+
+def _int(number: int) -> str:
+    """A JSON number, or `{"int": "0x…"}` if it is large."""
+    if number.bit_length() > LARGE_BITS:
+        return f'{{"int":"{number:#x}"}}'
+    return str(number)
+
+
+def _plain_bytes(content: bytes) -> str:
+    """`{"bytes": "text"}` if it is printable ASCII, else `{"base64": "…"}`."""
+    if content.isascii() and (text := content.decode("ascii")).isprintable():
+        return f'{{"bytes":{quoted(text)}}}'
+    return f'{{"base64":"{b2a_base64(content, newline=False).decode("ascii")}"}}'
+
+
+def _extended(value: Any) -> str:
+    """`{"date": "2026-12-18"}`, and likewise times, decimals and UUIDs."""
+    name, text = write(value)
+    return f'{{"{name}":{quoted(text)}}}'
+
+
+class Encoder:
+    """Writes values for one recorder.
+
+    `foreign` names the last value met that has no form, by its type; the caller resets it to None.
+    """
+
+    def __init__(self) -> None:
+        self.foreign: str | None = None
+        self._depth = 0
+        self._cache: dict[int, tuple[object, str]] = {}  # by identity, with the object itself
+        self._in_result = False  # then entries are written as a digest
+        self._templates = {kind: self._template(name, kind) for name, kind in MESSAGES.items()}
+        self._forms: dict[type, Form] = {
+            bytes: self._bytes,
+            str: quoted,
+            int: _int,
+            float: lambda x: repr(x) if isfinite(x) else f'{{"float":"{x!r}"}}',
+            bool: lambda value: "true" if value else "false",
+            type(None): lambda _: "null",
+            list: self._list,
+            tuple: partial(self._tuple, "tuple"),
+            dict: self._dict,
+            **dict.fromkeys(EXTENDED, _extended),
+            Foreign: lambda value: f'{{"foreign":{quoted(value.name)}}}',
+            **{kind: partial(self._tuple, name) for name, kind in TUPLES.items()},
+            Citizen: self._citizen,
+            Government: self.government,
+            **dict.fromkeys(MESSAGES.values(), self._message),
+        }
+
+    def _template(self, name: str, kind: Any) -> tuple[str, list[tuple[str, Form]]]:
+        """How a message is written: a text with a `%s` for each field, and the fields with their
+        forms."""
+        names = [field.name for field in fields(kind)]
+        text = ",".join([f'"{each}":%s' for each in names])
+        forms = [getattr(self, FORMS.get(each, "value")) for each in names]
+        return f'{{"{name}":{{{text}}}}}', list(zip(names, forms, strict=True))
+
+    def _message(self, message: object) -> str:
+        """A request or a reply, `{"Write": {…}}`."""
+        text, fields = self._templates[type(message)]
+        return text % tuple([form(getattr(message, name)) for name, form in fields])
+
+    # -- the general form --------------------------------------------------------------------
+
+    def value(self, value: object) -> str:
+        """Any value in the general form."""
+        form = self._forms.get(type(value))
+        if form is None:
+            return self._unknown(f"{type(value).__module__}.{type(value).__qualname__}")
+        return form(value)
+
+    def _unknown(self, name: str) -> str:
+        self.foreign = name
+        return f'{{"foreign":{quoted(name)}}}'
+
+    def _bytes(self, content: bytes) -> str:
+        """A large body is written at least twice: when it is proposed, and when it is sent."""
+        if len(content) < LARGE_BYTES:
+            return _plain_bytes(content)
+        return self._cached(content, _plain_bytes)
+
+    def _list(self, values: Collection[Any]) -> str:
+        if self._depth > DEEPEST:
+            return self._unknown("a value that is nested too deeply")
+        if not values:
+            return "[]"
+        self._depth += 1
+        text = ",".join([self.value(value) for value in values])
+        self._depth -= 1
+        return f"[{text}]"
+
+    def _tuple(self, name: str, values: tuple[Any, ...]) -> str:
+        return f'{{"{name}":{self._list(values)}}}'
+
+    def _dict(self, values: dict[Any, Any]) -> str:
+        if self._depth > DEEPEST:
+            return self._unknown("a value that is nested too deeply")
+        self._depth += 1
+        if all(type(key) is str for key in values):
+            text = f'{{"map":{self.mapping(values, self.value)}}}'
+        else:
+            text = f'{{"dict":[{self._list(values)},{self._list(values.values())}]}}'
+        self._depth -= 1
+        return text
+
+    def mapping(self, values: Mapping[str, Any], form: Callable[[Any], str]) -> str:
+        """A mapping with texts as keys, as a JSON object in the same order."""
+        return f"{{{','.join([f'{quoted(key)}:{form(each)}' for key, each in values.items()])}}}"
+
+    def _citizen(self, citizen: Citizen) -> str:
+        told = {"id": citizen.id, "cookie": citizen.cookie, "properties": dict(citizen.properties)}
+        return f'{{"citizen":{self.mapping(told, self.value)}}}'
+
+    def _cached(self, value: Any, form: Callable[[Any], str]) -> str:
+        """The text of an object that is likely to be written again soon."""
+        known = self._cache.get(id(value))
+        if known is None:
+            known = value, form(value)
+            if len(self._cache) >= _CACHED:
+                del self._cache[next(iter(self._cache))]
+            self._cache[id(value)] = known
+        return known[1]
+
+    # -- short forms: they take any value, as a faulty peer may have sent it -----------------
+
+    def _other(self, value: object) -> str:
+        """A value of another type than expected."""
+        return f'{{"!":{self.value(value)}}}'
+
+    def _optional(self, value: object) -> str:
+        """The same where None is expected, too."""
+        return "null" if value is None else self._other(value)
+
+    def position(self, position: object) -> str:
+        """`"7/3"`."""
+        if type(position) is Position:
+            government, entry = position
+            if type(government) is int and type(entry) is int:
+                if government.bit_length() <= LARGE_BITS >= entry.bit_length():
+                    return f'"{government}/{entry}"'
+        return self._optional(position)
+
+    def ballot(self, ballot: object) -> str:
+        """`[7, "a"]`."""
+        if type(ballot) is Ballot and type(ballot[0]) is int and type(ballot[1]) is str:
+            return f"[{_int(ballot[0])},{quoted(ballot[1])}]"
+        return self._optional(ballot)
+
+    def government(self, government: object) -> str:
+        """`{"government": {…}}`."""
+        if type(government) is not Government:
+            return self._optional(government)
+        return self._cached(government, self._government)
+
+    def _government(self, government: Government) -> str:
+        seats = [
+            f'"{name}":{self._list(getattr(government, name))}'
+            for name in ("majority", "minority", "constituents", "acclimated")
+        ]
+        return (
+            f'{{"government":{{"promise":{self.position(government.position)},{",".join(seats)},'
+            f'"arrived":{self.mapping(government.arrived, self.position)},'
+            f'"citizens":{self._list(government.citizens.values())}}}}}'
+        )
+
+    def entries(self, entries: object) -> str:
+        """Entries in full, or in a result as a digest."""
+        if type(entries) is not tuple:
+            return self._other(entries)
+        return self.digest(entries) if self._in_result else self._runs(entries)
+
+    def _runs(self, entries: tuple[Any, ...]) -> str:
+        """Entries in runs: `[{"at": "7/1", "after": "7/0", "stamp": 12, "bodies": […]}]`.
+
+        The entries of a run have consecutive positions under one government, and one stamp.
+        """
+        pieces: list[str] = []
+        forms, value = self._forms, self.value
+        stamp, last = None, NOTHING
+        for entry in entries:
+            if type(entry) is not Entry:
+                return self._other(entries)
+            position, previous, stamped, body = entry
+            if type(position) is not Position or type(previous) is not Position:
+                return self._other(entries)
+            if type(position[1]) is not int:
+                return self._other(entries)
+            next_one = position == (last[0], last[1] + 1)
+            if pieces and next_one and previous == last and stamped == stamp:
+                pieces.append(",")
+            elif type(stamped) is not int:
+                return self._other(entries)
+            else:
+                ends = f'"at":{self.position(position)},"after":{self.position(previous)}'
+                start = "]},{" if pieces else "{"
+                pieces.append(f'{start}{ends},"stamp":{_int(stamped)},"bodies":[')
+            stamp, last = stamped, position
+            pieces.append(forms.get(type(body), value)(body))
+        return f"[{''.join(pieces)}]}}]" if pieces else "[]"
+
+    def digest(self, entries: tuple[Entry, ...]) -> str:
+        """Entries by ends, number and digest: `"7/1..7/5 (5) 0123456789abcdef"`."""
+        return self._cached(entries, self._digest) if entries else "[]"
+
+    def _digest(self, entries: tuple[Entry, ...]) -> str:
+        hashed = sha1(self._runs(entries).encode("ascii"), usedforsecurity=False)
+        ends = f"{entries[0].position}..{entries[-1].position}"
+        return f'"{ends} ({len(entries)}) {hashed.hexdigest()[:DIGEST_LENGTH]}"'
+
+    def register(self, register: object) -> str:
+        """A ballot and the entries accepted at it."""
+        if type(register) is not Register:
+            return self._optional(register)
+        return f'{{"ballot":{self.ballot(register[0])},"entries":{self.entries(register[1])}}}'
+
+    def report(self, report: object) -> str:
+        """A `Report` as an object."""
+        if type(report) is not Report:
+            return self._optional(report)
+        number, minimum, acclimated, reached, silent, loading = report
+        tuples: tuple[object, ...] = (acclimated, reached, silent, loading, *silent)
+        if type(number) is not int or any(type(each) is not tuple for each in tuples):
+            return self._other(report)
+        beyond = f',"loading":{self._list(loading)}' if loading else ""
+        return (
+            f'{{"government":{_int(number)},"minimum":{self.position(minimum)},'
+            f'"acclimated":{self._list(acclimated)},"reached":{self._list(reached)},'
+            f'"silent":[{",".join([self._list(pair) for pair in silent])}]{beyond}}}'
+        )
+
+    def replies(self, replies: object) -> str:
+        """The replies to a pulse, by id. The key `!` is reserved, so ids with it are `_other`."""
+        if not isinstance(replies, Mapping) or any(type(id) is not str for id in replies):
+            return self._other(replies)
+        return self._other(dict(replies)) if "!" in replies else self.mapping(replies, self.value)
+
+    # -- results of a Legislator -------------------------------------------------------------
+
+    def result(self, result: Any) -> str:
+        """What a method of a Legislator has returned, with digests of its entries."""
+        if type(result) in self._templates:
+            self._in_result = True
+            told = self._message(result)
+            self._in_result = False
+            return told
+        match result:
+            case Pulse(id, _, envelopes):
+                requests = dict(envelopes)
+                return f'{{"id":{quoted(id)},"requests":{self.mapping(requests, self.result)}}}'
+            case Receipt(_, int(ticket), _, None):
+                return str(ticket)
+            case Receipt(_, ticket, leader, why):
+                return self._list((ticket, leader, why))
+        return "null"
+
+    def outcomes(self, outcomes: Iterable[Outcome]) -> str:
+        """`[[ticket, position, number], …]`: a row for `number` consecutive tickets, whose
+        positions are consecutive, too, or all None."""
+        rows: list[list[Any]] = []
+        ticket: int | None = None
+        position: Position | None = None
+        for outcome in outcomes:
+            following = None if position is None else (position[0], position[1] + 1)
+            if ticket is not None and outcome == (ticket + 1, following):
+                rows[-1][2] += 1
+            else:
+                rows.append([*outcome, 1])
+            ticket, position = outcome
+        texts = [f"[{ticket},{self.position(at)},{number}]" for ticket, at, number in rows]
+        return f"[{','.join(texts)}]"

@@ -1,0 +1,253 @@
+"""Recording: a Legislator that writes each call it receives, with the result, to a record.
+
+Each call is a line: its arguments in full; its result, with digests in place of log entries, which
+are in the record already; and the Legislator's state, if that has changed. `replay` makes the same
+calls to a new Legislator, which must write the same lines.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager
+from functools import wraps
+from inspect import signature
+from json.encoder import encode_basestring_ascii as quoted
+from typing import Any
+
+from paxos_ray.core.legislator import Legislator
+from paxos_ray.core.messages import Outcome, Pulse
+from paxos_ray.recording.encoding import Encoder
+from paxos_ray.recording.files import (
+    FORMAT,
+    SUFFIX,
+    VERSION,
+    RecordExists,
+    RecordFile,
+    Unrecordable,
+    safe_name,
+    seal,
+)
+from paxos_ray.storage.paths import PathName, local_path
+
+Sink = Callable[[bytes], object]
+"""Takes whole lines."""
+
+RECORDED = {
+    name: tuple(signature(getattr(Legislator, name)).parameters)[1:]
+    for name in (
+        *("bootstrap", "refound", "join", "resume", "retire", "embark", "acclimate", "emigrate"),
+        *("enqueue", "confirm", "hand_over", "outbox", "sent", "receive", "unreachable", "tick"),
+        "stored",
+    )
+}
+"""The methods that may change a Legislator, and their arguments. `outcomes` and `wakeup` are
+recorded, too, but without the state."""
+
+_HELD_BYTES = 1 << 18  # of lines that wait for `flush`, at most
+_KEPT_PULSES = 64  # that were returned, and wait for their results
+_SIGNATURE = signature(Legislator)
+
+
+class Recorder(Legislator):
+    """A Legislator that records every call.
+
+    `to` is called with whole lines: at each `flush`, and earlier if there are many. `options` are
+    those of `Legislator`. Methods raise `Unrecordable` for an argument that is neither a plain
+    value (None, a number, text, bytes, list, tuple, dict) nor of the core's own types; then nothing
+    has changed. `sent` and `receive` record the type's name instead, as a peer may send anything.
+    What `to` raises is raised after the call has taken effect.
+    """
+
+    def __init__(self, id: str, *, to: Sink, **options: Any) -> None:
+        super().__init__(id, **options)
+        self._to = to
+        self._encoder = encoder = Encoder()
+        self._pieces: list[bytes] = []  # of lines
+        self._held = 0
+        self._total = 0
+        self._given: dict[str, Pulse] = {}
+        self._shown: tuple[object, ...] = ()
+        forms = {"properties": self._properties, "pulse": self._pulse, "replies": encoder.replies}
+        self._templates = {
+            name: (
+                "".join([f'{{"call":"{name}"', *(f',"{argument}":%s' for argument in arguments)]),
+                [forms.get(argument, encoder.value) for argument in arguments],
+            )
+            for name, arguments in RECORDED.items()
+        }
+        bound = _SIGNATURE.bind(id, **options)
+        bound.apply_defaults()
+        told = {name: value for name, value in bound.arguments.items() if name != "id"}
+        self._line(
+            f'{{"format":"{FORMAT}","version":{VERSION},"id":{quoted(id)},'
+            f'"options":{encoder.mapping(told, encoder.value)}'
+        )
+        self.flush()
+
+    def flush(self) -> None:
+        """Pass on all lines. Call it before the results of this Legislator are used."""
+        if self._held:
+            lines = b"".join(self._pieces)
+            self._pieces.clear()
+            self._held = 0
+            self._to(lines)
+
+    def given(self, id: str) -> Pulse:
+        """The pulse with that id, which `outbox` returned and `sent` has not answered. Raises
+        `KeyError`."""
+        return self._given[id]
+
+    def outcomes(self) -> tuple[Outcome, ...]:
+        """See `Legislator.outcomes`."""
+        outcomes = super().outcomes()
+        told = self._encoder.outcomes(outcomes) if outcomes else "[]"
+        self._line(f'{{"call":"outcomes","gives":{told}')
+        return outcomes
+
+    @property
+    def wakeup(self) -> int | None:
+        """See `Legislator.wakeup`. It is recorded because a leader then decides what is next."""
+        wakeup = super().wakeup
+        self._line(f'{{"call":"wakeup","gives":{"null" if wakeup is None else wakeup}')
+        return wakeup
+
+    # -- lines -------------------------------------------------------------------------------
+
+    def _call(self, name: str, arguments: tuple[Any, ...]) -> Any:
+        """Call one of the `RECORDED` methods and write its line. Raises what the method raises."""
+        told = self._arguments(name, arguments)
+        try:
+            result = getattr(Legislator, name)(self, *arguments)
+        except Exception as error:
+            self._line(f'{told},"raises":{quoted(type(error).__name__)}{self._state_changed()}')
+            raise
+        if result is not None or name == "outbox":
+            told = f'{told},"gives":{self._encoder.result(result)}'
+        self._line(f"{told}{self._state_changed()}")
+        if type(result) is Pulse:
+            self._given[result.id] = result
+            if len(self._given) > _KEPT_PULSES:
+                del self._given[next(iter(self._given))]
+        return result
+
+    def _arguments(self, name: str, arguments: tuple[Any, ...]) -> str:
+        """The beginning of a call's line. Raises `Unrecordable`."""
+        template, forms = self._templates[name]
+        told = template % tuple([form(value) for form, value in zip(forms, arguments, strict=True)])
+        if self._encoder.foreign is not None:
+            foreign, self._encoder.foreign = self._encoder.foreign, None
+            if name not in ("sent", "receive"):
+                raise Unrecordable(f"an argument of {name} cannot be recorded: {foreign}")
+        return told
+
+    def _properties(self, properties: object) -> str:
+        plain = dict(properties) if isinstance(properties, Mapping) else properties
+        return self._encoder.value(plain)
+
+    def _pulse(self, pulse: object) -> str:
+        """The pulse whose results are in: by its id if it is this Legislator's own."""
+        if type(pulse) is Pulse and self._given.get(pulse.id) is pulse:
+            del self._given[pulse.id]
+            return quoted(pulse.id)
+        value = self._encoder.value(pulse)
+        return f'{{"!":{value}}}' if type(pulse) is str else value
+
+    def _state_changed(self) -> str:
+        """The end of a call's line: the state, if that has changed since it was last written."""
+        register, minimum, stateful = self.register, self.minimum, self.stateful
+        recorded = None if register is None else (register.ballot, register.entries[-1].position)
+        donor = None if stateful else self.donor
+        standing = (self.leader, self.collapsed, self.top, minimum, self.promised)
+        shown = (*standing, recorded, stateful, donor)
+        if shown == self._shown:
+            return ""
+        self._shown = shown
+        leader, collapsed, top, _, promised = standing
+        role = "stands" if collapsed else "leads" if leader == self.id else f"follows {leader}"
+        text = f"{role} at {top}, minimum {minimum}, promised {promised}"
+        if recorded is not None:
+            text += f", register {recorded[0]} to {recorded[1]}"
+        if not stateful:
+            text += f", without state, donor {donor}"
+        return f',"state":{quoted(text)}'
+
+    def _line(self, text: str) -> None:
+        content = text.encode("ascii")
+        tail, self._total = seal(content, self._total)
+        self._pieces += (content, tail)
+        self._held += len(content)
+        if self._held > _HELD_BYTES:
+            self.flush()
+
+
+def _recorded(name: str) -> Callable[..., Any]:
+    """The method of that name, for `Recorder`."""
+    method = getattr(Legislator, name)
+    many = len(RECORDED[name])
+
+    @wraps(method)
+    def recorded(self: Recorder, *arguments: Any, **named: Any) -> Any:
+        if named or len(arguments) != many:
+            bound = signature(method).bind(self, *arguments, **named)
+            bound.apply_defaults()
+            arguments = bound.args[1:]
+        return self._call(name, arguments)
+
+    return recorded
+
+
+for _name in RECORDED:
+    setattr(Recorder, _name, _recorded(_name))
+
+
+class Recording:
+    """Makes recorders that write to a directory, a file each.
+
+    Pass it as `make` to a `Schedule` or an `Island`. Then `close` it, or use it as a context
+    manager. A file is named by the citizen's id; for later citizens with the same id it is `id.2`,
+    `id.3`, …. `failed` is the last error when a file was made or written, which a schedule reports
+    as its own failure. Raises `RecordExists` if there are records in the directory already.
+    """
+
+    def __init__(self, directory: PathName) -> None:
+        directory = local_path(directory)
+        if any(directory.glob(f"*{SUFFIX}")):
+            raise RecordExists(f"there are records in {directory} already")
+        self.directory = directory
+        self.failed: OSError | None = None
+        self._made: list[tuple[str, Recorder, RecordFile]] = []
+
+    def __call__(self, id: str, **options: Any) -> Recorder:
+        """Make a recorder. Raises `OSError`, and what `Legislator` raises."""
+        incarnation = 1 + sum(id == other for other, _, _ in self._made)
+        name = safe_name(id) + ("" if incarnation == 1 else f".{incarnation}")
+        with self._noted():
+            file = RecordFile(self.directory / f"{name}{SUFFIX}")
+
+        def append(lines: bytes) -> None:
+            with self._noted():
+                file.append(lines)
+
+        recorder = Recorder(id, to=append, **options)
+        self._made.append((id, recorder, file))
+        return recorder
+
+    @contextmanager
+    def _noted(self) -> Iterator[None]:
+        try:
+            yield
+        except OSError as error:
+            self.failed = error
+            raise
+
+    def close(self) -> None:
+        """Write the remaining lines and close all files."""
+        for _, recorder, file in self._made:
+            recorder.flush()
+            file.close()
+
+    def __enter__(self) -> Recording:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()

@@ -1,0 +1,199 @@
+"""Replay: make the recorded calls to a new Legislator and compare what it records."""
+
+from __future__ import annotations
+
+import json
+from collections import deque
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import closing
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+from paxos_ray.core.errors import PaxosError
+from paxos_ray.core.legislator import Legislator
+from paxos_ray.core.log import NOTHING, Entry
+from paxos_ray.core.position import Position
+from paxos_ray.recording.decoding import MALFORMED, short, value
+from paxos_ray.recording.files import (
+    SUFFIX,
+    TAIL_LENGTH,
+    Damaged,
+    Line,
+    Torn,
+    Unrecordable,
+    read,
+)
+from paxos_ray.recording.recorder import RECORDED, Recorder
+from paxos_ray.storage.paths import PathName, local_path
+
+BEFORE = 5
+"""How many lines before a difference are shown with it."""
+
+
+@dataclass(frozen=True, slots=True)
+class Difference:
+    """The first line that differs: the `recorded` one, the one that `came`, and those before it."""
+
+    line: int
+    recorded: dict[str, Any]
+    came: dict[str, Any]
+    before: tuple[tuple[int, str], ...]  # line numbers and lines
+
+    @property
+    def parts(self) -> tuple[str, ...]:
+        """The keys of the line whose values differ: `gives`, `raises`, `state`, or an argument."""
+        both = {**self.recorded, **self.came}
+        return tuple(name for name in both if _text(self.recorded, name) != _text(self.came, name))
+
+
+@dataclass(slots=True)
+class Replayed:
+    """The result of a replay.
+
+    `inputs` is the number of calls that matched; `entries` and `governments` were committed by
+    them. `torn` is the number of the line that is cut off, if the replay ended there.
+    """
+
+    path: Path
+    citizen: str
+    inputs: int = 0
+    entries: int = 0
+    governments: int = 0
+    difference: Difference | None = None
+    torn: int | None = None
+
+
+def records(place: PathName) -> list[Path]:
+    """The records in a directory and its subdirectories, ordered by path; or the given file itself.
+    Symbolic links are followed. Raises `OSError` if a directory cannot be read."""
+    place = local_path(place)
+    return sorted(_below(place, set())) if place.is_dir() else [place]
+
+
+def _below(directory: Path, seen: set[tuple[int, int]]) -> Iterator[Path]:
+    """The records below a directory that is not in `seen`: links may form a cycle. A broken link is
+    reported, too, because it may have led to a record."""
+    status = directory.stat()
+    if (status.st_dev, status.st_ino) in seen:
+        return
+    seen.add((status.st_dev, status.st_ino))
+    for path in sorted(directory.iterdir()):
+        if path.is_dir():
+            yield from _below(path, seen)
+        elif path.name.endswith(SUFFIX) and (path.is_file() or not path.exists()):
+            yield path
+
+
+def replay(
+    path: PathName, *, up_to_torn: bool = False, passed: Callable[[int], None] | None = None
+) -> Replayed:
+    """Replay one record up to its end or the first difference.
+
+    `passed` is called with the length of each line in bytes, for progress. Raises `NotARecord`,
+    `OtherVersion`, `Damaged` and `OSError`; and `Torn`, unless `up_to_torn` is set: then the replay
+    ends before the line that is cut off.
+    """
+    path = local_path(path)
+    with closing(read(path)) as lines:
+        replayer = _Replayer(path, next(lines).told)
+        try:
+            for line in lines:
+                if not replayer.matches(line):
+                    break
+                if passed is not None:
+                    passed(len(line.content) + TAIL_LENGTH)
+        except Torn as error:
+            if not up_to_torn:
+                raise
+            replayer.replayed.torn = error.line
+    return replayer.replayed
+
+
+class _Replayer:
+    """Makes the recorded calls to a new recorder."""
+
+    def __init__(self, path: Path, header: dict[str, Any]) -> None:
+        self._came: list[bytes] = []
+        self._top = NOTHING
+        self._before: deque[tuple[int, str]] = deque(maxlen=BEFORE)
+        try:
+            options = {name: value(each) for name, each in header["options"].items()}
+            self._recorder = Recorder(header["id"], to=self._came.append, **options)
+        except (PaxosError, *MALFORMED) as error:
+            raise Damaged(path, 1, f"these options are invalid: {error}") from None
+        self.replayed = Replayed(path, header["id"])
+        self._came.clear()
+
+    def matches(self, line: Line) -> bool:
+        """Make the call of one line, and return whether the new line is the same."""
+        recorder, came, path = self._recorder, self._came, self.replayed.path
+        number, content, read = line
+        try:
+            verb, arguments = self._input(read)
+        except MALFORMED as error:
+            why = f"no recorder writes this input ({type(error).__name__}: {error})"
+            raise Damaged(path, number, why) from None
+        try:
+            verb(*arguments)
+        except Unrecordable as error:
+            raise Damaged(path, number, str(error)) from None
+        except Exception:  # noqa: BLE001 - the line says what was raised
+            pass
+        recorder.flush()
+        written = b"".join(came)
+        came.clear()
+        if not written.startswith(content + b',"sum"'):
+            new = json.loads(written[:-TAIL_LENGTH] + b"}")
+            if _without_reasons(read) != _without_reasons(new):
+                self.replayed.difference = Difference(number, read, new, tuple(self._before))
+                return False
+        self._before.append((number, content.decode("ascii") + "}"))
+        self.replayed.inputs += 1
+        self._count()
+        return True
+
+    def _input(self, read: dict[str, Any]) -> tuple[Callable[..., object], list[Any]]:
+        """The call that a line describes. Raises one of `MALFORMED`."""
+        recorder, call = self._recorder, read["call"]
+        if call == "wakeup":
+            return lambda: recorder.wakeup, []
+        if call == "outcomes":
+            return recorder.outcomes, []
+        if call == "sent":
+            pulse = read["pulse"]
+            sent = recorder.given(pulse) if type(pulse) is str else short("pulse", pulse)
+            return recorder.sent, [value(read["now"]), sent, short("replies", read["replies"])]
+        return getattr(recorder, call), [value(read[name]) for name in RECORDED[call]]
+
+    def _count(self) -> None:
+        """Count the entries that the last call committed."""
+        top = self._recorder.top
+        if top is not None and top != self._top:
+            entries = list(entries_after(self._recorder, self._top))
+            governments = sum(entry.position.entry == 0 for entry in entries)
+            self.replayed.governments += governments
+            self.replayed.entries += len(entries) - governments
+            self._top = Position(*top)
+
+
+def _text(line: dict[str, Any], name: str) -> str | None:
+    """A value as JSON: 1, 1.0 and true are equal in Python, but differ in a record."""
+    return json.dumps(line[name]) if name in line else None
+
+
+def _without_reasons(line: dict[str, Any]) -> str:
+    """The line as JSON, without the texts that say why something was refused: a later release may
+    word them differently."""
+    result = line.get("gives")
+    if line["call"] != "outcomes" and type(result) is list:  # a receipt: ticket, leader, why
+        line = line | {"gives": result[:2]}
+    elif type(result) is dict and "Denied" in result:
+        line = line | {"gives": "Denied"}
+    return json.dumps(line)
+
+
+def entries_after(legislator: Legislator, position: Position) -> Iterable[Entry]:
+    """The committed entries after `position`, or the whole log if it does not contain that."""
+    entries = legislator.log.after(position)
+    return legislator.log if entries is None else entries

@@ -1,0 +1,178 @@
+"""The names under which earlier releases pickled classes and functions that have moved since.
+
+A pickle names a class or function by its module. Such names are in stored states, in the classes
+of actors that Ray restarts, and in what releases exchange during an upgrade. They are also part of
+the digests of users' objects and classes.
+
+So each name in the table can still be imported from its released module, which exists only in
+`sys.modules`. If earlier releases must also read new pickles of it, or if it can be part of a
+digest, its present module calls `keep_names`.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Callable
+from importlib import import_module
+from types import FunctionType, ModuleType
+from typing import Any
+
+PACKAGE = "paxos_ray"
+
+_TABLE = """
+actors.audit                wire.reports                        Divergence
+actors.authority            wire.signing                        Authority=Credentials
+actors.autoscale            wire.settings                       Autoscale
+actors.board                wire.messages                       Want=EventRequest
+actors.citizen              citizen.citizen                     Citizen
+actors.citizen              wire.reports                        Introduction Portrait=CitizenReport
+actors.clients              transport.registry                  client=connect
+actors.cluster              island.ray_cluster                  Cluster NoCluster Task TaskFailed
+actors.cluster              island.ray_cluster                  connected embedded start
+actors.coordinator          coordinator.coordinator             Coordinator CoordinatorActor
+actors.coordinator          wire.reports                        Progress Survey=IslandReport
+actors.deputy               coordinator.deputy                  Deputy=Standby
+actors.deputy               coordinator.deputy                  DeputyActor=StandbyActor
+actors.doors                citizen.actor                       CitizenActor
+actors.errors               wire.errors                         CannotRecord ClusterTooSmall
+actors.errors               wire.errors                         EntryGone EventsGone FewCitizens
+actors.errors               wire.errors                         IslandError IslandReplaced
+actors.errors               wire.errors                         IslandShutDown NameTaken NoQuorum
+actors.errors               wire.errors                         NotAdmitted NotEnoughCitizens
+actors.errors               wire.errors                         OutcomeUnknown Overloaded
+actors.errors               wire.errors                         ProcessForked RayNotInitialised
+actors.errors               wire.errors                         RecoveryRefused SecretNeeded
+actors.errors               wire.errors                         SharedNodes Superseded TimedOut
+actors.errors               wire.errors                         UnknownIsland UpgradeNeeded
+actors.errors               wire.errors                         WrongSecret WrongVersion
+actors.gate                 client.flow_control                 Backlog
+actors.growing              wire.fields                         fit=from_fields
+actors.growing              wire.fields                         fit_model=model_from_fields
+actors.guard                transport.rpc                       pack_answer unpack
+actors.handles              handles.counter                     Counter
+actors.handles              island.legacy_handles               _counter=counter
+actors.heritage             citizen.recovery                    Forebear=Retiring
+actors.heritage             wire.reports                        Estate=Inheritance Identity
+actors.heritage             wire.reports                        Statement=Holdings
+actors.island               island.island                       Island attach
+actors.island               island.legacy_handles               enter
+actors.island               transport.ray_calls                 islands
+actors.keeping              wire.reports                        Digests
+actors.launching            island.launch                       launch
+actors.loading              wire.reports                        Stage=InstallProgress
+actors.objects              handles.objects                     Handle
+actors.objects              island.legacy_handles               _handle=deployed
+actors.placement            wire.reports                        Node
+actors.post                 client.streams.event_buffer         Change
+actors.prospect             island.recovery_plan                Missing Prospect Survivor
+actors.recovery             island.recovery                     prospect recover
+actors.references           transport.object_refs               NestedObjectRef
+actors.response             client.response                     Response
+actors.settings             wire.settings                       Limits Settings Wish=TargetSize
+actors.several              client.gather                       gather wait wait_async
+actors.standard.barrier     handles.barrier                     Barrier Inside
+actors.standard.base        island.legacy_handles               _again=standard
+actors.standard.deeds       handles.acquisition                 Holding
+actors.standard.election    handles.election                    Election
+actors.standard.lock        handles.locks                       Lock
+actors.standard.map         handles.map                         Map
+actors.standard.observation handles.leader_watch                Leader Observation
+actors.standard.queue       handles.queue                       Queue Taken
+actors.standard.semaphore   handles.locks                       Semaphore
+actors.standard.sequence    handles.sequence                    Sequence
+actors.status               island.status                       CitizenStatus IslandStatus
+actors.status               island.status                       NodeStatus
+actors.stream               handles.log_stream                  Stream
+actors.tail                 wire.messages                       Extract=LogExtract Record
+actors.watch                handles.watch                       Watch
+actors.wire                 wire.codec                          VERSION
+actors.wire                 wire.messages                       Answer Bundle Call
+actors.wire                 wire.messages                       Glance=QueryAnswer Look=QueryRequest
+actors.wire                 wire.messages                       Opening Result Roster Round Turn
+chaos.verdict               chaos.checks                        Check
+citizen.copying             citizen.snapshots.transfer          Copying
+citizen.earlier             citizen.legacy_methods              Earlier
+citizen.reporting           citizen.status                      Reporting
+citizen.storing             citizen.persistence                 Storing
+client.answer               client.ready_response               Answer
+machines.barrier            machines.standard.barrier           Barrier
+machines.counter            machines.standard.counter           Counter
+machines.election           machines.standard.election          Election
+machines.exceptions         machines.pickling.exceptions        _remade
+machines.journal            machines.replica.log_entries        LogEntry LogOperation
+machines.likeness           machines.pickling.structural_digest _Empty
+machines.list               machines.standard.list              List
+machines.lock               machines.standard.lock              Lock
+machines.map                machines.standard.map               Map
+machines.queue              machines.standard.queue             Queue
+machines.replica            machines.replica.replica            Applied Replica
+machines.replicated         machines.classes.decorators         query replicated
+machines.semaphore          machines.standard.semaphore         Semaphore
+machines.sequence           machines.standard.sequence          Sequence
+machines.set                machines.standard.set               Set
+machines.travel             machines.pickling.by_value          add_former_names resolve
+machines.travel             machines.pickling.by_value          start_sharing
+simulation.diagram          recording.diagram                   Diagram
+simulation.guarantees       simulation.histories.read_guarantees Broken
+simulation.histories        simulation.histories.history        HistoryRecorder Operation
+simulation.recording        recording.recorder                  Recording
+simulation.replay           recording.replay                    Difference Replayed
+simulation.schedule         simulation.schedules.schedule       Summary
+simulation.windows          simulation.histories.counterexample Window
+simulation.workloads        simulation.seeds                    Workload
+storage.survey              storage.inventory                   Place StoredCitizen look
+"""
+"""The released module and the present one, both below `paxos_ray`, and the names. One that was
+renamed is written `Released=Present`."""
+
+_PACKAGES = ("machines.replica", "simulation.histories", "simulation.workloads")
+"""Released modules whose names now belong to packages. These use `finder` themselves."""
+
+NAMES: dict[str, dict[str, tuple[str, str]]] = {}
+"""For each released module and each name in it: the present module and name."""
+
+for _row in _TABLE.strip().splitlines():
+    _released, _present, *_names = _row.split()
+    for _name in _names:
+        _old, _, _new = _name.partition("=")
+        NAMES.setdefault(f"{PACKAGE}.{_released}", {})[_old] = f"{PACKAGE}.{_present}", _new or _old
+
+
+def finder(released: str) -> Callable[[str], Any]:
+    """The `__getattr__` of a released module: it imports a name from its present module."""
+    names = NAMES.get(released, {})
+
+    def find(name: str) -> Any:
+        if name == "__file__" and names:  # where `inspect` looks for source code
+            return import_module(next(iter(names.values()))[0]).__file__
+        if name not in names:
+            raise AttributeError(f"module {released!r} has no attribute {name!r}")
+        module, present = names[name]
+        found = vars(sys.modules[released])[name] = getattr(import_module(module), present)
+        return found
+
+    return find
+
+
+# Cloudpickle pickles a class by name only if its module is in `sys.modules` already.
+for _name in (f"{PACKAGE}.actors", f"{PACKAGE}.actors.standard", *NAMES):
+    if _name.removeprefix(f"{PACKAGE}.") not in _PACKAGES:
+        sys.modules[_name] = ModuleType(_name)
+        vars(sys.modules[_name]).update(__getattr__=finder(_name), __path__=[])
+
+
+def keep_names(module: str) -> None:
+    """Set the `__module__` and `__qualname__` of a module's listed classes and functions to the
+    released ones. A module calls this at its end, with its own name."""
+    known = {name: value for name, value in vars(sys.modules[module]).items() if name[:2] != "__"}
+    for released, names in NAMES.items():
+        here = {old: known[new] for old, (present, new) in names.items() if present == module}
+        if here:  # annotations are looked up where a class says that it is
+            vars(sys.modules[released]).update(known | here)
+        for old, named in here.items():
+            if isinstance(named, type | FunctionType):
+                named.__module__, named.__qualname__ = released, old
+                for method in vars(named).values():  # Ray names those of an actor one by one
+                    if isinstance(method, FunctionType):
+                        method.__module__ = released
+                        method.__qualname__ = f"{old}.{method.__name__}"

@@ -1,0 +1,5 @@
+"""Histories of clients' calls, and the checks of their consistency."""
+
+from paxos_ray.released_names import finder
+
+__getattr__ = finder(__name__)  # for pickles of releases in which this was a module

@@ -1,0 +1,408 @@
+"""Checks whether a history is linearizable: whether each call can have taken effect at one moment
+between its invocation and its return.
+
+This is the search of Wing & Gong ("Testing and verifying concurrent objects", 1993) with Lowe's
+memoization and just-in-time linearization ("Testing for linearizability", 2017). It goes through
+the events in time order and keeps all *configurations* that explain the history so far: a state of
+the object, and the open calls that have taken effect. A call takes effect only when that is needed
+for a return. The history is not linearizable if no configuration explains a return. In addition:
+
+1. Each object is checked separately.
+2. A call that does not change the state takes effect as soon as its result is right.
+3. Calls with unknown outcomes remain open for ever, and each could double the number of
+   configurations. So equivalent ones are not distinguished: a configuration only counts how many of
+   each kind it has used. Calls without an effect are never used. If two configurations differ only
+   in these counts, one is dropped if the unused calls of the other can do everything that its own
+   can.
+4. Unknown calls that only add to the state commute. Instead of trying them one by one, the search
+   computes the combinations that lead to a state in which another call is possible.
+5. Configurations that use few unknown calls are tried first. A pass keeps only those that use at
+   most `SLACKS` more than the minimum. If they explain the whole history, it is linearizable;
+   otherwise the next pass keeps more. Only a pass that has dropped none can refute the history.
+6. Such a complete pass uses an unknown call only if each open call can still find a state with its
+   result. This takes later returns into account. So to find the first return that cannot be
+   explained, further passes ignore the later ones.
+
+If the search is still too long, it ends with `TooManyOrders` after `LIMIT` steps.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Sequence
+from heapq import heappop, heappush
+from itertools import count
+from typing import Any, NamedTuple
+
+from paxos_ray.simulation.histories.counterexample import Beginning, Window
+from paxos_ray.simulation.histories.history import CounterModel, Effect, Model, Operation, by_object
+from paxos_ray.simulation.histories.indeterminate_calls import (
+    Steps,
+    TooManyOrders,
+    Unknown,
+    Used,
+    Work,
+    plus,
+    steps_of,
+)
+
+__all__ = ["LIMIT", "TooManyOrders", "check"]
+
+LIMIT = 2_000_000
+"""The maximum number of steps of a search, for one object. A step examines a configuration, or
+makes a comparison that takes about as long."""
+
+SLACKS = (0, 1, None)
+"""For each pass: how many more unknown calls than the minimum a configuration may use."""
+
+COUNTER: Model = CounterModel()
+
+
+class Configuration(NamedTuple):
+    """An explanation of the history so far: the state, a bit for each open call that has taken
+    effect, and how many unknown calls of each kind have."""
+
+    state: Any
+    done: int
+    used: Used
+
+
+class Known(NamedTuple):
+    """A call that has returned. `steps` are the state changes that it can make; `listed` says
+    whether these are all. `invoked` and `until` are the numbers of the events of its invocation and
+    return."""
+
+    operation: Operation
+    effect: Effect
+    steps: Steps
+    listed: bool
+    invoked: int
+    until: int
+
+
+class Start(NamedTuple):
+    """The configurations when a call was invoked, and the open calls by bit."""
+
+    configurations: Sequence[Configuration]
+    open: dict[int, Known]
+
+
+def check(
+    operations: Iterable[Operation], model: Model = COUNTER, limit: int = LIMIT
+) -> Window | None:
+    """Returns None if the history is linearizable; otherwise a window of calls that have no valid
+    order. If there is one for several objects, it is the one with the fewest calls. See `Window`.
+
+    `limit` is the maximum number of search steps for each object. Raises `TooManyOrders` and
+    `InvalidHistory`.
+    """
+    windows = [
+        window
+        for history in by_object(operations).values()
+        if (window := _Search(history, model, limit).run()) is not None
+    ]
+    return min(windows, key=lambda window: len(window.operations), default=None)
+
+
+class _Search:
+    """The search for one object."""
+
+    def __init__(self, operations: list[Operation], model: Model, limit: int) -> None:
+        self._model = model
+        self._operations = operations
+        self._events = _events(operations)
+        self._work = Work(limit, operations)
+        self._unknown = Unknown(operations, model, self._work)
+        returns = {id(event[2]): n for n, event in enumerate(self._events) if event[1]}
+        self._known = [
+            self._describe(operation, number, returns[id(operation)])
+            for number, (_, is_return, operation) in enumerate(self._events)
+            if not is_return and operation.returned is not None
+        ]
+
+    def _describe(self, operation: Operation, invoked: int, until: int) -> Known:
+        method, arguments, outcome = operation.method, operation.arguments, operation.outcome
+        effect = self._model.effect(method, arguments, outcome)
+        listed = not effect.changes or effect.before is not None
+        steps = steps_of(operation, effect, self._model)
+        return Known(operation, effect, steps, listed, invoked, until)
+
+    def run(self) -> Window | None:
+        """Returns None, or the window that cannot be explained."""
+        for slack in SLACKS:
+            refused = self._attempt(slack, len(self._events))
+            if refused is None:
+                return None
+            if not self._left_out:
+                return self._window(refused if slack is not None else self._first())
+        raise AssertionError("with no slack set, none is left out")
+
+    def _attempt(self, slack: int | None, horizon: int) -> int | None:
+        """Make a pass through the history. Returns None, or the bit of the first call whose return
+        cannot be explained by configurations within `slack`. Results of calls that return after the
+        event `horizon` are ignored."""
+        self._slack = slack
+        self._horizon = horizon
+        self._left_out = False
+        self._invoked = 0  # how many known calls
+        self._open: dict[int, Known] = {}  # by bit
+        self._at_start: dict[int, Start] = {}  # by bit
+        self._unknown.available = [0] * len(self._unknown.calls)
+        nothing = (0,) * len(self._unknown.calls)
+        configurations: Sequence[Configuration]
+        configurations = (Configuration(self._model.initial, 0, nothing),)
+        bits: dict[int, int] = {}
+        for _, returns, operation in self._events[: horizon + 1]:
+            key = id(operation)
+            if returns:
+                bit = bits.pop(key)
+                explained = self._return(configurations, bit)
+                if not explained:
+                    return bit
+                configurations = explained
+                del self._open[bit], self._at_start[bit]
+            elif operation.returned is None:
+                if key in self._unknown.of:
+                    self._unknown.available[self._unknown.of[key]] += 1
+            else:
+                bits[key] = bit = _free(self._open)
+                self._at_start[bit] = Start(configurations, dict(self._open))
+                self._open[bit] = self._known[self._invoked]
+                self._invoked += 1
+                configurations = tuple(dict.fromkeys(map(self._quietly, configurations)))
+        return None
+
+    def _first(self) -> int:
+        """The bit of the call whose return is the first that cannot be explained, after a pass that
+        has dropped no configuration. That pass may have ended early, because of later returns of
+        open calls. If no earlier return is the first, it is the last of these."""
+        open, at_start = self._open, self._at_start
+        last = max(open, key=lambda bit: open[bit].until)
+        ended = min(known.until for known in open.values())
+        returns = sorted(known.until for known in self._known)
+        try:
+            for horizon in returns:
+                if ended <= horizon < open[last].until:
+                    if self._attempt(None, horizon) is not None:
+                        return next(b for b, known in self._open.items() if known.until == horizon)
+        except TooManyOrders:
+            pass  # the history is not linearizable anyway
+        self._open, self._at_start = open, at_start
+        return last
+
+    def _window(self, bit: int) -> Window:
+        start = self._at_start[bit]
+        unknown = self._unknown
+        beginnings = {}
+        for state, done, used in start.configurations:
+            taken = [
+                operation
+                for kind, times in enumerate(used)
+                for operation in unknown.members[kind][:times]
+            ]
+            taken += [
+                known.operation
+                for open_bit, known in start.open.items()
+                if done & open_bit and known.effect.changes
+            ]
+            beginnings[state, tuple(map(id, taken))] = Beginning(state, tuple(taken))
+        possible = [o for o in self._operations if o.returned is not None or id(o) in unknown.of]
+        return Window.of(self._open[bit].operation, possible, list(beginnings.values()))
+
+    # -- a return ------------------------------------------------------------------------
+
+    def _return(self, start: Sequence[Configuration], bit: int) -> Sequence[Configuration]:
+        """The configurations after the return of the call with `bit`, from those before it. Those
+        that use the fewest unknown calls are examined first, so a configuration that makes others
+        redundant comes before them."""
+        number = count(0, -1)  # of equal ones, the latest comes first
+        seen = set(start)
+        # The last item is the number of unknown calls in the next steps.
+        heap = [(sum(each.used), next(number), each, 0) for each in start]
+        heap.sort()
+        alike: dict[tuple[Any, int], list[Used]] = {}
+        explained: list[Configuration] = []
+        most: int | None = None
+        while heap:
+            used, _, here, more = heappop(heap)
+            if most is not None and used > most:
+                self._left_out = True
+                break
+            self._work.count()
+            if more == 0:
+                others = alike.setdefault((here.state, here.done), [])
+                if self._unknown.stood_for(here.used, others):
+                    continue
+                others.append(here.used)
+            if here.done & bit:
+                explained.append(here._replace(done=here.done & ~bit))
+                if most is None and self._slack is not None:
+                    most = used + self._slack
+                continue
+            moves, further = self._moves(here, more)
+            for after in moves:
+                if after in seen:
+                    continue
+                seen.add(after)
+                if more == 0 or self._slack is not None or self._hopeful(after):
+                    heappush(heap, (sum(after.used), next(number), after, 0))
+            if further:
+                heappush(heap, (used + 1, next(number), here, more + 1))
+        return explained
+
+    def _moves(self, here: Configuration, more: int) -> tuple[list[Configuration], bool]:
+        """The configurations after one more step, and whether there are further steps with more
+        unknown calls. A step uses exactly `more` unknown calls. Either all of them only add, and
+        then an open call takes effect; or the last one does something else."""
+        unknown = self._unknown
+        reach = unknown.reach(here.used)
+        moves: list[Configuration] = []
+        wild = unknown.wild  # whether a call may be possible in states that are not listed
+        farthest = 0
+        for bit, known in self._open.items():
+            if here.done & bit:
+                continue
+            operation, before = known.operation, known.effect.before
+            if before is None:
+                wild = True
+                if more == 0 and _same(self._step(here.state, operation)[1], operation.result):
+                    moves.append(self._applied(here, operation, bit))
+                continue
+            for to in before:
+                if reach.left and reach.low <= to - here.state <= reach.high:
+                    farthest = max(farthest, abs(to - here.state))
+                ready = self._ready(here, to, more)
+                moves += [self._applied(each, operation, bit) for each in ready]
+        if more and unknown.others:
+            for kind, to in unknown.near(here.state, here.used, more - 1):
+                operation = unknown.calls[kind][0]
+                for each in self._ready(here, to, more - 1):
+                    after = self._applied(each, operation, 0)
+                    moves.append(after._replace(used=plus(after.used, kind, 1)))
+        if wild and more == 1:
+            moves += self._anywhere(here)
+        return moves, more < unknown.longest(here.state, farthest, reach, wild)
+
+    def _ready(self, here: Configuration, to: Any, more: int) -> list[Configuration]:
+        """The configurations with the state `to`, after exactly `more` unknown calls that only
+        add."""
+        state, done, used = here
+        if to == state:
+            return [here] if more == 0 else []
+        return [
+            self._quietly(Configuration(to, done, after))
+            for after in self._unknown.ways(to, state, used, more)
+        ]
+
+    def _anywhere(self, here: Configuration) -> Iterator[Configuration]:
+        """The configurations after an unknown call whose possible states are not listed."""
+        state, done, used = here
+        unknown = self._unknown
+        for kind, (operation, effect) in enumerate(unknown.calls):
+            if effect.before is None and used[kind] < unknown.available[kind]:
+                after = self._step(state, operation)[0]
+                if after != state:
+                    yield self._quietly(Configuration(after, done, plus(used, kind, 1)))
+
+    def _step(self, state: Any, operation: Operation) -> tuple[Any, Any]:
+        return self._model.step(state, operation.method, operation.arguments)
+
+    def _applied(self, ready: Configuration, operation: Operation, bit: int) -> Configuration:
+        state = self._step(ready.state, operation)[0]
+        return self._quietly(Configuration(state, ready.done | bit, ready.used))
+
+    def _quietly(self, configuration: Configuration) -> Configuration:
+        """The configuration after all open calls that change nothing and have the right result."""
+        state, done, used = configuration
+        for bit, known in self._open.items():
+            effect = known.effect
+            if done & bit or effect.changes:
+                continue
+            if effect.before is None:
+                operation = known.operation
+                fits = _same(self._step(state, operation)[1], operation.result)
+            else:
+                fits = state in effect.before
+            if fits:
+                done |= bit
+        return Configuration(state, done, used)
+
+    # -- what is hopeless ----------------------------------------------------------------
+
+    def _hopeful(self, configuration: Configuration) -> bool:
+        """Whether each open call may still find a state with its result: the present one, or one
+        that another call leaves which is open or invoked in time, in either case plus what unknown
+        calls add. This is necessary, but not sufficient, since one call may be counted for
+        several."""
+        state, done, used = configuration
+        goals = [
+            known
+            for bit, known in self._open.items()
+            if known.until <= self._horizon and not done & bit and known.effect.before
+        ]
+        if not goals or self._unknown.wild:
+            return True
+        low, high = self._unknown.bounds(used, self._unknown.total)
+        steps = self._others(used)
+        until = max(goal.until for goal in goals)
+        for place in range(self._invoked, len(self._known)):
+            known = self._known[place]
+            if known.invoked > until:
+                break
+            if not known.listed:
+                return True
+            steps += known.steps
+        for bit, known in self._open.items():
+            if not done & bit:
+                if not known.listed:
+                    return True
+                steps += known.steps
+        reached, many = [state], len(steps)
+        for source in reached:  # the list grows
+            left = []
+            for step in steps:
+                if low <= step[0] - source <= high if low != high else step[0] == source:
+                    if step[1] not in reached:
+                        reached.append(step[1])
+                else:
+                    left.append(step)
+            steps = left
+        self._work.count(1 + len(reached) * many // 100)
+        return all(
+            any(_within(goal.effect.before or (), source, low, high) for source in reached)
+            for goal in goals
+        )
+
+    def _others(self, used: Used) -> Steps:
+        """The state changes that unknown calls can make which do not only add."""
+        unknown = self._unknown
+        return [
+            step
+            for kind in unknown.others
+            if used[kind] < unknown.total[kind]
+            for step in unknown.steps[kind]
+        ]
+
+
+def _within(before: tuple[Any, ...], source: Any, low: int, high: int) -> bool:
+    if low == high:
+        return source in before
+    return any(low <= state - source <= high for state in before)
+
+
+def _events(operations: list[Operation]) -> list[tuple[int, bool, Operation]]:
+    """Invocations and returns in time order. With equal times, invocations come first."""
+    events = [(o.invoked, False, o) for o in operations]
+    events += [(o.returned, True, o) for o in operations if o.returned is not None]
+    return sorted(events, key=lambda event: event[:2])
+
+
+def _free(open: dict[int, Known]) -> int:
+    bit = 1
+    while bit in open:
+        bit <<= 1
+    return bit
+
+
+def _same(result: Any, told: Any) -> bool:
+    """Equality that distinguishes True from 1."""
+    return type(result) is type(told) and bool(result == told)

@@ -1,0 +1,344 @@
+"""The commands of scenarios, a line of text each.
+
+The methods of `Script` that are marked with `@command` are the commands. Their signatures say which
+words follow: plain ones, and options as `name=value`.
+"""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Callable
+from dataclasses import replace
+from functools import cache
+from inspect import BoundArguments, signature
+from typing import TypeVar
+
+from paxos_ray.core.legislator import Legislator
+from paxos_ray.simulation.scenario import run_until
+from paxos_ray.simulation.scenario.scripted_world import STORY, Stage, Unknown
+from paxos_ray.simulation.world.base import REPUBLIC, Make, Settings
+from paxos_ray.simulation.world.describe import describe_citizen, describe_log
+
+Tell = Callable[[str], None]
+Method = TypeVar("Method", bound=Callable[..., None])
+
+
+class Misused(Exception):
+    """An unknown command, or wrong arguments."""
+
+
+COMMANDS: dict[str, Callable[..., None]] = {}
+"""The methods of all commands by name. Their docstrings describe them."""
+
+
+def command(method: Method) -> Method:
+    """Make a method of `Script` a command."""
+    COMMANDS[method.__name__] = method
+    return method
+
+
+_signature = cache(signature)
+
+
+def _bound(method: Callable[..., None], script: Script, words: list[str]) -> BoundArguments:
+    """The arguments of a command for these words. Raises `Misused`."""
+    accepted = _signature(method)
+    parameters = accepted.parameters
+    has_options = any(
+        each.kind in (each.KEYWORD_ONLY, each.VAR_KEYWORD) for each in parameters.values()
+    )
+    options = [word for word in words if has_options and "=" in word]
+    plain = [word for word in words if word not in options]
+    try:
+        bound = accepted.bind(script, *plain, **dict(word.split("=", 1) for word in options))
+    except TypeError as error:
+        usage = " ".join((method.__doc__ or "").split())
+        raise Misused(f"{error}. {usage}") from None
+    for name, given in bound.arguments.items():
+        if "int" not in str(parameters[name].annotation):
+            continue
+        if type(given) is dict:
+            bound.arguments[name] = {each: _number(word) for each, word in given.items()}
+        else:
+            bound.arguments[name] = _number(given)
+    return bound
+
+
+def _number(word: str) -> int:
+    try:
+        return int(word)
+    except ValueError:
+        raise Misused(f"{word} is no whole number") from None
+
+
+class Script:
+    """Runs commands on a `stage` of its own.
+
+    If a command refers to something that does not exist, nothing is changed, and `Unknown` is
+    raised; a `lenient` script skips the command instead.
+    """
+
+    def __init__(
+        self, tell: Tell | None = None, lenient: bool = False, make: Make = Legislator
+    ) -> None:
+        self.stage = Stage(STORY, make, tell)
+        self.lenient = lenient
+
+    def do(self, line: str) -> None:
+        """Run one command. An empty line or a comment does nothing.
+
+        Raises `Misused`, `Unknown`, `Violation`, and any exception of a core with a bug.
+        """
+        try:
+            words = shlex.split(line, comments=True)
+        except ValueError as error:
+            raise Misused(str(error)) from None
+        if not words:
+            return
+        if words[0] not in COMMANDS:
+            raise Misused(f"there is no command {words[0]}, only {', '.join(COMMANDS)}")
+        bound = _bound(COMMANDS[words[0]], self, words[1:])
+        try:
+            COMMANDS[words[0]](*bound.args, **bound.kwargs)
+        except Unknown:
+            if not self.lenient:
+                raise
+
+    # -- citizens ----------------------------------------------------------------------------
+
+    @command
+    def settings(self, **options: int) -> None:
+        """`settings NAME=NUMBER …`: set the options of all citizens. Must come first."""
+        if self.stage.inhabitants:
+            raise Misused("settings must come first")
+        if strange := options.keys() - Settings.__slots__:
+            raise Misused(f"no setting {min(strange)}; there is {', '.join(Settings.__slots__)}")
+        settings = replace(self.stage.settings, **options)
+        self.stage = Stage(settings, self.stage.make, self.stage.tell)
+
+    @command
+    def citizens(self, id: str, *more: str) -> None:
+        """`citizens ID …`: found an island, add the other citizens one by one, and run until it is
+        at rest."""
+        run_until.grow(self.stage, (id, *more))
+        self.show(id)
+
+    @command
+    def anew(self) -> None:
+        """`anew`: begin with another island, with the same settings."""
+        self.stage = Stage(self.stage.settings, self.stage.make, self.stage.tell)
+
+    @command
+    def found(self, id: str, *, seed: int | None = None, ahead: int | None = None) -> None:
+        """`found ID [seed=N] [ahead=MS]`: start the first citizen."""
+        self.stage.found(id, seed, ahead)
+
+    @command
+    def join(
+        self,
+        id: str,
+        *,
+        cookie: str | None = None,
+        republic: str = REPUBLIC,
+        seed: int | None = None,
+        ahead: int | None = None,
+    ) -> None:
+        """`join ID [cookie=TEXT] [republic=TEXT] [seed=N] [ahead=MS]`: start a citizen that waits
+        to be added."""
+        self.stage.launch(id, cookie, seed, ahead, republic)
+
+    @command
+    def crash(self, id: str, *more: str) -> None:
+        """`crash ID …`: kill citizens."""
+        for each in (id, *more):
+            self.stage.stop(self.stage.alive(each))
+
+    @command
+    def pause(self, id: str, *more: str) -> None:
+        """`pause ID …`: exclude citizens from runs."""
+        self.stage.paused.update(self.stage.alive(each).id for each in (id, *more))
+
+    @command
+    def resume(self, id: str, *more: str) -> None:
+        """`resume ID …`: include them again."""
+        self.stage.paused.difference_update(self.stage.who(each).id for each in (id, *more))
+
+    # -- time --------------------------------------------------------------------------------
+
+    @command
+    def wait(self, ms: int) -> None:
+        """`wait MS`: let time pass. No citizen does anything."""
+        self.stage.agenda.now += _duration(ms)
+
+    @command
+    def at(self, ms: int) -> None:
+        """`at MS`: set the time, unless it is later already."""
+        self.stage.agenda.now = max(self.stage.agenda.now, _duration(ms))
+
+    @command
+    def tick(self, id: str, *more: str) -> None:
+        """`tick ID …`: have citizens do what is due."""
+        for each in (id, *more):
+            self.stage.tick(self.stage.alive(each))
+
+    # -- inputs ------------------------------------------------------------------------------
+
+    @command
+    def enqueue(self, id: str, body: str, *more: str) -> None:
+        """`enqueue ID BODY …`: propose entries, one after the other."""
+        for each in (body, *more):
+            self.stage.enqueue(self.stage.alive(id), each.encode())
+
+    @command
+    def confirm(self, id: str) -> None:
+        """`confirm ID`: read."""
+        self.stage.confirm(self.stage.alive(id), self.stage.history.acknowledged)
+
+    @command
+    def embark(self, id: str, newcomer: str, acclimated: str = "") -> None:
+        """`embark ID NEWCOMER [acclimated]`: ask ID to add the newcomer."""
+        if acclimated not in ("", "acclimated"):
+            raise Misused(f"embark takes the word acclimated or none, not {acclimated}")
+        self.stage.embark(self.stage.alive(id), self.stage.who(newcomer), bool(acclimated))
+
+    @command
+    def emigrate(self, id: str, leaving: str) -> None:
+        """`emigrate ID LEAVING`: ask ID to remove a citizen."""
+        self.stage.emigrate(self.stage.alive(id), self.stage.who(leaving))
+
+    @command
+    def hand_over(self, id: str, successor: str) -> None:
+        """`hand_over ID SUCCESSOR`: hint to the leader ID that SUCCESSOR should lead."""
+        self.stage.hand_over(self.stage.alive(id), self.stage.who(successor))
+
+    @command
+    def hint(self, id: str, dead: str) -> None:
+        """`hint ID DEAD`: report to ID that DEAD is dead."""
+        self.stage.hint(self.stage.alive(id), self.stage.who(dead).id)
+
+    # -- messages ----------------------------------------------------------------------------
+
+    @command
+    def deliver(self, pulse: str, id: str, *more: str) -> None:
+        """`deliver PULSE ID …`: deliver the requests for these citizens."""
+        for each in (id, *more):
+            self.stage.deliver(self.stage.flight(pulse), each)
+
+    @command
+    def answer(self, pulse: str, *replies: str) -> None:
+        """`answer PULSE [REPLY …]`: pass these replies, or all, to the sender."""
+        flight = self.stage.flight(pulse)
+        if self.lenient and replies:
+            self.stage.answer(flight, [reply for reply in replies if reply in flight.replies])
+        else:
+            self.stage.answer(flight, replies or None)
+
+    @command
+    def lose(self, pulse: str) -> None:
+        """`lose PULSE`: tell the sender that all replies are lost."""
+        self.stage.answer(self.stage.flight(pulse), ())
+
+    @command
+    def drop(self, pulse: str, *more: str) -> None:
+        """`drop PULSE …`: a run does not deliver these pulses, and the sender gets no results."""
+        for each in (pulse, *more):
+            self.stage.take_up(self.stage.flight(each))
+
+    @command
+    def carry(self, pulse: str, *ids: str) -> None:
+        """`carry PULSE [ID …]`: deliver the requests to all or to these, and the replies to the
+        sender."""
+        self.stage.carry(self.stage.flight(pulse), ids or None)
+
+    # -- snapshots ---------------------------------------------------------------------------
+
+    @command
+    def snapshot(self, id: str) -> None:
+        """`snapshot ID`: make a snapshot of the application; it is named s1, s2, and so on."""
+        self.stage.detail(f"{id} makes the snapshot {self.stage.snapshot(self.stage.alive(id))}")
+
+    @command
+    def restore(self, id: str, snapshot: str) -> None:
+        """`restore ID SNAPSHOT`: load that snapshot."""
+        if not self.stage.restore(self.stage.alive(id), snapshot):
+            self.stage.say(f"the log of {id} does not continue from {snapshot}")
+
+    @command
+    def load(self, id: str, donor: str) -> None:
+        """`load ID DONOR`: make a snapshot of the donor's application and load it."""
+        if not run_until.load(self.stage, id, donor):
+            self.stage.say(f"the log of {id} does not continue from the state of {donor}")
+
+    @command
+    def idle(self, id: str, *more: str) -> None:
+        """`idle ID …`: do not load snapshots automatically in runs."""
+        self.stage.idle.update((id, *more))
+
+    # -- the network -------------------------------------------------------------------------
+
+    @command
+    def cut(self, *words: str) -> None:
+        """`cut ID … | ID …`: block all messages between the two sides; with `->`, only those from
+        left to right."""
+        at = next((n for n, word in enumerate(words) if word in ("|", "->")), 0)
+        left, right = words[:at], words[at + 1 :]
+        if not left or not right:
+            raise Misused("cut takes ids on both sides of | or ->")
+        for id in (*left, *right):
+            self.stage.who(id)
+        self.stage.cut.update((one, other) for one in left for other in right)
+        if words[at] == "|":
+            self.stage.cut.update((other, one) for one in left for other in right)
+
+    @command
+    def heal(self) -> None:
+        """`heal`: undo all cuts."""
+        self.stage.cut.clear()
+
+    # -- runs --------------------------------------------------------------------------------
+
+    @command
+    def run(self, ms: str, *words: str) -> None:
+        """`run MS [only ID …]`, or `run until ID leads` (or `stands`, `writes`): let citizens
+        run."""
+        if ms == "until":
+            self._run_until(*words)
+        elif words and (words[0] != "only" or len(words) < 2):
+            raise Misused("only is followed by ids: run MS only ID …")
+        else:
+            run_until.run(self.stage, _duration(_number(ms)), only=words[1:] or None)
+
+    def _run_until(self, id: str = "", what: str = "", *_: str) -> None:
+        if what not in run_until.CONDITIONS:
+            raise Misused(f"run until ID leads, stands or writes, not {what}")
+        self.stage.alive(id)
+        ms = run_until.PATIENCE * self.stage.settings.timeout
+        if not run_until.run(
+            self.stage, ms, until=lambda stage: run_until.CONDITIONS[what](stage, id)
+        ):
+            self.stage.say(f"not within {ms} ms")
+
+    @command
+    def settle(self) -> None:
+        """`settle`: run until nothing changes any more."""
+        run_until.settle(self.stage)
+
+    # -- output ------------------------------------------------------------------------------
+
+    @command
+    def show(self, *ids: str) -> None:
+        """`show [ID …]`: describe these citizens, or all that live."""
+        for id in ids or [who.id for who in self.stage.living()]:
+            self.stage.say(describe_citizen(self.stage.who(id)))
+
+    @command
+    def log(self, id: str) -> None:
+        """`log ID`: describe the log of a citizen."""
+        for line in describe_log(self.stage.who(id)):
+            self.stage.say(line)
+
+
+def _duration(ms: int) -> int:
+    if ms < 0:
+        raise Misused(f"a time cannot be negative: {ms}")
+    return ms

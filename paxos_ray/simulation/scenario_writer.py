@@ -1,0 +1,107 @@
+"""An `Island` that writes a schedule down as the commands of a scenario.
+
+So a schedule can be repeated without its seed, step by step, and with some steps left out.
+"""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Callable
+from dataclasses import asdict
+from typing import Any
+
+from paxos_ray.core.messages import Envelope, Pulse, Reply
+from paxos_ray.simulation.scenario.scripted_world import Flight
+from paxos_ray.simulation.world.citizen import Inhabitant
+from paxos_ray.simulation.world.random_world import Island
+
+
+class Scribe(Island):
+    """An `Island` whose `commands` describe what has happened, in order.
+
+    A message that was lost is simply not delivered by any command. If a pulse was sent several
+    times, the commands refer to the first time: the requests are the same. Flights and snapshots
+    are counted from the last one (`a~0`, `s~0`), so that the names remain valid when earlier
+    commands are removed. A body that is not text is replaced by a unique text of the same length.
+    """
+
+    def __init__(self, *args: Any, **kwargs: Any) -> None:
+        super().__init__(*args, **kwargs)
+        self.commands: list[str] = []
+        self._at = 0
+        self._given: dict[str, int] = {}  # how many pulses, by sender
+        self._flights: dict[str, Flight] = {}  # by id of the pulse
+        self._requests: dict[int, tuple[Any, Flight]] = {}  # by identity: request and flight
+        self._snapshots: dict[int, tuple[object, int]] = {}  # by identity, with its number
+        self._last_snapshot = 0
+        self._bodies = 0
+        chosen = {name: value for name, value in asdict(self.settings).items() if value is not None}
+        self.log("settings", *(f"{name}={value}" for name, value in chosen.items()))
+
+    def log(self, command: str, *arguments: object) -> None:
+        """Write a command down."""
+        super().log(command, *arguments)
+        if self.agenda.now != self._at:
+            self._at = self.agenda.now
+            self.commands.append(f"at {self._at}")
+        words = [self._text(each) if type(each) is bytes else str(each) for each in arguments]
+        self.commands.append(" ".join([command, *words]))
+
+    def _text(self, body: bytes) -> str:
+        self._bodies += 1
+        try:
+            return shlex.quote(body.decode())
+        except UnicodeDecodeError:
+            return f"entry-{self._bodies}".ljust(len(body), ".")
+
+    # -- messages ----------------------------------------------------------------------------
+
+    def _send(self, pulse: Pulse) -> None:
+        sender = pulse.sender
+        number = self._given[sender] = self._given.get(sender, 0) + 1
+        if pulse.id not in self._flights:
+            flight = self._flights[pulse.id] = Flight(pulse, number)
+            for envelope in pulse.envelopes:
+                self._requests[id(envelope.request)] = envelope.request, flight
+        super()._send(pulse)
+
+    def _deliver(self, envelope: Envelope, answer: Callable[[Reply | None], None]) -> None:
+        to = envelope.to
+        if to in self.inhabitants and self.inhabitants[to].alive:
+            flight = self._requests[id(envelope.request)][1]
+            self.log("deliver", self._name(flight), to)
+
+        def replied(reply: Reply | None) -> None:
+            if reply is not None:
+                flight.add(to, reply)
+            answer(reply)
+
+        super()._deliver(envelope, replied)
+
+    def _give_back(self, pulse: Pulse, replies: dict[str, Reply | None]) -> None:
+        if self.inhabitants[pulse.sender].alive:
+            flight = self._flights[pulse.id]
+            arrived = [id(reply) for reply in replies.values()]
+            names = [name for name, reply in flight.replies.items() if id(reply) in arrived]
+            self.log("answer" if names else "lose", self._name(flight), *names)
+        super()._give_back(pulse, replies)
+
+    def _name(self, flight: Flight) -> str:
+        """The name of a flight, whose key is its number among those of its sender."""
+        sender = flight.pulse.sender
+        return f"{sender}~{self._given[sender] - flight.key}"
+
+    # -- snapshots ---------------------------------------------------------------------------
+
+    def _snapshot(self, donor: Inhabitant) -> object:
+        snapshot = super()._snapshot(donor)
+        self.log("snapshot", donor)
+        self._last_snapshot += 1
+        self._snapshots[id(snapshot)] = snapshot, self._last_snapshot
+        return snapshot
+
+    def _restore(self, who: Inhabitant, donor: Inhabitant, snapshot: object) -> None:
+        if who.alive and not who.stateful and donor.alive and not who.paused:
+            back = self._last_snapshot - self._snapshots[id(snapshot)][1]
+            self.log("restore", who, f"s~{back}")
+        super()._restore(who, donor, snapshot)

@@ -1,0 +1,1 @@
+"""Random schedules of faults, each determined by a seed."""

@@ -1,0 +1,78 @@
+"""Schedules by seed and workload."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from enum import StrEnum
+from random import Random
+
+from paxos_ray.recording.recorder import Recording
+from paxos_ray.simulation.schedules.disks import ScheduleWithDisks
+from paxos_ray.simulation.schedules.plan import Plan
+from paxos_ray.simulation.schedules.schedule import Schedule, Summary
+from paxos_ray.simulation.workloads.counter_schedule import CustomerSchedule
+from paxos_ray.simulation.workloads.object_schedule import ObjectSchedule
+from paxos_ray.simulation.world.random_world import Island, Make
+from paxos_ray.storage.paths import PathName, local_path
+
+CUSTOMERS = 0.2
+"""The proportion of seeds whose clients are customers."""
+
+
+class Workload(StrEnum):
+    """What the clients of a schedule do. Everything else depends on the seed only."""
+
+    SEED = "seed"  # the seed chooses one of the next two
+    ENTRIES = "entries"  # write entries without a meaning
+    CUSTOMERS = "customers"  # use counters in sessions
+    OBJECTS = "objects"  # use locks, queues, maps and other objects in sessions
+    RESTARTS = "restarts"  # write entries, while processes end and start again with their disks
+
+
+_SCHEDULES = {
+    Workload.ENTRIES: Schedule,
+    Workload.CUSTOMERS: CustomerSchedule,
+    Workload.OBJECTS: ObjectSchedule,
+    Workload.RESTARTS: ScheduleWithDisks,
+}
+
+
+def schedule_of(
+    seed: int,
+    make: Make | None = None,
+    note: Callable[[str], None] | None = None,
+    plan: Plan | None = None,
+    kind: type[Island] = Island,
+    workload: Workload = Workload.SEED,
+) -> Schedule:
+    """The schedule of a seed, not yet started. For the other arguments see `Schedule`."""
+    if workload is Workload.SEED:
+        customers = Random(f"workload of {seed}").random() < CUSTOMERS
+        workload = Workload.CUSTOMERS if customers else Workload.ENTRIES
+    return _SCHEDULES[workload](seed, make, note, plan, kind)
+
+
+def run_schedule(
+    seed: int,
+    make: Make | None = None,
+    note: Callable[[str], None] | None = None,
+    workload: Workload = Workload.SEED,
+) -> Summary:
+    """Run the schedule of a seed. `make` makes the Legislators, if they are not the core's own;
+    `note` is called with a line for each event."""
+    return schedule_of(seed, make, note, workload=workload).run()
+
+
+def record_schedule(
+    seed: int,
+    directory: PathName,
+    workload: Workload = Workload.SEED,
+    note: Callable[[str], None] | None = None,
+) -> Summary:
+    """Run the schedule of a seed, and record each citizen in a file in `directory/SEED`. Raises
+    `RecordExists` and `OSError`: a full disk is not a failure of the schedule."""
+    with Recording(local_path(directory) / str(seed)) as recording:
+        summary = run_schedule(seed, recording, note, workload)
+        if recording.failed is not None:
+            raise recording.failed
+    return summary

@@ -1,0 +1,82 @@
+"""Converts customers' calls of the bank to log operations and back.
+
+Like the calls of all objects of users' classes, they are pickled.
+"""
+
+from __future__ import annotations
+
+from functools import cache
+from typing import Any
+
+from paxos_ray.machines import ERROR, RAISED, RESULT, Operation, Reply, value_of
+from paxos_ray.machines.classes.deployed_class import blueprint_of
+from paxos_ray.machines.pickling.by_value import pack, pack_function, unpack
+from paxos_ray.machines.standard.base import REGISTRY
+from paxos_ray.simulation.workloads.bank import CLASSES, MIGRATIONS
+from paxos_ray.simulation.workloads.models import BANK, Refused
+from paxos_ray.simulation.workloads.models.bank import hashable
+
+Call = Operation
+"""A call in the form for customers and models: with plain arguments, and with "deploy", "upgrade"
+and "retire" as methods of the bank."""
+
+
+def packed(call: Call) -> Operation:
+    """The log operation of a call."""
+    name, method, arguments = call
+    if name != BANK:
+        return call
+    if method == "deploy":
+        cls, accounts, each = arguments
+        return REGISTRY, "deploy", (BANK, *_blueprint(cls), pack((accounts, {"each": each})))
+    if method == "upgrade":
+        present, cls, migration = arguments
+        successor = (*_blueprint(cls), _migration(migration), ())
+        return REGISTRY, "upgrade", (BANK, _blueprint(present)[0], *successor)
+    if method == "retire":
+        return REGISTRY, "retire", (BANK,)
+    return BANK, method, (pack((arguments, {})),)
+
+
+def unpacked(operation: Operation) -> Call:
+    """The call of a log operation."""
+    name, method, arguments = operation
+    if name == BANK:
+        given, _ = unpack(arguments[0])
+        return BANK, method, given
+    if (name, method) == (REGISTRY, "deploy"):
+        _, fingerprint, _, payload = arguments
+        accounts, named = unpack(payload)
+        return BANK, "deploy", (_class(fingerprint), accounts, named["each"])
+    if (name, method) == (REGISTRY, "upgrade"):
+        _, present, fingerprint, _, migrate, _ = arguments
+        (migration,) = (each for each in MIGRATIONS if _migration(each) == migrate)
+        return BANK, "upgrade", (_class(present), _class(fingerprint), migration)
+    if (name, method) == (REGISTRY, "retire"):
+        return BANK, "retire", ()
+    return operation
+
+
+def told(reply: Reply) -> Any:
+    """The result in a reply, as a hashable value; a `Refused` if the call has raised."""
+    if reply.status is ERROR:
+        return Refused(reply.value[0])
+    if reply.status is RAISED:
+        return Refused(reply.value[1])
+    return hashable(value_of(reply)) if reply.status is RESULT else reply.value
+
+
+def _class(fingerprint: str) -> str:
+    (cls,) = (each for each in CLASSES if _blueprint(each)[0] == fingerprint)
+    return cls
+
+
+@cache
+def _migration(name: str) -> bytes:
+    migrate = MIGRATIONS[name]
+    return b"" if migrate is None else pack_function(migrate)
+
+
+@cache
+def _blueprint(cls: str) -> tuple[str, bytes]:
+    return blueprint_of(CLASSES[cls])

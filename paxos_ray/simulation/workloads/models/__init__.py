@@ -1,0 +1,29 @@
+"""Models of the standard objects and of the bank, for checking histories and logs."""
+
+from paxos_ray.simulation.workloads.models.bank import NAME as BANK
+from paxos_ray.simulation.workloads.models.bank import BankModel
+from paxos_ray.simulation.workloads.models.barrier import BarrierModel
+from paxos_ray.simulation.workloads.models.grants import GrantsModel
+from paxos_ray.simulation.workloads.models.list_and_set import ListModel, SetModel
+from paxos_ray.simulation.workloads.models.map import MapModel
+from paxos_ray.simulation.workloads.models.model import READS, ObjectModel, Refused, Where, passed
+from paxos_ray.simulation.workloads.models.queue import QueueModel
+from paxos_ray.simulation.workloads.models.sequence import SequenceModel
+
+STANDARD: dict[str, ObjectModel] = {
+    "barrier": BarrierModel(),
+    "election": GrantsModel("election"),
+    "list": ListModel(),
+    "lock": GrantsModel("lock"),
+    "map": MapModel(),
+    "queue": QueueModel(),
+    "semaphore": GrantsModel("semaphore"),
+    "sequence": SequenceModel(),
+    "set": SetModel(),
+}
+"""The model of each kind of standard object."""
+
+MODELS = {**STANDARD, BANK: BankModel()}
+"""The same, and the model of the bank."""
+
+__all__ = ["BANK", "MODELS", "READS", "STANDARD", "ObjectModel", "Refused", "Where", "passed"]

@@ -1,0 +1,110 @@
+"""The model of `simulation.workloads.bank`, as an example of an object of a user's class.
+
+It is an instance of the class itself: what that does as a plain Python object is right. Only what a
+method learns from its context is implemented again: ids and random numbers depend on the position
+of the call in the log.
+"""
+
+from __future__ import annotations
+
+from copy import deepcopy
+from hashlib import sha256
+from random import Random
+from typing import Any
+
+from paxos_ray.core.position import Position
+from paxos_ray.machines.context import within
+from paxos_ray.simulation.workloads.bank import CLASSES, MIGRATIONS, Bank
+from paxos_ray.simulation.workloads.models.model import ObjectModel, Refused, Where
+
+NAME = "bank"
+"""The object's name, which is also its kind."""
+
+
+class BankModel(ObjectModel):
+    """See `simulation.workloads.bank.Bank`. The state is None while it is not deployed."""
+
+    kind = NAME
+    initial: Bank | None = None
+
+    def step(
+        self, state: Bank | None, method: str, arguments: tuple[Any, ...]
+    ) -> tuple[Bank | None, Any]:
+        """See `Model.step`."""
+        where, *rest = arguments
+        if method == "deploy":
+            cls, accounts, each = rest
+            if state is None:
+                return CLASSES[cls](*accounts, each=each), True
+            return state, False if type(state) is CLASSES[cls] else Refused("AlreadyDeployed")
+        if state is None:
+            return None, None if method in ("session_ended", "over") else Refused("UnknownObject")
+        if method == "retire":
+            return None, None
+        if method == "upgrade":
+            present, cls, migration = rest
+            if type(state) is CLASSES[cls] or type(state) is not CLASSES[present]:
+                same = type(state) is CLASSES[cls]
+                return state, False if same else Refused("AlreadyDeployed")
+            with within(_Context(where)):  # type: ignore[arg-type]
+                return _upgraded(state, cls, migration)
+        after = deepcopy(state)
+        with within(_Context(where)):  # type: ignore[arg-type]
+            if method in ("session_ended", "over"):
+                Bank.tick(after) if method == "over" else after.session_ended(
+                    Position(*where.session)
+                )
+                return state if after.holds.keys() == state.holds.keys() else after, None
+            try:
+                return after, hashable(getattr(after, method)(*rest))
+            except Exception as error:  # noqa: BLE001 - whatever the class raises
+                return state, Refused(type(error).__name__)
+
+    def due(self, state: Bank | None) -> list[tuple[int, Any]]:
+        """See `ObjectModel.due`: the first hold that ends."""
+        due = None if state is None else Bank.due(state)
+        return [] if due is None else [(due, None)]
+
+
+def _upgraded(state: Bank, cls: str, migration: str) -> tuple[Bank, Any]:
+    after, migrate = deepcopy(state), MIGRATIONS[migration]
+    after.__class__ = CLASSES[cls]
+    try:
+        if migrate is not None:
+            migrate(after)
+        return after, True
+    except Exception as error:  # noqa: BLE001 - whatever the class raises
+        return state, Refused(type(error).__name__)
+
+
+class _Context:
+    """What a method may use of its context."""
+
+    def __init__(self, where: Where) -> None:
+        self.stamp = where.stamp
+        self.session = Position(*where.session)
+        self._place = "{}.{}".format(*where.place)
+        self._ids = 0
+
+    @property
+    def random(self) -> Random:
+        seed = sha256(f"{self._place} {NAME}".encode()).digest()
+        return Random(int.from_bytes(seed, "big"))
+
+    def fresh_id(self) -> str:
+        self._ids += 1
+        return f"{self._place}-{self._ids}"
+
+    def after(self, *_: object, **__: object) -> None:
+        """Do nothing: the model asks when a hold ends."""
+
+    cancel = after
+
+
+def hashable(value: Any) -> Any:
+    """A dict as a tuple of its items, and any other result as it is."""
+    if type(value) is dict:
+        return tuple(
+            (key, *held) if type(held) is tuple else (key, held) for key, held in value.items()
+        )
+    return value

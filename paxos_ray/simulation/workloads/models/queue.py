@@ -1,0 +1,358 @@
+"""The model of the queue."""
+
+from __future__ import annotations
+
+from typing import Any, NamedTuple
+
+from paxos_ray.simulation.histories.history import InvalidHistory
+from paxos_ray.simulation.workloads.models.model import (
+    INVALID,
+    NOT_HELD,
+    OTHERWISE,
+    READS,
+    ObjectModel,
+    Refused,
+    Session,
+    Where,
+    at,
+    filled,
+)
+
+FULL = Refused("QueueFull")
+
+KEPT_FROM = 10**15
+"""The number of a kept request is this, plus the id of its item."""
+
+
+class Item(NamedTuple):
+    """An item. Items are delivered in the order of these tuples."""
+
+    priority: int
+    id: int
+    value: Any
+    attempts: int = 0
+    taker: int | None = None  # number of the delivery
+    delayed: bool = False  # it cannot be taken yet,
+    due: int | None = None  # but from this stamp on
+    reason: Any = None  # why it is dead
+
+    @property
+    def told(self) -> tuple[int, Any, int, int]:
+        """The item as clients see it."""
+        return self.id, self.value, self.priority, self.attempts
+
+
+class Taker(NamedTuple):
+    """A delivery, or a request that waits for an item."""
+
+    number: int
+    session: Session
+    lease_ms: int | None
+    expires: int | None
+    item: int | None  # None while it waits
+    confirmed: bool = True  # whether the delivery counts as an attempt if it ends by itself
+
+
+class Request(NamedTuple):
+    """A request for the result of an item."""
+
+    number: int
+    session: Session | None  # None if it is kept
+    item: int
+    answer: tuple[Any, ...] = ()  # the result, if it is there
+    keep_ms: int | None = None
+    expires: int | None = None
+
+
+class Line(NamedTuple):
+    """The state: items in the order of delivery, and takers and requests ordered by number."""
+
+    limit: int | None = None
+    configured: bool = False
+    last: int = 0
+    last_item: int = 0
+    items: tuple[Item, ...] = ()
+    takers: tuple[Taker, ...] = ()
+    attempts: int | None = None  # how many an item has
+    dead: tuple[Item, ...] = ()
+    requests: tuple[Request, ...] = ()
+
+
+class QueueModel(ObjectModel):
+    """See `machines.Queue`. The limit of the memory for kept results is not modelled."""
+
+    kind = "queue"
+    initial = Line()
+
+    def due(self, state: Line) -> list[tuple[int, Any]]:
+        """See `ObjectModel.due`: leases and kept requests by their numbers, and delayed items by
+        `("item", id)`."""
+        numbered: list[Taker | Request] = [*state.takers, *state.requests]
+        leases = sorted((n.expires, n.number) for n in numbered if n.expires is not None)
+        delays = [(i.due, ("item", i.id)) for i in state.items if i.due is not None]
+        return sorted([*leases, *delays], key=lambda each: each[0])
+
+    def step(self, state: Line, method: str, arguments: tuple[Any, ...]) -> tuple[Line, Any]:
+        """See `Model.step`."""
+        where, *rest = arguments
+        if method in READS["queue"]:
+            return state, _look(state, method, rest)
+        state, result = _change(state, where, method, rest)
+        requests = [r for r in state.requests if r.session or outcome(state, r.number)[0] != "gone"]
+        return _served(state._replace(requests=tuple(requests)), where), result
+
+
+def _change(state: Line, where: Where, method: str, rest: list[Any]) -> tuple[Line, Any]:
+    match method, rest:
+        case "session_ended", []:
+            state = _end(state, [t for t in state.takers if t.session == where.session])
+            requests = tuple(each for each in state.requests if each.session != where.session)
+            return state._replace(requests=requests), None
+        case "over", [keys]:
+            items = [_ready(i) if ("item", i.id) in keys else i for i in state.items]
+            takers = [t for key in keys for t in state.takers if t.number == key and t.item]
+            requests = tuple(each for each in state.requests if each.number not in keys)
+            return _end(state._replace(items=tuple(items), requests=requests), takers), None
+        case "configure", [limit]:
+            if state.configured:
+                return state, False if state.limit == limit else OTHERWISE
+            return state._replace(limit=limit, configured=True), True
+        case "resize", [limit]:
+            return state._replace(limit=limit, configured=True), state.limit
+        case "limit_attempts", [attempts]:
+            return state._replace(attempts=attempts), state.attempts
+        case "put", [value, *more]:
+            state, ids = _put(state, where, [value], *more)
+            return state, ids[0] if type(ids) is list else ids
+        case "put_later", [value, delay_ms, *more]:
+            state, ids = _put(state, where, [value], sum(more), delay_ms)
+            return state, ids[0] if type(ids) is list else ids
+        case "put_many", [values, *more]:
+            return _put(state, where, values, *more)
+        case (("request" | "request_kept"), [value, *more]):
+            priority, delay_ms, keep_ms = filled(more, 0, None, None)
+            state, ids = _put(state, where, [value], priority, delay_ms)
+            if type(ids) is not list:
+                return state, ids
+            if keep_ms:
+                made = Request(KEPT_FROM + ids[0], None, ids[0], keep_ms=keep_ms)
+                return state._replace(requests=(*state.requests, made)), made.number
+            made = Request(state.last + 1, where.session, ids[0])
+            return state._replace(last=made.number, requests=(*state.requests, made)), made.number
+        case (("take" | "claim"), _):
+            lease_ms, wait = filled(rest, None, True)
+            return _take(state, where, lease_ms, wait, confirmed=method == "take")
+        case "remove", [id]:
+            found = [item for item in (*state.items, *state.dead) if item.id == id]
+            if not found or found[0].taker:
+                return state, "taken" if found else "gone"
+            left = tuple(item for item in state.items if item.id != id)
+            dead = tuple(item for item in state.dead if item.id != id)
+            return state._replace(items=left, dead=dead), "removed"
+        case "cancel_unless_id", [number]:
+            own = [t.number for t in state.takers if t.session == where.session and t.confirmed]
+            if number not in own and number in range(1, state.last_item + 1):
+                return state, INVALID
+            return _finish(state, where, "cancel", rest)
+        case "clear", []:
+            left = tuple(item for item in state.items if item.taker)
+            return state._replace(items=left), len(state.items) - len(left)
+        case (("revive" | "drop"), _):
+            chosen = [i for i in state.dead if not rest or rest[0] in (None, i.id)]
+            state = state._replace(dead=tuple(i for i in state.dead if i not in chosen))
+            if method == "revive":
+                state = _with(state, *(item._replace(attempts=0, reason=None) for item in chosen))
+            return state, len(chosen)
+        case "collect", [number, *give_up]:
+            owners = [each.session for each in state.requests if each.number == number]
+            if owners not in ([], [None], [where.session]):
+                return state, NOT_HELD
+            stays = owners == [None] or outcome(state, number)[0] in ("waiting", "dead")
+            if stays and not any(give_up):
+                return state, outcome(state, number)
+            requests = tuple(each for each in state.requests if each.number != number)
+            return state._replace(requests=requests), outcome(state, number)
+    return _finish(state, where, method, rest)
+
+
+def _put(
+    state: Line, where: Where, values: Any, priority: int = 0, delay_ms: int | None = None
+) -> tuple[Line, Any]:
+    """Add items. The result is a list of their ids."""
+    if state.limit is not None and len(state.items) + len(values) > state.limit:
+        return state, FULL
+    last, due = state.last_item, at(where.stamp, delay_ms or None)
+    ids = [last + place for place in range(1, len(values) + 1)]
+    items = [
+        Item(priority, id, value, delayed=bool(delay_ms), due=due)
+        for id, value in zip(ids, values, strict=True)
+    ]
+    return _with(state._replace(last_item=last + len(values)), *items), ids
+
+
+def _with(state: Line, *items: Item) -> Line:
+    """The state with these items, too."""
+    return state._replace(items=tuple(sorted((*state.items, *items), key=lambda i: i[:2])))
+
+
+def _ready(item: Item) -> Item:
+    return item._replace(delayed=False, due=None)
+
+
+def _finish(state: Line, where: Where, method: str, rest: list[Any]) -> tuple[Line, Any]:
+    """The methods that take the number of a delivery."""
+    number = rest[0] if rest else None
+    takers = [taker for taker in state.takers if taker.number == number]
+    others = [taker for taker in takers if taker.session != where.session]
+    if method in ("cancel", "confirm"):
+        if others:
+            return state, NOT_HELD
+        if not takers:
+            return state, "gone"
+        if not takers[0].item:
+            return _end(state, takers), "cancelled"
+        return _confirmed(state, takers[0]) if method == "confirm" else state, "taken"
+    if others or not takers or not takers[0].item:
+        return state, NOT_HELD
+    (item,) = (each for each in state.items if each.taker == number)
+    without = state._replace(
+        items=tuple(each for each in state.items if each != item),
+        takers=tuple(each for each in state.takers if each != takers[0]),
+    )
+    match method, rest:
+        case (("acknowledge" | "answer"), [_, *result]):
+            answer = tuple(result) or (None,)
+            requests = tuple(
+                r._replace(answer=answer, expires=at(where.stamp, r.keep_ms))
+                if r.item == item.id
+                else r
+                for r in state.requests
+            )
+            return without._replace(requests=requests), None
+        case "bury", [_, *why]:
+            return _died(without, item, *why), None
+        case "release", [_]:
+            return _end(_confirmed(state, takers[0]), [takers[0]._replace(confirmed=True)]), None
+        case "untake", [_]:
+            return _with(without, item._replace(taker=None, attempts=item.attempts - 1)), None
+        case "retry", [_, *more]:
+            delay_ms, priority, reason = filled(more, None, None, None)
+            item = item._replace(priority=item.priority if priority is None else priority)
+            if _spent(state, item):
+                return _died(without, item, reason), None
+            due = at(where.stamp, delay_ms or None)
+            again = item._replace(taker=None, delayed=bool(delay_ms), due=due)
+            return _with(without, again), None
+        case "renew", [_, *lease]:
+            expires = at(where.stamp, lease[0] if lease else None)
+            renewed = takers[0]._replace(expires=expires)
+            after = tuple(renewed if t.number == number else t for t in state.takers)
+            return state._replace(takers=after), expires
+    raise InvalidHistory(f"a queue has no {method}{tuple(rest)!r}")
+
+
+def _confirmed(state: Line, taker: Taker) -> Line:
+    takers = tuple(t._replace(confirmed=True) if t == taker else t for t in state.takers)
+    return state._replace(takers=takers)
+
+
+def _spent(state: Line, item: Item) -> bool:
+    return state.attempts is not None and item.attempts >= state.attempts
+
+
+def _died(state: Line, item: Item, reason: Any = None) -> Line:
+    return state._replace(dead=(*state.dead, item._replace(taker=None, reason=reason)))
+
+
+def outcome(state: Line, number: int) -> tuple[str, Any]:
+    """The state of a request."""
+    for request in state.requests:
+        if request.number == number:
+            if request.answer:
+                return "answered", request.answer[0]
+            for item in state.dead:
+                if item.id == request.item:
+                    return "dead", (item.id, item.reason)
+            if any(item.id == request.item for item in state.items):
+                return "waiting", request.item
+    return "gone", None
+
+
+def _take(
+    state: Line, where: Where, lease_ms: int | None, wait: bool, confirmed: bool
+) -> tuple[Line, Any]:
+    number = state.last + 1
+    taker = Taker(number, where.session, lease_ms, None, None, confirmed)
+    after = _served(state._replace(last=number, takers=(*state.takers, taker)), where)
+    for item in after.items:
+        if item.taker == number:
+            return _confirmed(after, after.takers[-1]), (True, number, item.told)
+    return (after, (False, number, None)) if wait else (state, (False, None, None))
+
+
+def _end(state: Line, takers: list[Taker]) -> Line:
+    """End these deliveries. Their items are available again, or dead."""
+    left = tuple(taker for taker in state.takers if taker not in takers)
+    state = state._replace(takers=left)
+    for taker in takers:
+        for item in [each for each in state.items if each.taker == taker.number]:
+            state = state._replace(items=tuple(each for each in state.items if each != item))
+            back = item._replace(taker=None)
+            if not taker.confirmed:
+                state = _with(state, back._replace(attempts=item.attempts - 1))
+            else:
+                state = _died(state, item) if _spent(state, item) else _with(state, back)
+    return state
+
+
+def _served(state: Line, where: Where) -> Line:
+    """Deliver available items to waiting requests, both in order."""
+    while True:
+        ready = [item for item in state.items if item.taker is None and not item.delayed]
+        waiting = [taker for taker in state.takers if taker.item is None]
+        if not ready or not waiting:
+            return state
+        item, taker = ready[0], waiting[0]
+        taken = item._replace(attempts=item.attempts + 1, taker=taker.number)
+        has = taker._replace(item=item.id, expires=at(where.stamp, taker.lease_ms))
+        state = state._replace(
+            items=tuple(taken if each == item else each for each in state.items),
+            takers=tuple(has if each == taker else each for each in state.takers),
+        )
+
+
+def _look(state: Line, method: str, rest: list[Any]) -> Any:
+    ready = [item for item in state.items if item.taker is None and not item.delayed]
+    having = [taker for taker in state.takers if taker.item is not None]
+    waiting = [taker for taker in state.takers if taker.item is None]
+    match method, rest:
+        case "limit", []:
+            return state.limit
+        case "size", []:
+            return len(state.items)
+        case "ready", []:
+            return len(ready)
+        case "taken", []:
+            return len(having)
+        case "dead", _:
+            return [(*item.told, item.reason) for item in state.dead[: rest[0] if rest else None]]
+        case "outcome", [number]:
+            return outcome(state, number)
+        case "peek", _:
+            return [item.told for item in ready[: rest[0] if rest else 1]]
+        case "item", [id]:
+            found = [(i.value, i.priority, i.attempts, i.taker) for i in state.items if i.id == id]
+            return found[0] if found else None
+        case "deliveries", _:
+            told = [(taker.number, taker.item, taker.expires, taker.session) for taker in having]
+            return told[: rest[0]] if rest else told
+        case "waiters", _:
+            line = [(taker.number, taker.session) for taker in waiting]
+            return line[: rest[0]] if rest else line
+        case "state", [number]:
+            for item in state.items:
+                if item.taker == number:
+                    return "taken", item.told
+            numbers = [taker.number for taker in waiting]
+            return ("waiting", numbers.index(number)) if number in numbers else ("gone", None)
+    raise InvalidHistory(f"a queue has no {method}{tuple(rest)!r}")

@@ -1,0 +1,164 @@
+"""Replays a log with the models of objects, to know what the correct results and states are.
+
+The rules of sessions are implemented here a second time, without using `machines.replica.sessions`,
+so that a mistake there shows as a difference:
+
+1. An entry that opens a session gives it its position as a name. The session expires when log time
+   has passed its lifetime since it was opened or last used by a batch.
+2. Of a batch in an open session, the operations after the last applied sequence number are applied,
+   in order. If the batch begins after the next number, there is a gap, and none is applied.
+3. Before an entry is applied, the sessions that its stamp shows to have expired end, ordered by
+   deadline. Then all leases and times to live end that are over, object by object.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from typing import Any
+
+from paxos_ray.core.log import Entry
+from paxos_ray.core.position import Position
+from paxos_ray.machines.errors import Malformed
+from paxos_ray.machines.operations import Batch, Close, Open, decode
+from paxos_ray.machines.operations import Operation as Call
+from paxos_ray.machines.standard.base import kind_meant
+from paxos_ray.simulation.histories.exactly_once import Applied, Place
+from paxos_ray.simulation.histories.history import CounterModel
+from paxos_ray.simulation.workloads.bank_calls import unpacked
+from paxos_ray.simulation.workloads.models import BANK, MODELS, Where, passed
+
+NOBODY = Position(0, 0)
+
+
+class _Session:
+    def __init__(self, lifetime_ms: int, stamp: int) -> None:
+        self.lifetime_ms = lifetime_ms
+        self.used = stamp
+        self.last = 0  # sequence number
+
+    @property
+    def deadline(self) -> int:
+        return self.used + self.lifetime_ms
+
+
+class ObjectReplay:
+    """The result of a replay.
+
+    `applied` has the operations that were applied, `states` the state of each object's model at the
+    end. The changes are numbered in the order of the log; `moments` has these numbers by place.
+    `kinds` has the kind of each object that was created explicitly, or by a call that names its
+    kind. All other objects are counters.
+    """
+
+    def __init__(self, entries: Iterable[Entry]) -> None:
+        self.applied: dict[Place, Applied] = {}
+        self.kinds: dict[str, str] = {}
+        self.states: dict[str, Any] = {}
+        self.moments: dict[Place, int] = {}
+        self.stamp = 0
+        self._past: list[tuple[str, Any]] = []  # after each change: the object, and its state
+        self._sessions: dict[Position, _Session] = {}
+        for entry in entries:
+            self._end(entry)
+            if entry.position.entry:
+                self._play(entry)
+
+    def ask(self, name: str, method: str, *arguments: Any) -> Any:
+        """The correct answer to a query at the end of the log."""
+        where = Where((0, 0), self.stamp)
+        model = MODELS[self.kinds[name]]
+        return model.step(self.states[name], method, (where, *arguments))[1]
+
+    def states_since(self, name: str, moment: int) -> Iterator[tuple[int, Any]]:
+        """The object's state at that moment, and all later ones, each with its moment."""
+        state = MODELS[name].initial
+        for number, (changed, after) in enumerate(self._past, 1):
+            if changed == name and number > moment:
+                yield moment, state
+                moment = number
+            state = after if changed == name else state
+        yield moment, state
+
+    def _end(self, entry: Entry) -> None:
+        self.stamp = stamp = entry.stamp
+        expired = [(s.deadline, name) for name, s in self._sessions.items() if s.deadline < stamp]
+        for _, session in sorted(expired):
+            self._end_session(entry, session)
+        for name in sorted(self.kinds):
+            over = passed(MODELS[self.kinds[name]], self.states[name], stamp)
+            if over:
+                self._ends(entry, name, "over", NOBODY, (over,))
+
+    def _end_session(self, entry: Entry, session: Position) -> None:
+        if self._sessions.pop(session, None) is not None:
+            for name in sorted(self.kinds):
+                self._ends(entry, name, "session_ended", session, ())
+
+    def _ends(
+        self, entry: Entry, name: str, method: str, session: Position, arguments: tuple[Any, ...]
+    ) -> None:
+        """Something of an object ends by itself, before the entry is applied. `method` is
+        `session_ended`, or `over` for leases and times to live; these have no session."""
+        where = Where((session.government, session.entry), entry.stamp)
+        model = MODELS[self.kinds[name]]
+        self.states[name], _ = model.step(self.states[name], method, (where, *arguments))
+        self._past.append((name, self.states[name]))
+
+    def _play(self, entry: Entry) -> None:
+        try:
+            body = decode(entry.body)
+        except Malformed:
+            return
+        if isinstance(body, Open):
+            self._sessions[entry.position] = _Session(body.lifetime_ms, entry.stamp)
+        elif isinstance(body, Close):
+            self._end_session(entry, body.session)
+        elif isinstance(body, Batch) and (session := self._sessions.get(body.session)) is not None:
+            session.used = entry.stamp
+            if body.first <= session.last + 1:
+                self._apply(entry, body, session)
+
+    def _apply(self, entry: Entry, batch: Batch, session: _Session) -> None:
+        name, position = batch.session, entry.position
+        for index, operation in enumerate(batch.operations):
+            sequence = batch.first + index
+            if sequence > session.last:
+                session.last = sequence
+                call = self._meant(unpacked(operation))
+                where = Where((name.government, name.entry), entry.stamp, (str(position), index))
+                self.applied[(name, sequence)] = Applied(call, self._perform(call, where), position)
+                self._past.append((call[0], self.states.get(call[0])))
+                self.moments[(name, sequence)] = len(self._past)
+
+    def _meant(self, call: Call) -> Call:
+        """The call with the plain name of its method. If the name includes the object's kind, the
+        first such call creates the object."""
+        name, method, arguments = call
+        kind = kind_meant(method)
+        if kind is None:
+            return call
+        self._create(name, kind)
+        assert self.kinds[name] == kind, f"{call} is meant for another object"
+        return name, method[len(kind) + 1 :], arguments
+
+    def _perform(self, call: Call, where: Where) -> Any:
+        name, method, arguments = call
+        if name == BANK and name not in self.kinds:
+            self._create(BANK, BANK)
+        if name == "":
+            assert method == "create"
+            return self._create(*arguments)
+        if name not in self.kinds:
+            model: Any = CounterModel()
+            state = self.states.get(name, model.initial)
+        else:
+            model, state = MODELS[self.kinds[name]], self.states[name]
+            arguments = (where, *arguments)
+        self.states[name], result = model.step(state, method, arguments)
+        return result
+
+    def _create(self, name: str, kind: str) -> bool:
+        if name in self.kinds:
+            return False
+        self.kinds[name], self.states[name] = kind, MODELS[kind].initial
+        return True

@@ -1,0 +1,70 @@
+"""An application with replicated objects: each citizen has a `machines.Replica`."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Any, NamedTuple
+
+from paxos_ray.core.log import Entry
+from paxos_ray.core.position import Position
+from paxos_ray.machines import Replica, Reply, UnknownObject
+from paxos_ray.machines.replica.event_buffer import Ring
+from paxos_ray.simulation.world.application import Application, Snapshot
+
+EVENT_BYTES = 6_000
+
+
+class CountersSnapshot(NamedTuple):
+    """A snapshot at the log position `applied`: of the list, and of the replica."""
+
+    applied: Position
+    entries: Snapshot
+    replica: object
+
+
+class Counters(Application):
+    """A replica, beside the list that the checkers of all simulated islands use.
+
+    `replies` has the replies to the entries that this citizen has applied itself, by position;
+    `ring` the latest events.
+    """
+
+    __slots__ = ("replica", "replies", "ring")
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.replica = Replica()
+        self.replies: dict[Position, list[Reply]] = {}
+        self.ring = Ring(EVENT_BYTES)
+
+    def apply(self, entries: Iterable[Entry]) -> Entry | None:
+        """See `Application.apply`."""
+        before = self.state.applied
+        entries = tuple(entries)
+        missing = super().apply(entries)
+        for entry in entries:
+            if before < entry.position <= self.state.applied:
+                applied = self.replica.apply(entry)
+                self.ring.append(entry.position, () if applied is None else applied.events)
+                if applied is not None:
+                    self.replies[applied.position] = applied.replies
+        return missing
+
+    def snapshot(self) -> CountersSnapshot:
+        """See `Application.snapshot`."""
+        return CountersSnapshot(self.state.applied, self.state, self.replica.snapshot())
+
+    def restore(self, snapshot: Any) -> None:
+        """See `Application.restore`."""
+        super().restore(snapshot.entries)
+        self.replica.restore(snapshot.replica)
+        self.replies = {}
+        self.ring.restart(self.state.applied)
+
+    def value(self, name: str) -> int:
+        """The value of a counter, 0 if it does not exist."""
+        try:
+            value: int = self.replica.query(name, "value")
+        except UnknownObject:
+            return 0
+        return value

@@ -1,0 +1,1 @@
+"""A simulated island: virtual time, citizens, the network, and the invariants."""

@@ -1,0 +1,106 @@
+"""A citizen of a simulated island: a Legislator, an application, a clock and open tickets."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import dataclass, field
+from typing import Any, NamedTuple
+
+from paxos_ray.core.government import Citizen, Cookie
+from paxos_ray.core.legislator import Legislator
+from paxos_ray.core.log import NOTHING, Entry
+from paxos_ray.core.messages import Register
+from paxos_ray.core.position import NO_BALLOT, Ballot, Position
+from paxos_ray.recording.replay import entries_after
+from paxos_ray.simulation.world.application import Application
+from paxos_ray.simulation.world.clock import Agenda
+
+
+class Ticket(NamedTuple):
+    """A call whose outcome is open. `kind` is write, read, embark or emigrate.
+
+    `subject` is the proposed body, the position that a read must reflect, or the `Inhabitant` to
+    add or remove.
+    """
+
+    kind: str
+    subject: Any
+    number: int
+    asked_ms: int
+
+    def __str__(self) -> str:
+        return f"{self.kind} {self.what} ({self.number})"
+
+    @property
+    def what(self) -> str:
+        """The subject as text. A body that is not printable text is described by its length."""
+        if not isinstance(self.subject, bytes):
+            return str(self.subject)
+        text = self.subject.decode(errors="replace")
+        return text if text.isprintable() else f"an entry of {len(self.subject)} bytes"
+
+
+@dataclass(slots=True, eq=False, repr=False)
+class Inhabitant:
+    """A citizen.
+
+    `top`, `promised`, `register`, `minimum` and `stateful` are the Legislator's as of the last
+    check. They remain when the citizen dies.
+    """
+
+    id: str
+    legislator: Legislator
+    agenda: Agenda
+    offset: int  # of its clock, ms
+    ordinal: int  # number of earlier starts of all citizens
+    application: Application = field(default_factory=Application)
+    cookie: Cookie | None = None
+    citizen: Citizen | None = None
+    alive: bool = True
+    paused: bool = False  # its process is suspended
+    returns: bool = False  # its process has ended, and will start again with its disk
+    leaving: bool = False  # its removal was requested
+    tickets: dict[int, Ticket] = field(default_factory=dict)
+    loading: str | None = None  # the donor of the snapshot that it is loading
+    wakeup: int | None = None  # when its next tick is due, in the island's time
+    alarm: int | None = None  # when its next alarm rings
+    top: Position = NOTHING
+    promised: Ballot = NO_BALLOT
+    register: Register | None = None
+    minimum: Position = NOTHING
+    stateful: bool = False
+
+    def __str__(self) -> str:
+        return self.id
+
+    @property
+    def now(self) -> int:
+        """The citizen's own clock, ms."""
+        return self.agenda.now + self.offset
+
+    @property
+    def leads(self) -> bool:
+        """Whether it considers itself leader."""
+        legislator = self.legislator
+        return legislator.leader == self.id and not legislator.collapsed
+
+    @property
+    def listed(self) -> bool:
+        """Whether it is a citizen according to the government that it knows."""
+        government = self.legislator.government
+        return government is not None and government.lists(self.id, self.cookie)
+
+    def fresh(self) -> Iterable[Entry]:
+        """The committed entries that its application has not applied; the whole log if some are
+        missing."""
+        return entries_after(self.legislator, self.application.state.applied)
+
+    def restore(self, snapshot: Any) -> bool:
+        """Load a snapshot. Returns False if the log does not continue from there; then nothing has
+        changed."""
+        trial = type(self.application)()
+        trial.restore(snapshot)
+        if trial.apply(entries_after(self.legislator, snapshot.applied)) is not None:
+            return False
+        self.application = trial
+        return True

@@ -1,0 +1,217 @@
+"""Finds the files of an island's citizens on a node, and says whether they are enough to go on."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterable, Sequence
+from pathlib import Path
+from typing import NamedTuple
+
+from paxos_ray.core.government import Government
+from paxos_ray.core.log import NOTHING
+from paxos_ray.core.position import Position
+from paxos_ray.core.retirement import can_go_on
+from paxos_ray.released_names import keep_names
+from paxos_ray.storage.file import SUFFIX, USED, CitizenFile, Head, size_of
+from paxos_ray.storage.filesystems import filesystem_of
+from paxos_ray.storage.locations import make_directory
+from paxos_ray.wire.errors import StorageError
+from paxos_ray.wire.signing import root_of, succession
+
+RESTORE_MARK = f"unfinished-restore{SUFFIX}"
+"""The name of an empty file that is in an island's directory during a restore. It looks like a
+citizen's file that cannot be used, so that no release takes the directory for empty."""
+
+
+class StoredCitizen(NamedTuple):
+    """A citizen's file, as found on the node `node`.
+
+    - `path`, `size`: where it is, and its size in bytes.
+    - `island`, `id`, `republic`, `cookie`: whose it is; empty if it cannot be read.
+    - `top`: the end of its committed log.
+    - `reach`: the end of what it has accepted.
+    - `checkpoint`: the position of the stored state; None if there is none.
+    - `governments`: the last committed government, and those that it has accepted since.
+    - `problem`: why the file cannot be used; None if it can.
+    - `used`: whether that is because another process uses it.
+    - `unfinished`: whether that is because a restore or a recovery was interrupted.
+    """
+
+    path: str
+    size: int
+    node: str = ""
+    island: str = ""
+    id: str = ""
+    republic: str = ""
+    cookie: str = ""
+    proof: bytes = b""
+    about: bytes = b""
+    top: Position = NOTHING
+    reach: Position = NOTHING
+    checkpoint: Position | None = None
+    governments: tuple[Government, ...] = ()
+    problem: str | None = None
+    used: bool = False
+    unfinished: bool = False
+
+
+class Place(NamedTuple):
+    """A directory on a node: the filesystem's type and its source, and the citizens' files."""
+
+    kind: str
+    source: str
+    citizens: tuple[StoredCitizen, ...]
+
+
+def look(directory: str, create: bool) -> Place:
+    """What is in this directory of this node. With `create`, it is made, and must be writable.
+    Raises `StorageError`."""
+    path = Path(directory)
+    try:
+        if create:
+            make_directory(path)
+            probe = path / f".{os.getpid()}"
+            probe.write_bytes(b"")
+            probe.unlink()
+        files = sorted(path.glob(f"*{SUFFIX}")) if path.is_dir() else []
+    except OSError as error:
+        needed = "written" if create else "read"
+        raise StorageError(path, f"it cannot be {needed}: {error.strerror or error}") from None
+    kind, source = filesystem_of(path)
+    return Place(kind, source, tuple(map(describe_file, files)))
+
+
+def describe_file(path: Path) -> StoredCitizen:
+    """What is in a citizen's file, or why it cannot be used."""
+    if path.name == RESTORE_MARK:
+        return StoredCitizen(str(path), 0, problem="a restore was interrupted", unfinished=True)
+    size = size_of(path)
+    try:
+        file = CitizenFile(path)
+    except StorageError as error:
+        return StoredCitizen(str(path), size, problem=error.why, used=error.why == USED)
+    try:
+        owner, head = file.owner(), file.head()
+    except StorageError as error:
+        return StoredCitizen(str(path), size, problem=error.why)
+    finally:
+        file.close()
+    if _lacks_inherited_state(head):
+        why = "a recovery or a restore ended before the state was stored"
+        return StoredCitizen(str(path), size, problem=why, unfinished=True)
+    id, republic, cookie, island, proof, about, *_ = owner
+    whose = {"island": island, "id": id, "republic": republic, "cookie": cookie}
+    secret = {"proof": proof, "about": about}
+    return StoredCitizen(str(path), size, **whose, **secret, **head._asdict())  # type: ignore[arg-type]
+
+
+def _lacks_inherited_state(head: Head) -> bool:
+    """Whether this is the first citizen of an island that continues an earlier state, without that
+    state. It has answered no call, and the files of the earlier island still count."""
+    if head.checkpoint is not None or not head.governments:
+        return False
+    government = head.governments[0]
+    return government.number > 1 and list(government.arrived.values()) == [government.position]
+
+
+# -- whether they are enough -----------------------------------------------------------------
+
+
+class Restart(NamedTuple):
+    """How an island can start again: `returning` are the citizens to start, and `stale` those that
+    have no part in it any more. `missing` has the ids of voters without a usable file. `enough`
+    says whether a majority of the voters returns, in every government that may be in force: then
+    nothing is lost. `unusable` are the files that have a problem."""
+
+    republic: str
+    government: Government
+    returning: tuple[StoredCitizen, ...]
+    stale: tuple[StoredCitizen, ...]
+    missing: tuple[str, ...]
+    enough: bool
+    unusable: tuple[StoredCitizen, ...] = ()
+
+
+def is_unfinished(files: Sequence[StoredCitizen]) -> bool:
+    """Whether these files are all that an interrupted restore has left. Beside its mark, files that
+    cannot be read count as such: it may have been interrupted while one was created."""
+    marked = any(Path(file.path).name == RESTORE_MARK for file in files)
+    others = [file for file in files if not file.unfinished]
+    empty = all(not file.used and not file.governments for file in others)
+    return len(others) < len(files) and (not others or (marked and empty))
+
+
+def plan(island: str, files: Iterable[StoredCitizen]) -> Restart | None:
+    """How the island can start again from these files; None if there are none. Raises
+    `StorageError` if they belong to different islands, or none can be used."""
+    files = list(files)
+    usable = [file for file in files if file.problem is None and file.governments]
+    broken = [
+        f"{file.path} on node {file.node[:8]}: {file.problem}" for file in files if file.problem
+    ]
+    if is_unfinished(files):
+        raise StorageError(
+            Path(files[0].path).parent,
+            "a restore or a recovery ended before the state was stored. Run `restore` again; or "
+            "`recover`, when the nodes with the earlier files are back. To begin with an empty "
+            "island instead, run `paxos-ray storage erase`",
+        )
+    if broken and not usable:
+        raise StorageError(Path(files[0].path).parent, f"no file can be used: {'; '.join(broken)}")
+    if not usable:
+        return None
+    roots = sorted({root_of(file.republic) for file in usable})
+    if len(roots) > 1:
+        where = ", ".join(f"{f.path} on node {f.node[:8]}" for f in usable)
+        raise StorageError(
+            Path(usable[0].path).parent,
+            f"there are files of {len(roots)} islands that were named {island!r}: {where}. Move "
+            "those of one of them away",
+        )
+    last = max(succession(file.republic) for file in usable)
+    own = [file for file in usable if succession(file.republic) == last]
+    government = max((file.governments[0] for file in own), key=lambda g: g.position)
+    pending = {g.position: g for file in own for g in file.governments[1:]}
+    governments = (government, *(g for p, g in pending.items() if p > government.position))
+    own = [file for file in own if not _is_old_copy(file, own, government)]
+    returning = [f for f in own if any(g.lists(f.id, f.cookie) for g in governments)]
+    there = [file.id for file in returning]
+    voters = dict.fromkeys(id for each in governments for id in each.parliament)
+    return Restart(
+        republic=own[0].republic if own else usable[0].republic,
+        government=government,
+        returning=tuple(returning),
+        stale=tuple(file for file in usable if file not in returning),
+        missing=tuple(id for id in voters if id not in there),
+        enough=can_go_on(governments, there),
+        unusable=tuple(file for file in files if file.problem),
+    )
+
+
+def _is_old_copy(
+    file: StoredCitizen, files: Sequence[StoredCitizen], government: Government
+) -> bool:
+    """Whether others show that this citizen had accepted more than its file has: each member of the
+    majority accepts every entry before it is committed. Then the file was copied back, and the
+    citizen must not vote with it."""
+    top = max(each.top for each in files)
+    in_force = top.government == government.number
+    return in_force and file.id in government.majority and file.reach < top
+
+
+def distinct(files: Iterable[StoredCitizen]) -> list[StoredCitizen]:
+    """These files without repetitions: nodes may share a disk. The citizens are spread over the
+    nodes that see their files."""
+    seen: dict[tuple[str, str], list[StoredCitizen]] = {}
+    for file in files:
+        seen.setdefault((file.path, file.cookie), []).append(file)
+    used: dict[str, int] = {}
+    found = []
+    for same in seen.values():
+        node = min((each.node for each in same), key=lambda node: used.get(node, 0))
+        used[node] = used.get(node, 0) + 1
+        found.append(same[0]._replace(node=node))
+    return found
+
+
+keep_names(__name__)

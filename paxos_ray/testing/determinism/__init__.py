@@ -1,0 +1,1 @@
+"""`twice`: runs a replicated class on two replicas, and compares them after each call."""

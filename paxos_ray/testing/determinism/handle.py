@@ -1,0 +1,221 @@
+"""The object that a test uses instead of a deployed one."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from copy import copy
+from functools import partial
+from types import TracebackType
+from typing import Any, Concatenate, Generic, ParamSpec, Self, TypeVar, overload
+
+from paxos_ray.client.ready_response import Answer
+from paxos_ray.core.errors import InvalidArgument
+from paxos_ray.handles.idempotency import IdempotencyKey
+from paxos_ray.machines import Event, Operation, value_of
+from paxos_ray.machines.classes.call_digest import signatures_of
+from paxos_ray.machines.classes.decorators import (
+    methods_of,
+    parameters_of,
+    terms_of,
+    unknown_method,
+)
+from paxos_ray.machines.classes.deployed_class import blueprint_of, pack_arguments
+from paxos_ray.machines.classes.upgrade import successor_of
+from paxos_ray.machines.standard.base import REGISTRY
+from paxos_ray.machines.values.checks import Duration, milliseconds
+from paxos_ray.testing.determinism.pair import FOR_EVER_MS, Call, Pair, Session
+from paxos_ray.testing.determinism.replica_process import NAME
+
+T = TypeVar("T")
+P = ParamSpec("P")
+R = TypeVar("R")
+
+
+class TwiceMethod:
+    """A method of an object under test. It has `remote(…)` and `await submit(…)`, and can be
+    called, like a method of a deployed object's handle."""
+
+    __slots__ = ("_cls", "_key", "_method", "_pair", "_session")
+
+    def __init__(self, pair: Pair, session: Session, cls: type, method: str) -> None:
+        self._pair = pair
+        self._session = session
+        self._cls = cls
+        self._method = method
+        self._key: IdempotencyKey | None = None
+
+    def options(
+        self,
+        *,
+        idempotency_key: str | None = None,
+        idempotency_ttl_ms: Duration | None = None,
+        **_: Any,
+    ) -> Self:
+        """This method with an idempotency key. Other options have no effect, since nothing waits
+        here. Raises `InvalidArgument`."""
+        key = IdempotencyKey.checked(idempotency_key, idempotency_ttl_ms)
+        if key is None:
+            return self
+        if methods_of(self._cls)[self._method]:
+            raise InvalidArgument(f"idempotency_key is for changes: {self._method} is a query")
+        changed = copy(self)
+        changed._key = key  # noqa: SLF001 - of the same class
+        return changed
+
+    def remote(self, /, *args: Any, **kwargs: Any) -> Answer[Any]:
+        """Call the method on both copies. The answer raises what the method raises.
+
+        Raises `InvalidArguments` and `TooLarge` as a deployed object does; `Diverged` if the copies
+        differ now or have before; `CopyLost`.
+        """
+        what, limit = f"{self._cls.__qualname__}.{self._method}", terms_of(self._cls).argument_bytes
+        payload = pack_arguments(what, args, kwargs, limit)
+        call = Call(self._method, args, kwargs)
+        if methods_of(self._cls)[self._method]:
+            reply = self._pair.read(self._method, payload, call)
+        else:
+            operation: Operation = (NAME, self._method, (payload,))
+            if self._key is not None:
+                parameters = signatures_of(self._cls)[self._method]
+                operation = self._key.attach(operation, parameters, args, kwargs)
+            reply = self._pair.write(self._session, operation, call)
+        return Answer(partial(value_of, reply))
+
+    async def submit(self, /, *args: Any, **kwargs: Any) -> Answer[Any]:
+        """Async version of `remote`."""
+        return self.remote(*args, **kwargs)
+
+    def __call__(self, /, *args: Any, **kwargs: Any) -> Any:
+        """Call the method and return its result. `timeout_s` is passed to the method only if it has
+        an argument of that name."""
+        timeout_s = None
+        if "timeout_s" in kwargs and "timeout_s" not in parameters_of(self._cls)[self._method]:
+            timeout_s = kwargs.pop("timeout_s")
+        return self.remote(*args, **kwargs).result(timeout_s)
+
+
+class Twice(Generic[T]):
+    """An object under test, an instance of `T`, with two copies.
+
+    Its methods are attributes, as of a deployed object's handle. Use `call` for those with the same
+    name as a method of this class. The copies end with `close`, at the end of a `with` block, or
+    when there is no reference to this object any more.
+    """
+
+    __slots__ = ("_cls", "_pair", "_session")
+
+    def __init__(self, cls: type[T], pair: Pair, session: Session) -> None:
+        self._cls = cls
+        self._pair = pair
+        self._session = session
+
+    def __getattr__(self, name: str) -> TwiceMethod:
+        if name.startswith("__"):
+            raise AttributeError(name)
+        return self._method(name)
+
+    def __dir__(self) -> list[str]:
+        return sorted({*super().__dir__(), *methods_of(self._cls)})
+
+    def __repr__(self) -> str:
+        return f"Twice({self._cls.__qualname__})"
+
+    def __reduce__(self) -> Any:
+        raise TypeError(f"{self!r} is of this process: it cannot be passed to tasks and actors")
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, _: TracebackType | None
+    ) -> None:
+        try:
+            self.close()
+        except Exception:
+            if error is None:  # otherwise the test fails with the first error
+                raise
+
+    @overload
+    def call(
+        self, method: Callable[Concatenate[T, P], R], /, *args: P.args, **kwargs: P.kwargs
+    ) -> Answer[R]: ...
+    @overload
+    def call(self, /, *, method: Callable[..., R], **kwargs: Any) -> Answer[R]: ...
+    def call(self, /, *args: Any, **kwargs: Any) -> Answer[Any]:
+        """See `Handle.call`."""
+        method, *rest = args or (kwargs.pop("method"),)
+        return self._method(method.__name__).remote(*rest, **kwargs)
+
+    def client(self, lifetime_ms: Duration = FOR_EVER_MS) -> Twice[T]:
+        """The same object for another client, which has its own session. The session ends if it is
+        not used for `lifetime_ms` of log time. Raises `InvalidArgument`."""
+        lifetime_ms = milliseconds("lifetime_ms", lifetime_ms, least=1)
+        return Twice(self._cls, self._pair, Session(lifetime_ms))
+
+    def advance(self, ms: Duration) -> None:
+        """Let `ms` of log time pass, with all ticks that are due. Raises `InvalidArgument`,
+        `Diverged` and `CopyLost`."""
+        self._pair.advance(milliseconds("ms", ms))
+
+    def renew(self) -> None:
+        """Replace one copy by a new one made from the snapshot of the other, as for a new replica.
+        This also happens automatically after a few calls. Raises `Diverged` and `CopyLost`."""
+        self._pair.renew()
+
+    def events(self) -> list[Event]:
+        """The events that the object has published since the last call of this method."""
+        events, self._pair.events = self._pair.events, []
+        return events
+
+    def close(self) -> None:
+        """End both copies. Raises `Diverged` if they have differed, so that the test fails even if
+        the code under test has caught that error."""
+        self._pair.close()
+
+    def _upgraded(self, cls: type[Any], migrate: object) -> Twice[Any]:
+        present, successor = blueprint_of(self._cls)[0], successor_of(cls, migrate)
+        operation = (REGISTRY, "upgrade", (NAME, present, *successor))
+        value_of(self._pair.write(self._session, operation, Call("upgrade", (cls, migrate), {})))
+        return Twice(cls, self._pair, self._session)
+
+    def _method(self, name: str) -> TwiceMethod:
+        methods = methods_of(self._cls)
+        if name not in methods:
+            raise unknown_method(self._cls.__qualname__, methods, name)
+        return TwiceMethod(self._pair, self._session, self._cls, name)
+
+
+@overload
+def twice(cls: type[T], /, *args: Any, **kwargs: Any) -> Twice[T]: ...
+@overload
+def twice(*, cls: type[T], **kwargs: Any) -> Twice[T]: ...
+def twice(*args: Any, **kwargs: Any) -> Twice[Any]:
+    """Deploy an object of the class `cls` on two copies, which a correct class cannot distinguish.
+
+    The copies run in separate processes with different hash seeds, addresses, random numbers and
+    clocks. Both apply the same log. Every few calls, one copy is replaced by a new one made from
+    the snapshot of the other. Raises what `__init__` raises, `InvalidClass`, `InvalidArguments` and
+    `TooLarge`; `Diverged` and `CopyLost`.
+    """
+    cls, *given = args or (kwargs.pop("cls", None),)
+    args = tuple(given)
+    fingerprint, packed = blueprint_of(cls)
+    name = cls.__qualname__
+    payload = pack_arguments(f"{name}.__init__", args, kwargs, terms_of(cls).argument_bytes)
+    pair, session = Pair(name), Session(FOR_EVER_MS)
+    operation = (REGISTRY, "deploy", (NAME, fingerprint, packed, payload))
+    value_of(pair.write(session, operation, Call("__init__", args, kwargs)))
+    return Twice(cls, pair, session)
+
+
+def upgrade(
+    object: Twice[Any], cls: type[T], migrate: Callable[[Any], T | None] | None = None
+) -> Twice[T]:
+    """Give an object under test another class, as `Island.upgrade` does, and return it. Raises what
+    that raises, `InvalidArgument`, `Diverged` and `CopyLost`."""
+    if not isinstance(object, Twice):
+        raise InvalidArgument(
+            f"upgrade takes what `twice` returned, not {object!r}; for an object of an island, use "
+            "island.upgrade"
+        )
+    return object._upgraded(cls, migrate)  # noqa: SLF001

@@ -1,0 +1,1 @@
+"""`island`: an island in this process, without Ray."""

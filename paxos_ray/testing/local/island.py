@@ -1,0 +1,126 @@
+"""An island without Ray, for the tests of programs that use islands."""
+
+from __future__ import annotations
+
+import sys
+import time
+import warnings
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+from contextvars import copy_context
+from functools import partial
+from typing import Self
+
+from paxos_ray.client.client import Client
+from paxos_ray.core.government import Government
+from paxos_ray.handles.island_objects import IslandObjects
+from paxos_ray.machines.classes.deployed_object import unheard
+from paxos_ray.machines.values.checks import Duration, milliseconds, text
+from paxos_ray.testing.errors import UnheardError
+from paxos_ray.testing.local.link import LocalLink
+from paxos_ray.testing.local.server import Server
+from paxos_ray.wire.errors import ended
+from paxos_ray.wire.settings import SESSION_MS, Limits
+
+_APPLIED_S = 10.0  # how long to wait for writes that were in progress
+
+
+class LocalIsland(IslandObjects):
+    """An island in this process, made by `island`. It has the same methods for objects and for the
+    log as an `Island`, and the same handles.
+
+    Log time stands still until `advance` is called. Use it in a `with`, or end it with
+    `shutdown`."""
+
+    def __init__(self, name: str, server: Server) -> None:
+        self.name = name
+        self._server = server
+        self._client = Client(LocalLink(name, server))
+        server.clients.append(self._client)
+
+    def __repr__(self) -> str:
+        return f"LocalIsland({self.name!r})"
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.shutdown()
+
+    def another_client(self) -> LocalIsland:
+        """The same island for another client, as for another process: it has its own session, and
+        so its own locks."""
+        return LocalIsland(self.name, self._server)
+
+    def advance(self, ms: Duration) -> None:
+        """Let `ms` of log time pass, with everything that expires meanwhile. Clients keep their
+        sessions alive. Warns with `UnheardError` if a timer's method or a hook raises an exception.
+        Raises `InvalidArgument`."""
+        _hear(partial(self._server.advance, milliseconds("ms", ms)))
+
+    def end_session(self) -> None:
+        """End this client's session, as if its process had been silent for too long: its locks and
+        leases are released. As on a real island, the next write raises `OutcomeUnknown`, and those
+        after it open another session. Warns with `UnheardError` if the hook `session_ended` raises
+        an exception."""
+        session = self._client.session
+        if session is not None:
+            _hear(partial(self._server.close_session, session.name))
+
+    def lose_answer(self) -> None:
+        """Have the next write applied, and its answer get lost together with the session: the call
+        raises `OutcomeUnknown`."""
+        self._server.loses_answer = True
+
+    @contextmanager
+    def without_quorum(self) -> Iterator[None]:
+        """Meanwhile there is no majority: calls raise `NoQuorum`. As on a real island, writes stay
+        in progress, and are applied once afterwards: at the latest when the `with` block has
+        ended."""
+        self._server.has_quorum = False
+        try:
+            yield
+        finally:
+            self._server.has_quorum = True
+            until = time.monotonic() + _APPLIED_S
+            while any(client.writing for client in self._server.clients):
+                if time.monotonic() > until:
+                    break
+                time.sleep(0.001)
+
+    def government(self) -> Government:
+        """The government, which has one citizen."""
+        return self._server.government
+
+    def shutdown(self) -> None:
+        """End the island. Further calls of all its clients raise `IslandShutDown`."""
+        self._server.runs = False
+        for client in self._server.clients:
+            client.close(ended(self.name))
+
+
+def _hear(work: Callable[[], None]) -> None:
+    """Do this, and warn of the exceptions that timers' methods and hooks raise meanwhile."""
+    errors: list[str] = []
+    before = unheard.set(errors)
+    try:
+        if sys.exception() is None:
+            work()
+        else:  # in another thread, as this exception would seem to be the origin of a timer's
+            with ThreadPoolExecutor(1) as thread:
+                thread.submit(copy_context().run, work).result()
+    finally:
+        unheard.reset(before)
+    for error in errors:
+        warnings.warn(error, UnheardError, stacklevel=3)
+
+
+def island(
+    name: str = "test", *, session_ms: Duration = SESSION_MS, limits: Limits | None = None
+) -> LocalIsland:
+    """A new, empty island in this process, without Ray and in milliseconds. Sessions expire after
+    `session_ms` of log time without use, and `limits` are as for `paxos_ray.launch`. Raises
+    `InvalidArgument`."""
+    session_ms = milliseconds("session_ms", session_ms, least=1)
+    return LocalIsland(text("name", name), Server(session_ms, limits or Limits()))

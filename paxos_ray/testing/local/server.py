@@ -1,0 +1,175 @@
+"""An island in this process: one replica, which applies each write at once."""
+
+from __future__ import annotations
+
+import os
+import threading
+import time
+from collections.abc import Sequence
+
+from paxos_ray.client.client import Client
+from paxos_ray.client.interfaces import ConnectionLost
+from paxos_ray.client.leader_calls import KEEPALIVES
+from paxos_ray.core.changes import found
+from paxos_ray.core.government import Citizen, Government
+from paxos_ray.core.log import NOTHING, Entry
+from paxos_ray.core.position import Position
+from paxos_ray.machines import (
+    LEVEL,
+    Operation,
+    Replica,
+    Reply,
+    encode_close,
+    encode_open,
+    encode_pass,
+    encode_raise,
+)
+from paxos_ray.machines.operations import SEED_BYTES, Batch, decode, encode_clock
+from paxos_ray.machines.replica.long_answers import Long
+from paxos_ray.serving.applied_log import AppliedLog
+from paxos_ray.serving.event_feed import EventFeed
+from paxos_ray.serving.leader_reads import LocalState, answer_some, encode
+from paxos_ray.serving.log_tail import LogTail
+from paxos_ray.serving.queries import ReplicaQueries
+from paxos_ray.testing.local.large_values import LocalKeepers
+from paxos_ray.testing.time_steps import Moments
+from paxos_ray.wire.codec import agreed, seal, unseal
+from paxos_ray.wire.errors import NoQuorum
+from paxos_ray.wire.messages import Answer, Opening
+from paxos_ray.wire.reports import Progress
+from paxos_ray.wire.settings import Limits, Settings, TargetSize
+
+CITIZEN = "local"
+"""The id of the only citizen."""
+
+
+class Server:
+    """Has the methods that clients call at the coordinator and at citizens of a real island. They
+    can be called by any thread."""
+
+    def __init__(self, session_ms: int, limits: Limits) -> None:
+        self._lock = threading.RLock()
+        self._grown = threading.Condition(self._lock)
+        self._limits = limits
+        self._session_ms = session_ms
+        self._stamp = 0  # log time, ms
+        self._began_ms = time.time_ns() // 1_000_000  # the wall clock at log time 0
+        self._top = NOTHING
+        self._replica = Replica()
+        tail, board = LogTail(limits.stream_bytes), EventFeed(limits.event_bytes)
+        self._applied = AppliedLog(self._replica, tail, board, lambda: None)
+        self.government: Government = found(Citizen(id=CITIZEN, properties={}, cookie=0))
+        state = LocalState(self._lock, lambda: self._replica, lambda: True, limits.answer_bytes)
+        self._queries = ReplicaQueries(state, lambda: self.government)
+        self.keepers = LocalKeepers(CITIZEN)
+        self.runs = True
+        self.clients: list[Client] = []
+        self.has_quorum = True
+        """Whether writes and linearizable reads are answered."""
+        self.loses_answer = False
+        """Whether the answer to the next write gets lost, and its session ends."""
+        self._write(self.government.position, self.government)
+        self.append(encode_raise(LEVEL, (CITIZEN,)))
+
+    # -- the log ------------------------------------------------------------------------------
+
+    def append(self, body: bytes) -> Answer:
+        """Write an entry to the log, and apply it."""
+        with self._lock:
+            return self._write(Position(self._top.government, self._top.entry + 1), body)
+
+    def _write(self, position: Position, body: object) -> Answer:
+        with self._lock:
+            entry = Entry(position, self._top, self._stamp, body)
+            replies = self._applied.note(entry, self._replica.apply(entry))
+            self._top = position
+            self._grown.notify_all()
+            self._queries.applied()
+            return Answer(position, replies or b"", self._replica.level)
+
+    def advance(self, ms: int) -> None:
+        """Let log time pass, with everything that becomes due, at its time. Clients keep their
+        sessions alive, as they do in real time."""
+        with self._lock:
+            target = self._stamp + ms
+            moments = Moments(target)
+            while True:
+                alive_until = self._stamp + max(1, self._session_ms // KEEPALIVES)
+                self._stamp = min(moments.next(self._stamp, self._replica.due()), alive_until)
+                self.append(encode_pass())
+                for session in [client.session for client in self.clients]:
+                    if session is not None:
+                        self.append(session.encode(session.keepalive()))
+                if self._stamp == target:
+                    return
+
+    # -- methods of the coordinator -----------------------------------------------------------
+
+    def limits(self) -> Limits:
+        """The island's limits."""
+        return self._limits
+
+    def open(self) -> bytes:
+        """Open a session."""
+        self._check()
+        answer = self.append(encode_open(self._session_ms))
+        return seal(Opening(answer.position, self._session_ms, answer.level), version=agreed())
+
+    def write(self, body: bytes) -> bytes:
+        """Write an entry. Returns the sealed `Answer`."""
+        self._check()
+        with self._lock:
+            if self._replica.clock is None and self._replica.needs_clock(body):
+                self.append(encode_clock(self._began_ms, os.urandom(SEED_BYTES)))
+            answer = self.append(body)
+            batch = decode(body)
+            if self.loses_answer and isinstance(batch, Batch) and batch.operations:
+                self.loses_answer = False
+                self.close_session(batch.session)
+                raise ConnectionLost
+            return seal(answer, version=agreed())
+
+    def read(self, queries: bytes) -> bytes:
+        """Answer sealed queries. Returns the sealed `Answer`."""
+        self._check()
+        asked: Sequence[Operation] = unseal(queries)
+        replies: list[Reply | Long] = []
+        with self._lock:
+            while len(replies) < len(asked):
+                answer_some(self._replica, asked, replies)
+            position, level = self._replica.applied, self._replica.level
+        return seal(Answer(position, encode(replies, self._limits.answer_bytes), level), long=True)
+
+    def _check(self) -> None:
+        if not self.has_quorum:
+            raise NoQuorum("the test says that there is no majority")
+
+    def progress(self) -> Progress:
+        """The shape of the island, which never changes."""
+        target = TargetSize(1, 1)
+        return Progress("", Settings(), target, True, self.government, (CITIZEN,), (), 0)
+
+    def holders(self, since: Position, _: str | None, limit_s: float) -> tuple[str, ...]:
+        """Wait until there are entries after `since`. Returns who has them."""
+        with self._lock:
+            there = self._grown.wait_for(lambda: self._top > since, limit_s)
+        return (CITIZEN,) if there else ()
+
+    # -- methods of the citizen ---------------------------------------------------------------
+
+    def look(self, request: bytes) -> bytes:
+        """See `ReplicaQueries.look`."""
+        return self._queries.look(request)
+
+    def watch(self, who: str, wants: bytes, limit_s: float) -> bytes:
+        """See `AppliedLog.watch`."""
+        return self._applied.watch(who, wants, limit_s)
+
+    def extract(self, since: Position, entries: int, size: int) -> bytes:
+        """See `AppliedLog.extract`."""
+        with self._lock:
+            return self._applied.extract(since, entries, size)
+
+    def close_session(self, session: Position) -> None:
+        """End a session, as if its client had been silent for too long."""
+        self.append(encode_close(session))

@@ -1,0 +1,102 @@
+"""Sends large values to citizens, and reads them there, by Ray's object store. See
+`wire.large_values`."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Any
+
+import ray
+from ray.exceptions import ObjectStoreFullError, OutOfDiskError
+
+from paxos_ray.client.interfaces import CallFailed, ProcessLost
+from paxos_ray.transport.ray_calls import ask_ray
+from paxos_ray.transport.rpc import PendingCall, SignedHandle, meant, pack
+from paxos_ray.wire.errors import StorageError
+from paxos_ray.wire.large_values import Content
+from paxos_ray.wire.reports import Progress
+
+
+def put_piece(piece: bytes) -> Any:
+    """Put a piece into the object store, and return its reference. Raises `StorageError`."""
+    try:
+        return ask_ray(ray.put, piece)
+    except (ObjectStoreFullError, OutOfDiskError) as error:
+        raise StorageError("Ray's object store", "it is full, or its disk is full") from error
+
+
+class _Unsigned(PendingCall):
+    """A call whose answer is not signed, since its value is compared with its digest."""
+
+    __slots__ = ()
+
+    def read(self, signed: object) -> Any:
+        return signed
+
+
+class _Failed:
+    """A call that could not be made."""
+
+    def __init__(self, error: Exception) -> None:
+        self._error = error
+
+    def wait(self, timeout_s: float | None = None) -> Any:
+        """Raises the reason."""
+        raise self._error
+
+
+class Keepers:
+    """See `client.interfaces.Keepers`."""
+
+    def __init__(
+        self, coordinator: Callable[[], SignedHandle], citizen: Callable[[str], SignedHandle | None]
+    ) -> None:
+        self._coordinator = coordinator
+        self._citizen = citizen
+
+    def voters(self, limit_s: float) -> tuple[tuple[str, ...], tuple[str, ...]]:
+        """See `client.interfaces.Keepers`."""
+        try:
+            progress: Progress = self._coordinator().progress.remote().wait(limit_s)
+        except CallFailed:
+            return (), ()
+        if progress.government is None:
+            return (), ()
+        voters = progress.government.parliament
+        return voters, tuple(id for id in voters if id in progress.living)
+
+    def keep(
+        self, ids: Sequence[str], content: Content, number: int, piece: bytes
+    ) -> dict[str, Any]:
+        """See `client.interfaces.Keepers`."""
+        reference = put_piece(piece)
+        return {id: self._call(id, "keep_piece", (content, number), reference) for id in ids}
+
+    def has(self, id: str, content: Content) -> Any:
+        """See `client.interfaces.Keepers`."""
+        return self._call(id, "has_value", (content,))
+
+    def read(self, id: str, content: Content, number: int) -> Any:
+        """See `client.interfaces.Keepers`."""
+        return self._call(id, "read_piece", (content, number), made=_Unsigned)
+
+    def _call(
+        self,
+        id: str,
+        method: str,
+        arguments: tuple[Any, ...],
+        *more: Any,
+        made: type[PendingCall] = PendingCall,
+    ) -> Any:
+        citizen = self._citizen(id)
+        if citizen is None:
+            return _Failed(ProcessLost(f"citizen {id} cannot be found"))
+        content, *others = arguments
+        signed = pack(citizen.credentials, method, (tuple(content), *others))
+        try:
+            reference = ask_ray(getattr(citizen.actor, method).remote, signed, *more)
+        except AttributeError:  # an earlier release has launched it
+            return _Failed(CallFailed(f"citizen {id} keeps no large values"))
+        except Exception as error:  # noqa: BLE001 - the caller gets it
+            return _Failed(meant(error))
+        return made(reference, citizen, method)

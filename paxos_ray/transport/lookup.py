@@ -1,0 +1,142 @@
+"""Finds out which island has a name at present, by asking its actors for their cluster id."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Mapping
+from typing import Any
+
+from ray.exceptions import RayError
+
+from paxos_ray.client.interfaces import CallFailed, ProcessEnded
+from paxos_ray.transport.ray_calls import actor_id, actors_of, find_named, named
+from paxos_ray.transport.rpc import PendingCall, SignedHandle
+from paxos_ray.wire.errors import IslandReplaced, NotAdmitted, TimedOut
+from paxos_ray.wire.settings import CITIZEN, COORDINATOR, RECOVERY
+from paxos_ray.wire.signing import Credentials, root_of
+
+LIMIT_S = 20.0
+"""How long to ask an island before `TimedOut` is raised, in seconds: Ray may be restarting its
+coordinator."""
+
+OPEN_LIMIT_S = 5.0
+"""The same for an island attached by name without a secret. After that it can still be used."""
+
+STRANGER = ""
+"""The root of an actor that rejects the caller's credentials."""
+
+_STEP_S = 2.0
+_SOON_S = 0.5  # a running actor answers sooner
+_AGAIN_S = 0.1
+
+
+def identified(island: str, coordinator: Any, credentials: Credentials) -> SignedHandle:
+    """The island's coordinator, or the one that has replaced it, with the credentials to call it.
+    These include the root of its cluster id.
+
+    Raises `IslandReplaced` if `credentials` are for another founding of the island, `NotAdmitted`
+    if the secret is wrong, `TimedOut`, and `ValueError` if no island has the name.
+
+    If `credentials` have neither root nor secret, a coordinator is returned in two more cases. If
+    it rejects the caller, later calls raise `SecretNeeded`. If no actor of the island answers, the
+    island can at least be shut down.
+    """
+    bound = bool(credentials.root)
+    started, step_s = time.monotonic(), _SOON_S
+    while True:
+        try:
+            root = root_at(coordinator, credentials, step_s) or _root_among(island, credentials)
+        except NotAdmitted:
+            if bound:
+                raise replaced(island) from None
+            if credentials.secret:
+                raise
+            return SignedHandle(coordinator, credentials)
+        except ProcessEnded:  # Ray still has its name, but will drop it soon
+            coordinator, root = named(COORDINATOR, island), None
+        if root:
+            if bound and credentials.root != root:
+                raise replaced(island)
+            return SignedHandle(coordinator, credentials.under(root))
+        waited_s = time.monotonic() - started
+        if not bound and not credentials.secret and waited_s > OPEN_LIMIT_S:
+            return SignedHandle(coordinator, credentials)
+        if waited_s > LIMIT_S:
+            raise TimedOut(f"island {island!r}: none of its actors answers")
+        time.sleep(_AGAIN_S)
+        step_s = _STEP_S
+
+
+def root_at(coordinator: Any, credentials: Credentials, limit_s: float = _STEP_S) -> str | None:
+    """The root of the coordinator's cluster id; None if it does not answer within `limit_s`
+    seconds. Raises `ProcessEnded` if it has ended for good; `NotAdmitted`, `RayNotInitialised`."""
+    try:
+        asked: PendingCall = SignedHandle(coordinator, credentials).greet.remote()
+        return root_of(asked.future().result(limit_s))
+    except ProcessEnded:
+        raise
+    except (CallFailed, TimeoutError):
+        return None
+
+
+def roots_of(
+    citizens: Mapping[str, Any], credentials: Credentials, limit_s: float = _SOON_S
+) -> dict[str, str]:
+    """The root of each citizen's cluster id, given the citizens' handles by id; `STRANGER` if it
+    rejects the caller. Citizens that do not answer within `limit_s` seconds are left out."""
+    asked = {}
+    for id, handle in citizens.items():
+        asked[id] = SignedHandle(handle, credentials).testify.remote(None).future()
+    deadline, roots = time.monotonic() + limit_s, {}
+    for id, answer in asked.items():
+        try:
+            said = answer.result(max(0.0, deadline - time.monotonic()))
+            roots[id] = root_of(said.identity.republic)
+        except NotAdmitted:
+            roots[id] = STRANGER
+        except (CallFailed, TimeoutError):
+            continue
+    return roots
+
+
+def _root_among(island: str, credentials: Credentials) -> str | None:
+    """The root that all answering citizens of the island have; None if none answers, or they
+    differ. Used while the coordinator is away."""
+    try:
+        roots = set(roots_of(actors_of(island, CITIZEN), credentials).values())
+    except (RayError, OSError, RuntimeError):  # Ray's control service is away
+        return None
+    return roots.pop() if len(roots) == 1 else None
+
+
+def holds_name(island: str, coordinator: Any) -> bool:
+    """Whether this coordinator still has the island's name. If so, it has had it since it started,
+    and all actors found under that name before this call belong to its island. Raises the errors of
+    Ray, and `RayNotInitialised`."""
+    found = find_named(COORDINATOR, island)
+    return found is not None and actor_id(found) == actor_id(coordinator)
+
+
+def replaced(island: str) -> IslandReplaced:
+    """The error for handles of an island whose name now belongs to another."""
+    return IslandReplaced(
+        f"the island {island!r} of this handle was shut down, and another island has its name now: "
+        "use attach to get a handle of that one"
+    )
+
+
+def successor(island: str, coordinator: Any) -> Any | None:
+    """The coordinator that has replaced this one. Returns the same one if it still has the name, a
+    recovery is in progress, or Ray cannot say, so that the caller asks again; None if the island
+    was shut down."""
+    try:
+        # In this order: a recovery starts before the old coordinator ends, and ends after the new
+        # one has started.
+        underway = find_named(RECOVERY, island) is not None
+        found = find_named(COORDINATOR, island)
+    except (RayError, OSError, RuntimeError):
+        return coordinator  # Ray's control service is away
+    if found is not None and actor_id(found) != actor_id(coordinator):
+        return found
+    # If this coordinator has the name, it is the successor: another failed call has found it.
+    return coordinator if underway or found is not None else None

@@ -1,0 +1,122 @@
+"""A run starts its clients, and ends all of them. The cluster is a fake."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Any, NamedTuple
+
+import pytest
+
+from paxos_ray.chaos import client, client_pool
+from paxos_ray.chaos.checks import Book
+from paxos_ray.chaos.client_pool import Crew
+from paxos_ray.chaos.random_calls import Load
+from paxos_ray.wire.errors import TimedOut
+from paxos_ray.wire.signing import Credentials, credentials_of
+
+LOAD = Load("chaos-x", 1, 2, 10.0, 0, 600.0)
+AUTHORITY = credentials_of("shop", "correct horse battery staple")
+
+
+class FakeIsland(NamedTuple):
+    name: str = "shop"
+    credentials: Credentials = AUTHORITY
+
+
+class FakeLedger:
+    def __init__(self) -> None:
+        self.closed = False
+
+    def close(self) -> None:
+        self.closed = True
+
+    def take(self, timeout_s: float) -> Sequence[Any]:
+        return ()
+
+
+class FakeTask:
+    """A task that ends when the ledger is closed."""
+
+    def __init__(self, ledger: FakeLedger, arguments: tuple[Any, ...]) -> None:
+        self.ledger = ledger
+        self.arguments = arguments
+        self.awaited = False
+
+    def ready(self) -> bool:
+        return self.ledger.closed
+
+    def result(self, timeout_s: float) -> None:
+        assert self.ledger.closed, "nobody has told it to end"
+        self.awaited = True
+
+
+class FakeCluster:
+    """A cluster on which at most `room` tasks can be started."""
+
+    def __init__(self) -> None:
+        self.ledger = FakeLedger()
+        self.tasks: list[FakeTask] = []
+        self.room = 100
+
+    def nodes(self) -> list[Any]:
+        if len(self.tasks) >= self.room:
+            raise TimedOut("Ray does not list its nodes")
+        return []
+
+    def start(self, function: Callable[..., None], *arguments: Any, **_: Any) -> FakeTask:
+        assert function is client.run
+        self.tasks.append(FakeTask(self.ledger, arguments))
+        return self.tasks[-1]
+
+
+@pytest.fixture
+def cluster(monkeypatch: pytest.MonkeyPatch) -> FakeCluster:
+    made = FakeCluster()
+    monkeypatch.setattr(client_pool.Ledger, "open", lambda: made.ledger)
+    monkeypatch.setattr(client_pool, "nodes", made.nodes)
+    monkeypatch.setattr(client_pool, "start", made.start)
+    return made
+
+
+def made() -> Crew:
+    island: Any = FakeIsland()
+    return Crew(island, LOAD, 3, "home", Book("chaos-x"))
+
+
+def test_clients_get_the_credentials_of_the_island(
+    cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    own = made()
+    own.begin()
+    own.end()
+    assert len(cluster.tasks) == 3
+    asked: list[tuple[str, Credentials]] = []
+
+    class Entered(Exception):
+        """Raised instead of creating a client: the test only checks the arguments of `connect`."""
+
+    def enter(name: str, credentials: Credentials) -> Any:
+        asked.append((name, credentials))
+        return name
+
+    def no_client(*_: Any) -> Any:
+        raise Entered
+
+    monkeypatch.setattr(client, "connect", enter)
+    monkeypatch.setattr(client, "Client", no_client)
+    for task in cluster.tasks:
+        with pytest.raises(Entered):
+            client.run(*task.arguments)
+    assert asked == [("shop", AUTHORITY)] * 3
+
+
+def test_started_clients_end_if_others_cannot_be_started(
+    cluster: FakeCluster,
+) -> None:
+    cluster.room = 2
+    own = made()
+    with pytest.raises(TimedOut):
+        own.begin()
+    own.end()
+    assert cluster.ledger.closed
+    assert [task.awaited for task in cluster.tasks] == [True, True]

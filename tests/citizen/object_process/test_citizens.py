@@ -1,0 +1,86 @@
+"""An island whose object moves to separate processes, without Ray."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Sequence
+from typing import Any
+
+import pytest
+
+from paxos_ray.coordinator.relaying.router import Engine
+from paxos_ray.core.position import Position
+from paxos_ray.machines import RAISED, RESULT, Operation, Replica, encode_batch, encode_open
+from paxos_ray.machines.classes import checkpoints
+from paxos_ray.machines.pickling.by_value import pack
+from paxos_ray.machines.replies import Reply, decode_replies
+from paxos_ray.wire import messages
+from paxos_ray.wire.codec import unseal
+from tests.machines.classes.test_deployed_object import deployment
+from tests.machines.users import Inventory
+from tests.support import fake_cluster
+from tests.support.fake_cluster import Theatre
+
+LIMIT_S = 120.0
+
+
+class Client:
+    """A client with one session."""
+
+    def __init__(self, engine: Engine) -> None:
+        self._engine = engine
+        self._session: Position | None = None
+        self._next = 1
+
+    async def send(self, operations: Sequence[Operation]) -> list[Reply]:
+        if self._session is None:
+            opened = unseal(await self._engine.ask(messages.WRITE, encode_open(10**9)))
+            self._session = opened.position
+        first, self._next = self._next, self._next + len(operations)
+        body = encode_batch(self._session, first, first - 1, list(operations))
+        answer = unseal(await self._engine.ask(messages.WRITE, body))
+        return decode_replies(answer.replies)
+
+
+def call(method: str, *arguments: Any) -> Operation:
+    return ("x", method, (pack((arguments, {})),))
+
+
+def test_an_island_keeps_working_while_its_object_moves_to_separate_processes(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(checkpoints, "APART", 10_000)
+
+    async def play() -> None:
+        stage = Theatre()
+        await stage.open()
+        engine = await stage.enter()
+        client = Client(engine)
+        await client.send([deployment(Inventory, "a", each=1)])
+        await client.send([call("fill", 5_000)])
+        deadline, calls = time.monotonic() + LIMIT_S, 0
+        while not all(
+            "x" in replica.objects() and replica.deployed("x").elsewhere  # one may be late
+            for replica in replicas(stage)
+        ):
+            assert time.monotonic() < deadline
+            replies = await client.send([call("add", "a"), call("reserve", "a", 10**6)])
+            assert [reply.status for reply in replies] == [RESULT, RAISED]
+            calls += 1
+            time.sleep(0.01)  # noqa: ASYNC251 - processes start in real time, not in simulated time
+        await stage.arrive(engine, "d")
+        replies = await client.send([call("reserve", "a", 10**6)] * 5 + [call("add", "a")])
+        assert [reply.status for reply in replies] == [RAISED] * 5 + [RESULT]
+        await fake_cluster.longest_write(engine, 5.0)
+        *_, newcomer = replicas(stage)
+        assert newcomer.deployed("x").elsewhere is not None
+        assert newcomer.ask("x", "left", (pack((("a",), {})),)).status is RESULT
+        assert len({replica.deployed("x").likeness() for replica in replicas(stage)}) == 1
+        stage.close()
+
+    with fake_cluster.clockwork(monkeypatch) as loop:
+        loop.run_until_complete(play())
+
+
+def replicas(stage: Theatre) -> list[Replica]:
+    return [actor.citizen._chronicle.replica for actor in stage.actors.values()]

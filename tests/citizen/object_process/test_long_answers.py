@@ -1,0 +1,66 @@
+"""Long queries of an object in a separate process are answered by a forked copy of it."""
+
+from __future__ import annotations
+
+import os
+from typing import Any
+
+import pytest
+
+from paxos_ray import OperationFailed, TooLarge
+from paxos_ray.machines import Reply, value_of
+from paxos_ray.machines.classes.results import unlikened
+from paxos_ray.machines.pickling.by_value import pack
+from paxos_ray.machines.replica.long_answers import Long
+from paxos_ray.serving.pauses import with_pauses
+from tests.citizen.object_process.test_behavior import Pair
+from tests.machines.users import Archive
+
+MANY = 50_000
+LONG, SHORT = 5_000_000, 10
+MOST = 1 << 25
+
+
+@pytest.fixture(scope="module")
+def pair() -> Pair:
+    return Pair(Archive, prepare=[("fill", MANY - 500)])
+
+
+def ask(pair: Pair, method: str, *arguments: Any) -> Reply:
+    with unlikened():
+        return pair.there.ask("x", method, (pack((arguments, {})),))
+
+
+def made(reply: Reply, most: int = MOST) -> Any:
+    assert isinstance(reply, Long)
+    return value_of(with_pauses(reply.encode(most), 0.5))
+
+
+def test_a_long_answer_shows_the_state_at_the_time_of_the_query(pair: Pair) -> None:
+    before = ask(pair, "all")
+    pair.call(("fill", 3))
+    after = ask(pair, "all")
+    assert len(made(after)) == len(made(before)) + 3 > MANY
+
+
+def test_answers_that_are_too_large_or_invalid_are_refused(pair: Pair) -> None:
+    with pytest.raises(TooLarge, match=r"more than 1,000 bytes .* return less at a time"):
+        made(ask(pair, "all"), 1_000)
+    with pytest.raises(OperationFailed, match="lock"):
+        made(ask(pair, "secrets"))
+
+
+def test_abandoned_queries_leave_no_open_files(pair: Pair) -> None:
+    open_before = len(os.listdir("/proc/self/fd"))
+    asked = [ask(pair, "all") for _ in range(3)]
+    assert len(os.listdir("/proc/self/fd")) == open_before + 2 * len(asked)
+    del asked
+    assert len(os.listdir("/proc/self/fd")) == open_before
+
+
+def test_a_query_runs_in_the_background_if_the_last_one_took_long(pair: Pair) -> None:
+    first = ask(pair, "ponder", LONG)
+    assert value_of(first) == LONG, "nobody knew"
+    assert made(ask(pair, "ponder", LONG)) == LONG
+    assert made(ask(pair, "ponder", SHORT)) == SHORT
+    assert value_of(ask(pair, "ponder", SHORT)) == SHORT

@@ -1,0 +1,86 @@
+"""Work in a forked copy of the process: its result, and the cleanup if it cannot start."""
+
+from __future__ import annotations
+
+import gc
+import os
+import threading
+import time
+import warnings
+
+import pytest
+
+from paxos_ray.citizen.fork import begin
+from paxos_ray.citizen.maintenance import Upkeep
+from paxos_ray.core import Position
+from paxos_ray.core.log import NOTHING
+from paxos_ray.machines import Replica
+from paxos_ray.machines.errors import CannotSnapshot
+from tests.citizen.object_process.test_behavior import _children
+
+LIMIT_S = 60.0
+
+
+def no_process() -> int:
+    raise BlockingIOError("no more processes")
+
+
+def no_thread(_: object) -> None:
+    raise RuntimeError("can't start new thread")
+
+
+def test_a_forked_copy_returns_its_result_or_its_error() -> None:
+    pid = os.getpid()
+    assert begin(lambda: b"done" * (1 << 20))() == b"done" * (1 << 20)
+    assert begin(lambda: str(os.getpid()).encode())() != str(pid).encode()
+    with pytest.raises(CannotSnapshot, match="ZeroDivisionError"):
+        begin(lambda: b"%d" % (1 // 0))()
+
+
+def test_a_copy_whose_result_is_not_wanted_is_ended() -> None:
+    before = _children(os.getpid())
+    made = begin(lambda: time.sleep(LIMIT_S) or b"")
+    (copy,) = _children(os.getpid()) - before
+    del made
+    with pytest.raises(ProcessLookupError):
+        os.kill(copy, 0)
+
+
+def test_a_process_with_threads_is_copied_without_a_warning() -> None:
+    """Python warns about that since 3.12. `citizen.fork` explains why it is safe."""
+    end = threading.Event()
+    thread = threading.Thread(target=end.wait)
+    thread.start()
+    try:
+        with warnings.catch_warnings(record=True) as warned:
+            warnings.simplefilter("always")
+            collects = begin(lambda: str(gc.isenabled()).encode())()
+    finally:
+        end.set()
+        thread.join()
+    assert collects == b"False"
+    assert [str(each.message) for each in warned] == []
+
+
+def test_a_failed_start_leaves_no_files_behind(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("os.fork", no_process)
+    before = os.listdir("/proc/self/fd")
+    with pytest.raises(OSError, match="process"):
+        begin(lambda: b"")
+    assert os.listdir("/proc/self/fd") == before
+
+
+@pytest.mark.parametrize("lacking", ["process", "thread"])
+def test_a_citizen_that_cannot_compute_digests_reports_none(
+    lacking: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    if lacking == "process":
+        monkeypatch.setattr("os.fork", no_process)
+    else:
+        monkeypatch.setattr(threading.Thread, "start", no_thread)
+    keeping, replica, position = Upkeep(lock := threading.Lock()), Replica(), Position(1, 1)
+    with lock:
+        keeping.audit(replica, position)
+        digests = keeping.audited(position, position)
+        assert digests is not None and digests.parts == {}, "never"
+        assert keeping.audited(position, NOTHING) is None

@@ -1,0 +1,60 @@
+"""Garbage collection and freeing large objects do not block a citizen's process."""
+
+from __future__ import annotations
+
+import gc
+import time
+from collections.abc import Iterator
+from typing import Any
+
+import pytest
+import ray
+
+from paxos_ray.citizen import gc_tuning
+from paxos_ray.citizen.gc_tuning import Collections, in_actor, releaser
+from paxos_ray.machines.paging.paged_map import PAGE, Pages
+
+SOON_S = 60.0
+
+
+@pytest.fixture
+def collections() -> Iterator[Collections]:
+    """A `Collections` that is registered with the garbage collector during a test."""
+    made = Collections()
+    gc.callbacks.append(made)
+    yield made
+    gc.callbacks.remove(made)
+    gc.unfreeze()
+
+
+@pytest.mark.usefixtures("collections")
+@pytest.mark.parametrize(("long_s", "frozen"), [(-1.0, True), (1000.0, False)])
+def test_after_a_long_collection_objects_are_frozen(
+    long_s: float, frozen: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(gc_tuning, "LONG_S", long_s)
+    gc.collect()
+    assert (gc.get_freeze_count() > 0) is frozen
+
+
+@pytest.mark.usefixtures("collections")
+def test_a_collection_of_young_objects_freezes_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(gc_tuning, "LONG_S", -1.0)
+    gc.collect(1)
+    assert gc.get_freeze_count() == 0
+
+
+def test_released_pages_are_freed() -> None:
+    pages = Pages((key, key) for key in range(3 * PAGE))
+    releaser()(pages)
+    deadline = time.monotonic() + SOON_S
+    while len(pages):
+        assert time.monotonic() < deadline
+
+
+@pytest.mark.usefixtures("cluster")
+def test_only_processes_of_ray_are_recognised_as_such() -> None:
+    """`in_actor` relies on behaviour that Ray does not document."""
+    asked: Any = ray.remote(num_cpus=0)(in_actor)
+    assert ray.get(asked.remote(), timeout=SOON_S)
+    assert not in_actor()

@@ -1,0 +1,84 @@
+"""Checkpoints of a citizen that has a disk."""
+
+from __future__ import annotations
+
+import threading
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from paxos_ray import StorageError
+from paxos_ray.citizen import persistence
+from paxos_ray.citizen.citizen import Citizen
+from paxos_ray.machines import encode_open
+from paxos_ray.wire.codec import seal
+from paxos_ray.wire.messages import WRITE, Call
+from paxos_ray.wire.reports import Identity, Inheritance
+from paxos_ray.wire.settings import Settings, TargetSize
+from tests.citizen.test_fork import no_thread
+from tests.support.soon import SOON_S, until
+
+
+@pytest.mark.usefixtures("cluster")  # a citizen asks Ray for its node
+def test_an_older_checkpoint_does_not_replace_a_newer_one(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """One is still being written in the background when the island is shut down."""
+    monkeypatch.setattr(persistence, "was_restarted", lambda: False)  # this is no actor
+    identity = Identity("founder", "republic", "republic", founder=True)
+    citizen = Citizen(identity, Settings(storage=str(tmp_path)), TargetSize(1, 1))
+    begun, go_on, write = threading.Event(), threading.Event(), persistence.seal_into
+
+    def slowly(*arguments: Any) -> None:
+        if not begun.is_set():
+            begun.set()
+            go_on.wait(SOON_S)
+        write(*arguments)
+
+    monkeypatch.setattr(persistence, "seal_into", slowly)
+    older = threading.Thread(target=citizen._checkpoint)
+    older.start()
+    assert begun.wait(SOON_S)
+    citizen.turn("coordinator", 0, seal([Call(1, WRITE, encode_open(1000))]))
+    newer = threading.Thread(target=citizen.save)
+    newer.start()
+    newer.join(0.5)
+    go_on.set()
+    older.join(SOON_S)
+    newer.join(SOON_S)
+    assert citizen._disk is not None
+    assert citizen._disk.file.head().checkpoint == citizen._chronicle.replica.applied
+
+
+@pytest.mark.usefixtures("cluster")
+def test_an_island_is_not_recovered_without_room_for_its_state(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Otherwise the survivors' files would be deleted, and the state be in memory only."""
+    monkeypatch.setattr(persistence, "was_restarted", lambda: False)
+    old = Citizen(Identity("a", "old", "old", founder=True), Settings(), TargetSize(1, 1))
+    number = old.freeze()
+    estate = Inheritance(until(lambda: old.fetch(number)), (), 1_000_000)
+    monkeypatch.setattr("shutil.disk_usage", lambda _: (1 << 40, 1 << 40, 0))
+    identity = Identity("founder", "old+1", "old+1", founder=True)
+    with pytest.raises(StorageError, match="the disk is full"):
+        Citizen(identity, Settings(storage=str(tmp_path)), TargetSize(1, 1), estate)
+    assert not list(tmp_path.glob("*.citizen*"))
+
+
+@pytest.mark.usefixtures("cluster")
+def test_a_checkpoint_without_a_thread_is_made_later(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(persistence, "was_restarted", lambda: False)
+    identity = Identity("founder", "republic", "republic", founder=True)
+    citizen = Citizen(identity, Settings(storage=str(tmp_path)), TargetSize(1, 1))
+    saved = threading.Event()
+    monkeypatch.setattr(citizen, "_try_checkpoint", saved.set)
+    monkeypatch.setattr(type(citizen._disk), "is_due", True)
+    with monkeypatch.context() as patched:
+        patched.setattr(threading.Thread, "start", no_thread)
+        citizen._save_in_time()
+    citizen._save_in_time()
+    assert saved.wait(SOON_S)

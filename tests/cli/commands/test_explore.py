@@ -1,0 +1,103 @@
+"""The output and the exit codes of `paxos-ray explore`."""
+
+from __future__ import annotations
+
+import json
+import signal
+from collections.abc import Callable
+from typing import Any
+
+import pytest
+
+from paxos_ray.cli.commands import explore as command
+from paxos_ray.cli.output import render
+from paxos_ray.core import election
+from paxos_ray.simulation import Exploration
+
+SMALL = ("explore", "--changes", 0, "--crashes", 0, "--faults", 0, "--entries", 1)
+
+
+def test_it_prints_the_number_of_states_and_transitions(program: Callable[..., Any]) -> None:
+    ran = program(*SMALL, "--elections", 0)
+    assert ran.code == 0, ran.err
+    assert ran.out.startswith("10 states, 11 transitions")
+    assert ran.out.endswith(": all states\n")
+
+
+def test_json_for_programs(program: Callable[..., Any]) -> None:
+    ran = program(*SMALL, "--elections", 0, "--json")
+    told = json.loads(ran.out)
+    assert ran.code == 0
+    assert told["complete"] is True
+    assert told["states"] == 10
+    assert told["bounds"]["entries"] == 1
+    assert told["finding"] is None
+
+
+def test_plain_explores_more_states(program: Callable[..., Any]) -> None:
+    dying = (*SMALL, "--elections", 0, "--crashes", 1, "--json")
+    reduced, plain = (json.loads(program(*dying, *more).out) for more in ((), ("--plain",)))
+    assert (reduced["reduced"], plain["reduced"]) == (True, False)
+    assert reduced["states"] < plain["states"]
+
+
+def test_the_result_does_not_depend_on_the_number_of_jobs(program: Callable[..., Any]) -> None:
+    ran = program(*SMALL, "--elections", 0, "--jobs", 3)
+    assert ran.code == 0
+    assert ran.out.startswith("10 states, 11 transitions")
+
+
+def test_a_violation_is_reported(
+    program: Callable[..., Any], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(election.Proposer, "_highest", lambda self: None)
+    ran = program(*SMALL)
+    assert ran.code == 1
+    assert ran.out.startswith("  1 a is asked to write 1")
+    assert "committed is recorded by a majority: " in ran.out
+    told = json.loads(program(*SMALL, "--json").out)
+    assert told["finding"]["name"] == "committed is recorded by a majority"
+    assert len(told["finding"]["path"]) > 3
+
+
+def test_the_limit_has_its_own_exit_code(program: Callable[..., Any]) -> None:
+    ran = program(*SMALL, "--limit", 50)
+    assert ran.code == 5
+    assert "states left" in ran.out
+
+
+@pytest.mark.parametrize(("number", "code"), [(signal.SIGINT, 130), (signal.SIGTERM, 143)])
+def test_an_interrupted_search_prints_what_it_has_counted(
+    program: Callable[..., Any], monkeypatch: pytest.MonkeyPatch, number: signal.Signals, code: int
+) -> None:
+    def interrupted(bounds: Any, limit: Any, reduced: bool, report: Any, jobs: int) -> None:
+        report(Exploration(bounds, reduced, states=1_234, frontier=56))
+        signal.raise_signal(number)
+
+    monkeypatch.setattr(command, "search", interrupted)
+    ran = program(*SMALL)
+    assert ran.code == code
+    assert "Traceback" not in ran.err
+    assert ran.out.startswith("1,234 states")
+    assert ran.out.endswith("56 states left\n")
+    told = json.loads(program(*SMALL, "--json").out)
+    assert (told["states"], told["complete"]) == (1_234, False)
+
+
+@pytest.mark.parametrize(
+    "wrong", [("--citizens", 2), ("--change", "depart"), ("--entries", -1), ("--limit", 0)]
+)
+def test_wrong_usage(program: Callable[..., Any], wrong: tuple[Any, ...]) -> None:
+    ran = program("explore", *wrong)
+    assert ran.code == 2
+    assert ran.out == ""
+    assert wrong[0].removeprefix("--").removesuffix("s") in ran.err
+
+
+def test_without_a_terminal_there_is_a_line_now_and_then(
+    program: Callable[..., Any], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(render, "MINUTE_S", 0.0)
+    ran = program(*SMALL, "--elections", 0)
+    assert ran.code == 0
+    assert "states, " in ran.err

@@ -1,0 +1,204 @@
+"""The page of `paxos-ray ui`: what it is told, and what a user does with it in a browser."""
+
+from __future__ import annotations
+
+import json
+import os
+import shutil
+import threading
+import time
+import urllib.error
+import urllib.request
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from paxos_ray import testing
+from paxos_ray.cli.commands.ui import _objects, recorded
+from paxos_ray.cli.http_server import Page
+from paxos_ray.simulation import Damaged, diagram, record_schedule, records
+
+SEED = 7
+"""In this schedule the leader is killed, and another citizen is elected."""
+
+LIMIT_S = 30.0
+SCREENSHOT = Path(__file__).resolve().parents[3] / "docs" / "replay.png"
+
+
+@pytest.fixture(scope="module")
+def run(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """The directory with the records of a run."""
+    directory = tmp_path_factory.mktemp("run") / "records"
+    assert record_schedule(SEED, directory).failure is None
+    return directory / str(SEED)
+
+
+@pytest.fixture
+def page(run: Path) -> Iterator[Page]:
+    with Page(recorded([run, run])) as page:
+        thread = threading.Thread(target=page.serve_forever)
+        thread.start()
+        yield page
+        page.shutdown()
+        thread.join()
+
+
+def ask(page: Page, path: str, **headers: str) -> Any:
+    address, _, token = page.url.partition("?")
+    request = urllib.request.Request(f"{address}{path}{'&' if '?' in path else '?'}{token}")
+    for name, value in headers.items():
+        request.add_header(name, value)
+    with urllib.request.urlopen(request, timeout=LIMIT_S) as answer:
+        return json.load(answer)
+
+
+def test_messages_arrive_after_they_were_sent(run: Path) -> None:
+    made = diagram(records(run))
+    arrived = [each for each in made.messages if each.received is not None]
+    assert len(arrived) > 200
+    assert sum(each.received < each.sent for each in arrived) < len(arrived) / 50, "clocks differ"
+    kinds = {each.kind for each in made.messages}
+    assert kinds == {"Synchronize", "Write", "Prepare", "Accept"}
+    killed, *others = made.tracks
+    assert all(other.ends > killed.ends + 1_000 for other in others)
+    led = [[state[2] for state in track.states][-1] for track in made.tracks]
+    assert led.count("leads") == 2, "the dead one, and its successor"
+
+
+def test_a_record_that_is_cut_off_is_shown_up_to_there(run: Path, tmp_path: Path) -> None:
+    whole = (run / "a.jsonl").read_bytes()
+    torn, damaged = tmp_path / "torn.jsonl", tmp_path / "damaged.jsonl"
+    torn.write_bytes(whole[:-9])
+    (track,) = diagram([torn]).tracks
+    assert track.torn and track.inputs == whole.count(b"\n") - 2
+    damaged.write_bytes(whole.replace(b"wakeup", b"wakeUp", 1))
+    with pytest.raises(Damaged):
+        diagram([damaged])
+
+
+def test_the_page_is_for_those_who_know_the_token(page: Page) -> None:
+    assert ask(page, "about")["runs"] == 2
+    with pytest.raises(urllib.error.HTTPError, match="403") as refused:
+        urllib.request.urlopen(page.url[:-1], timeout=LIMIT_S)
+    assert "with its token" in json.load(refused.value)["error"]
+
+
+def test_the_page_is_served_through_a_tunnel_but_under_no_other_name(page: Page) -> None:
+    def get(host: str) -> int:
+        request = urllib.request.Request(page.url, headers={"Host": host})
+        with urllib.request.urlopen(request, timeout=LIMIT_S) as response:
+            return int(response.status)
+
+    for host in ("localhost:9", "127.0.0.1:8080", "[::1]:8080", "localhost"):
+        assert get(host) == 200
+    for host in ("example.org", "localhost.example.org:80", "127.0.0.1.example.org", "a.localhost"):
+        with pytest.raises(urllib.error.HTTPError, match="403") as refused:
+            get(host)
+        assert "through a tunnel" in json.load(refused.value)["error"]
+
+
+def test_wrong_questions_have_an_answer(page: Page) -> None:
+    for path, code in (("nothing", 404), ("line?run=9&track=0&line=1", 400), ("run", 400)):
+        with pytest.raises(urllib.error.HTTPError, match=str(code)):
+            ask(page, path)
+    line = ask(page, "line?run=0&track=0&line=2")
+    assert line["call"] == "bootstrap"
+    assert {each["line"] for each in ask(page, "check?run=0")} == {None}
+
+
+def test_objects_have_their_size() -> None:
+    with testing.island() as island:
+        island.map("stock").put("rope", 1)
+        island.queue("jobs").put_many([1, 2])
+        island.counter("sold").set(1_234)
+        shown = _objects(island)  # type: ignore[arg-type]
+    assert shown == [["jobs", "queue", "2"], ["sold", "counter", "1,234"], ["stock", "map", "1"]]
+
+
+@pytest.fixture
+def browser(tmp_path: Path) -> Iterator[Any]:
+    """Chromium without a window."""
+    chromium, driver = shutil.which("chromium"), shutil.which("chromedriver")
+    if not (chromium and driver):
+        assert os.environ.get("PAXOS_RAY_BROWSER") != "must", "there is no chromium or chromedriver"
+        pytest.skip("needs the packages chromium and chromium-driver")
+    from selenium import webdriver
+    from selenium.common.exceptions import WebDriverException
+
+    options = webdriver.ChromeOptions()
+    options.binary_location = chromium
+    quiet = ("gpu", "quic", "background-networking", "component-update", "sync")
+    for flag in ("headless", "no-first-run", *(f"disable-{each}" for each in quiet)):
+        options.add_argument(f"--{flag}")
+    options.add_argument(f"--user-data-dir={tmp_path}")
+    options.add_argument("--window-size=1500,800")
+    if os.geteuid() == 0:
+        options.add_argument("--no-sandbox")  # it does not start as root otherwise
+    for left in (2, 1, 0):  # on a busy machine it may not start in time
+        try:
+            made = webdriver.Chrome(options, webdriver.ChromeService(driver))
+            break
+        except WebDriverException:
+            if not left:
+                raise
+    yield made
+    made.quit()
+
+
+def test_a_user_sees_how_the_leader_was_replaced(
+    run: Path, browser: Any, request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(run.parent.parent)
+    with Page(recorded([run.relative_to(Path.cwd())])) as page:
+        thread = threading.Thread(target=page.serve_forever)
+        thread.start()
+        try:
+            look_around(browser, page, request.config.getoption("--rewrite"))
+        finally:
+            page.shutdown()
+            thread.join()
+
+
+def look_around(browser: Any, page: Page, rewrite: bool) -> None:
+    def element(name: str) -> Any:
+        return browser.find_element("id", name)
+
+    def until(told: Any) -> None:
+        deadline = time.monotonic() + LIMIT_S
+        while not told():
+            assert time.monotonic() < deadline
+            time.sleep(0.05)
+
+    browser.get(page.url)
+    until(lambda: "it is the same" in element("runs").text)
+    element("search").send_keys("Prepare 9")
+    element("find").click()
+    until(lambda: "does not come" in element("picked").text)
+    element("search").clear()
+    element("search").send_keys("prepare")
+    element("find").click()
+    until(lambda: element("picked").text.startswith("Prepare at 7 by b1"))
+    until(lambda: '"call": "outbox"' in element("text").text)
+    if rewrite:
+        browser.save_screenshot(str(SCREENSHOT))
+    moment = browser.current_url
+    element("on").click()
+    until(lambda: browser.current_url != moment)
+    browser.get("about:blank")
+    browser.get(moment)  # a link to a moment
+    until(lambda: element("picked").text.startswith("Prepare at 7 by b1"))
+    found = browser.execute_script(
+        """const run = view.runs[0], message = run.messages.find((m) => m[3] === "Write" && m[7]);
+        show(message[1] - 20, 100);
+        run.draw();
+        const box = run.canvas.getBoundingClientRect();
+        return [message[5], (run.x(message[1]) + run.x(message[7])) / 2 - box.width / 2,
+                (run.y(message[0]) + run.y(message[6])) / 2 - box.height / 2];"""
+    )
+    from selenium.webdriver import ActionChains
+
+    canvas = browser.find_element("css selector", "canvas")
+    ActionChains(browser).move_to_element_with_offset(canvas, *found[1:]).click().perform()
+    until(lambda: element("picked").text == found[0])

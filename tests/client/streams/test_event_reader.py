@@ -1,0 +1,198 @@
+"""Where watches get their events when citizens, or the coordinator, are lost."""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+from collections.abc import Callable
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from paxos_ray import IslandShutDown
+from paxos_ray.client.event_loop import in_thread, shared_loop
+from paxos_ray.client.interfaces import ProcessEnded
+from paxos_ray.client.streams import event_reader as module
+from paxos_ray.client.streams.event_buffer import EventBuffer
+from paxos_ray.client.streams.event_reader import EventReader
+from paxos_ray.core import Position
+from paxos_ray.machines.replica.event_buffer import ABSENT, GONE, HELD
+from paxos_ray.procession import END
+from paxos_ray.wire.codec import seal
+from paxos_ray.wire.errors import EventsGone, ProcessForked
+from paxos_ray.wire.messages import Answer
+
+SOON_S = 30.0
+BEGAN = Position(1, 1)
+GOVERNMENT = SimpleNamespace(majority=("a",), parliament=("a",), constituents=())
+
+
+class Process:
+    """An actor whose methods answer with the result of a function, or its error."""
+
+    def __init__(self, **answers: Callable[..., Any]) -> None:
+        self.answers, self.actor = answers, self
+
+    def ask(self, method: str, arguments: tuple[Any, ...], done: Callable[..., None]) -> None:
+        async def answer() -> None:
+            try:
+                told = await in_thread(self.answers[method], *arguments), None
+            except Exception as error:  # noqa: BLE001 - it is the answer
+                told = None, error
+            done(*told)
+
+        self.task = asyncio.get_running_loop().create_task(answer())
+
+
+def dies(*_: Any) -> Any:
+    raise ProcessEnded()
+
+
+def coordinator(**answers: Callable[..., Any]) -> Process:
+    named: dict[str, Callable[..., Any]] = {
+        "progress": lambda: SimpleNamespace(government=GOVERNMENT),
+        "holders": lambda *_: ("a",),
+    }
+    return Process(**(named | answers))
+
+
+class Client:
+    """The parts of a client that `EventReader` needs. The log ends at `top`."""
+
+    closed_by: Exception | None = None
+
+    def __init__(
+        self, coordinator: Process, successor: Process | None = None, **citizens: Process
+    ) -> None:
+        self.link: Any = SimpleNamespace(
+            island="rome",
+            known=threading.Event(),
+            coordinator=coordinator,
+            citizens=lambda: tuple(citizens),
+            citizen=citizens.get,
+        )
+        self.link.known.set()
+        self.successor = successor
+        self.followed = threading.Event()
+        self.located = [OSError("away"), Answer(BEGAN, b"")]
+
+    def follow(self) -> bool:
+        self.followed.set()
+        self.link.coordinator = self.successor
+        return self.successor is not None
+
+    def locate(self, done: Any, failed: Any) -> None:
+        told = self.located.pop(0)
+        shared_loop().call_soon(done if isinstance(told, Answer) else failed, told)
+
+
+class Citizen(Process):
+    """Delivers an event once `news` is set."""
+
+    def __init__(self) -> None:
+        super().__init__(watch=self._watch)
+        self.news = threading.Event()
+
+    def _watch(self, who: str, wants: bytes, wait_s: float) -> bytes:
+        if not self.news.wait(0.01):
+            return seal([(HELD, (), BEGAN, BEGAN)])
+        event = (Position(1, 2), 0, None, "granted")
+        return seal([(HELD, (event,), Position(1, 2), BEGAN)])
+
+
+@pytest.fixture(autouse=True)
+def alone(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(module, "_STILL_S", 0.0)
+
+
+def watched(client: Client, since: Position | None = BEGAN) -> tuple[EventBuffer, threading.Event]:
+    """Return a buffer that an `EventReader` fills, and an event that is set when it changes."""
+    follower = EventReader(client)
+    post, rung = EventBuffer("lock", None, since, 1_000), threading.Event()
+    post.calls._calls.append(rung.set)
+    follower.add(post)
+    return post, rung
+
+
+@pytest.mark.parametrize("asked", ["progress", "holders"])
+def test_a_watch_continues_after_the_island_was_recovered(asked: str) -> None:
+    citizen = Citizen()
+    client = Client(coordinator(**{asked: dies}), coordinator(), a=citizen)
+    post, rung = watched(client)
+    assert client.followed.wait(SOON_S)
+    citizen.news.set()
+    assert rung.wait(SOON_S)
+    change = post.take()
+    assert change is not END
+    assert change.event == "granted"  # type: ignore[union-attr]
+    post.close()
+
+
+@pytest.mark.parametrize("asked", ["progress", "holders"])
+def test_a_watch_ends_when_the_island_was_shut_down(asked: str) -> None:
+    client = Client(coordinator(**{asked: dies}), a=Citizen())
+    post, rung = watched(client)
+    assert rung.wait(SOON_S)
+    if asked == "holders":  # a citizen has answered before
+        assert post.take() is END
+    else:
+        with pytest.raises(IslandShutDown):
+            post.take()
+    assert client.followed.is_set()
+
+
+def trimmed(*_: Any) -> bytes:
+    """The answer of a citizen that has trimmed the next events."""
+    return seal([(GONE, (), Position(1, 9), Position(1, 5))])
+
+
+def absent(*_: Any) -> bytes:
+    return seal([(ABSENT, (), BEGAN, BEGAN)])
+
+
+@pytest.mark.parametrize("answer", [trimmed, absent, dies])
+def test_another_citizen_may_have_the_events(answer: Callable[..., Any]) -> None:
+    """The coordinator knows only the first one."""
+    citizen = Citizen()
+    citizen.news.set()
+    client = Client(coordinator(), a=Process(watch=answer), b=citizen)
+    if answer is not trimmed:
+        client.link.coordinator = coordinator(progress=lambda: 1 / 0)
+    post, rung = watched(client)
+    assert rung.wait(SOON_S)
+    change = post.take()
+    assert change.event == "granted"  # type: ignore[union-attr]
+    post.close()
+
+
+def test_events_that_all_citizens_have_trimmed_are_gone() -> None:
+    post, rung = watched(Client(coordinator(), a=Process(watch=trimmed), b=Process(watch=trimmed)))
+    assert rung.wait(SOON_S)
+    with pytest.raises(EventsGone, match="1/5"):
+        post.take()
+
+
+def test_a_watch_without_a_position_begins_at_the_end_of_the_log() -> None:
+    citizen = Citizen()
+    client = Client(coordinator(), a=citizen)
+    client.link.known.clear()
+    post, rung = watched(client, None)
+    assert not rung.wait(0.05)
+    client.link.known.set()
+    assert rung.wait(SOON_S)
+    assert post.position == BEGAN
+    rung.clear()
+    citizen.news.set()
+    assert rung.wait(SOON_S)
+    post.close()
+
+
+def test_the_watches_of_a_closed_client_end() -> None:
+    client = Client(coordinator(), a=Citizen())
+    post, rung = watched(client)
+    client.closed_by = ProcessForked("no Ray here")
+    assert rung.wait(SOON_S)
+    for each in (post, watched(client)[0]):
+        with pytest.raises(ProcessForked):
+            each.take()

@@ -1,0 +1,128 @@
+"""Which citizen a log stream reads from after another one has trimmed the next entries."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from typing import Any
+
+import pytest
+import ray
+from ray.exceptions import RpcError
+
+from paxos_ray import EntryGone, Position, RayNotInitialised
+from paxos_ray.client import citizen_directory
+from paxos_ray.client.streams.log_reader import LogReader
+from paxos_ray.machines.replica.event_buffer import GONE, HELD
+from paxos_ray.transport import citizens
+from paxos_ray.transport.link import RayLink
+from paxos_ray.wire.codec import seal
+from paxos_ray.wire.messages import Record
+from paxos_ray.wire.settings import CITIZEN, COORDINATOR, namespace
+from paxos_ray.wire.signing import OPEN
+from tests.client.streams.test_event_reader import Process
+
+
+def at(entry: int) -> Position:
+    return Position(1, entry)
+
+
+class World:
+    """An island whose citizens hold some entries: `a=(4, 6)` means that the citizen `a` has the
+    entries 4 to 6. The coordinator knows all citizens."""
+
+    def __init__(self, **held: tuple[int, int]) -> None:
+        self.held = held
+        self.away = False  # Ray's control service
+        self.asked: list[str] = []
+        self.coordinator: Any = Process(holders=lambda *_: tuple(held))
+        self.coordinator.credentials, self.coordinator._actor_id = OPEN, b"rome's"
+        self.reader = LogReader(RayLink("rome", self.coordinator), at(1))
+
+    def read(self) -> tuple[Record, ...]:
+        return asyncio.run(self.reader.read())
+
+    def list_named_actors(self, all_namespaces: bool) -> list[dict[str, str]]:
+        if self.away:
+            raise RpcError("away")
+        return [{"name": CITIZEN + id, "namespace": namespace("rome")} for id in self.held]
+
+    def get_actor(self, name: str, namespace: str) -> Any:
+        if name == COORDINATOR:
+            return self.coordinator
+        id = name.removeprefix(CITIZEN)
+        citizen: Any = Process(extract=lambda *asked: self._extract(id, *asked))
+        citizen._actor_id = id.encode()
+        return citizen
+
+    def _extract(self, id: str, since: Position, entries: int, size: int) -> bytes:
+        self.asked.append(id)
+        first, last = self.held[id]
+        earliest, top = at(first - 1), at(last)
+        if since < earliest:
+            return seal((GONE, (), earliest, top))
+        records = tuple(Record(at(n), 0, b"", 1, b"") for n in range(since.entry + 1, last + 1))
+        return seal((HELD, records, earliest, top))
+
+
+@pytest.fixture
+def connect(monkeypatch: pytest.MonkeyPatch) -> Callable[[World], World]:
+    def connect(world: World) -> World:
+        monkeypatch.setattr(ray, "is_initialized", lambda: True)
+        monkeypatch.setattr(ray, "get_actor", world.get_actor)
+        monkeypatch.setattr(ray.util, "list_named_actors", world.list_named_actors)
+        monkeypatch.setattr(citizens, "Citizen", lambda actor, _: actor)
+        monkeypatch.setattr(citizen_directory, "_PAUSE_MOST_S", 0.0)
+        return world
+
+    return connect
+
+
+def test_entries_that_one_citizen_has_trimmed_are_read_from_another(
+    connect: Callable[[World], World],
+) -> None:
+    world = connect(World(a=(4, 6), b=(2, 6)))
+    world.reader._citizen = "a"
+    assert world.read() == ()
+    assert world.reader.search.on
+    assert [record.position for record in world.read()] == [at(n) for n in range(2, 7)]
+    assert world.asked == ["a", "b"]
+    assert not world.reader.search.on
+
+
+def test_entries_that_all_citizens_have_trimmed_are_gone(connect: Callable[[World], World]) -> None:
+    world = connect(World(a=(5, 6), b=(4, 6)))
+    world.reader._citizen = "a"
+    assert world.read() == ()
+    with pytest.raises(EntryGone) as gone:
+        world.read()
+    assert (gone.value.wanted, gone.value.earliest) == (at(1), at(3))
+
+
+def test_the_search_continues_while_ray_cannot_name_the_other_citizens(
+    connect: Callable[[World], World], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    world = connect(World(a=(4, 6)))
+    world.reader._citizen, world.away = "a", True
+    assert world.read() == ()
+    world.held["b"] = (2, 6)
+    while not (records := world.read()):
+        assert len(world.asked) < 100
+    assert [record.position for record in records] == [at(n) for n in range(2, 7)]
+    world.reader.position = at(1)
+    del world.held["b"]
+    world.reader._citizen = "a"
+    assert world.read() == ()
+    monkeypatch.setattr(citizen_directory, "PATIENCE_S", 0.0)
+    with pytest.raises(EntryGone):
+        world.read()
+
+
+def test_without_ray_no_citizen_is_searched_for(
+    connect: Callable[[World], World], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    world = connect(World(a=(2, 6)))
+    world.reader._citizen = "a"
+    monkeypatch.setattr(ray, "is_initialized", lambda: False)
+    with pytest.raises(RayNotInitialised):
+        world.read()

@@ -1,0 +1,47 @@
+"""Which copy wins an audit, and which citizen is replaced."""
+
+from __future__ import annotations
+
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from paxos_ray.coordinator.maintenance.state_audit import compare, next_to_replace
+from paxos_ray.core.position import Position
+
+GOVERNMENT: Any = SimpleNamespace(leader="a", parliament=("a", "b", "c"))
+
+
+@pytest.mark.parametrize(
+    ("digests", "leader", "losers", "decided"),
+    [
+        ("xxy", "a", "c", True),
+        ("yxx", "a", "a", True),
+        ("xyz", "b", "ac", True),
+        ("xyyzz", "a", "bcde", True),
+        ("xyz", "silent", "abc", False),
+    ],
+)
+def test_the_majority_wins_or_else_the_leader(
+    digests: str, leader: str, losers: str, decided: bool
+) -> None:
+    by_citizen = {id: {"": "same", "orders": d} for id, d in zip("abcde", digests, strict=False)}
+    (found,) = compare(Position(1, 2), by_citizen, leader)
+    assert (found.object, found.citizens, found.decided) == ("orders", tuple(losers), decided)
+
+
+@pytest.mark.parametrize(
+    ("diverged", "answering", "replaced"),
+    [
+        ("bc", "abc", "b"),
+        ("ac", "abc", "c"),
+        ("a", "abc", "a"),
+        ("b", "ab", None),
+        ("bd", "abd", "d"),
+    ],
+)
+def test_a_majority_remains_and_the_leader_comes_last(
+    diverged: str, answering: str, replaced: str | None
+) -> None:
+    assert next_to_replace(set(diverged), set(answering), GOVERNMENT) == replaced

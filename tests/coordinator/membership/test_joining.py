@@ -1,0 +1,212 @@
+"""How failures and delays of new citizens are handled, without Ray."""
+
+from __future__ import annotations
+
+import asyncio
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+from ray.exceptions import RayError
+
+from paxos_ray.coordinator.membership import joining as arrivals
+from paxos_ray.coordinator.membership.joining import Joining
+from paxos_ray.coordinator.relaying.members import Member
+from paxos_ray.coordinator.relaying.router import Engine
+from paxos_ray.transport.rpc import pack_answer
+from paxos_ray.wire.reports import Identity, InstallProgress, Introduction
+from paxos_ray.wire.settings import Settings, TargetSize
+from paxos_ray.wire.signing import OPEN
+from tests.coordinator.membership.test_membership import AWAY, Deadly
+from tests.coordinator.relaying.test_router import Silent
+from tests.core.harness import government
+
+INTRODUCTION = Introduction(
+    Identity("b", "rome", "b's", False), 1, "here", 0, False, Settings(), TargetSize(1, 3)
+)
+
+
+@pytest.fixture(autouse=True)
+def ray(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The actors are fakes, so they do not need Ray."""
+    monkeypatch.setattr("ray.is_initialized", lambda: True)
+
+
+def of(engine: Engine) -> Joining:
+    """Return a `Joining` for an island on one node."""
+    sites: Any = SimpleNamespace(nodes=["here"], choose=lambda occupied: None)
+    return Joining(engine, lambda: TargetSize(1, 3), sites)
+
+
+def test_a_founder_that_cannot_be_launched_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def run() -> None:
+        engine = Engine("island", Settings())
+        newcomers = of(engine)
+        looked_for: list[str] = []
+        engine.discovery.look_for = looked_for.append  # type: ignore[method-assign]
+
+        def launch(*_: object) -> None:
+            raise AWAY
+
+        monkeypatch.setattr(arrivals, "launch", launch)
+        newcomers.found()
+        async with asyncio.timeout(60):
+            while newcomers.coming:  # noqa: ASYNC110
+                await asyncio.sleep(0.001)
+        assert "founder could not be launched: " in newcomers.troubles[0]
+        assert looked_for == ["founder"], "Ray may have taken it"
+        engine.close()
+
+    asyncio.run(run())
+
+
+def test_founding_an_island_twice_launches_one_founder(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def run() -> None:
+        engine = Engine("island", Settings())
+        newcomers = of(engine)
+        launched: list[str] = []
+
+        def launch(_: object, who: Any, *__: object) -> Member:
+            launched.append(who.id)
+            handle = Silent()
+            handle.introduce = SimpleNamespace(remote=introduce)  # type: ignore[attr-defined]
+            return Member(who.id, handle)
+
+        async def introduce(*_: object) -> bytes:
+            return pack_answer(OPEN, "introduce", INTRODUCTION)
+
+        monkeypatch.setattr(arrivals, "launch", launch)
+        given: list[str] = []
+        engine.schedule = lambda member, *_: given.append(member.id)  # type: ignore
+        newcomers.found()
+        newcomers.found()
+        async with asyncio.timeout(60):
+            while newcomers.coming:  # noqa: ASYNC110
+                await asyncio.sleep(0.001)
+        assert launched == list(engine.members) == ["founder"]
+        assert given == ["founder"], "a turn"
+        engine.close()
+
+    asyncio.run(run())
+
+
+def test_a_citizen_that_cannot_be_started_is_killed(monkeypatch: pytest.MonkeyPatch) -> None:
+    ray = Deadly(monkeypatch)
+
+    async def run() -> None:
+        engine = Engine("island", Settings())
+        newcomers = of(engine)
+        handle = Silent()
+        handle.introduce = SimpleNamespace(remote=introduce)  # type: ignore[attr-defined]
+        assert await newcomers._await_launch(Member("b", handle)) is None
+        assert newcomers.troubles[0].startswith("b could not be started: RayError; ")
+        assert ray.tried == 1
+        engine.close()
+
+    async def introduce(*_: object) -> None:
+        raise RayError
+
+    asyncio.run(run())
+
+
+def test_a_new_citizen_that_dies_is_no_longer_waited_for(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(arrivals, "_LOOK_S", 1e6)
+
+    async def run() -> None:
+        engine = Engine("island", Settings())
+        newcomers = of(engine)
+        handle = Silent()
+        handle.introduce = SimpleNamespace(remote=introduce)  # type: ignore[attr-defined]
+        member = Member("b", handle)
+        asked = asyncio.Event()
+
+        async def ask(*_: object) -> None:
+            asked.set()
+            await asyncio.Event().wait()
+
+        engine.ask = ask  # type: ignore[method-assign]
+        newcomers.welcome(member)
+        async with asyncio.timeout(60):
+            await asked.wait()
+            assert newcomers.coming == {"b": "waits to be added to the government"}
+            engine.death_notices.died(member)
+            while newcomers.coming:  # noqa: ASYNC110
+                await asyncio.sleep(0.001)
+        engine.close()
+
+    async def introduce(*_: object) -> bytes:
+        identity = Identity("b", "rome", "b's cookie", founder=False)
+        said = Introduction(identity, 1, "here", 0, False, Settings(), TargetSize(1, 3))
+        return pack_answer(OPEN, "introduce", said)
+
+    asyncio.run(run())
+
+
+def test_a_new_citizen_is_waited_for_while_it_may_still_install_the_snapshot(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """It reports its progress. A citizen that cannot install the snapshot is replaced, and the
+    reason is shown to users."""
+    monkeypatch.setattr(arrivals, "_LOOK_S", 0.0)
+    ray = Deadly(monkeypatch)
+    stages = [
+        InstallProgress("", 0, ""),
+        InstallProgress("installs the state: 40%", 1, "OSError"),
+        InstallProgress("", 5, "OSError"),
+    ]
+    seen: list[str] = []
+
+    async def loading(*_: object) -> bytes:
+        seen.append(newcomers.coming["b"])
+        stage = stages.pop(0) if len(stages) > 1 else stages[0]
+        return pack_answer(OPEN, "loading", stage)
+
+    async def run() -> None:
+        nonlocal newcomers
+        engine = Engine("island", Settings())
+        newcomers = of(engine)
+        engine.government = government("a", constituents="b", acclimated="a")
+        handle = Silent()
+        handle.loading = SimpleNamespace(remote=loading)  # type: ignore[attr-defined]
+        identity = Identity("b", "rome", "b's cookie", founder=False)
+        said = Introduction(
+            identity, 1, "here", 2, True, Settings(), TargetSize(1, 2), in_pieces=True
+        )
+        engine.members["b"] = member = Member("b", handle, introduction=said)
+        member.copied = 7_000_000
+        newcomers.see_load(member)
+        async with asyncio.timeout(60):
+            while newcomers.coming:  # noqa: ASYNC110
+                await asyncio.sleep(0.001)
+        waits = "waits for a snapshot of the state: 7 MB"
+        assert seen == ["installs the state", waits, "installs the state: 40%"]
+        assert newcomers.troubles == ["b could not install the state: OSError"]
+        assert ray.tried == 1
+        assert "b" not in engine.members
+        engine.close()
+
+    newcomers: Any = None
+    asyncio.run(run())
+
+
+def test_a_slow_launch_is_reported_and_waited_for(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(arrivals, "LAUNCH_LIMIT_S", 0.01)
+    monkeypatch.setattr(arrivals, "LAUNCH_LIMITS", 10**6)
+
+    async def run() -> None:
+        engine = Engine("island", Settings())
+        newcomers = of(engine)
+
+        async def introduce(*_: object) -> bytes:
+            while not newcomers.troubles:  # noqa: ASYNC110
+                await asyncio.sleep(0.001)
+            return pack_answer(OPEN, "introduce", INTRODUCTION)
+
+        handle = Silent()
+        handle.introduce = SimpleNamespace(remote=introduce)  # type: ignore[attr-defined]
+        said: object = await newcomers._await_launch(Member("b", handle))
+        assert said == INTRODUCTION
+        assert newcomers.troubles[0].startswith("b has not been started for 0.01 s; ")
+        engine.close()
+
+    asyncio.run(run())

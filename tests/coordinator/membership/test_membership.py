@@ -1,0 +1,239 @@
+"""Launching, replacing and removing citizens, without Ray."""
+
+from __future__ import annotations
+
+import asyncio
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+from ray.exceptions import ActorDiedError, RaySystemError
+
+from paxos_ray.coordinator.membership import joining as newcomers
+from paxos_ray.coordinator.membership import membership as populations
+from paxos_ray.coordinator.membership.membership import Membership
+from paxos_ray.coordinator.relaying import members
+from paxos_ray.coordinator.relaying.members import Member
+from paxos_ray.coordinator.relaying.router import Engine
+from paxos_ray.wire.settings import Settings, TargetSize
+from tests.coordinator.relaying.test_router import Silent
+from tests.core.harness import government
+
+
+@pytest.fixture(autouse=True)
+def sites(monkeypatch: pytest.MonkeyPatch) -> None:
+    """An island on one node."""
+    here = SimpleNamespace(
+        nodes=["here"], choose=lambda occupied: None, move=lambda homes: None, died=print
+    )
+    monkeypatch.setattr(populations, "Nodes", lambda *_: here)
+    monkeypatch.setattr("ray.is_initialized", lambda: True)  # the actors are fakes
+
+
+def of(engine: Engine, target: TargetSize) -> Membership:
+    return Membership(engine, target)
+
+
+def test_a_citizen_is_not_called_while_it_is_being_launched() -> None:
+    async def run() -> None:
+        engine = Engine("island", Settings(ping_ms=10, timeout_ms=40))
+        population = of(engine, TargetSize(1, 3))
+        starting, found = Silent(), Silent()
+        engine.members.update(a=Member("a", starting), b=Member("b", found))
+        population.joining.coming["a"] = "is being launched"
+        await population._look()
+        await population.want(TargetSize(2, 5))
+        assert found.calls > 0, "nobody knows who that is"
+        assert starting.calls == 0
+        assert engine.members["a"].able, "and it does not hang"
+        engine.close()
+
+    asyncio.run(run())
+
+
+@pytest.mark.parametrize(
+    ("leaving", "gone"), [((), ["e", "d"]), (("a", "b"), ["a", "b"]), (("c", "z"), ["c", "e"])]
+)
+def test_who_leaves(leaving: tuple[str, ...], gone: list[str]) -> None:
+    async def run() -> None:
+        engine = Engine("island", Settings())
+        population = of(engine, TargetSize(2, 3, leaving=leaving))
+        engine.government = government("ab", "c", "de", number=9, acclimated="abcde")
+        for id in "abcde":
+            engine.members[id] = member = Member(id, Silent())
+            introduction: Any = SimpleNamespace(node="here", target=population.target)
+            member.introduction = introduction
+        left: list[str] = []
+        population._leave = lambda id, why: left.append(id)  # type: ignore[method-assign]
+        await population._look()
+        assert left == gone
+        engine.close()
+
+    asyncio.run(run())
+
+
+class Deadly:
+    """A fake of `ray.kill`, which raises the errors `fails` before it succeeds."""
+
+    def __init__(self, monkeypatch: pytest.MonkeyPatch, *fails: Exception) -> None:
+        self.tried = 0
+        self._fails = list(fails)
+        monkeypatch.setattr("ray.kill", self._kill)
+        monkeypatch.setattr(members, "_AGAIN_S", 0.001)
+        monkeypatch.setattr(members, "_GONE_S", 0.001)
+
+    def _kill(self, _: object) -> None:
+        self.tried += 1
+        if self._fails:
+            raise self._fails.pop(0)
+
+
+AWAY = RaySystemError("the control service is away")
+
+
+@pytest.mark.parametrize(
+    ("fails", "tried"),
+    [((), 1), ((AWAY, AWAY), 3), ((ActorDiedError(),), 1), ((ValueError("no actor"),), 1)],
+)
+def test_a_removed_citizen_is_not_forgotten_until_it_is_killed(
+    fails: tuple[Exception, ...], tried: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    ray = Deadly(monkeypatch, *fails)
+
+    async def run() -> None:
+        engine = Engine("island", Settings())
+        population = of(engine, TargetSize(2, 1))
+        engine.government = government("a", "", "", number=9, acclimated="a")
+        engine.members["b"] = member = Member("b", Silent())
+        introduction: Any = SimpleNamespace(number=8, arrived=True, settings=Settings())
+        member.introduction = introduction
+
+        async def ask(*_: object) -> None:
+            pass
+
+        engine.ask = ask  # type: ignore[method-assign]
+        async with asyncio.timeout(60):
+            while "b" in engine.members:
+                population._sort_out(engine.government)
+                await asyncio.sleep(0.001)
+        assert ray.tried == tried
+        engine.close()
+
+    asyncio.run(run())
+
+
+def test_citizens_from_before_a_recovery_are_killed_even_if_that_fails_at_first(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    ray = Deadly(monkeypatch, AWAY)
+
+    async def run() -> None:
+        engine = Engine("island", Settings(), "rome+1-x")
+        population = of(engine, TargetSize(2, 1))
+        engine.government = government("a", "", "", number=9, acclimated="a")
+        engine.members["a"] = leader = Member("a", Silent())
+        introduction: Any = SimpleNamespace(node="here", target=population.target)
+        leader.introduction = introduction
+        for id, republic in (("b", "rome"), ("c", "athens")):
+            engine.foreign[id] = Member(id, Silent()), republic
+        async with asyncio.timeout(60):
+            while ray.tried < 2:
+                await population._look()
+                await asyncio.sleep(0.001)
+        assert not engine.foreign
+        engine.close()
+
+    asyncio.run(run())
+
+
+def test_citizens_to_renew_are_forgotten_once_they_are_gone() -> None:
+    async def run() -> None:
+        engine = Engine("island", Settings())
+        population = of(engine, TargetSize(1, 3))
+        engine.government = government("ab", "c", "", number=9, acclimated="abc")
+        population.renew("abc")
+        assert population._left_to_renew() == [*"cba"]
+        engine.government = government("bd", "e", "", number=12, acclimated="bde")
+        population.renew("abc")
+        assert list(population._renewed) == population._left_to_renew() == ["b"]
+        engine.close()
+
+    asyncio.run(run())
+
+
+def test_only_a_few_citizens_are_launched_at_a_time(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def run() -> None:
+        engine = Engine("island", Settings())
+        population = of(engine, TargetSize(2, 50))
+        engine.government = government("a", "", "", number=9, acclimated="a")
+        engine.members["a"] = member = Member("a", Silent())
+        introduction: Any = SimpleNamespace(node="here", target=population.target)
+        member.introduction = introduction
+        monkeypatch.setattr(newcomers, "launch", lambda _, who, *__: Member(who.id, Silent()))
+        for _ in range(3):
+            await population._look()
+            assert len(population.joining.coming) == populations._STARTS
+        first = next(iter(population.joining.coming))
+        population.joining.coming[first] = "installs the state"
+        await population._look()
+        assert len(population.joining.coming) == populations._STARTS + 1
+        engine.close()
+
+    asyncio.run(run())
+
+
+def test_when_a_majority_is_back_the_other_citizens_get_more_time_to_return() -> None:
+    """Otherwise the first citizen that returns would cause the replacement of the second, which
+    returns a moment later."""
+
+    async def run() -> None:
+        engine = Engine("island", Settings(timeout_ms=20_000))
+        population = of(engine, TargetSize(2, 3))
+        engine.government = government("ab", "c", "", number=9, acclimated="abc")
+        for id in "abc":
+            engine.members[id] = member = Member(id, Silent())
+            introduction: Any = SimpleNamespace(node="here", target=population.target)
+            member.introduction = introduction
+        launched: list[int] = []
+        population._granted = lambda missing: launched.append(missing) or 0  # type: ignore
+        long_ago = asyncio.get_running_loop().time() - 100
+        engine.members["b"].hung_at = engine.members["c"].hung_at = long_ago
+        await population._look()
+        assert launched == [], "nobody could be written in"
+        engine.members["b"].hung_at = None
+        await population._look()
+        assert launched == []
+        population._lacked_at -= 41
+        await population._look()
+        population.joining.quiet_until = 0
+        await population._look()
+        assert launched == [1]
+        engine.close()
+
+    asyncio.run(run())
+
+
+def test_a_new_coordinator_knows_the_nodes_before_it_launches_a_citizen() -> None:
+    """Otherwise Ray would start it beside another one, and it would have to move."""
+
+    async def run() -> None:
+        engine = Engine("island", Settings())
+        population = of(engine, TargetSize(2, 3))
+        sites: Any = population.sites
+        sites.nodes = []
+
+        async def refresh() -> None:
+            sites.nodes = ["there"]
+
+        async def launch(node: str | None) -> bool:
+            launched.append(node)
+            return True
+
+        launched: list[str | None] = []
+        sites.refresh, sites.choose = refresh, lambda occupied: sites.nodes[0]
+        population.joining.launch = launch  # type: ignore[method-assign]
+        await population._launch(1)
+        assert launched == ["there"]
+        engine.close()
+
+    asyncio.run(run())

@@ -1,0 +1,112 @@
+"""When a relay opens a line to a citizen, and what it does when the line is closed."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Coroutine
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from paxos_ray.coordinator.relaying import lines
+from paxos_ray.coordinator.relaying.members import Member
+from paxos_ray.coordinator.relaying.router import Engine
+from paxos_ray.lines.server import LineServer
+from paxos_ray.wire.reports import Introduction
+from tests.coordinator.membership.test_joining import INTRODUCTION
+from tests.coordinator.relaying.test_router import Silent
+
+SOON_S = 30.0
+
+
+class Scene:
+    """A citizen that accepts lines, and the notices of the relay about it."""
+
+    def __init__(self) -> None:
+        self.citizen = LineServer({"turn": lambda argument, answer: answer(argument, None)})
+        self.member = Member("b", Silent())
+        self.suspected: list[str] = []
+        self.tasks: list[asyncio.Task[Any]] = []
+        self._engine: Any = SimpleNamespace(
+            spawn=lambda work: self.tasks.append(asyncio.ensure_future(work)),
+            death_notices=SimpleNamespace(suspect=self._suspect),
+        )
+
+    def introduce(self, member: Member, introduction: Introduction) -> None:
+        Engine.introduced(self._engine, member, introduction)
+
+    def _suspect(self, member: Member, probe: asyncio.Future[Any]) -> None:
+        self.suspected.append(member.id)
+        probe.cancel()
+
+    async def begin(self) -> None:
+        address = await self.citizen.listen("127.0.0.1")
+        self.introduce(self.member, INTRODUCTION._replace(line=address))
+        await self.until(lambda: self.member.citizen.line is not None)
+
+    async def until(self, told: Callable[[], bool]) -> None:
+        async with asyncio.timeout(SOON_S):
+            while not told():  # noqa: ASYNC110 - there is no event for this
+                await asyncio.sleep(0.001)
+
+
+@pytest.fixture(autouse=True)
+def soon(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(lines, "AGAIN_S", 0.01)
+
+
+def run(story: Callable[[Scene], Coroutine[Any, Any, None]]) -> None:
+    async def whole() -> None:
+        scene = Scene()
+        await scene.begin()
+        await story(scene)
+        scene.member.stopped = True
+        scene.citizen.close()
+        async with asyncio.timeout(SOON_S):
+            await asyncio.gather(*scene.tasks)
+
+    asyncio.run(whole())
+
+
+def test_there_is_one_line_however_often_a_citizen_introduces_itself() -> None:
+    async def story(scene: Scene) -> None:
+        line = scene.member.citizen.line
+        assert scene.member.introduction is not None
+        scene.introduce(scene.member, scene.member.introduction)
+        await asyncio.sleep(0.05)
+        assert scene.member.citizen.line is line
+        assert len(scene.tasks) == 1
+
+    run(story)
+
+
+def test_a_line_that_was_cut_is_opened_again_and_nobody_is_suspected() -> None:
+    async def story(scene: Scene) -> None:
+        line = scene.member.citizen.line
+        for each in list(scene.citizen.lines):
+            each.close()
+        await scene.until(lambda: scene.member.citizen.line not in (line, None))
+        assert scene.suspected == []
+
+    run(story)
+
+
+def test_a_citizen_whose_port_refuses_another_line_is_suspected() -> None:
+    async def story(scene: Scene) -> None:
+        scene.citizen.close()
+        await scene.until(lambda: bool(scene.suspected))
+        assert scene.member.citizen.line is None, "its calls go by Ray"
+        assert scene.suspected == ["b"]
+
+    run(story)
+
+
+def test_a_citizen_of_a_release_without_lines_is_called_by_ray() -> None:
+    async def story(scene: Scene) -> None:
+        other = Member("c", Silent())
+        scene.introduce(other, INTRODUCTION)
+        assert other.introduction == INTRODUCTION
+        assert len(scene.tasks) == 1
+
+    run(story)

@@ -1,0 +1,50 @@
+"""How a relay looks for unknown citizens, and what it does if Ray fails to find them."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Any
+
+import pytest
+
+from paxos_ray.coordinator.relaying import discovery as strangers
+from paxos_ray.coordinator.relaying.discovery import Discovery
+from paxos_ray.wire.signing import OPEN
+
+
+def test_a_citizen_does_not_stay_unknown_after_a_failed_search(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """Otherwise the relay would leave pulses to other relays from then on."""
+
+    def look_up(*_: object) -> Any:
+        raise KeyError("surprise")
+
+    monkeypatch.setattr(strangers, "look_up", look_up)
+
+    async def run() -> None:
+        known = Discovery("island", OPEN, print, print)
+        known.look_for("d")
+        assert known.among("d")
+        with pytest.raises(KeyError):
+            await known._asked["d"]
+        assert not known.among("d")
+
+    asyncio.run(run())
+
+
+def test_only_the_last_searches_without_a_result_are_remembered(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(strangers, "look_up", lambda *_: None)
+    monkeypatch.setattr(strangers, "KEPT", 2)
+    monkeypatch.setattr(strangers, "AGAIN_S", 0.0)
+
+    async def run() -> None:
+        known = Discovery("island", OPEN, print, print)
+        for id in "abac":
+            known.look_for(id)
+            assert await known._asked[id] is None
+        assert list(known._nobody) == ["a", "c"]
+
+    asyncio.run(run())

@@ -1,0 +1,361 @@
+"""Which citizens the failure detector suspects, depending on how their processes answer."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import AsyncIterator, Callable, Coroutine
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+from ray.exceptions import ActorDiedError, ActorUnavailableError
+
+from paxos_ray.coordinator.relaying import failure_detector as suspicion
+from paxos_ray.coordinator.relaying.failure_detector import FailureDetector
+from paxos_ray.coordinator.relaying.members import LOST, Expected, Member
+
+SOON_S = 60.0
+
+
+class Remote:
+    """A method of a process that answers probes, does not answer, or is dead: see `answer`."""
+
+    def __init__(self, answer: str) -> None:
+        self.answer = answer
+        self.asked = 0
+
+    def remote(self, *_: object) -> asyncio.Future[None]:
+        self.asked += 1
+        future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        if self.answer == "there":
+            future.set_result(None)
+        elif self.answer == "at work":
+            future.set_result(2_000)
+        elif self.answer == "dead":
+            future.set_exception(ActorDiedError())
+        elif self.answer == "away":
+            future.set_exception(ActorUnavailableError("no way there", None))
+        return future
+
+
+class Process:
+    def __init__(self, id: str, answer: str) -> None:
+        self.probe = Remote(answer)
+        self.turn = self.receive = self.settle = self.sent = self.unreachable = self.probe
+        self._actor_id = self
+        self.id = id
+
+    def hex(self) -> str:
+        return self.id
+
+
+@pytest.fixture(autouse=True)
+def soon(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(suspicion, "QUIET_S", 0.02)
+    monkeypatch.setattr(suspicion, "PROBE_LIMIT_S", 0.05)
+    monkeypatch.setattr(suspicion, "LOOK_S", 0.01)
+    monkeypatch.setattr(suspicion, "LATE_S", SOON_S)  # other tests may have the CPU
+
+
+class Scene:
+    """One citizen for each of `answers`. The first one has an unanswered call."""
+
+    def __init__(self, *answers: str) -> None:
+        self.members: dict[str, Member] = {}
+        for number, answer in enumerate(answers):
+            member = Member(f"c{number}", Process(f"c{number}", answer))
+            member.introduction = SimpleNamespace(door=None)  # type: ignore[assignment]
+            self.members[member.id] = member
+        self.first = self.members["c0"]
+        self.suspected: list[str] = []
+        self.held: list[tuple[str, int]] = []
+        self.watch = FailureDetector(self.members, self.suspect, self.is_held)
+
+    def is_held(self, member: Member, past_ms: int) -> None:
+        self.held.append((member.id, past_ms))
+
+    def suspect(self, member: Member, probe: Any) -> None:
+        self.suspected.append(member.id)
+        member.hung_at = 1.0
+
+    def probed(self, id: str = "c0") -> int:
+        return int(self.members[id].handle.probe.asked)
+
+    async def play(self, until: Callable[[], bool]) -> None:
+        """Run the failure detector until `until()` is true. Meanwhile a call to the first citizen
+        is unanswered."""
+        looking = asyncio.create_task(self.watch.keep())
+        call = expected(self.first)
+        async with asyncio.timeout(SOON_S):
+            while not until():  # noqa: ASYNC110 - there is no event for this
+                await asyncio.sleep(0.005)
+        call.drop()
+        self.watch.close()
+        await looking
+
+
+def expected(member: Member, done: Callable[[Any], None] = lambda _: None) -> Expected:
+    """A call to this citizen that is not answered."""
+    now = asyncio.get_running_loop().time()
+    return Expected(member, done, None, now, SOON_S, owed=False)  # type: ignore
+
+
+def run(story: Callable[[], Coroutine[Any, Any, None]]) -> None:
+    asyncio.run(story())
+
+
+def test_a_silent_citizen_is_suspected_if_another_one_answers() -> None:
+    async def story() -> None:
+        scene = Scene("silent", "there", "silent")
+        await scene.play(lambda: bool(scene.suspected))
+        assert scene.suspected == ["c0"], "nobody waits for c2"
+
+    run(story)
+
+
+def test_a_call_may_end_before_its_citizen_is_probed() -> None:
+    async def story() -> None:
+        scene = Scene("at work", "there")
+        await scene.watch._ask(scene.first)
+        assert scene.held == [("c0", 0)]
+
+    run(story)
+
+
+def test_an_unreachable_citizen_is_suspected_if_another_one_is_reachable() -> None:
+    async def story() -> None:
+        scene = Scene("away", "there")
+        await scene.play(lambda: bool(scene.suspected))
+        nobody = Scene("away", "away", "silent")
+        await nobody.play(lambda: nobody.probed() >= 3)
+        assert nobody.suspected == []
+
+    run(story)
+
+
+def test_a_citizen_that_answers_probes_is_not_suspected_but_probed_again() -> None:
+    async def story() -> None:
+        scene = Scene("there", "there")
+        await scene.play(lambda: scene.probed() >= 4)
+        assert scene.suspected == []
+
+    run(story)
+
+
+def test_no_citizen_is_suspected_if_none_answers() -> None:
+    async def story() -> None:
+        scene = Scene("silent", "silent", "silent")
+        await scene.play(lambda: scene.probed() >= 3)
+        assert scene.suspected == []
+        alone = Scene("silent")
+        await alone.play(lambda: alone.probed() >= 3)
+        assert alone.suspected == []
+
+    run(story)
+
+
+def test_dead_citizens_are_not_suspected() -> None:
+    async def story() -> None:
+        scene = Scene("dead", "there")
+        await scene.play(lambda: scene.probed() >= 3)
+        assert scene.suspected == []
+
+    run(story)
+
+
+def test_a_dead_citizen_does_not_prove_that_the_network_works() -> None:
+    async def story() -> None:
+        scene = Scene("silent", "dead")
+        await scene.play(lambda: scene.probed() >= 3)
+        assert scene.suspected == []
+
+    run(story)
+
+
+def test_no_citizen_is_suspected_if_the_detector_itself_was_delayed(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(suspicion, "LATE_S", -1.0)  # every check is too late
+
+    async def story() -> None:
+        scene = Scene("silent", "there")
+        await scene.play(lambda: scene.probed() >= 3)
+        assert scene.suspected == []
+
+    run(story)
+
+
+def test_citizens_without_unanswered_calls_are_not_probed() -> None:
+    async def story() -> None:
+        scene = Scene("silent", "there")
+        looking = asyncio.create_task(scene.watch.keep())
+        await asyncio.sleep(0.2)
+        scene.watch.close()
+        await looking
+        assert scene.probed("c0") == scene.probed("c1") == 0
+
+    run(story)
+
+
+def test_only_some_of_many_citizens_are_probed_at_a_time_and_in_turn() -> None:
+    """Probes of fifty slow citizens must not slow them down further."""
+
+    async def story() -> None:
+        scene = Scene("there", *["there"] * 49)
+        await scene.play(lambda: scene.probed() >= 3)
+        asked = [scene.probed(id) for id in scene.members if id != "c0"]
+        assert sum(asked) <= (scene.probed() + 1) * suspicion.WITNESSES
+        assert max(asked) == 1
+
+    run(story)
+
+
+def test_a_citizen_is_probed_once_for_all_checks(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(suspicion, "PROBE_LIMIT_S", SOON_S)
+
+    async def story() -> None:
+        scene = Scene(*["silent"] * 50)
+        for member in scene.members.values():
+            expected(member)
+        looking = asyncio.create_task(scene.watch.keep())
+        async with asyncio.timeout(SOON_S):
+            while not all(map(scene.probed, scene.members)):  # noqa: ASYNC110
+                await asyncio.sleep(0.005)
+        scene.watch.close()
+        assert max(map(scene.probed, scene.members)) == 1
+        for asking in scene.watch._asking:
+            asking.cancel()
+        await looking
+
+    run(story)
+
+
+def test_citizens_without_unanswered_calls_are_probed_first_for_comparison() -> None:
+    async def story() -> None:
+        scene = Scene("silent", *["silent"] * 48, "there")
+        for id in list(scene.members)[1:-1]:
+            expected(scene.members[id])
+        await scene.play(lambda: bool(scene.suspected))
+        assert "c49" not in scene.suspected
+
+    run(story)
+
+
+def test_calls_to_a_citizen_that_is_given_up_end_at_once() -> None:
+    async def story() -> None:
+        scene = Scene("silent", "there")
+        ended: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
+        expected(scene.first, ended.set_result)
+        scene.first.give_up()
+        async with asyncio.timeout(SOON_S / 2):
+            assert await ended is LOST
+        assert not scene.first.calls
+
+    run(story)
+
+
+@contextlib.asynccontextmanager
+async def process_at(scene: Scene, *, greets: bool) -> AsyncIterator[None]:
+    """Open a port for the first citizen's process. It always accepts connections, as the system
+    does for a stopped process. It sends something only if `greets` is true."""
+
+    async def come(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        if greets:
+            writer.write(b"hello")
+        with contextlib.suppress(ConnectionError):
+            while await reader.read(64):
+                pass
+        writer.close()
+
+    server = await asyncio.start_server(come, "127.0.0.1", 0)
+    door = server.sockets[0].getsockname()
+    scene.first.introduction = SimpleNamespace(door=door)  # type: ignore[assignment]
+    async with server:
+        yield
+        await asyncio.sleep(0.1)  # until the connections are closed
+
+
+def test_a_live_process_with_a_blocked_interpreter_is_not_suspected() -> None:
+    async def story() -> None:
+        scene = Scene("silent", "there")
+        async with process_at(scene, greets=True):
+            await scene.play(lambda: len(scene.held) >= 3)
+            assert scene.suspected == []
+            assert {id for id, _ in scene.held} == {"c0"}
+
+    run(story)
+
+
+def test_a_stopped_process_is_suspected_though_its_port_accepts_connections() -> None:
+    async def story() -> None:
+        scene = Scene("silent", "there")
+        async with process_at(scene, greets=False):
+            await scene.play(lambda: bool(scene.suspected))
+            assert scene.suspected == ["c0"]
+            assert scene.held == []
+
+    run(story)
+
+
+def test_a_busy_citizen_gets_more_time_and_the_others_learn_how_much() -> None:
+    async def story() -> None:
+        scene = Scene("at work", "there")
+        began = asyncio.get_running_loop().time()
+        given: list[float] = []
+
+        def look() -> bool:
+            given.extend(call.due for call in scene.first.calls)
+            return len(scene.held) >= 3
+
+        await scene.play(look)
+        took_ms = 1000 * (asyncio.get_running_loop().time() - began)
+        assert scene.suspected == []
+        assert max(given) >= min(given)
+        assert sum(past_ms for _, past_ms in scene.held) <= took_ms, "no time is told twice"
+
+    run(story)
+
+
+def test_a_citizen_that_is_busy_for_too_long_is_suspected(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(suspicion, "HELD_MOST_S", 0.1)
+
+    async def story() -> None:
+        scene = Scene("at work", "there")
+        await scene.play(lambda: bool(scene.suspected))
+        assert scene.held, "at first it was given time"
+
+    run(story)
+
+
+def test_a_citizen_that_was_busy_a_moment_ago_may_be_silent_for_longer(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(suspicion, "MORE_S", 0.3)
+
+    async def story() -> None:
+        scene = Scene("at work", "there")
+
+        def look() -> bool:
+            if len(scene.held) >= 2:
+                scene.first.handle.probe.answer = "silent"
+            return bool(scene.suspected)
+
+        await scene.play(look)
+        assert asyncio.get_running_loop().time() - scene.first.held_at >= 0.3
+
+    run(story)
+
+
+@pytest.mark.parametrize("silent", [True, False])
+def test_a_line_by_which_nothing_comes_is_closed_if_its_citizen_answers_ray(silent: bool) -> None:
+    async def story() -> None:
+        scene, closed = Scene("there", "there"), asyncio.Event()
+        silent_s = suspicion.QUIET_S * (1.1 if silent else 0.9)
+        line: Any = SimpleNamespace(silent_s=silent_s, close=closed.set)
+        scene.first.citizen.line = line
+        await scene.play(lambda: scene.probed() >= 3)
+        assert closed.is_set() == silent
+        assert scene.suspected == []
+
+    run(story)

@@ -1,0 +1,112 @@
+"""When the lack of a majority is reported, and how callers that wait learn of it."""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from paxos_ray import Citizen, Government, NoQuorum, Position, TimedOut
+from paxos_ray.client.response import Response
+from paxos_ray.coordinator.relaying.quorum import PATIENCE_S, Quorum, lack_of_room
+
+SOON_S = 60.0
+
+
+def government(*ids: str) -> Government:
+    quorum = len(ids) // 2 + 1
+    return Government(
+        position=Position(len(ids), 0),
+        majority=ids[:quorum],
+        minority=ids[quorum:],
+        acclimated=ids,
+        arrived={id: Position(number, 0) for number, id in enumerate(ids, start=1)},
+        citizens={
+            id: Citizen(id=id, properties={"node": f"{id}-0123456789"}, cookie=id) for id in ids
+        },
+    )
+
+
+def members(**states: str) -> Any:
+    """Return members in the given states, such as `a="dead"`."""
+    return {
+        id: SimpleNamespace(
+            able=state in ("there", "full"), dead=state == "dead", disk_full=state == "full"
+        )
+        for id, state in states.items()
+    }
+
+
+def test_a_short_lack_of_a_majority_is_not_reported() -> None:
+    quorum, three = Quorum(), government("a", "b", "c")
+    gone = members(a="there", b="dead", c="silent")
+    assert quorum.lack(three, gone, 10.0) is None
+    assert quorum.lack(three, gone, 10.0 + PATIENCE_S / 2) is None
+    assert quorum.lack(three, members(a="there", b="there", c="dead"), 11.5) is None
+    assert quorum.lack(three, gone, 11.6) is None
+    assert quorum.lack(three, gone, 11.6 + PATIENCE_S) is not None
+
+
+def test_the_report_names_the_missing_citizens_and_their_states() -> None:
+    quorum, three = Quorum(), government("a", "b", "c")
+    gone = members(a="dead", b="silent")
+    quorum.lack(three, gone, 0.0)
+    told = str(quorum.lack(three, gone, PATIENCE_S))
+    assert "3 of the 3 citizens that vote are missing" in told
+    assert "a on node a-012345 is dead" in told
+    assert "b on node b-012345 does not answer" in told
+
+
+def test_without_a_government_no_majority_is_missing() -> None:
+    quorum = Quorum()
+    assert quorum.lack(None, {}, 0.0) is None
+    assert quorum.lack(None, {}, 100.0) is None
+
+
+def test_a_waiting_thread_is_interrupted_and_may_wait_again() -> None:
+    response: Response[int] = Response()
+    told: list[Exception] = []
+
+    def wait() -> None:
+        try:
+            response.result(SOON_S)
+        except TimedOut as why:
+            told.append(why)
+
+    waiting = threading.Thread(target=wait)
+    waiting.start()
+    while response._callbacks is None:
+        pass
+    response.interrupt(NoQuorum("two are missing"))
+    waiting.join(SOON_S)
+    assert isinstance(told[0], NoQuorum)
+    assert not response.done()
+    with pytest.raises(TimedOut, match="no result within"):
+        response.result(0.01)
+    response.set_result(5)
+    assert response.result(SOON_S) == 5
+
+
+def test_a_waiting_coroutine_is_interrupted_and_may_wait_again() -> None:
+    response: Response[int] = Response()
+
+    async def wait() -> int:
+        asyncio.get_running_loop().call_soon(response.interrupt, NoQuorum("two are missing"))
+        with pytest.raises(NoQuorum):
+            await response
+        asyncio.get_running_loop().call_soon(response.set_result, 6)
+        return await response
+
+    assert asyncio.run(wait()) == 6
+
+
+def test_writes_wait_for_room_only_if_they_would_cost_the_majority() -> None:
+    three = government("a", "b", "c")
+    assert not lack_of_room(three, members(a="full", b="there", c="there", d="full"))
+    assert not lack_of_room(three, members(a="there", b="dead", c="dead"))
+    assert lack_of_room(three, members(a="there", b="full", c="dead"))
+    why = lack_of_room(three, members(a="there", b="full", c="full"))
+    assert why.endswith("disks of b on node b-012345, c on node c-012345")

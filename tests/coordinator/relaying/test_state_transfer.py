@@ -1,0 +1,72 @@
+"""A coordinator transfers the state to a new citizen in a form that both releases support, without
+Ray."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from paxos_ray.citizen.citizen import Citizen
+from paxos_ray.coordinator.relaying.members import Member
+from paxos_ray.coordinator.relaying.router import Engine
+from paxos_ray.wire.settings import TargetSize
+from tests.support import fake_cluster
+from tests.support.fake_cluster import Snapshots, Theatre
+
+
+class Slow(Snapshots):
+    """Snapshots that are not ready when they are first requested."""
+
+    def __init__(self, in_pieces: bool) -> None:
+        super().__init__()
+        self.asked: list[Any] = []
+        self.copied: list[int | None] = []
+        self.newcomer: Member | None = None
+        self._soon: list[int | None] = [7, 8] if in_pieces else [None, None]
+
+    def freeze(self, copy: object, *how: object) -> int:
+        self.asked.append(how[-1])
+        return super().freeze(copy)
+
+    def fetch(self, number: int) -> Any:
+        assert self.newcomer is not None
+        self.copied.append(self.newcomer.copied)
+        return self._soon.pop(0) if self._soon else super().fetch(number)
+
+
+@pytest.mark.parametrize("releases", [("new", "new"), ("old", "new"), ("new", "old")])
+def test_a_snapshot_is_sent_in_pieces_if_both_citizens_support_that(
+    monkeypatch: pytest.MonkeyPatch, releases: tuple[str, str]
+) -> None:
+    in_pieces = releases == ("new", "new")
+    slow = Slow(in_pieces)
+
+    async def play() -> None:
+        stage = Theatre()
+        await stage.open()
+        engine = await stage.enter()
+        for id in stage.actors:
+            stage.actors[id].citizen._snapshots = slow  # type: ignore[assignment]
+            _introduce(stage, engine, id, releases[0])
+        introduce = stage.introduce
+
+        def newcomer(engine: Engine, id: str) -> None:
+            introduce(engine, id)
+            _introduce(stage, engine, id, releases[1])
+            slow.newcomer = engine.members[id]
+
+        monkeypatch.setattr(stage, "introduce", newcomer)
+        await stage.arrive(engine, "d")
+        stage.close()
+
+    with fake_cluster.clockwork(monkeypatch) as loop:
+        loop.run_until_complete(play())
+    assert slow.asked == [in_pieces]
+    assert slow.copied == [0, 7 * in_pieces, 8 * in_pieces]
+    assert slow.newcomer is not None and slow.newcomer.copied is None
+
+
+def _introduce(stage: Theatre, engine: Engine, id: str, release: str) -> None:
+    said = Citizen.introduce(stage.actors[id].citizen, TargetSize(1, 3))
+    engine.members[id].introduction = said._replace(in_pieces=release == "new")

@@ -1,0 +1,132 @@
+"""What an idle deputy knows of its island, and where it runs."""
+
+from __future__ import annotations
+
+import asyncio
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+from ray.exceptions import ActorDiedError, RayError
+
+from paxos_ray.coordinator.deputy import Standby, inform
+from paxos_ray.coordinator.relaying.members import Member
+from paxos_ray.coordinator.relaying.router import Engine
+from paxos_ray.wire.codec import seal
+from paxos_ray.wire.settings import Settings
+from tests.coordinator.relaying.test_router import Silent
+from tests.transport.test_node_check import port
+
+
+@pytest.fixture(autouse=True)
+def node(monkeypatch: pytest.MonkeyPatch) -> None:
+    here = SimpleNamespace(get_node_id=lambda: "here")
+    monkeypatch.setattr("ray.get_runtime_context", lambda: here)
+    monkeypatch.setattr("ray.is_initialized", lambda: True)
+
+
+class Actor:
+    """A citizen's handle. The test decides when its calls are answered."""
+
+    def __init__(self) -> None:
+        self.probe = self
+        self.introduce = SimpleNamespace(remote=self._introduce)
+        self.calls: list[asyncio.Future[None]] = []
+
+    async def _introduce(self, _: bytes) -> bytes:
+        return seal(SimpleNamespace(door=None))
+
+    def remote(self) -> asyncio.Future[None]:
+        self.calls.append(asyncio.get_running_loop().create_future())
+        return self.calls[-1]
+
+
+def told(*actors: Actor) -> tuple[tuple[str, Any], ...]:
+    return tuple((f"citizen {number}", actor) for number, actor in enumerate(actors))
+
+
+async def known(deputy: Standby) -> tuple[str, ...]:
+    return (await deputy.known()).citizens
+
+
+async def all_that_is_ready() -> None:
+    for _ in range(5):
+        await asyncio.sleep(0)
+
+
+def test_a_deputy_calls_each_citizen_once_and_forgets_removed_ones() -> None:
+    async def play() -> None:
+        deputy, one, other = Standby("shop", "republic", Settings(5, 3)), Actor(), Actor()
+        telling = asyncio.ensure_future(deputy.know(told(one, other)))
+        await all_that_is_ready()
+        other.calls[0].set_result(None)
+        await all_that_is_ready()
+        assert await known(deputy) == ("citizen 1",), "the first has not answered yet"
+        one.calls[0].set_exception(RayError("away"))
+        await telling
+        assert set(await known(deputy)) == {"citizen 0", "citizen 1"}, "Ray said where it was"
+        await deputy.know(told(one))
+        assert await known(deputy) == ("citizen 0",)
+        assert len(one.calls) == 1, "once is enough"
+
+    asyncio.run(play())
+
+
+def test_a_citizen_that_hangs_is_called_once() -> None:
+    """Further calls would remain unanswered as long as the first."""
+
+    async def play() -> None:
+        deputy, one = Standby("shop", "republic", Settings(5, 3)), Actor()
+        telling = [asyncio.ensure_future(deputy.know(told(one))) for _ in range(3)]
+        await all_that_is_ready()
+        assert len(one.calls) == 1
+        one.calls[0].set_result(None)
+        await asyncio.gather(*telling)
+        assert await known(deputy) == ("citizen 0",)
+
+    asyncio.run(play())
+
+
+@pytest.mark.parametrize(("others", "ended"), [(["there"], True), ([], False)])
+def test_a_deputy_on_the_coordinators_node_is_replaced_if_there_is_another_node(
+    others: list[str], ended: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    killed: list[Any] = []
+    monkeypatch.setattr("ray.kill", killed.append)
+
+    async def play() -> None:
+        engine, told = Engine("shop", Settings()), asyncio.Event()
+
+        async def know(_: object) -> str:
+            if killed:
+                raise ActorDiedError
+            told.set()
+            return "here"
+
+        deputy: Any = SimpleNamespace(know=SimpleNamespace(remote=know), actor="the deputy")
+        sites: Any = SimpleNamespace(here="here", relay_node=lambda _: next(iter(others), None))
+        informing = asyncio.ensure_future(inform(engine, deputy, sites))
+        await told.wait()
+        while ended and not killed:  # noqa: ASYNC110 - it is killed in a thread
+            await asyncio.sleep(0.001)
+        engine.changed.ring()
+        await all_that_is_ready()
+        assert informing.done() is ended
+        assert killed == ["the deputy"] * ended
+        informing.cancel()
+        engine.close()
+
+    asyncio.run(play())
+
+
+def test_a_deputy_suspects_the_citizens_whose_nodes_are_cut_off() -> None:
+    async def play() -> None:
+        deputy, engine = Standby("shop", "republic", Settings()), Engine("shop", Settings())
+        with port() as near, port(silent=True) as far:
+            deputy._ports = {"near": near, "far": far}
+            engine.members.update({id: Member(id, Silent()) for id in ("near", "far", "unknown")})
+            await deputy._check_nodes(engine)
+        assert [id for id, member in engine.members.items() if not member.able] == ["far"]
+        engine.close()
+
+    asyncio.run(play())

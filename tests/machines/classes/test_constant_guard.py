@@ -1,0 +1,279 @@
+"""Methods that change class attributes or globals: this is detected, undone and reported."""
+
+from __future__ import annotations
+
+import pickle
+from typing import Any
+
+import pytest
+
+import paxos_ray
+from paxos_ray.machines import Replica, encode_pass, encode_raise
+from paxos_ray.machines.classes import checkpoints
+from paxos_ray.machines.classes.constant_finder import MOST
+from paxos_ray.machines.classes.constant_guard import Constants
+from paxos_ray.machines.classes.deployed_class import Blueprint, blueprint_of
+from paxos_ray.machines.errors import ConstantChanged
+from tests.machines import users
+from tests.machines.classes.test_deployed_object import Shop
+from tests.machines.shared import WRONG, Keeper
+
+
+@pytest.fixture
+def old(chronicle: Any) -> Shop:
+    """An island below feature level 2."""
+    return Shop(chronicle)
+
+
+@pytest.fixture
+def shop(old: Shop) -> Shop:
+    old.chronicle.append(encode_raise(2, ()))
+    return old
+
+
+@pytest.mark.parametrize("large", [False, True])
+@pytest.mark.parametrize("method", WRONG)
+def test_a_change_is_undone_and_reported(shop: Shop, method: str, large: bool) -> None:
+    shop.deploy(Keeper)
+    shop.call("add", "a")
+    if large:
+        shop.call("fill", 20_000)
+    before, digest = shop.ask("read"), shop.replica.digests()["x"]
+    for _ in range(2):
+        with pytest.raises(ConstantChanged) as told:
+            shop.call(method)
+        assert str(told.value).startswith(f"{WRONG[method]} was changed by a method")
+        assert "Keep in `self`" in str(told.value)
+    assert shop.ask("read") == before
+    assert shop.replica.digests()["x"] == digest
+    assert shop.call("add", "b") == 2
+    shop.twin()
+
+
+def test_a_method_that_fails_raises_its_own_error(shop: Shop) -> None:
+    shop.deploy(Keeper)
+    before = shop.ask("read")
+    with pytest.raises(KeyError, match="its own error"):
+        shop.call("fails")
+    assert shop.ask("read") == before
+
+
+def test_a_query_must_not_change_a_constant(shop: Shop) -> None:
+    shop.deploy(Keeper)
+    for _ in range(2):
+        with pytest.raises(ConstantChanged, match=r"`Keeper\.seen`"):
+            shop.ask("asks")
+    shop.chronicle.replica = shop.twin()
+    with pytest.raises(ConstantChanged, match=r"`Keeper\.seen`"):
+        shop.ask("asks")
+
+
+def test_an_object_whose_constructor_changes_a_constant_is_not_created(shop: Shop) -> None:
+    with pytest.raises(ConstantChanged, match=r"`Keeper\.seen`"):
+        shop.deploy(Keeper, "made")
+    assert shop.replica.objects() == {}
+    assert shop.deploy(Keeper) is True
+    assert shop.ask("read")[1] == "[]"
+
+
+def test_a_hook_that_changes_a_constant_is_undone(
+    shop: Shop, caplog: pytest.LogCaptureFixture
+) -> None:
+    shop.deploy(Keeper)
+    shop.call("add", "ticks")
+    before = shop.ask("read")
+    shop.chronicle.append(encode_pass(), stamp=100)
+    assert "Keeper.tick of 'x'" in caplog.text
+    assert "`Keeper.seen` was changed" in caplog.text
+    assert shop.ask("read") == before
+
+
+def test_harmless_methods_are_accepted(shop: Shop) -> None:
+    shop.deploy(Keeper)
+    for _ in range(2):
+        assert shop.call("harmless") == "at most 3RED"
+    with pytest.raises(ConstantChanged):
+        shop.call("attribute")
+
+
+def test_a_cached_value_does_not_outlive_a_call(shop: Shop) -> None:
+    shop.deploy(Keeper)
+    for n in range(3):
+        assert shop.call("sum") == n + 1
+        shop.call("add", "a")
+
+
+@paxos_ray.replicated(checks_first=True)
+class Careless:
+    """Can only be restored from its journal."""
+
+    seen: list[int] = []  # noqa: RUF012
+
+    def __init__(self) -> None:
+        self.count = 0
+
+    def add(self, lasting: bool = True) -> int:
+        self.count += 1
+        if not lasting:
+            self.seen.append(self.count)
+        return self.count
+
+    def note(self) -> int:
+        self.seen.append(1)
+        self.count = len(self.seen)
+        return self.count
+
+
+def test_a_call_is_undone_even_if_its_class_checks_first(shop: Shop) -> None:
+    shop.deploy(Careless)
+    assert shop.call("add") == 1
+    with pytest.raises(ConstantChanged):
+        shop.call("add", lasting=False)
+    assert shop.call("add") == 2
+
+
+def test_below_level_2_constants_may_be_changed(old: Shop) -> None:
+    """Replaying such calls at level 2 has the same result."""
+    old.deploy(Careless)
+    assert [old.call("note") for _ in range(3)] == [1, 2, 3]
+    old.chronicle.append(encode_raise(2, ()))
+    old.twin()
+    assert old.call("add") == 4
+    with pytest.raises(ConstantChanged):
+        old.call("note")
+    assert old.call("add") == 5
+    twin = old.twin()
+    assert twin.deployed("x").state().count == 5
+
+
+def test_a_journal_is_replayed_without_checks_of_constants(
+    old: Shop, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(checkpoints, "SMALL", 100)
+    old.deploy(Careless)
+    old.call("note")
+    snapshot = pickle.dumps(old.replica.snapshot())
+    old.chronicle.append(encode_raise(2, ()))
+    twin = Replica()
+    twin.restore(pickle.loads(snapshot))
+    twin.apply(old.chronicle.entries[-1])
+    assert twin.digest() == old.replica.digest()
+
+
+@paxos_ray.replicated
+class Priced:
+    """Has a large table."""
+
+    prices = {f"article {n}": n for n in range(2 * MOST)}  # noqa: RUF012
+
+    def sell(self, article: str) -> int:
+        return self.prices[article]
+
+    def learn(self, article: str, price: int) -> None:
+        self.prices[article] = price
+
+
+def test_the_growth_of_a_large_constant_is_detected(shop: Shop) -> None:
+    shop.deploy(Priced)
+    assert shop.call("sell", "article 7") == 7
+    with pytest.raises(ConstantChanged, match=r"`Priced\.prices`"):
+        shop.call("learn", "another", 1)
+    with pytest.raises(KeyError):
+        shop.call("sell", "another")
+
+
+STARTING: list[int] = []
+
+
+@paxos_ray.replicated
+class Begins:
+    """Has a constant in its state, of which new citizens have a copy."""
+
+    def __init__(self) -> None:
+        self.items = STARTING
+
+    def again(self) -> None:
+        self.items = STARTING
+
+    def add(self, n: int) -> list[int]:
+        self.items.append(n)
+        return self.items
+
+
+@pytest.mark.parametrize("small", [1 << 16, 0])
+def test_a_constant_in_the_state_becomes_a_copy_on_all_citizens(
+    shop: Shop, small: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(checkpoints, "SMALL", small)
+    shop.deploy(Begins)
+    newcomer = shop.twin()
+    for made, kept in ((1, [1]), (2, [1, 2])):
+        assert shop.call("add", made) == kept
+    newcomer.apply(shop.chronicle.entries[-2])
+    newcomer.apply(shop.chronicle.entries[-1])
+    assert newcomer.digest() == shop.replica.digest()
+    shop.call("again")
+    newcomers = [newcomer, shop.twin()]
+    newcomer.apply(shop.chronicle.entries[-1])
+    assert shop.call("add", 3) == [3]
+    newcomers.append(shop.twin())
+    for each in newcomers[:2]:
+        each.apply(shop.chronicle.entries[-1])
+    assert {each.digest() for each in newcomers} == {shop.replica.digest()}
+    assert shop.call("add", 4) == [3, 4]
+
+
+def test_a_constant_in_the_state_is_kept_when_the_level_is_raised(old: Shop) -> None:
+    old.deploy(Begins)
+    assert [old.call("add", n) for n in (1, 2)] == [[1], [1, 2]]
+    twin = old.twin()
+    old.chronicle.append(encode_raise(2, ()))
+    assert old.call("add", 3) == [1, 2, 3]
+    for entry in old.chronicle.entries[-2:]:
+        twin.apply(entry)
+    assert twin.digest() == old.replica.digest()
+
+
+class Odd:
+    """Cannot be inspected."""
+
+    @property
+    def __dict__(self) -> Any:  # type: ignore[override]
+        raise RuntimeError("not to be looked at")
+
+    def __reduce__(self) -> Any:
+        return Odd, ()
+
+
+ODD = Odd()
+
+
+@paxos_ray.replicated
+class UsesOdd:
+    def add(self) -> bool:
+        return isinstance(ODD, Odd)
+
+
+def test_a_class_with_a_constant_that_cannot_be_inspected_is_deployed(
+    shop: Shop, caplog: pytest.LogCaptureFixture
+) -> None:
+    shop.deploy(UsesOdd)
+    assert shop.call("add") is True
+    assert "constants of UsesOdd will not be noticed" in caplog.text
+
+
+def test_two_objects_of_one_class_do_not_affect_each_other(shop: Shop) -> None:
+    shop.deploy(Keeper, name="x")
+    shop.deploy(Keeper, name="y")
+    for name in ("x", "y", "x"):
+        shop.call("add", "a", name=name)
+        with pytest.raises(ConstantChanged):
+            shop.call("attribute", name=name)
+
+
+@pytest.mark.parametrize(
+    "cls", [users.Diary, users.Cellar, users.Careful, users.Silence], ids=lambda cls: cls.__name__
+)
+def test_a_usual_class_has_no_constants_to_check(cls: type) -> None:
+    assert not Constants(cls)
+    assert Blueprint(*blueprint_of(cls)).constants is None

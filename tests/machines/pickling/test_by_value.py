@@ -1,0 +1,34 @@
+"""Functions with their code as bytes."""
+
+from __future__ import annotations
+
+import pickle
+import sys
+from typing import Any
+
+import cloudpickle
+import pytest
+
+from paxos_ray.machines.pickling import by_value
+from paxos_ray.machines.pickling.by_value import pack_function
+
+
+def test_a_function_travels_though_the_program_has_several_names(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    names = ("__mp_main__", "the_same_again")
+    for name in names:
+        monkeypatch.setitem(sys.modules, name, sys.modules["__main__"])
+    monkeypatch.setattr(by_value, "of_user", names.__contains__)
+    assert pickle.loads(pack_function(lambda: 7))() == 7
+
+
+def test_the_file_of_a_method_travels_with_it(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Tracebacks name it. Ray's own cloudpickle keeps it anyway."""
+
+    class Desk:
+        def write(self) -> None: ...
+
+    monkeypatch.setattr(by_value, "_class_packer", by_value._class_packer_of(cloudpickle))
+    came: Any = by_value.load_class(by_value.pack_class(Desk))
+    assert came.write.__code__.co_filename == __file__

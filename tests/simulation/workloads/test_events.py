@@ -1,0 +1,54 @@
+"""All citizens publish the same events, and it is detected if they do not."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from paxos_ray.machines.context import Context
+from paxos_ray.machines.replica.event_buffer import Ring
+from paxos_ray.simulation import run_objects
+from paxos_ray.simulation.workloads.object_schedule import ObjectSchedule
+from paxos_ray.simulation.workloads.replica_application import EVENT_BYTES, Counters
+
+
+def test_all_citizens_publish_the_same_events_also_after_a_snapshot() -> None:
+    told = late = let_go = 0
+    for seed in range(12):
+        schedule = ObjectSchedule(seed)
+        assert schedule.run().failure is None
+        rings = [
+            who.application.ring
+            for who in schedule.island.living()
+            if isinstance(who.application, Counters) and who.stateful
+        ]
+        told += sum(len(ring.groups()) for ring in rings)
+        late += len({ring.earliest for ring in rings}) > 1
+        let_go += any(ring.weight > EVENT_BYTES - 2_000 for ring in rings)
+    assert told > 150
+    assert late > 6, "citizens began at different places"
+    assert let_go > 3, "more was told than is kept"
+
+
+def test_other_events_are_found(monkeypatch: pytest.MonkeyPatch) -> None:
+    publish, count = Context.publish, 0
+
+    def at_times(self: Context, event: Any, key: Any = None) -> None:
+        nonlocal count
+        count += 1
+        if count % 50:
+            publish(self, event, key)
+
+    monkeypatch.setattr(Context, "publish", at_times)
+    assert "one telling" in {run_objects(seed).failure for seed in range(6)}
+
+
+def test_a_ring_that_forgets_where_it_begins_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
+    def forgetful(self: Ring, earliest: Any) -> None:
+        restart(self, earliest)
+        self.earliest = type(earliest)(0, 0)
+
+    restart = Ring.restart
+    monkeypatch.setattr(Ring, "restart", forgetful)
+    assert "one telling" in {run_objects(seed).failure for seed in range(6)}

@@ -1,0 +1,382 @@
+"""Customers of replicated objects get right answers, and planted bugs are found."""
+
+from __future__ import annotations
+
+from collections import Counter
+from typing import Any, NamedTuple
+
+import pytest
+
+from paxos_ray.machines import STANDARD
+from paxos_ray.machines.classes import checkpoints
+from paxos_ray.machines.classes.deployed_object import Hosted
+from paxos_ray.machines.context import Context
+from paxos_ray.machines.replica.registry import Objects
+from paxos_ray.machines.replica.sessions import Sessions
+from paxos_ray.machines.standard.barrier import Barrier
+from paxos_ray.machines.standard.leases import Numbered
+from paxos_ray.machines.standard.list import List
+from paxos_ray.machines.standard.map import Map
+from paxos_ray.machines.standard.permits import Grants
+from paxos_ray.machines.standard.queue import Queue
+from paxos_ray.machines.standard.queue_items import Items
+from paxos_ray.machines.standard.queue_jobs import Jobs
+from paxos_ray.machines.standard.sequence import Sequence
+from paxos_ray.machines.standard.set import Set
+from paxos_ray.simulation import run_objects
+from paxos_ray.simulation.workloads.client_network import Post
+from paxos_ray.simulation.workloads.models import BANK, Refused
+from paxos_ray.simulation.workloads.object_clients import LATER
+from paxos_ray.simulation.workloads.object_schedule import ObjectSchedule
+from tests.core.harness import plant
+from tests.support.object_histories import Replay, heard
+from tests.support.object_invariants import broken
+
+SEEDS = 40
+
+
+def test_customers_of_objects_get_right_answers() -> None:
+    used: Counter[str] = Counter()
+    bank: Counter[str] = Counter()
+    ended: Counter[str] = Counter()
+    refused = 0
+    for seed in range(SEEDS):
+        schedule = ObjectSchedule(seed)
+        summary = schedule.run()
+        assert summary.failure is None, f"seed {seed}: {summary.failure} {summary.detail}"
+        for attempt in schedule.customers.attempts():
+            used[attempt.call[0]] += attempt.acknowledged
+            refused += isinstance(attempt.result, Refused)
+            if attempt.call[0] == BANK and attempt.acknowledged:
+                refusal = isinstance(attempt.result, Refused)
+                bank[attempt.result.error if refusal else attempt.call[1]] += 1
+        replay = Replay(schedule.history.entries[p] for p in schedule.history.chain)
+        ended.update(ending.method for ending in replay.endings)
+        keeps_its_promises(schedule, replay)
+    least = {machine.kind: 20 if machine.kind in LATER else 100 for machine in STANDARD}
+    assert all(used[kind] > count for kind, count in least.items()), used
+    methods = ("deploy", "retire", "upgrade", "transfer", "earmark", "settle", "raffle")
+    errors = ("Overdrawn", "NotYours", "UnknownObject", "AlreadyDeployed")
+    assert all(bank[each] for each in (*methods, *errors)), bank
+    assert ended["session_ended"] > 5, "sessions ended that held something"
+    assert ended["over"] > 10, "leases were over"
+    assert refused > 50
+
+
+def keeps_its_promises(schedule: ObjectSchedule, replay: Replay) -> None:
+    """Check what each kind of object promises. The models alone could have the same mistake."""
+    items: frozenset[int] = frozenset()
+    if "queue" in replay.kinds:
+        dead = frozenset(item[0] for item in replay.ask("queue", "dead"))
+        items = dead | {id for id in range(1_000) if replay.ask("queue", "item", id) is not None}
+    calls = heard(schedule.customers.recorder, schedule.customers.objects, replay)
+    for name in replay.kinds:
+        of_it = [call for call in calls if call.call[0] == name]
+        assert broken(name, of_it, replay, items) == []
+
+
+def test_a_stale_query_is_found(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    def read(self: Post, who: Any, floor: Any, heard: Any) -> None:
+        if who.alive and who.stateful:
+            heard(who, who.top)
+
+    monkeypatch.setattr(Post, "read", read)
+    assert run_objects(189).failure == "linearizable"
+
+
+def test_the_same_seed_is_the_same_run() -> None:
+    assert run_objects(3) == run_objects(3)
+
+
+class Bug(NamedTuple):
+    """A bug in a method: the first seed that finds it, a description, and the text to replace in
+    the method's source."""
+
+    seed: int
+    what: str
+    owner: type
+    method: str
+    rule: str
+    instead: str
+
+    def plant(self, patch: pytest.MonkeyPatch) -> None:
+        """Plant the bug. A method of a standard object is also in the table of its kind."""
+        plant(patch, self.owner, self.method, self.rule, self.instead)
+        listed = getattr(self.owner, "changes", {}).get(self.method)
+        if listed is not None:
+            patch.setattr(listed, "function", vars(self.owner)[self.method])
+
+
+BUGS = {
+    "session_keeps_its_grants": Bug(
+        10,
+        "What a session holds outlives it.",
+        Objects,
+        "session_ended",
+        "if names or self._curious:",
+        "if False:",
+    ),
+    "closed_session_goes_on": Bug(
+        6,
+        "A client that ends its session keeps what it holds.",
+        Sessions,
+        "close",
+        "self._open.pop(name, None) is not None",
+        "False",
+    ),
+    "leases_never_end": Bug(
+        4, "Nobody looks at the time.", Objects, "tick", "due <= stamp", "False"
+    ),
+    "ticks_after_the_entry": Bug(
+        226,
+        "What is due at a stamp is there still for the entry of that stamp.",
+        Objects,
+        "tick",
+        "due <= stamp",
+        "due < stamp",
+    ),
+    "line_is_passed": Bug(
+        17,
+        "Who asks gets what is free, though others wait.",
+        Grants,
+        "ask",
+        "not self.waiting and",
+        "",
+    ),
+    "last_come_first_served": Bug(
+        5,
+        "The line is served from its end.",
+        Grants,
+        "serve",
+        "self.waiting.first()",
+        "[*self.waiting.items()][-1]",
+    ),
+    "anybody_releases": Bug(
+        84,
+        "A lock is given back by who has lost it.",
+        Grants,
+        "mine",
+        "grant.session == context.session",
+        "True",
+    ),
+    "cancel_of_a_grant_takes_it": Bug(
+        5,
+        "A cancel that comes too late answers as one in time.",
+        Numbered,
+        "cancel",
+        "return self._granted",
+        "return CANCELLED",
+    ),
+    "renewed_from_the_old_end": Bug(
+        5,
+        "A lease that is renewed lasts longer than asked for.",
+        Grants,
+        "renew",
+        "stamp_after(context, lease_ms)",
+        "stamp_after(context, lease_ms and 2 * lease_ms)",
+    ),
+    "due_lost_in_a_snapshot": Bug(
+        5,
+        "Who has loaded a snapshot knows of no leases.",
+        Grants,
+        "load",
+        "self._lease(number, expires)",
+        "pass",
+    ),
+    "item_done_by_an_old_delivery": Bug(
+        117,
+        "Who has lost an item to another acknowledges it all the same.",
+        Queue,
+        "_mine",
+        "taken is not None and taken[0] == context.session",
+        "taken is not None",
+    ),
+    "item_lost_with_its_taker": Bug(
+        2,
+        "What a session had taken goes with it.",
+        Items,
+        "_put_back",
+        "self._store(id, item, due)",
+        "pass",
+    ),
+    "priorities_forgotten": Bug(
+        2,
+        "Items line up by age alone.",
+        Items,
+        "_store",
+        "self._ready[item[1], id]",
+        "self._ready[0, id]",
+    ),
+    "taken_too_often": Bug(
+        413,
+        "An item is taken again after its last attempt.",
+        Jobs,
+        "_put_back",
+        "self._attempts is not None",
+        "False",
+    ),
+    "taken_too_early": Bug(
+        34,
+        "An item with a delay can be taken at once.",
+        Items,
+        "_store",
+        "due is None",
+        "True",
+    ),
+    "unreceived_delivery_counts": Bug(
+        643,
+        "A delivery that was never confirmed counts as an attempt.",
+        Jobs,
+        "end",
+        "number in self._unconfirmed and number in self.held",
+        "False",
+    ),
+    "result_goes_to_nobody": Bug(
+        986,
+        "A session never learns the result of the item that it has requested.",
+        Queue,
+        "_done",
+        "number is not None",
+        "False",
+    ),
+    "timer_lost_in_a_snapshot": Bug(
+        38,
+        "A citizen that has loaded a snapshot knows of no timers.",
+        Hosted,
+        "snapshot",
+        "if self.timers",
+        "if False",
+    ),
+    "range_overlaps": Bug(
+        0,
+        "The next range begins in the one before.",
+        Sequence,
+        "reserve",
+        "+= count",
+        "+= max(1, count - 1)",
+    ),
+    "gathering_opens_early": Bug(
+        14,
+        "One that has gone counts as there.",
+        Barrier,
+        "arrive",
+        "len(self._waiting) == parties",
+        "ticket % parties == 0",
+    ),
+    "version_not_compared": Bug(
+        2,
+        "A put is made whatever has happened to the key.",
+        Map,
+        "put_if_version",
+        "self._version(key) != version",
+        "False",
+    ),
+    "raised_and_not_undone": Bug(
+        3,
+        "What a method did before it raised stays.",
+        Hosted,
+        "_tried",
+        "self._undo(failure, context)",
+        "pass",
+    ),
+    "journal_lost_in_a_snapshot": Bug(
+        28,
+        "A newcomer is given the last checkpoint, and not what was done since.",
+        Hosted,
+        "snapshot",
+        "self.journal.copy()",
+        "[]",
+    ),
+    "done_again_elsewhere": Bug(
+        28,
+        "What is done again is told another place in the log than it had.",
+        checkpoints,
+        "context_of",
+        "index=index",
+        "index=index + 1",
+    ),
+    "done_again_at_another_time": Bug(
+        38,
+        "What is done again is told another time than it was.",
+        checkpoints,
+        "context_of",
+        "Position(*position), stamp,",
+        "Position(*position), stamp + 1_000,",
+    ),
+    "hook_not_in_the_journal": Bug(
+        18,
+        "What the island had an object do is not done again.",
+        Hosted,
+        "_hook",
+        "deed_of(hook, told, context)",
+        "None",
+    ),
+    "chance_the_same_for_all_of_an_entry": Bug(
+        3, "Two calls of a batch get the same id.", Context, "fresh_id", "{drawn.index}", "0"
+    ),
+    "left_in_the_set": Bug(
+        13,
+        "A value that was removed from a set counts as there.",
+        Set,
+        "remove",
+        "self._numbers.pop(_key(value), None)",
+        "self._numbers.get(_key(value))",
+    ),
+    "list_begins_too_early": Bug(
+        83,
+        "After its first value is removed, a list begins at the old place.",
+        List,
+        "popleft",
+        "self._first += 1",
+        "pass",
+    ),
+    "retired_and_there_still": Bug(
+        8,
+        "An object that was retired is found again.",
+        Objects,
+        "_retire",
+        "self._hosted.pop(name, None)",
+        "pass",
+    ),
+    "upgraded_whatever_the_class_is": Bug(
+        13,
+        "An upgrade from one class is applied to an object that has another.",
+        Objects,
+        "_upgrade",
+        "fingerprint != present",
+        "False",
+    ),
+    "upgraded_from_an_old_state": Bug(
+        38,
+        "What was done since the last checkpoint is lost by an upgrade.",
+        Hosted,
+        "present_state",
+        "not self.journal",
+        "True",
+    ),
+    "failed_upgrade_stays": Bug(
+        88,
+        "An upgrade replaces the object although its migration has failed.",
+        Hosted,
+        "upgraded",
+        "reply.status is not OK",
+        "False",
+    ),
+    "any_class_is_the_same": Bug(
+        28,
+        "Nobody looks which class is deployed already.",
+        Objects,
+        "_deploy",
+        "there.blueprint.fingerprint == fingerprint",
+        "True",
+    ),
+}
+
+
+@pytest.mark.parametrize("bug", BUGS.values(), ids=BUGS)
+def test_a_planted_bug_is_found(bug: Bug, monkeypatch: pytest.MonkeyPatch) -> None:
+    assert run_objects(bug.seed).failure is None, "without the bug, too"
+    bug.plant(monkeypatch)
+    assert run_objects(bug.seed).failure is not None, f"nobody noticed: {bug.what}"

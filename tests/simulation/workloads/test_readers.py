@@ -1,0 +1,77 @@
+"""Sessions that read at any citizen get right answers, and planted bugs are found."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+import pytest
+
+from paxos_ray.core.log import NOTHING
+from paxos_ray.machines import Replica
+from paxos_ray.simulation.workloads.replica_application import Counters
+from tests.simulation.workloads.readers import LOOK, Reader, ReaderSchedule
+
+Replace = Callable[[Any, str, Any], None]
+
+
+def test_no_answer_is_older_than_what_a_session_had_seen() -> None:
+    answered = lost = 0
+    for seed in range(60):
+        schedule = ReaderSchedule(seed)
+        summary = schedule.run()
+        assert summary.failure is None, f"seed {seed}: {summary.failure} {summary.detail}"
+        looks = [o for o in schedule.seen.operations() if o.method == LOOK]
+        answered += sum(look.returned is not None for look in looks)
+        lost += sum(look.returned is None for look in looks)
+    assert answered > 1_000
+    assert lost > 20
+
+
+def test_the_same_seed_is_the_same_run() -> None:
+    first, second = ReaderSchedule(3), ReaderSchedule(3)
+    assert first.run() == second.run()
+    assert first.seen.operations() == second.seen.operations()
+
+
+def asks_for_nothing(replace: Replace) -> None:
+    """Any state is accepted."""
+    replace(Reader, "since", lambda self: NOTHING)
+
+
+def remembers_the_last(replace: Replace) -> None:
+    """The position of the last answer counts, not the highest. Answers may arrive in another
+    order."""
+    replace(Reader, "see", lambda self, position: setattr(self, "seen", position))
+
+
+def restores_nothing(replace: Replace) -> None:
+    """A new citizen reports that it has loaded a snapshot, and has no objects."""
+    restore = Counters.restore
+
+    def forgetful(self: Any, snapshot: Any) -> None:
+        restore(self, snapshot)
+        self.replica = Replica()
+        self.replica.applied = snapshot.applied
+
+    replace(Counters, "restore", forgetful)
+
+
+@pytest.mark.parametrize(
+    ("plant", "found_by"),
+    [
+        (asks_for_nothing, {"session"}),
+        (remembers_the_last, {"session"}),
+        (restores_nothing, {"one state", "exactly once"}),
+    ],
+)
+def test_a_planted_bug_is_found(
+    plant: Callable[[Replace], None], found_by: set[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    plant(monkeypatch.setattr)
+    for seed in range(150):
+        failure = ReaderSchedule(seed).run().failure
+        if failure is not None:
+            assert failure in found_by, f"seed {seed}: {failure}"
+            return
+    pytest.fail("nobody noticed")
