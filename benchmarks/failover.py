@@ -17,16 +17,18 @@ from rich.console import Console
 import paxos_ray
 from benchmarks.calm import spinning
 from benchmarks.report import Report
-from paxos_ray.coordinator.membership.leader_placement import AT_ONCE
+from paxos_ray.coordinator.membership.leader_placement import HANDOVER_BURST
 from paxos_ray.coordinator.relaying.failure_detector import WINDOW_S
-from paxos_ray.wire.settings import STAYS_S
+from paxos_ray.wire.settings import DEPUTY_IDLE_TIMEOUT_S
 from tests.cluster import work
 from tests.cluster.client import Client
 from tests.cluster.nodes import HEAD, Cluster
 
 NODES = 5
 CITIZENS = 3
-EACH = AT_ONCE - 1  # faults of one island: after more, its leader returns to the coordinator late
+EACH = (
+    HANDOVER_BURST - 1
+)  # faults of one island: after more, its leader returns to the coordinator late
 AFTER = 25  # how many increments must be acknowledged after the fault
 FROZEN_S = 1.0  # a leader that is back sooner counts as slow, and the next one gets more time
 PATIENCE_S = 60.0
@@ -96,7 +98,9 @@ def _pause(
     cluster.restore()
     user.call(work.await_status, NAME, work.is_near)
     user.call(begin)
-    time.sleep(STAYS_S + 2 if break_it is _cut else 0.5)  # until the deputy is idle again
+    time.sleep(
+        DEPUTY_IDLE_TIMEOUT_S + 2 if break_it is _cut else 0.5
+    )  # until the deputy is idle again
     mend = break_it(cluster, user)
     fault = time.monotonic()
     try:

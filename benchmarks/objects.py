@@ -17,13 +17,13 @@ import paxos_ray
 from benchmarks.counters import local_ray
 from benchmarks.report import Report
 from paxos_ray import Handle, Island
-from paxos_ray.citizen.maintenance import Upkeep
+from paxos_ray.citizen.maintenance import Maintenance
 from paxos_ray.citizen.recorder import RecordingLock
-from paxos_ray.citizen.snapshots.sender import Snapshots
+from paxos_ray.citizen.snapshots.sender import SnapshotSender
 from paxos_ray.core.log import NOTHING, Entry
 from paxos_ray.core.position import Position
 from paxos_ray.machines import Operation, Replica, encode_batch, encode_open, value_of
-from paxos_ray.machines.classes.deployed_class import blueprint_of
+from paxos_ray.machines.classes.deployed_class import pack_for_deployment
 from paxos_ray.machines.pickling.by_value import pack
 from paxos_ray.machines.standard.base import REGISTRY
 
@@ -70,13 +70,13 @@ class Donor:
     def __init__(self) -> None:
         self.replica = Replica()
         self.lock = RecordingLock()
-        self.upkeep = Upkeep(self.lock)
+        self.upkeep = Maintenance(self.lock)
         self.upkeep.adopt(self.replica)
         self._position = NOTHING
         self._append(object(), Position(1, 0))
         self._session = self._append(encode_open(10**12))
         self._sequence = 1
-        self.perform([(REGISTRY, "deploy", ("stock", *blueprint_of(Stock), pack(((), {}))))])
+        self.perform([(REGISTRY, "deploy", ("stock", *pack_for_deployment(Stock), pack(((), {}))))])
 
     def call(self, method: str, *arguments: Any) -> Any:
         """Make one call, in a separate entry. Raises the errors of the method."""
@@ -146,7 +146,7 @@ def _seconds(work: Any) -> float:
 def _pauses(report: Report, console: Console, kind: str, trials: int) -> None:
     """Measure the longest time between two calls during a snapshot, a checkpoint and an audit."""
     console.print(f"objects: snapshots of a large {kind}", highlight=False)
-    donor, snapshots = Donor(), Snapshots()
+    donor, snapshots = Donor(), SnapshotSender()
     donor.call("fill", KEYS if kind == "dict" else 10)
     if kind == "bytes":
         donor.call("keep", LARGE)
@@ -162,7 +162,7 @@ def _pauses(report: Report, console: Console, kind: str, trials: int) -> None:
     report.figures[f"objects.pause_{kind}_ms"] = worst
 
 
-def _longest(donor: Donor, snapshots: Snapshots, what: str) -> float:
+def _longest(donor: Donor, snapshots: SnapshotSender, what: str) -> float:
     longest, began = 0.0, perf_counter()
     number: int | None = None
     hosted = donor.replica.deployed("stock")

@@ -31,8 +31,7 @@ actors.cluster              island.ray_cluster                  Cluster NoCluste
 actors.cluster              island.ray_cluster                  connected embedded start
 actors.coordinator          coordinator.coordinator             Coordinator CoordinatorActor
 actors.coordinator          wire.reports                        Progress Survey=IslandReport
-actors.deputy               coordinator.deputy                  Deputy=Standby
-actors.deputy               coordinator.deputy                  DeputyActor=StandbyActor
+actors.deputy               coordinator.deputy                  Deputy DeputyActor
 actors.doors                citizen.actor                       CitizenActor
 actors.errors               wire.errors                         CannotRecord ClusterTooSmall
 actors.errors               wire.errors                         EntryGone EventsGone FewCitizens
@@ -52,7 +51,7 @@ actors.guard                transport.rpc                       pack_answer unpa
 actors.handles              handles.counter                     Counter
 actors.handles              island.legacy_handles               _counter=counter
 actors.heritage             citizen.recovery                    Forebear=Retiring
-actors.heritage             wire.reports                        Estate=Inheritance Identity
+actors.heritage             wire.reports                        Estate=InitialState Identity
 actors.heritage             wire.reports                        Statement=Holdings
 actors.island               island.island                       Island attach
 actors.island               island.legacy_handles               enter
@@ -86,9 +85,13 @@ actors.stream               handles.log_stream                  Stream
 actors.tail                 wire.messages                       Extract=LogExtract Record
 actors.watch                handles.watch                       Watch
 actors.wire                 wire.codec                          VERSION
-actors.wire                 wire.messages                       Answer Bundle Call
-actors.wire                 wire.messages                       Glance=QueryAnswer Look=QueryRequest
-actors.wire                 wire.messages                       Opening Result Roster Round Turn
+actors.wire                 wire.messages                       Answer=ClientAnswer Bundle
+actors.wire                 wire.messages                       Call=RelayedCall Glance=QueryAnswer
+actors.wire                 wire.messages                       Look=QueryRequest
+actors.wire                 wire.messages                       Opening=SessionOpened
+actors.wire                 wire.messages                       Result=CallResult
+actors.wire                 wire.messages                       Roster=ReplicaRoster
+actors.wire                 wire.messages                       Round=PulseRequest Turn=TurnResult
 chaos.verdict               chaos.checks                        Check
 citizen.copying             citizen.snapshots.transfer          Copying
 citizen.earlier             citizen.legacy_methods              Earlier
@@ -120,7 +123,8 @@ simulation.replay           recording.replay                    Difference Repla
 simulation.schedule         simulation.schedules.schedule       Summary
 simulation.windows          simulation.histories.counterexample Window
 simulation.workloads        simulation.seeds                    Workload
-storage.survey              storage.inventory                   Place StoredCitizen look
+storage.survey              storage.inventory                   Place=NodeDirectory StoredCitizen
+storage.survey              storage.inventory                   look=inspect_directory
 """
 """The released module and the present one, both below `paxos_ray`, and the names. One that was
 renamed is written `Released=Present`."""

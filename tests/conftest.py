@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 from hypothesis import HealthCheck, Phase, settings
 
-from paxos_ray.machines.classes.deployed_object import Hosted
+from paxos_ray.machines.classes.deployed_object import DeployedObject
 from paxos_ray.machines.pickling import user_modules
 from tests.support.installed import SITE, Installed
 from tests.support.lean_ray import lean_ray
@@ -67,7 +67,7 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
 def _hooks(monkeypatch: pytest.MonkeyPatch) -> None:
     """Undo after each test what a citizen's `Upkeep` sets for the whole process."""
     for hook in ("load_apart", "in_copy", "clock"):
-        monkeypatch.setattr(Hosted, hook, getattr(Hosted, hook))
+        monkeypatch.setattr(DeployedObject, hook, getattr(DeployedObject, hook))
 
 
 @pytest.fixture(scope="session")

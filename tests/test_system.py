@@ -15,7 +15,7 @@ from pathlib import Path
 import pytest
 
 from paxos_ray import system
-from paxos_ray.storage.file import CitizenFile, Owner
+from paxos_ray.storage.file import CitizenFile, FileOwner
 from paxos_ray.storage.filesystems import filesystem_of
 from tests.support.soon import until
 from tests.support.without_linux import hide_linux
@@ -143,7 +143,7 @@ def test_the_cache_of_the_drive_is_flushed_where_that_takes_a_call_of_its_own(
 
 
 def test_sqlite_flushes_the_cache_of_the_drive(tmp_path: Path) -> None:
-    file = CitizenFile(tmp_path / "a.citizen", Owner("a", "id", "cookie", "shop", b"", b""))
+    file = CitizenFile(tmp_path / "a.citizen", FileOwner("a", "id", "cookie", "shop", b"", b""))
     assert file._base.execute("PRAGMA fullfsync").fetchone() == (1,)
     file.close()
 

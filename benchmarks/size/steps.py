@@ -15,7 +15,7 @@ from benchmarks.size.memory import Memory
 from paxos_ray.coordinator.relaying.members import find
 from paxos_ray.machines import encode_pass
 from paxos_ray.transport.ray_calls import named
-from paxos_ray.transport.rpc import SignedHandle
+from paxos_ray.transport.rpc import Peer
 from paxos_ray.wire.codec import unseal
 from paxos_ray.wire.settings import COORDINATOR
 
@@ -93,7 +93,7 @@ def _audit(scene: Scene, limit_s: float) -> None:
     """Run an audit, as the coordinator does: write an entry that asks each citizen for digests."""
     name, credentials = scene.island.name, scene.island.credentials
     deadline = perf_counter() + limit_s
-    coordinator: Any = SignedHandle(named(COORDINATOR, name), credentials)
+    coordinator: Any = Peer(named(COORDINATOR, name), credentials)
     answer = unseal(coordinator.write.remote(encode_pass(audit=True)).get(limit_s))
     present = scene.island.government().citizens
     said = []

@@ -10,7 +10,12 @@ from typing import Any, NamedTuple
 from paxos_ray.chaos.random_calls import is_own
 from paxos_ray.core.position import Position
 from paxos_ray.machines.replica.log_entries import LogEntry, LogOperation
-from paxos_ray.simulation.histories.exactly_once import Applied, Attempt, Place, faults
+from paxos_ray.simulation.histories.exactly_once import (
+    AppliedOperation,
+    Attempt,
+    OperationId,
+    find_violations,
+)
 from paxos_ray.simulation.histories.history import CounterModel, InvalidHistory, Operation
 from paxos_ray.simulation.histories.linearizability import TooManyOrders, check
 
@@ -100,7 +105,7 @@ class Tale:
     `wrong` has the errors that were found in it."""
 
     def __init__(self, run: str) -> None:
-        self.applied: dict[Place, Applied] = {}
+        self.applied: dict[OperationId, AppliedOperation] = {}
         self.wrong: list[str] = []
         self.entries = 0
         self._run = run
@@ -118,7 +123,7 @@ class Tale:
             if entry.session is not None and is_own(self._run, operation.object):
                 self._apply((entry.session, operation.sequence), operation, entry.position)
 
-    def _apply(self, place: Place, operation: LogOperation, position: Position) -> None:
+    def _apply(self, place: OperationId, operation: LogOperation, position: Position) -> None:
         name, call = operation.object, (operation.object, operation.method, operation.arguments)
         state = self._states.get(name, 0)
         self._states[name], result = self._model.step(state, operation.method, operation.arguments)
@@ -132,14 +137,14 @@ class Tale:
                 f"{call} was applied at {before.position} and again at {position}, both times as "
                 f"number {place[1]} of session {place[0]}"
             )
-        self.applied[place] = Applied(call, result, position)
+        self.applied[place] = AppliedOperation(call, result, position)
 
 
 def exactly_once(owned: Sequence[Operation], tale: Tale) -> Check:
     """Compares the log with the calls of counters that only one client uses. The log must have each
     acknowledged operation exactly once and with the same result, each operation with an unknown
     outcome at most once, and no others."""
-    places: dict[Any, list[Place]] = {}
+    places: dict[Any, list[OperationId]] = {}
     for place, applied in tale.applied.items():
         places.setdefault(applied.call, []).append(place)
     attempts = []
@@ -148,7 +153,7 @@ def exactly_once(owned: Sequence[Operation], tale: Tale) -> Check:
         known = operation.returned is not None
         at = tuple(places.get(call, ()))
         attempts.append(Attempt(operation.client, call, at, known, operation.result))
-    wrong = [*tale.wrong, *faults(tale, attempts)]
+    wrong = [*tale.wrong, *find_violations(tale, attempts)]
     acknowledged = sum(attempt.acknowledged for attempt in attempts)
     says = (
         f"{acknowledged:,} acknowledged and {len(attempts) - acknowledged:,} other operations "

@@ -17,7 +17,7 @@ from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 
 from paxos_ray.coordinator.membership.placement import living_nodes
 from paxos_ray.system import boot_id
-from paxos_ray.transport.ray_calls import ask_ray, named
+from paxos_ray.transport.ray_calls import call_ray, named
 from paxos_ray.wire.errors import TimedOut
 from paxos_ray.wire.reports import Node
 from paxos_ray.wire.settings import DEPUTY
@@ -179,7 +179,7 @@ def nodes() -> list[Node]:
 def restart_deputy(island: str) -> bool:
     """Kill the deputy of an island. Ray then restarts it. Returns False if there is none."""
     try:
-        ask_ray(ray.kill, named(DEPUTY, island), no_restart=False)
+        call_ray(ray.kill, named(DEPUTY, island), no_restart=False)
     except (ValueError, RayError):
         return False
     return True

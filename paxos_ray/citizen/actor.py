@@ -16,11 +16,11 @@ import ray
 from paxos_ray.citizen.citizen import Citizen
 from paxos_ray.citizen.large_values import VALUES
 from paxos_ray.client.event_loop import start_loop
-from paxos_ray.lines.server import Answer, LineServer, Method
+from paxos_ray.lines.server import LineMethod, LineServer, Respond
 from paxos_ray.machines.classes.running_method import own_island
 from paxos_ray.released_names import keep_names
-from paxos_ray.serving.event_feed import THREADS, WATCHES
-from paxos_ray.serving.queries import LOOKERS, LOOKS
+from paxos_ray.serving.event_feed import WATCH_GROUP, WATCH_THREADS
+from paxos_ray.serving.queries import QUERY_GROUP, QUERY_THREADS
 from paxos_ray.transport.line_rpc import ECHO, called_by_line, in_thread_of, passed_by_line
 from paxos_ray.transport.rpc import pack_answer, signed_methods, unpack
 from paxos_ray.wire.errors import NotAdmitted
@@ -49,10 +49,13 @@ class CitizenActor(Citizen):
             plain.__dict__ = self.__dict__  # the same citizen
             own = self._credentials
             # Long polls have threads of their own, so that reads never wait for them.
-            threads = {"look": ThreadPoolExecutor(LOOKERS, LOOKS)}
-            threads |= {"extract": threads["look"], "watch": ThreadPoolExecutor(THREADS, WATCHES)}
+            threads = {"look": ThreadPoolExecutor(QUERY_THREADS, QUERY_GROUP)}
+            threads |= {
+                "extract": threads["look"],
+                "watch": ThreadPoolExecutor(WATCH_THREADS, WATCH_GROUP),
+            }
             turn = called_by_line(own, "turn", plain._take_calls)
-            methods: dict[str, Method] = {
+            methods: dict[str, LineMethod] = {
                 ECHO: lambda argument, answer: answer(argument, None),
                 "turn": partial(plain._turn_by_line, turn),
                 "sent": called_by_line(own, "sent", plain._take_replies),
@@ -80,11 +83,11 @@ class CitizenActor(Citizen):
         reply = super().receive(self._verified(REQUEST, request))
         return None if reply is None else self._sign(REPLY, reply)
 
-    def _turn_by_line(self, turn: Method, signed: bytes, answer: Answer) -> None:
+    def _turn_by_line(self, turn: LineMethod, signed: bytes, answer: Respond) -> None:
         turn(signed, answer)
         self._settle()  # the leader writes its entries while its pulse is on its way
 
-    def _receive_by_line(self, request: bytes, answer: Answer) -> None:
+    def _receive_by_line(self, request: bytes, answer: Respond) -> None:
         super().receive(request, lambda reply: answer(reply, None))
 
     def settle(self, round: bytes | None = None, *replies: bytes | None) -> bytes:
@@ -137,7 +140,7 @@ class CitizenActor(Citizen):
 
 
 def open_lines(
-    host: str, ports: tuple[int, int] | None, methods: Mapping[str, Method]
+    host: str, ports: tuple[int, int] | None, methods: Mapping[str, LineMethod]
 ) -> LineAddress | None:
     """Serve these methods at this address of the machine, on a port of this range (None: any).
     Returns the address for callers; None if there is no port, so that they have to use Ray."""

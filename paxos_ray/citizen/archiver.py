@@ -16,10 +16,10 @@ from paxos_ray.citizen.value_archiver import ValueArchiver
 from paxos_ray.core import Entry, Position
 from paxos_ray.core.log import heft
 from paxos_ray.machines import Malformed
-from paxos_ray.machines.classes.recorded_failures import Failed
+from paxos_ray.machines.classes.recorded_failures import FailedCalls
 from paxos_ray.machines.operations import Batch, Pass, decode
 from paxos_ray.serving.applied_log import AppliedLog
-from paxos_ray.serving.pauses import Pauses
+from paxos_ray.serving.pauses import Pacer
 from paxos_ray.storage.archive import LOG
 from paxos_ray.storage.archive_writer import ArchiveWriter
 from paxos_ray.storage.container import Container
@@ -106,7 +106,7 @@ class Archiver:
         self._working = threading.Lock()
         self._top: Position | None = None  # the end of the archived log; None: to be found out
         self._pending: list[Entry] = []  # the entries after `_top` that wait for the next write
-        self._failures: list[Failed | None] = []  # the failed calls of each
+        self._failures: list[FailedCalls | None] = []  # the failed calls of each
         self._idle = False  # whether these can wait for `IDLE_INTERVAL_S`
         self._interval_s = URL_INTERVAL_S if writer.is_remote else 0.0
         self._write_after = 0.0
@@ -254,7 +254,7 @@ class Archiver:
         """Write the pending entries. Without any, that only closes a file that is due."""
         entries = self._pending
         if entries and now - self._looked_at > _LOOK_S:
-            self._writer.check_turn()
+            self._writer.check_not_superseded()
             self._looked_at = now
         with self._lock:
             whole = self._writer.is_remote and self._applied().replica.level < PARTS
@@ -269,7 +269,7 @@ class Archiver:
         if now - self._pruned_at > _PRUNE_S:
             self._pruned_at = now
             try:
-                self._writer.check_turn()
+                self._writer.check_not_superseded()
                 self._check_span()
                 self._values.prune(self._writer.prune(self._keep))
                 self._problems.pop("old", None)
@@ -352,7 +352,7 @@ class _Gently:
     """Writes to a file object, with pauses in which other threads run."""
 
     def __init__(self, file: Any) -> None:
-        self._file, self._pause = file, Pauses()
+        self._file, self._pause = file, Pacer()
 
     def write(self, part: Any) -> int:
         size: int = self._file.write(part)

@@ -18,7 +18,7 @@ from paxos_ray.citizen.value_archiver import ValueArchiver
 from paxos_ray.core import Legislator, Position
 from paxos_ray.serving.applied_log import AppliedLog
 from paxos_ray.storage.archive import archiving_citizen
-from paxos_ray.storage.archive_values import Source
+from paxos_ray.storage.archive_values import PieceSource
 from paxos_ray.transport.ray_calls import find_named
 from paxos_ray.transport.rpc import pack
 from paxos_ray.wire.large_values import Content, by_content
@@ -65,7 +65,7 @@ class Archiving(KeepingValues):
                 rows = self._mentioned()
             return by_content(mentions_in(rows))
 
-        def others() -> list[Source]:
+        def others() -> list[PieceSource]:
             with self._lock:
                 government = self._legislator.government
             voters = () if government is None else government.parliament

@@ -17,18 +17,18 @@ from typing import Any
 import ray
 
 from paxos_ray.citizen.archiving import Archiving
-from paxos_ray.citizen.clock import Clock
-from paxos_ray.citizen.gc_tuning import keep_house
+from paxos_ray.citizen.clock import TimeoutClock
+from paxos_ray.citizen.gc_tuning import tune_gc
 from paxos_ray.citizen.large_values import KeepingValues
 from paxos_ray.citizen.legacy_methods import Earlier
-from paxos_ray.citizen.maintenance import Upkeep
+from paxos_ray.citizen.maintenance import Maintenance
 from paxos_ray.citizen.pending_calls import GivenCalls, sealed
 from paxos_ray.citizen.persistence import Storing
 from paxos_ray.citizen.pulses import Pulses
 from paxos_ray.citizen.recorder import RecordingLock
 from paxos_ray.citizen.recovery import Retiring
-from paxos_ray.citizen.snapshots.installer import SnapshotInstall
-from paxos_ray.citizen.snapshots.sender import Snapshots
+from paxos_ray.citizen.snapshots.installer import SnapshotInstaller
+from paxos_ray.citizen.snapshots.sender import SnapshotSender
 from paxos_ray.citizen.snapshots.transfer import Copying
 from paxos_ray.citizen.status import PROBES, Reporting
 from paxos_ray.citizen.wall_clock import WallClock
@@ -40,10 +40,10 @@ from paxos_ray.machines import LEVEL, Replica, encode_pass, encode_raise, encode
 from paxos_ray.machines.classes.deployed_class import PYTHON
 from paxos_ray.released_names import keep_names
 from paxos_ray.serving.applied_log import AppliedLog
-from paxos_ray.serving.event_feed import WATCHES, EventFeed
-from paxos_ray.serving.leader_reads import LeaderReads, LocalState
+from paxos_ray.serving.event_feed import WATCH_GROUP, EventFeed
+from paxos_ray.serving.leader_reads import LeaderReads, ReplicaAccess
 from paxos_ray.serving.log_tail import LogTail
-from paxos_ray.serving.queries import LOOKS, ReplicaQueries
+from paxos_ray.serving.queries import QUERY_GROUP, ReplicaQueries
 from paxos_ray.transport.port_check import own_address
 from paxos_ray.wire import messages
 from paxos_ray.wire.codec import (
@@ -54,15 +54,15 @@ from paxos_ray.wire.codec import (
     write_version,
 )
 from paxos_ray.wire.errors import WrongVersion
-from paxos_ray.wire.fields import RELEASED
-from paxos_ray.wire.messages import Bundle, Call, Turn
+from paxos_ray.wire.fields import BASELINE_VERSION
+from paxos_ray.wire.messages import Bundle, RelayedCall, TurnResult
 from paxos_ray.wire.reports import (
     Identity,
-    Inheritance,
+    InitialState,
     LineAddress,
 )
 from paxos_ray.wire.settings import Settings, TargetSize
-from paxos_ray.wire.signing import OPEN, Credentials
+from paxos_ray.wire.signing import NO_SECRET, Credentials
 
 log = logging.getLogger("paxos_ray")
 
@@ -80,15 +80,15 @@ class Citizen(Reporting, Copying, Retiring, Storing, Archiving, KeepingValues, E
         identity: Identity,
         settings: Settings,
         target: TargetSize,
-        estate: Inheritance | None = None,
-        credentials: Credentials = OPEN,
+        estate: InitialState | None = None,
+        credentials: Credentials = NO_SECRET,
         version: int = VERSION,
     ) -> None:
-        keep_house()
+        tune_gc()
         write_version(version if version > VERSION else None)  # in tests only
         self._credentials = credentials
         self._lock = RecordingLock()
-        self._clock = Clock(self._lock)
+        self._clock = TimeoutClock(self._lock)
         self._now = self._clock.now()  # as of the present call
         self._ticked = self._now - _TICK_MS
         self._identity = identity
@@ -97,15 +97,15 @@ class Citizen(Reporting, Copying, Retiring, Storing, Archiving, KeepingValues, E
         self._node = str(ray.get_runtime_context().get_node_id())
         self._door = own_address()
         self._line: LineAddress | None = None
-        self._keeping = Upkeep(self._lock)
+        self._keeping = Maintenance(self._lock)
         limits = settings.limits
         self._chronicle = AppliedLog(
             Replica(), LogTail(limits.stream_bytes), EventFeed(limits.event_bytes), self._lock.flush
         )
         self._keeping.adopt(self._chronicle.replica)
         self._digesting = threading.Lock()
-        self._snapshots = Snapshots(credentials, self._applied_since)
-        self._loading = SnapshotInstall(
+        self._snapshots = SnapshotSender(credentials, self._applied_since)
+        self._loading = SnapshotInstaller(
             *(self._lock, credentials, self._upon, self._following, self._take_over),
             self._begin_copy,
         )
@@ -132,7 +132,7 @@ class Citizen(Reporting, Copying, Retiring, Storing, Archiving, KeepingValues, E
             seed=int.from_bytes(os.urandom(6), "big"),
         )
         self._wall_clock = WallClock(self._legislator, self._clock, identity.republic)
-        state = LocalState(
+        state = ReplicaAccess(
             self._lock, lambda: self._chronicle.replica, self._stateful, limits.answer_bytes
         )
         self._answers = LeaderReads(state, self._calls.results)
@@ -194,10 +194,10 @@ class Citizen(Reporting, Copying, Retiring, Storing, Archiving, KeepingValues, E
         known: int,
         calls: bytes | None = None,
         carries: bool = True,
-        version: int = RELEASED,
+        version: int = BASELINE_VERSION,
     ) -> bytes:
-        """Take these calls, and do what is due. Returns a `Turn`, with the next pulse if the caller
-        `carries` it. Its requests are in this version of messages."""
+        """Take these calls, and do what is due. Returns a `TurnResult`, with the next pulse if the
+        caller `carries` it. Its requests are in this version of messages."""
         turn = self._take_calls(owner, known, calls, carries, version)
         if self._disk is not None:
             self._disk.write_soon()  # while the others write theirs
@@ -209,8 +209,8 @@ class Citizen(Reporting, Copying, Retiring, Storing, Archiving, KeepingValues, E
         known: int,
         calls: bytes | None = None,
         carries: bool = True,
-        version: int = RELEASED,
-    ) -> Turn:
+        version: int = BASELINE_VERSION,
+    ) -> TurnResult:
         def work() -> Bundle | None:
             self._input(owner, calls)
             if carries:
@@ -221,13 +221,13 @@ class Citizen(Reporting, Copying, Retiring, Storing, Archiving, KeepingValues, E
         return self._conclude(owner, known, work)
 
     def sent(self, owner: str, key: str, known: int, replies: dict[str, bytes | None]) -> bytes:
-        """Process the replies to a pulse that a `Turn` contained; lost ones are None. Returns a
-        `Turn`."""
+        """Process the replies to a pulse that a `TurnResult` contained; lost ones are None. Returns
+        a `TurnResult`."""
         return sealed(self._take_replies(owner, key, known, replies))
 
     def _take_replies(
         self, owner: str, key: str, known: int, replies: dict[str, bytes | None]
-    ) -> Turn:
+    ) -> TurnResult:
         def work() -> Bundle | None:
             legislator = self._legislator
             before = legislator.government
@@ -244,10 +244,10 @@ class Citizen(Reporting, Copying, Retiring, Storing, Archiving, KeepingValues, E
         return self._conclude(owner, known, work)
 
     def unreachable(self, owner: str, known: int, ids: tuple[str, ...]) -> bytes:
-        """Ray reports that these citizens are dead. Returns a `Turn`."""
+        """Ray reports that these citizens are dead. Returns a `TurnResult`."""
         return sealed(self._take_deaths(owner, known, ids))
 
-    def _take_deaths(self, owner: str, known: int, ids: tuple[str, ...]) -> Turn:
+    def _take_deaths(self, owner: str, known: int, ids: tuple[str, ...]) -> TurnResult:
         def work() -> Bundle | None:
             for id in ids:
                 self._legislator.unreachable(self._now, id)
@@ -279,12 +279,12 @@ class Citizen(Reporting, Copying, Retiring, Storing, Archiving, KeepingValues, E
         with self._lock:
             return self._chronicle.extract(since, entries, size)
 
-    @ray.method(concurrency_group=WATCHES)
+    @ray.method(concurrency_group=WATCH_GROUP)
     def watch(self, who: str, wants: bytes, limit_s: float) -> bytes:
         """See `AppliedLog.watch`."""
         return self._chronicle.watch(who, wants, limit_s)
 
-    @ray.method(concurrency_group=LOOKS)
+    @ray.method(concurrency_group=QUERY_GROUP)
     def look(self, request: bytes) -> bytes:
         """Answer queries from this citizen's state, see `ReplicaQueries.look`."""
         return self._onlookers.look(request)
@@ -335,8 +335,8 @@ class Citizen(Reporting, Copying, Retiring, Storing, Archiving, KeepingValues, E
             legislator.enqueue(self._now, self._identity.republic, encode_pass())
             self._apply()
 
-    def _ask(self, call: Call) -> Receipt:
-        legislator, republic, matter = self._legislator, self._identity.republic, call.matter
+    def _ask(self, call: RelayedCall) -> Receipt:
+        legislator, republic, payload = self._legislator, self._identity.republic, call.payload
         match call.kind:
             case messages.WRITE:
                 lasts = self._disk is not None or self._archiver is not None
@@ -344,17 +344,17 @@ class Citizen(Reporting, Copying, Retiring, Storing, Archiving, KeepingValues, E
                 if (lasts or replica.python) and replica.must_say_python:
                     legislator.enqueue(self._now, republic, encode_runs(PYTHON))
                     self._apply()
-                if replica.needs_clock(matter) and self._wall_clock.correct(self._now):
+                if replica.needs_clock(payload) and self._wall_clock.correct(self._now):
                     self._apply()
-                return legislator.enqueue(self._now, republic, matter)
+                return legislator.enqueue(self._now, republic, payload)
             case messages.READ:
                 return legislator.confirm(self._now)
             case messages.EMBARK:
-                assert isinstance(matter, core.Citizen)
-                return legislator.embark(self._now, republic, matter)
+                assert isinstance(payload, core.Citizen)
+                return legislator.embark(self._now, republic, payload)
             case messages.EMIGRATE:
-                assert isinstance(matter, str)
-                return legislator.emigrate(self._now, matter)
+                assert isinstance(payload, str)
+                return legislator.emigrate(self._now, payload)
         raise AssertionError(call)
 
     def _apply(self) -> None:
@@ -403,7 +403,7 @@ class Citizen(Reporting, Copying, Retiring, Storing, Archiving, KeepingValues, E
 
     # -- pulses and turns ---------------------------------------------------------------------
 
-    def _next(self, owner: str, version: int = RELEASED) -> Bundle | None:
+    def _next(self, owner: str, version: int = BASELINE_VERSION) -> Bundle | None:
         """The next pulse, for the coordinator `owner`."""
         pulse = self._legislator.outbox()
         self._apply()
@@ -415,11 +415,11 @@ class Citizen(Reporting, Copying, Retiring, Storing, Archiving, KeepingValues, E
         self._pulses.keep(pulse.id, pulse, self._now, owner)
         return self._bundle(pulse.id, pulse, version)
 
-    def _bundle(self, key: str, pulse: Pulse, version: int = RELEASED) -> Bundle:
+    def _bundle(self, key: str, pulse: Pulse, version: int = BASELINE_VERSION) -> Bundle:
         requests = [(to, seal(request, False, version)) for to, request in pulse.envelopes]
         return Bundle(key, tuple(requests))
 
-    def _turn(self, owner: str, known: int, bundle: Bundle | None) -> Turn:
+    def _turn(self, owner: str, known: int, bundle: Bundle | None) -> TurnResult:
         legislator = self._legislator
         government = legislator.government
         number = 0 if government is None else government.number
@@ -429,7 +429,9 @@ class Citizen(Reporting, Copying, Retiring, Storing, Archiving, KeepingValues, E
         donor = None if legislator.stateful or self._loading.busy else legislator.donor
         top, republic = legislator.top, self._identity.republic
         full = self._disk is not None and self._disk.full
-        return Turn(results, number, news, wakeup_ms, urgent, donor, top, bundle, republic, full)
+        return TurnResult(
+            results, number, news, wakeup_ms, urgent, donor, top, bundle, republic, full
+        )
 
     def _wakeup_ms(self) -> int | None:
         wakeup = self._legislator.wakeup

@@ -20,7 +20,7 @@ LATE_MS = 300
 """If the check was impossible for longer than this, the citizen was busy."""
 
 
-class Clock:
+class TimeoutClock:
     """A clock in milliseconds that never goes back. `lock` is the citizen's: while a thread holds
     it, the citizen receives no calls."""
 
@@ -72,7 +72,7 @@ class Clock:
         self._counted = max(self._counted, until)
 
 
-def _beat(known: weakref.ref[Clock]) -> None:
+def _beat(known: weakref.ref[TimeoutClock]) -> None:
     while (clock := known()) is not None:
         with clock.lock:
             clock.now()

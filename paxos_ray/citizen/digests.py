@@ -9,10 +9,10 @@ from collections.abc import Callable, Generator, Iterable, Mapping
 from functools import cache, partial
 from typing import TypeVar
 
-from paxos_ray.citizen.fork import begin
+from paxos_ray.citizen.fork import start_in_fork
 from paxos_ray.machines import Replica
-from paxos_ray.machines.classes.deployed_object import Hosted
-from paxos_ray.machines.replica.registry import HOSTED
+from paxos_ray.machines.classes.deployed_object import DeployedObject
+from paxos_ray.machines.replica.registry import DEPLOYED
 from paxos_ray.machines.values.digest import digest
 from paxos_ray.serving.pauses import with_pauses
 from paxos_ray.wire.reports import Digests
@@ -32,7 +32,7 @@ class DigestMaker:
 
     def __init__(self, replica: Replica) -> None:
         kinds = replica.objects()
-        deployed = [replica.deployed(name) for name in kinds if kinds[name] == HOSTED]
+        deployed = [replica.deployed(name) for name in kinds if kinds[name] == DEPLOYED]
         apart = [hosted for hosted in deployed if hosted.apart]
         if replica.level < IN_STEPS:
             apart = [hosted for hosted in apart if hosted.elsewhere is not None]
@@ -51,7 +51,7 @@ class DigestMaker:
         parts, took_s = self._rest()
         began = time.monotonic()
         for each in self._apart:
-            parts[each.hosted.name] = digest((HOSTED, each.likeness()))
+            parts[each.hosted.name] = digest((DEPLOYED, each.likeness()))
         return Digests(parts, took_s + time.monotonic() - began)
 
     def keep(self) -> None:
@@ -65,7 +65,7 @@ class _Apart:
     """The digest of one large object. It is computed in the object's own process, or, if the object
     is in this process, in a copy of it, by `states`."""
 
-    def __init__(self, hosted: Hosted, states: Callable[[], Mapping[str, bytes]]) -> None:
+    def __init__(self, hosted: DeployedObject, states: Callable[[], Mapping[str, bytes]]) -> None:
         self.hosted = hosted
         self._as_of = hosted.journal, hosted.deeds
         self._whole = hosted.likeness_of()
@@ -89,7 +89,7 @@ class _Apart:
 
 def _in_a_copy(work: Callable[[], _T]) -> Callable[[], _T]:
     """Run `work` in a copy of this process. Returns a function that waits for the result."""
-    made = begin(lambda: pickle.dumps(work()))
+    made = start_in_fork(lambda: pickle.dumps(work()))
 
     def result() -> _T:
         found: _T = pickle.loads(made())
@@ -98,7 +98,7 @@ def _in_a_copy(work: Callable[[], _T]) -> Callable[[], _T]:
     return result
 
 
-def _digests(replica: Replica, apart: Iterable[Hosted]) -> Digests:
+def _digests(replica: Replica, apart: Iterable[DeployedObject]) -> Digests:
     """The digests of all objects except those in processes of their own. To be computed in a copy
     of this process."""
     began = time.process_time()

@@ -27,13 +27,13 @@ import warnings
 from collections.abc import Callable
 from typing import NoReturn
 
-from paxos_ray.machines.errors import CannotSnapshot, MachineError, words
+from paxos_ray.machines.errors import CannotSnapshot, MachineError, format_error
 from paxos_ray.system import anonymous_file, close_other_files, wait_readable
 
 LIMIT_S = 300.0
 
 
-class Result:
+class ForkResult:
     """The result that the process `pid` writes into the file `result`. When it is complete, the
     process writes its status into the file `said`. The process is killed if this object is deleted
     before."""
@@ -71,24 +71,24 @@ class Result:
         os.close(self._result)
 
 
-def begin(work: Callable[[], bytes]) -> Callable[[], bytes]:
+def start_in_fork(work: Callable[[], bytes]) -> Callable[[], bytes]:
     """Run `work` in a copy of this process. Returns a function that waits for the result, in any
     thread, and raises `CannotSnapshot` if the work has failed. Raises `OSError` if no process can
     be started."""
-    return Result(*fork(work)).read
+    return ForkResult(*fork(work)).read
 
 
 def in_copy(work: Callable[[], bytes]) -> bytes:
     """Run `work` in a copy of this process, and return its result. If that is impossible or fails,
     run it in this process."""
     with contextlib.suppress(Exception):
-        return begin(work)()
+        return start_in_fork(work)()
     return work()
 
 
 def fork(work: Callable[[], bytes], *files: int) -> tuple[int, int, int]:
     """Run `work` in a copy of this process, in which only these `files` stay open. Returns the
-    arguments for a `Result`. Raises `OSError` if no process can be started."""
+    arguments for a `ForkResult`. Raises `OSError` if no process can be started."""
     # Set each time, since tests may reset the filters.
     warnings.filterwarnings("ignore", ".*multi-threaded", DeprecationWarning, __name__)
     opened = [anonymous_file()]
@@ -117,7 +117,7 @@ def _run(work: Callable[[], bytes], result: int, says: int, *files: int) -> NoRe
             made = work()
             status = b"+"
         except BaseException as error:  # noqa: BLE001 - it is sent to the original
-            why = str(error) if isinstance(error, MachineError) else words(error)
+            why = str(error) if isinstance(error, MachineError) else format_error(error)
             made = why.encode("utf-8", "replace")
         with open(result, "wb") as file_of_result:
             file_of_result.write(made)

@@ -26,8 +26,8 @@ from queue import SimpleQueue
 
 import ray
 
-from paxos_ray.machines.paging.deferred_free import Large, release_to
-from paxos_ray.serving.pauses import Pauses
+from paxos_ray.machines.paging.deferred_free import Large, set_release_handler
+from paxos_ray.serving.pauses import Pacer
 
 LONG_S = 0.01
 """If a full collection takes more CPU time than this, later ones exclude the present objects."""
@@ -59,7 +59,7 @@ def releaser() -> Callable[[Large], None]:
     given: SimpleQueue[Large] = SimpleQueue()
 
     def free() -> None:
-        pause = Pauses()
+        pause = Pacer()
         while True:
             large = given.get()
             while large.let_go():
@@ -70,14 +70,14 @@ def releaser() -> Callable[[Large], None]:
 
 
 @cache
-def keep_house() -> None:
+def tune_gc() -> None:
     """Set all of this up, once, if this is the process of a Ray actor. Other processes may have
     other users, and stay as they are."""
     if not in_actor():
         return
     gc.callbacks.append(Collections())
     gc.freeze()  # the imported modules stay in use
-    release_to(releaser())
+    set_release_handler(releaser())
     sys.setswitchinterval(SWITCH_S)
 
 

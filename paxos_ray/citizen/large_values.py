@@ -16,7 +16,7 @@ from paxos_ray.machines.paging.paged_map import Pages
 from paxos_ray.machines.standard.map import Map
 from paxos_ray.serving.applied_log import AppliedLog
 from paxos_ray.storage.large_values import ValueFiles, folder_of
-from paxos_ray.wire.large_values import MENTIONS, Content, by_content
+from paxos_ray.wire.large_values import REFERENCES_MAP, Content, by_content
 from paxos_ray.wire.reports import Identity
 
 VALUES, KEEPERS = "values", 2
@@ -61,8 +61,8 @@ class KeepingValues:
         self, most: int
     ) -> tuple[int, Sequence[tuple[Any, ...]], Sequence[Sequence[str]]]:
         """How many large values the state of this citizen mentions, at most `most` of those that it
-        lacks, and the keys in `MENTIONS` of each. Deletes others, see `LargeValues.lacking`. A
-        voter also looks for damaged copies, in the background."""
+        lacks, and the keys in `REFERENCES_MAP` of each. Deletes others, see `LargeValues.lacking`.
+        A voter also looks for damaged copies, in the background."""
         with self._lock:
             rows, government = self._mentioned(), self._legislator.government
         mentioned = by_content(mentions_in(rows))
@@ -74,13 +74,13 @@ class KeepingValues:
         return len(mentioned), [tuple(c) for c in lacking], [mentioned[c] for c in lacking]
 
     def _mentioned(self) -> Pages[str, Any] | None:
-        """A copy of the entries of `MENTIONS`. The caller holds the lock."""
-        map = self._chronicle.replica.standard(MENTIONS, Map)
+        """A copy of the entries of `REFERENCES_MAP`. The caller holds the lock."""
+        map = self._chronicle.replica.standard(REFERENCES_MAP, Map)
         return None if map is None else map.rows()
 
 
 def mentions_in(rows: Pages[str, Any] | None) -> Iterator[tuple[str, Any]]:
-    """The keys and values in a copy of the entries of `MENTIONS`."""
+    """The keys and values in a copy of the entries of `REFERENCES_MAP`."""
     return ((key, row[0]) for key, row in (() if rows is None else rows.items()))
 
 

@@ -13,14 +13,14 @@ from functools import partial
 from typing import TypeVar
 
 from paxos_ray.citizen.digests import DigestMaker
-from paxos_ray.citizen.fork import begin, in_copy
+from paxos_ray.citizen.fork import in_copy, start_in_fork
 from paxos_ray.citizen.object_process.migration import moving
 from paxos_ray.citizen.object_process.proxy import load_remote
 from paxos_ray.core.position import Position
 from paxos_ray.machines import Replica
-from paxos_ray.machines.classes.call_records import Deed
-from paxos_ray.machines.classes.deployed_object import Hosted
-from paxos_ray.machines.replica.registry import HOSTED
+from paxos_ray.machines.classes.call_records import CallRecord
+from paxos_ray.machines.classes.deployed_object import DeployedObject
+from paxos_ray.machines.replica.registry import DEPLOYED
 from paxos_ray.wire.reports import Digests
 
 log = logging.getLogger("paxos_ray")
@@ -33,7 +33,7 @@ _LONGEST_MS = 86_400_000
 _PASS_AGAIN_MS = 1_000
 
 
-class Upkeep:
+class Maintenance:
     """The maintenance of one citizen. `lock` is the citizen's. All methods except `audited` are
     called with the lock held."""
 
@@ -43,7 +43,11 @@ class Upkeep:
         self._audits: dict[Position, Future[Digests | None]] = {}
         self._stamped_at = 0  # when the last entry was applied
         self._passed_at: int | None = None
-        Hosted.load_apart, Hosted.in_copy, Hosted.clock = load_remote, in_copy, time.thread_time
+        DeployedObject.load_apart, DeployedObject.in_copy, DeployedObject.clock = (
+            load_remote,
+            in_copy,
+            time.thread_time,
+        )
 
     def adopt(self, replica: Replica) -> None:
         """Use `replica` from now on."""
@@ -51,7 +55,7 @@ class Upkeep:
 
     # -- checkpoints --------------------------------------------------------------------------
 
-    def renew(self, hosted: Hosted) -> None:
+    def renew(self, hosted: DeployedObject) -> None:
         """Make a new checkpoint of an object in the background. If the object has grown large, move
         it to a process of its own instead."""
         if id(hosted) in self._renewing:
@@ -68,10 +72,10 @@ class Upkeep:
         not deterministic, a citizen that repeats the journal does not get this copy."""
         kinds = replica.objects()
         for name in names:
-            if kinds.get(name) == HOSTED and replica.deployed(name).deeds:
+            if kinds.get(name) == DEPLOYED and replica.deployed(name).deeds:
                 self.renew(replica.deployed(name))
 
-    def _moved(self, hosted: Hosted, failed: Exception | None) -> None:
+    def _moved(self, hosted: DeployedObject, failed: Exception | None) -> None:
         """Make the checkpoint that is still missing, if the object was moved."""
         self._renewing.discard(id(hosted))
         if failed is not None:
@@ -81,7 +85,7 @@ class Upkeep:
             self.renew(hosted)
 
     def _packed(
-        self, hosted: Hosted, journal: list[Deed], deeds: int, made: bytes | Exception
+        self, hosted: DeployedObject, journal: list[CallRecord], deeds: int, made: bytes | Exception
     ) -> None:
         """Use the new checkpoint, which was made when this journal had `deeds` calls. If there is a
         later one by now, drop it."""
@@ -191,8 +195,8 @@ class Upkeep:
         return True
 
 
-def _packing(hosted: Hosted) -> Callable[[], bytes]:
+def _packing(hosted: DeployedObject) -> Callable[[], bytes]:
     """Begin to make a checkpoint of the present state. Returns a function that waits for it."""
     if hosted.elsewhere is not None:
         return hosted.elsewhere.aside("checkpoint")
-    return begin(hosted.pack_state)
+    return start_in_fork(hosted.pack_state)

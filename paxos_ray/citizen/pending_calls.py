@@ -8,14 +8,14 @@ from collections.abc import Iterable
 from paxos_ray.core import Position
 from paxos_ray.core.messages import Outcome
 from paxos_ray.wire import messages
-from paxos_ray.wire.codec import agreed, is_long, seal
-from paxos_ray.wire.messages import Answer, Call, Result, Turn
+from paxos_ray.wire.codec import is_long, reply_version, seal
+from paxos_ray.wire.messages import CallResult, ClientAnswer, RelayedCall, TurnResult
 
 KEPT_OWNERS = 8
 """The results for so many coordinators are kept. There is one at a time, with a deputy; the others
 have ended."""
 
-Given = tuple[str, Call]
+Given = tuple[str, RelayedCall]
 """A call, with the coordinator that has given it."""
 
 
@@ -23,20 +23,20 @@ class GivenCalls:
     """The open calls of one citizen. It leads, or has led when it was given them."""
 
     def __init__(self) -> None:
-        self.results: defaultdict[str, list[Result]] = defaultdict(list)
+        self.results: defaultdict[str, list[CallResult]] = defaultdict(list)
         """By coordinator."""
         self._tickets: dict[int, Given] = {}  # by the Legislator's ticket
         self._unapplied: dict[Position, Given] = {}  # committed, by position
 
-    def accepted(self, owner: str, call: Call, ticket: int, why: str | None) -> None:
+    def accepted(self, owner: str, call: RelayedCall, ticket: int, why: str | None) -> None:
         """The Legislator has accepted the call. `why` says for what it waits, if it has to."""
         self._tickets[ticket] = (owner, call)
         if why:
             self.ended(owner, call.number, messages.WAITS, why)
 
     def ended(self, owner: str, number: int, status: str, value: bytes | str) -> None:
-        """Add the result of the call with this number, see `messages.Result`."""
-        self.results[owner].append(Result(number, status, value))
+        """Add the result of the call with this number, see `messages.CallResult`."""
+        self.results[owner].append(CallResult(number, status, value))
 
     def decided(self, outcomes: Iterable[Outcome]) -> list[Given]:
         """These tickets are decided. Returns the reads that can be answered once the log has been
@@ -62,10 +62,10 @@ class GivenCalls:
         given = self._unapplied.pop(position, None)
         if given is not None:
             owner, call = given
-            answer = seal(Answer(position, replies, level), version=call.version)
-            self.results[owner].append(Result(call.number, messages.DONE, answer))
+            answer = seal(ClientAnswer(position, replies, level), version=call.version)
+            self.results[owner].append(CallResult(call.number, messages.DONE, answer))
 
-    def take(self, owner: str) -> tuple[Result, ...]:
+    def take(self, owner: str) -> tuple[CallResult, ...]:
         """Remove and return the results for this coordinator."""
         taken = tuple(self.results.pop(owner, ()))
         while len(self.results) > KEPT_OWNERS:  # the oldest
@@ -73,6 +73,6 @@ class GivenCalls:
         return taken
 
 
-def sealed(turn: Turn) -> bytes:
-    """The bytes of a `Turn`, which may have long results."""
-    return seal(turn, any(is_long(each.value) for each in turn.results), agreed())
+def sealed(turn: TurnResult) -> bytes:
+    """The bytes of a `TurnResult`, which may have long results."""
+    return seal(turn, any(is_long(each.value) for each in turn.results), reply_version())

@@ -11,11 +11,11 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import unquote
 
-from paxos_ray.citizen.clock import Clock
+from paxos_ray.citizen.clock import TimeoutClock
 from paxos_ray.citizen.recorder import RecordingLock
 from paxos_ray.citizen.replay import explain, read_with_applied, replay
 from paxos_ray.citizen.snapshots.chunks import PieceReader
-from paxos_ray.citizen.snapshots.installer import SnapshotInstall
+from paxos_ray.citizen.snapshots.installer import SnapshotInstaller
 from paxos_ray.core import Entry, Legislator, Position
 from paxos_ray.core.log import NOTHING
 from paxos_ray.core.messages import Kept, Outcome
@@ -25,20 +25,20 @@ from paxos_ray.released_names import keep_names
 from paxos_ray.serving.applied_log import AppliedLog, end_process
 from paxos_ray.serving.history import copy_history, restore_history
 from paxos_ray.storage.applied import AppliedRecord
-from paxos_ray.storage.directory import claim
+from paxos_ray.storage.directory import claim_directory
 from paxos_ray.storage.disk import CheckpointWriter, Disk, NoRoom
 from paxos_ray.storage.file import (
     CitizenFile,
-    Owner,
+    FileOwner,
+    decode_options,
     delete_files,
     file_name,
-    options_in,
-    size_of,
+    size_on_disk,
 )
 from paxos_ray.transport.worker_process import was_restarted
 from paxos_ray.wire.codec import VERSION, seal, seal_into
 from paxos_ray.wire.errors import StorageError
-from paxos_ray.wire.messages import Bundle, Turn
+from paxos_ray.wire.messages import Bundle, TurnResult
 from paxos_ray.wire.reports import Identity
 from paxos_ray.wire.settings import Settings, TargetSize
 from paxos_ray.wire.signing import Credentials
@@ -58,7 +58,7 @@ class Storing:
     stored."""
 
     _lock: RecordingLock
-    _clock: Clock
+    _clock: TimeoutClock
     _now: int
     _identity: Identity
     _settings: Settings
@@ -66,10 +66,10 @@ class Storing:
     _chronicle: AppliedLog
     _legislator: Legislator
     _credentials: Credentials
-    _loading: SnapshotInstall
+    _loading: SnapshotInstaller
     _apply: Callable[[], None]
     _stateful: Callable[[], bool]
-    _turn: Callable[[str, int, Bundle | None], Turn]
+    _turn: Callable[[str, int, Bundle | None], TurnResult]
 
     _disk: Disk | None = None
     _record: AppliedRecord | None = None
@@ -86,7 +86,7 @@ class Storing:
             return False
         identity, sync = self._identity, self._settings.storage_sync
         path = Path(directory) / file_name(identity.id, identity.cookie)
-        claim(path.parent, identity.republic)
+        claim_directory(path.parent, identity.republic)
         returns = identity.returns or was_restarted()
         if returns:
             file = CitizenFile(path, sync=sync, wait_s=_WAIT_S)
@@ -94,7 +94,7 @@ class Storing:
             proof = self._credentials.under(identity.republic).sign(PROOF, b"")
             about = seal((self._settings, self._target), version=VERSION)
             island, place = unquote(path.parent.name), identity[:3]
-            file = CitizenFile(path, Owner(*place, island, proof, about), sync)
+            file = CitizenFile(path, FileOwner(*place, island, proof, about), sync)
             self._legislator.stored(self._clock.now(), NOTHING)
         self._disk, self._record = Disk(file, self._end), AppliedRecord(path, sync)
         return returns
@@ -110,7 +110,7 @@ class Storing:
             disk.file.delete()
             raise StorageError(disk.file.path, "the island has no part for this citizen any more")
         stateful = found.reflected is not None or found.entries[0].previous == NOTHING
-        stored = options_in(owner.about)
+        stored = decode_options(owner.about)
         try:
             size, following = (0, ()) if found.reflected is None else self._read_state(disk.file)
             entries = (*following, *found.entries)
@@ -177,9 +177,9 @@ class Storing:
         if top != legislator.stored_top:
             legislator.stored(self._now, top)
 
-    def _conclude(self, owner: str, known: int, work: Callable[[], Bundle | None]) -> Turn:
-        """Do some work with the lock held, and return a `Turn` with the pulse that it returns. With
-        a disk, the turn leaves when that has what it rests on."""
+    def _conclude(self, owner: str, known: int, work: Callable[[], Bundle | None]) -> TurnResult:
+        """Do some work with the lock held, and return a `TurnResult` with the pulse that it
+        returns. With a disk, the turn leaves when that has what it rests on."""
         disk = self._disk
         with self._lock:
             self._now = self._clock.now()
@@ -205,7 +205,7 @@ class Storing:
         lacks = log.after(disk.top)
         return {
             "storage_file": str(disk.file.path),
-            "storage_bytes": size_of(disk.file.path),
+            "storage_bytes": size_on_disk(disk.file.path),
             "storage_lag": len(log if lacks is None else lacks),
             "checkpoint": disk.checkpoint,
             "storage_writes": disk.writes,
@@ -277,7 +277,7 @@ class Storing:
         if disk is None or record is None:
             return None
         try:
-            with disk.one_at_a_time:
+            with disk.checkpoint_lock:
                 with self._lock:
                     if not self._stateful():
                         return None

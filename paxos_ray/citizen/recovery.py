@@ -9,18 +9,18 @@ import os
 import uuid
 from collections.abc import Sequence
 
-from paxos_ray.citizen.clock import Clock
+from paxos_ray.citizen.clock import TimeoutClock
 from paxos_ray.citizen.recorder import RecordingLock
 from paxos_ray.citizen.replay import explain, explain_difference
-from paxos_ray.citizen.snapshots.chunks import Reader
+from paxos_ray.citizen.snapshots.chunks import SnapshotReader
 from paxos_ray.core import Entry, Legislator, Position
 from paxos_ray.machines import ClassNeeded, InvalidSnapshot
 from paxos_ray.released_names import keep_names
 from paxos_ray.serving.applied_log import AppliedLog
 from paxos_ray.wire.errors import InvalidArgument, StorageError
-from paxos_ray.wire.reports import Address, Holdings, Identity, Inheritance
+from paxos_ray.wire.reports import Holdings, Identity, InitialState, RayAddress
 from paxos_ray.wire.settings import Settings, TargetSize
-from paxos_ray.wire.signing import Credentials, root_of, succession
+from paxos_ray.wire.signing import Credentials, recovery_count, root_of
 
 log = logging.getLogger("paxos_ray")
 
@@ -29,12 +29,12 @@ class Retiring:
     """The methods of a citizen for recovery."""
 
     _lock: RecordingLock
-    _clock: Clock
+    _clock: TimeoutClock
     _identity: Identity
     _settings: Settings
     _target: TargetSize
     _node: str
-    _door: Address | None
+    _door: RayAddress | None
     _chronicle: AppliedLog
     _legislator: Legislator
     _credentials: Credentials
@@ -70,7 +70,7 @@ class Retiring:
                 stateful=seen.stateful,
                 register=seen.register,
                 seen=max(seen.details["seen"], seen.promised.number),
-                bequests=self._bequests,
+                retirements=self._bequests,
                 in_pieces=True,
                 altered=self._altered,
                 restoring=self._restoring,
@@ -82,7 +82,7 @@ class Retiring:
             entries = self._legislator.log.after(since)
         return None if entries is None else tuple(entries)
 
-    def _found(self, inherited: Inheritance | None) -> None:
+    def _found(self, inherited: InitialState | None) -> None:
         """Start as the first citizen of a new island, or of a recovered one, which continues with
         the state and the entries that are `inherited`."""
         identity = self._identity
@@ -91,7 +91,10 @@ class Retiring:
         if inherited is None:
             self._legislator.bootstrap(now, identity.republic, properties)
             return
-        replica, reader = self._chronicle.replica, Reader(inherited.snapshot, self._credentials)
+        replica, reader = (
+            self._chronicle.replica,
+            SnapshotReader(inherited.snapshot, self._credentials),
+        )
         try:
             replica.restore(reader.next())
             self._chronicle.restart()
@@ -114,18 +117,20 @@ class Retiring:
         )
 
 
-def heir_of(republics: Sequence[tuple[str, int]]) -> str:
+def successor_id(republics: Sequence[tuple[str, int]]) -> str:
     """A new cluster id for the recovered island. `republics` has the cluster id of each survivor,
     and how often that survivor was asked to retire. The new id has a higher number than any that an
     earlier recovery can have used."""
-    last = max(succession(republic) + max(1, bequests) for republic, bequests in republics)
+    last = max(
+        recovery_count(republic) + max(1, retirements) for republic, retirements in republics
+    )
     return f"{root_of(republics[0][0])}+{last}-{uuid.uuid4().hex[:8]}"
 
 
 def precedes(republic: str, other: str) -> bool:
     """Whether the island with the cluster id `other` was recovered from that with `republic`,
     directly or in several steps."""
-    return root_of(republic) == root_of(other) and succession(republic) < succession(other)
+    return root_of(republic) == root_of(other) and recovery_count(republic) < recovery_count(other)
 
 
 keep_names(__name__)

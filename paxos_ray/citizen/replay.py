@@ -7,18 +7,18 @@ from pathlib import Path
 from urllib.parse import unquote
 
 from paxos_ray.core import Entry
-from paxos_ray.core.state import beyond
+from paxos_ray.core.state import uncommitted_part
 from paxos_ray.machines import InvalidSnapshot
 from paxos_ray.serving.applied_log import AppliedLog
 from paxos_ray.storage.applied import AppliedRecord
-from paxos_ray.storage.file import CitizenFile, Found
-from paxos_ray.storage.journal import Change
+from paxos_ray.storage.file import CitizenFile, StoredLog
+from paxos_ray.storage.journal import DiskChange
 from paxos_ray.wire.errors import StorageError
 
 _INSTALL = "install the modules that its class uses on all nodes, as they were, and try again"
 
 
-def read_with_applied(file: CitizenFile, record: AppliedRecord) -> Found:
+def read_with_applied(file: CitizenFile, record: AppliedRecord) -> StoredLog:
     """Read the file. Accepted entries that the citizen had applied are committed, though the file
     may not say so yet. It does afterwards, so that they are replayed before the citizen starts."""
     found = file.read()
@@ -29,7 +29,9 @@ def read_with_applied(file: CitizenFile, record: AppliedRecord) -> Found:
     if not applied or tuple(applied) != found.register.entries[: len(applied)]:
         return found
     top = applied[-1].position
-    file.write([Change(0, None, applied, top, beyond(found.register, top), found.promised)])
+    file.write(
+        [DiskChange(0, None, applied, top, uncommitted_part(found.register, top), found.promised)]
+    )
     return file.read()
 
 

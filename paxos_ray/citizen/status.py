@@ -10,8 +10,8 @@ from typing import Any
 
 import ray
 
-from paxos_ray.citizen.clock import Clock
-from paxos_ray.citizen.maintenance import Upkeep
+from paxos_ray.citizen.clock import TimeoutClock
+from paxos_ray.citizen.maintenance import Maintenance
 from paxos_ray.citizen.recorder import RecordingLock
 from paxos_ray.citizen.watchdog import POLL_INTERVAL_S, Watchdog
 from paxos_ray.core import Legislator, Position
@@ -20,16 +20,16 @@ from paxos_ray.machines import LEVEL
 from paxos_ray.machines.values.digest import digest as digest_of
 from paxos_ray.released_names import keep_names
 from paxos_ray.serving.applied_log import AppliedLog
-from paxos_ray.serving.event_feed import WATCHES
+from paxos_ray.serving.event_feed import WATCH_GROUP
 from paxos_ray.serving.queries import ReplicaQueries
 from paxos_ray.storage.disk import Disk
 from paxos_ray.wire.reports import (
-    Address,
     CitizenReport,
     Digests,
     Identity,
     Introduction,
     LineAddress,
+    RayAddress,
 )
 from paxos_ray.wire.settings import Settings, TargetSize
 
@@ -41,16 +41,16 @@ class Reporting:
     """The methods of a citizen with which others look at it."""
 
     _lock: RecordingLock
-    _clock: Clock
+    _clock: TimeoutClock
     _identity: Identity
     _settings: Settings
     _target: TargetSize
     _node: str
-    _door: Address | None
+    _door: RayAddress | None
     _line: LineAddress | None
     _chronicle: AppliedLog
     _legislator: Legislator
-    _keeping: Upkeep
+    _keeping: Maintenance
     _watchdog: Watchdog
     _digesting: threading.Lock
     _listed: Callable[[Government | None], bool]
@@ -87,16 +87,16 @@ class Reporting:
             )
 
     def audited(self, position: Position) -> Digests | None:
-        """See `Upkeep.audited`."""
+        """See `Maintenance.audited`."""
         with self._lock:
             return self._keeping.audited(position, self._chronicle.replica.applied)
 
     def checkpoint_objects(self, names: tuple[str, ...]) -> None:
-        """See `Upkeep.checkpoint`."""
+        """See `Maintenance.checkpoint`."""
         with self._lock:
             self._keeping.checkpoint(self._chronicle.replica, names)
 
-    @ray.method(concurrency_group=WATCHES)
+    @ray.method(concurrency_group=WATCH_GROUP)
     def portray(self, digest: bool) -> CitizenReport:
         """This citizen's part of the island's status. The digest of a large state takes a while,
         and is made in the background."""
@@ -132,8 +132,8 @@ class Reporting:
             queue_weight=seen.details["queue_weight"],
             stream_weight=self._chronicle.tail.weight,
             stream_from=self._chronicle.tail.earliest,
-            event_weight=self._chronicle.board.ring.weight,
-            events_from=self._chronicle.board.ring.earliest,
+            event_weight=self._chronicle.event_feed.ring.weight,
+            events_from=self._chronicle.event_feed.ring.earliest,
             **self._on_disk(),
             **self._archived(),
             sessions=self._chronicle.replica.sessions,
@@ -151,7 +151,7 @@ class Reporting:
 
     @ray.method(concurrency_group=PROBES)
     def excuse(self, past_ms: int) -> None:
-        """See `Clock.excuse`."""
+        """See `TimeoutClock.excuse`."""
         self._clock.excuse(past_ms)
 
 

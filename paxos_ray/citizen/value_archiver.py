@@ -10,8 +10,8 @@ from datetime import datetime
 from paxos_ray.core import Entry
 from paxos_ray.machines import Malformed
 from paxos_ray.machines.operations import Batch, decode
-from paxos_ray.storage.archive_values import ArchivedValues, Source
-from paxos_ray.wire.large_values import MENTIONS, Content
+from paxos_ray.storage.archive_values import ArchivedValues, PieceSource
+from paxos_ray.wire.large_values import REFERENCES_MAP, Content
 
 RETRY_INTERVAL_S = 2.0
 """How often values are tried again that this citizen lacked."""
@@ -27,8 +27,8 @@ class ValueArchiver:
         self,
         url: str,
         mentioned: Callable[[], Collection[Content]],
-        own: Source,
-        others: Callable[[], Sequence[Source]] = tuple,
+        own: PieceSource,
+        others: Callable[[], Sequence[PieceSource]] = tuple,
     ) -> None:
         self._url, self._mentioned, self._own, self._others = url, mentioned, own, others
         self._archived: ArchivedValues
@@ -81,9 +81,9 @@ class ValueArchiver:
 
 def _put_by(entry: Entry) -> Iterator[Content]:
     """The large values that an entry puts. Few entries do, and only those are decoded."""
-    if type(entry.body) is bytes and MENTIONS.encode() in entry.body:
+    if type(entry.body) is bytes and REFERENCES_MAP.encode() in entry.body:
         with suppress(Malformed):
             batch = decode(entry.body)
             for name, _, arguments in batch.operations if isinstance(batch, Batch) else ():
-                if name == MENTIONS:
+                if name == REFERENCES_MAP:
                     yield from filter(None, map(Content.mentioned, arguments))

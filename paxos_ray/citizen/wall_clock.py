@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import time
 
-from paxos_ray.citizen.clock import Clock
+from paxos_ray.citizen.clock import TimeoutClock
 from paxos_ray.core import Legislator
 from paxos_ray.machines.operations import SEED_BYTES, encode_clock
 
@@ -17,7 +17,7 @@ class WallClock:
     """Writes the `SetClock` entries of a citizen while it leads: one in each government, and
     another whenever log time has drifted from its wall clock."""
 
-    def __init__(self, legislator: Legislator, clock: Clock, republic: str) -> None:
+    def __init__(self, legislator: Legislator, clock: TimeoutClock, republic: str) -> None:
         self._legislator = legislator
         self._clock = clock
         self._republic = republic

@@ -74,7 +74,7 @@ class CitizenDirectory:
         return [id for id in ids if self._avoided.get(id, 0.0) <= now]
 
 
-class Search:
+class TrimSearch:
     """A search for a citizen that still has the next entries, after one has trimmed them."""
 
     def __init__(self) -> None:

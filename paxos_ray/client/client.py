@@ -22,12 +22,12 @@ from typing import Any
 from paxos_ray.client.event_loop import Waker, in_thread, shared_loop
 from paxos_ray.client.flow_control import FlowControl, weigh
 from paxos_ray.client.interfaces import ConnectionLost, Link, ProcessEnded, ProcessLost
-from paxos_ray.client.leader_calls import Call, Calls, Inquiry
+from paxos_ray.client.leader_calls import Inquiry, LeaderCall, LeaderCalls
 from paxos_ray.client.reads.read_batches import Consistency
 from paxos_ray.client.reads.replica_reads import Access, ReplicaReads
 from paxos_ray.client.reads.replicas import Ask
 from paxos_ray.client.response import Response
-from paxos_ray.client.session import Session
+from paxos_ray.client.session import ClientSession
 from paxos_ray.client.streams.event_reader import EventReader
 from paxos_ray.client.tracing import trace
 from paxos_ray.core.log import NOTHING
@@ -43,7 +43,7 @@ from paxos_ray.wire.errors import (
     RayNotInitialised,
     TimedOut,
 )
-from paxos_ray.wire.messages import Answer, Opening, Roster
+from paxos_ray.wire.messages import ClientAnswer, ReplicaRoster, SessionOpened
 from paxos_ray.wire.settings import Limits
 from paxos_ray.wire.signing import Credentials
 
@@ -83,14 +83,14 @@ class Client:
         self.events = EventReader(self)
         self.level = FIRST
         """The island's feature level, as of the last answer. See `feature_level.require`."""
-        self.heard_at = float("-inf")
+        self.answered_at = float("-inf")
         self.core = self
         """The client itself, also in the copies that `hand_out` returns."""
-        self._calls = Calls(self.flow_control.leave)
+        self._calls = LeaderCalls(self.flow_control.leave)
         self._queries: deque[tuple[Operation, Response[Any]]] = deque()  # from other threads
         self._closed: Exception | None = None
-        self._asked_closes: Session | None = None  # see `closes`
-        self._collected: Session | None = None  # see `_end_with_task`
+        self._asked_closes: ClientSession | None = None  # see `closes`
+        self._collected: ClientSession | None = None  # see `_end_with_task`
         self._no_majority = 0  # how many answers in a row said that there is no majority
         self._handed: weakref.ref[Client] | None = None
         self._task: asyncio.Task[None] | None = None
@@ -195,7 +195,9 @@ class Client:
         assert error is not None
         response.set_error(error)
 
-    def locate(self, done: Callable[[Answer], None], failed: Callable[[Exception], None]) -> None:
+    def locate(
+        self, done: Callable[[ClientAnswer], None], failed: Callable[[Exception], None]
+    ) -> None:
         """Ask for the end of the log, as of now or later. Calls one of the two callbacks, in the
         client's event loop."""
         self._ask_leader(_NO_QUERIES, done, failed)
@@ -203,7 +205,7 @@ class Client:
     def _ask_leader(
         self,
         queries: bytes,
-        done: Callable[[Answer], None],
+        done: Callable[[ClientAnswer], None],
         failed: Callable[[Exception], None],
     ) -> None:
         """Have the leader answer sealed queries. Then one of the two callbacks is called."""
@@ -223,7 +225,7 @@ class Client:
     def fresh(self) -> bool:
         """Whether the coordinator answered so recently that no other island can have taken its name
         since."""
-        return self._closed is None and time.monotonic() - self.heard_at < _FRESH_S
+        return self._closed is None and time.monotonic() - self.answered_at < _FRESH_S
 
     @property
     def closed(self) -> bool:
@@ -280,7 +282,7 @@ class Client:
         return bool(self._calls.open)
 
     @property
-    def session(self) -> Session | None:
+    def session(self) -> ClientSession | None:
         """The present session; None before the first write, and after a session has ended."""
         return self._calls.session
 
@@ -319,9 +321,9 @@ class Client:
         shut down; the client is then closed. May take long."""
         return self._close_if(self.link.follow())
 
-    def turn(self, coordinator: Any, root: str) -> None:
-        """Change to another coordinator, see `Link.turn`."""
-        self._close_if(self.link.turn(coordinator, root))
+    def switch_to(self, coordinator: Any, root: str) -> None:
+        """Change to another coordinator, see `Link.switch_to`."""
+        self._close_if(self.link.switch_to(coordinator, root))
 
     def _close_if(self, error: Exception | None) -> bool:
         if error is not None:
@@ -394,11 +396,11 @@ class Client:
             log.exception("island %s: the client continues after an error", self.island)
         self._work()
 
-    def _send(self, call: Call) -> None:
+    def _send(self, call: LeaderCall) -> None:
         relay = self.link.relay
         relay.ask(call.method, call.arguments, partial(self._answered, call, relay))
 
-    def _answered(self, call: Call, relay: Any, sealed: Any, error: Exception | None) -> None:
+    def _answered(self, call: LeaderCall, relay: Any, sealed: Any, error: Exception | None) -> None:
         if call not in self._calls.open:
             return  # it was given up
         if error is None:
@@ -411,19 +413,19 @@ class Client:
         if self._calls.waits or self._queries or error is not None:
             self._work()
 
-    def _heard(self, call: Call, answer: Answer | Opening) -> None:
+    def _heard(self, call: LeaderCall, answer: ClientAnswer | SessionOpened) -> None:
         """Take in an answer. Raises errors of reading it; then it had no effect."""
-        self.heard_at = time.monotonic()
+        self.answered_at = time.monotonic()
         self.replica_reads.saw(answer.position)
         if answer.level > self.level:
             self.level = answer.level
         self._no_majority = 0
-        if isinstance(answer, Opening):
+        if isinstance(answer, SessionOpened):
             self._calls.opened(call, answer.position, answer.lifetime_ms)
         else:
             self._calls.answered(call, answer)
 
-    def _failed(self, call: Call, error: Exception, relay: Any) -> None:
+    def _failed(self, call: LeaderCall, error: Exception, relay: Any) -> None:
         """The call is made again, after a little pause if it may fail again, unless the island has
         ended."""
         cut = isinstance(error, ConnectionLost)
@@ -487,7 +489,7 @@ class Client:
 
     # -- for reads from all citizens ----------------------------------------------------------
 
-    async def _learn(self) -> Roster | None:
+    async def _learn(self) -> ReplicaRoster | None:
         if not self.link.known.is_set() or self._closed is not None:
             return None
         try:

@@ -110,7 +110,7 @@ class FlowControl:
         """Wait until a call of `weight` bytes is admitted, at most `patience_s` seconds. Raises
         `Overloaded`: in a thread that runs an event loop at once, as the loop must not be blocked.
         An interrupted call is not admitted."""
-        if patience_s != 0 and in_a_loop():
+        if patience_s != 0 and in_event_loop():
             raise self._refusal("; in a coroutine, `await method.submit(…)` waits")
         called: SimpleQueue[None] = SimpleQueue()  # safe to use from finalizers
         with self._in_line(weight, lambda: called.put(None)), contextlib.suppress(Empty):
@@ -204,7 +204,7 @@ class FlowControl:
         )
 
 
-def in_a_loop() -> bool:
+def in_event_loop() -> bool:
     """Whether this thread runs an event loop, which must not be blocked."""
     try:
         asyncio.get_running_loop()

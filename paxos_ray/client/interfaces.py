@@ -12,7 +12,7 @@ from threading import Event
 from typing import Any, Protocol
 
 from paxos_ray.wire.large_values import Content
-from paxos_ray.wire.messages import Roster
+from paxos_ray.wire.messages import ReplicaRoster
 from paxos_ray.wire.signing import Credentials
 
 
@@ -36,7 +36,7 @@ class NoAnswer(CallFailed):
     """The call was not answered in time. It continues."""
 
 
-class Call(Protocol):
+class RemoteCall(Protocol):
     """A call in progress. Its result is that of the method. It raises `CallFailed`, or the error of
     this package that the method raised."""
 
@@ -47,13 +47,13 @@ class Call(Protocol):
         """Wait for the result, at most `timeout_s` seconds. Also raises `NoAnswer`."""
 
 
-class Process(Protocol):
+class RemoteProcess(Protocol):
     """A process of the island."""
 
     def ask(
         self, method: str, arguments: tuple[Any, ...], done: Callable[[Any, Exception | None], None]
     ) -> None:
-        """Call a method. `done` later gets the result, or the error, see `Call`."""
+        """Call a method. `done` later gets the result, or the error, see `RemoteCall`."""
 
 
 class References(Protocol):
@@ -88,7 +88,7 @@ class References(Protocol):
         nowhere."""
 
 
-class Keepers(Protocol):
+class ValueStores(Protocol):
     """The citizens, as keepers of large values: see `wire.large_values`. The methods can be called
     by any thread, and wait for no citizen."""
 
@@ -98,13 +98,13 @@ class Keepers(Protocol):
 
     def keep(
         self, ids: Sequence[str], content: Content, number: int, piece: bytes
-    ) -> dict[str, Call]:
+    ) -> dict[str, RemoteCall]:
         """Send a piece to these citizens. The results say whether the value is complete there."""
 
-    def has(self, id: str, content: Content) -> Call:
+    def has(self, id: str, content: Content) -> RemoteCall:
         """Whether the value is complete at this citizen."""
 
-    def read(self, id: str, content: Content, number: int) -> Call:
+    def read(self, id: str, content: Content, number: int) -> RemoteCall:
         """A piece from this citizen; None if it does not have the whole value."""
 
 
@@ -118,8 +118,8 @@ class ArgumentFailed(Exception):
 
 class Link(Protocol):
     """A client's connection to its island. Processes are objects whose methods are called with
-    `process.method.remote(…)`, which returns a `Call`; and in an event loop with `process.ask`, see
-    `Process`."""
+    `process.method.remote(…)`, which returns a `RemoteCall`; and in an event loop with
+    `process.ask`, see `RemoteProcess`."""
 
     island: str
     """The island's name."""
@@ -132,7 +132,7 @@ class Link(Protocol):
         """Handles references among the arguments of calls."""
 
     @property
-    def keepers(self) -> Keepers:
+    def value_stores(self) -> ValueStores:
         """Sends and reads large values."""
 
     @property
@@ -164,7 +164,7 @@ class Link(Protocol):
         """The coordinator has ended for good: change to the one that replaced it. Returns the error
         to close the client with, or None."""
 
-    def turn(self, coordinator: Any, root: str) -> Exception | None:
+    def switch_to(self, coordinator: Any, root: str) -> Exception | None:
         """Change to this coordinator, of an island with this root. Returns the same as `follow`."""
 
     def fail_over(self, silent_s: float, lost: bool) -> bool:
@@ -177,7 +177,7 @@ class Link(Protocol):
         `lost` when the coordinator seems to have ended. If this is cancelled, all connections of
         the link are closed."""
 
-    def roster(self) -> Roster | None:
+    def roster(self) -> ReplicaRoster | None:
         """The citizens that can answer reads; None if that cannot be found out now. Raises
         `ProcessEnded` if the coordinator has ended for good."""
 

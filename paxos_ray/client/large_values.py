@@ -12,7 +12,7 @@ from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from typing import Any, Protocol
 
-from paxos_ray.client.interfaces import Call, CallFailed, Keepers
+from paxos_ray.client.interfaces import CallFailed, RemoteCall, ValueStores
 from paxos_ray.wire.errors import StorageError, TimedOut
 from paxos_ray.wire.large_values import Content, digest_of
 
@@ -32,7 +32,7 @@ class Sendable(Protocol):
         """The pieces, in order."""
 
 
-class Limit:
+class CallDeadline:
     """The time limit of a call that has several steps."""
 
     def __init__(self, what: str, limit_s: float | None) -> None:
@@ -56,7 +56,7 @@ class Limit:
         left_s = self.left_s
         return most_s if left_s is None else min(most_s, left_s)
 
-    def result(self, call: Call, most_s: float) -> Any:
+    def result(self, call: RemoteCall, most_s: float) -> Any:
         """The result of a call; None if it has failed or takes longer."""
         try:
             return call.wait(self.within(most_s))
@@ -64,41 +64,43 @@ class Limit:
             return None
 
 
-def is_kept(keepers: Keepers, content: Content, limit: Limit) -> bool:
+def is_stored(value_stores: ValueStores, content: Content, limit: CallDeadline) -> bool:
     """Whether more than half of the voters have the value."""
-    voters, answers = _ask_voters(keepers, content, limit)
+    voters, answers = _ask_voters(value_stores, content, limit)
     return 2 * sum(map(bool, answers.values())) > len(voters)
 
 
-def is_lost(keepers: Keepers, content: Content, limit: Limit) -> bool:
+def is_lost(value_stores: ValueStores, content: Content, limit: CallDeadline) -> bool:
     """Whether all living voters answer that they lack the value, and they are a majority."""
-    voters, answers = _ask_voters(keepers, content, limit)
+    voters, answers = _ask_voters(value_stores, content, limit)
     return 2 * len(answers) > len(voters) and all(has is False for has in answers.values())
 
 
 def _ask_voters(
-    keepers: Keepers, content: Content, limit: Limit
+    value_stores: ValueStores, content: Content, limit: CallDeadline
 ) -> tuple[tuple[str, ...], dict[str, bool | None]]:
     """All voters, and whether each living one has the value: None if it does not answer."""
-    voters, living = keepers.voters(limit.within(_ASK_S))
-    asked = {id: keepers.has(id, content) for id in living}
+    voters, living = value_stores.voters(limit.within(_ASK_S))
+    asked = {id: value_stores.has(id, content) for id in living}
     return voters, {id: limit.result(call, _ASK_S + content.verify_s) for id, call in asked.items()}
 
 
-def prolong(keepers: Keepers, contents: Iterable[Content], limit: Limit) -> None:
+def prolong(value_stores: ValueStores, contents: Iterable[Content], limit: CallDeadline) -> None:
     """Use these values, so that the voters keep them for another minute without a key."""
-    _, living = keepers.voters(limit.within(_ASK_S))
+    _, living = value_stores.voters(limit.within(_ASK_S))
     for content in contents:
         for id in living:
-            keepers.has(id, content)
+            value_stores.has(id, content)
 
 
-def send(keepers: Keepers, packed: Sendable, limit: Limit) -> bool:
+def send(value_stores: ValueStores, packed: Sendable, limit: CallDeadline) -> bool:
     """Send a value to the voters that lack it. Returns whether it is kept. Raises `StorageError` if
     too few of them have room for it."""
     content = packed.content
-    voters, answers = _ask_voters(keepers, content, limit)
-    under_way: dict[str, deque[Call]] = {id: deque() for id, has in answers.items() if not has}
+    voters, answers = _ask_voters(value_stores, content, limit)
+    under_way: dict[str, deque[RemoteCall]] = {
+        id: deque() for id, has in answers.items() if not has
+    }
     silent: list[str] = []
     full: list[StorageError] = []
 
@@ -119,7 +121,7 @@ def send(keepers: Keepers, packed: Sendable, limit: Limit) -> bool:
     for number, piece in enumerate(packed.pieces()):
         if not under_way:
             break
-        for id, call in keepers.keep(list(under_way), content, number, piece).items():
+        for id, call in value_stores.keep(list(under_way), content, number, piece).items():
             under_way[id].append(call)
         for id, calls in list(under_way.items()):
             if len(calls) > AHEAD:
@@ -132,28 +134,30 @@ def send(keepers: Keepers, packed: Sendable, limit: Limit) -> bool:
         raise full[0]
     if silent:
         limit.trouble = f": {' and '.join(silent)} did not take the value from this process"
-    return is_kept(keepers, content, limit)
+    return is_stored(value_stores, content, limit)
 
 
-def fetch(keepers: Keepers, content: Content, limit: Limit) -> bytearray | None:
+def fetch(value_stores: ValueStores, content: Content, limit: CallDeadline) -> bytearray | None:
     """The bytes of a value; None if no citizen that answers has an intact copy."""
-    _, living = keepers.voters(limit.within(_ASK_S))
+    _, living = value_stores.voters(limit.within(_ASK_S))
     leader, others = living[:1], list(living[1:])
     random.shuffle(others)  # so that readers use all of them
     for id in (*others, *leader):
-        if limit.result(keepers.has(id, content), _ASK_S + content.verify_s):
-            found = _fetch_from(keepers, id, content, limit)
+        if limit.result(value_stores.has(id, content), _ASK_S + content.verify_s):
+            found = _fetch_from(value_stores, id, content, limit)
             if found is not None and digest_of([memoryview(found)]) == content.id:
                 return found
     return None
 
 
-def _fetch_from(keepers: Keepers, id: str, content: Content, limit: Limit) -> bytearray | None:
+def _fetch_from(
+    value_stores: ValueStores, id: str, content: Content, limit: CallDeadline
+) -> bytearray | None:
     found, at = bytearray(content.size), 0
-    calls: deque[Call] = deque()
+    calls: deque[RemoteCall] = deque()
     for number in range(content.pieces + AHEAD):
         if number < content.pieces:
-            calls.append(keepers.read(id, content, number))
+            calls.append(value_stores.read(id, content, number))
         if number >= AHEAD or number >= content.pieces:
             if not calls:
                 break

@@ -13,13 +13,13 @@ from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple
 
 from paxos_ray.client.response import Response
-from paxos_ray.client.session import BATCH, Batch, Session, tell
+from paxos_ray.client.session import BATCH, ClientSession, WriteBatch, tell
 from paxos_ray.core.position import Position
 from paxos_ray.machines import Operation, decode_replies
 from paxos_ray.machines.replica.long_queries import may_be_long
 from paxos_ray.wire.codec import seal
 from paxos_ray.wire.errors import OutcomeUnknown
-from paxos_ray.wire.messages import MAKING_S, Answer
+from paxos_ray.wire.messages import PENDING_ANSWER_TIMEOUT_S, ClientAnswer
 
 OPEN: Final = "open"
 WRITE: Final = "write"
@@ -31,7 +31,7 @@ KEEPALIVES = 4
 CALL_LIMIT_S = 20.0
 """After this time without an answer, a call is made again. A coordinator gives up earlier."""
 
-READ_LIMIT_S = CALL_LIMIT_S + MAKING_S
+READ_LIMIT_S = CALL_LIMIT_S + PENDING_ANSWER_TIMEOUT_S
 """The same for a read, as its answer may take long to make."""
 
 RETRY_S = 0.02
@@ -46,21 +46,21 @@ class Inquiry(NamedTuple):
     """Sealed queries for the leader, whose answer or failure is passed on. It is not repeated."""
 
     queries: bytes
-    done: Callable[[Answer], None]
+    done: Callable[[ClientAnswer], None]
     failed: Callable[[Exception], None]
 
 
 @dataclass(slots=True, eq=False)
-class Call:
+class LeaderCall:
     """A call of a method of the coordinator: to open a session, to write a batch, or to read.
 
-    Times are in seconds, of the clock of the caller of `Calls`."""
+    Times are in seconds, of the clock of the caller of `LeaderCalls`."""
 
     method: str
     began: float = 0.0
     limit_s: float = CALL_LIMIT_S
-    session: Session | None = None
-    batch: Batch | None = None
+    session: ClientSession | None = None
+    batch: WriteBatch | None = None
     queries: Sequence[Asked] = ()
     inquiry: Inquiry | None = None
 
@@ -84,18 +84,18 @@ class _Queries:
     asking: bool = False  # whether a call with them is in progress
 
 
-class Calls:
+class LeaderCalls:
     """All calls of one client to the leader. `leave` is told the total weight and the number of
     those that were answered, before their callers are."""
 
     def __init__(self, leave: Callable[[int, int], None] = lambda weight, calls: None) -> None:
-        self.session: Session | None = None
+        self.session: ClientSession | None = None
         """The present session; None before the first write, and after a session has ended."""
         self.waiting: deque[Asked] = deque()
         """Operations that were not sent yet. Any thread may append."""
         self.inquiries: deque[Inquiry] = deque()
         """The same."""
-        self.open: dict[Call, None] = {}
+        self.open: dict[LeaderCall, None] = {}
         """The calls in progress."""
         self.not_before = 0.0
         """When the next call may be made."""
@@ -110,7 +110,7 @@ class Calls:
         """Have a query answered."""
         self._kind_of(query).waiting.append((query, response))
 
-    def next(self, now: float) -> Call | None:
+    def next(self, now: float) -> LeaderCall | None:
         """The next call to make. None if there is none at the time `now`."""
         if now < self.not_before:
             return None
@@ -120,26 +120,26 @@ class Calls:
             self.open[call] = None
         return call
 
-    def _next(self, now: float) -> Call | None:
+    def _next(self, now: float) -> LeaderCall | None:
         session = self.session
         if session is None:
             if self.waiting and not self._opening:
                 self._opening = True
-                return Call(OPEN)
+                return LeaderCall(OPEN)
         elif batch := (session.repeat() or session.new(self.waiting) or self._keepalive(now)):
             session.under_way += 1
             self._used_at = now
-            return Call(WRITE, session=session, batch=batch)
+            return LeaderCall(WRITE, session=session, batch=batch)
         if self.inquiries:
-            return Call(READ, limit_s=READ_LIMIT_S, inquiry=self.inquiries.popleft())
+            return LeaderCall(READ, limit_s=READ_LIMIT_S, inquiry=self.inquiries.popleft())
         for kind in (self._short, self._long):
             if kind.waiting and not kind.asking:
                 kind.asking = True
                 taken = [kind.waiting.popleft() for _ in range(min(len(kind.waiting), kind.most))]
-                return Call(READ, limit_s=READ_LIMIT_S, queries=taken)
+                return LeaderCall(READ, limit_s=READ_LIMIT_S, queries=taken)
         return None
 
-    def _keepalive(self, now: float) -> Batch | None:
+    def _keepalive(self, now: float) -> WriteBatch | None:
         session = self.session
         if session is None or session.under_way or session.unanswered:
             return None
@@ -156,15 +156,15 @@ class Calls:
 
     # -- answers ------------------------------------------------------------------------------
 
-    def opened(self, call: Call, name: Position, lifetime_ms: int) -> None:
+    def opened(self, call: LeaderCall, name: Position, lifetime_ms: int) -> None:
         """A session was opened."""
         self._succeeded(call)
         self._opening = False
         self._keepalive_s = lifetime_ms / 1000 / KEEPALIVES
         self._used_at = call.began
-        self.session = Session(name)
+        self.session = ClientSession(name)
 
-    def answered(self, call: Call, answer: Answer) -> None:
+    def answered(self, call: LeaderCall, answer: ClientAnswer) -> None:
         """A write or a read was answered. Raises `Malformed`, and `ValueError` if the number of
         replies is wrong; then nothing has changed, and the call has failed."""
         if call.inquiry is not None:
@@ -191,11 +191,11 @@ class Calls:
         self._leave(*session.dropped())
         tell(told or ())  # last, as whoever waits goes on at once
 
-    def _succeeded(self, call: Call) -> None:
+    def _succeeded(self, call: LeaderCall) -> None:
         del self.open[call]
         self._failures = 0
 
-    def failed(self, call: Call, error: Exception, now: float, pauses: bool = True) -> None:
+    def failed(self, call: LeaderCall, error: Exception, now: float, pauses: bool = True) -> None:
         """A call has no answer: it is made again, after a pause if it `pauses`. Inquiries fail with
         `error`."""
         del self.open[call]
@@ -214,13 +214,13 @@ class Calls:
             kind.waiting.extendleft(reversed(call.queries))
             kind.asking = False
 
-    def late(self, now: float) -> list[Call]:
+    def late(self, now: float) -> list[LeaderCall]:
         """The calls in progress whose time is up."""
         return [call for call in self.open if now - call.began >= call.limit_s]
 
     # -- the end ------------------------------------------------------------------------------
 
-    def leave_session(self) -> Session | None:
+    def leave_session(self) -> ClientSession | None:
         """Use another session from now on. Returns the present one; None if there is none, or it
         is in use."""
         session = self.session

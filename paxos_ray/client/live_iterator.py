@@ -37,7 +37,7 @@ class Own(Enum):
 OWN: Final = Own.OWN
 
 
-class Listeners:
+class Notifier:
     """Callbacks for new items, which may arrive in any thread. No lock is needed, as each change of
     a list is a single step; so finalizers may use this object at any moment."""
 
@@ -63,7 +63,7 @@ class LiveIterator(Generic[T]):
     """An iterator for threads and coroutines. Used as a context manager, it first waits until its
     starting position is known."""
 
-    def __init__(self, calls: Listeners, timeout_s: Duration | None) -> None:
+    def __init__(self, calls: Notifier, timeout_s: Duration | None) -> None:
         self._calls = calls
         self._timeout_s = limit_of(timeout_s)
 
@@ -76,7 +76,7 @@ class LiveIterator(Generic[T]):
         iterator's errors."""
         raise NotImplementedError
 
-    def _stand(self) -> Absent | None:
+    def _poll_start(self) -> Absent | None:
         """`EMPTY` until the starting position is known. Raises the error that prevents it."""
         raise NotImplementedError
 
@@ -153,7 +153,7 @@ class LiveIterator(Generic[T]):
 
     def __enter__(self) -> Self:
         try:
-            self._wait(self._stand, at_least_an_answer(self._timeout_s))
+            self._wait(self._poll_start, at_least_answer_time(self._timeout_s))
         except BaseException:
             self.close()
             raise
@@ -164,7 +164,7 @@ class LiveIterator(Generic[T]):
 
     async def __aenter__(self) -> Self:
         try:
-            await self._wait_async(self._stand, at_least_an_answer(self._timeout_s))
+            await self._wait_async(self._poll_start, at_least_answer_time(self._timeout_s))
         except BaseException:
             self.close()
             raise
@@ -174,7 +174,7 @@ class LiveIterator(Generic[T]):
         self.close()
 
 
-def at_least_an_answer(limit_s: float | None) -> float | None:
+def at_least_answer_time(limit_s: float | None) -> float | None:
     """`limit_s`, but at least `ANSWER_S`; None means no limit."""
     return None if limit_s is None else max(limit_s, ANSWER_S)
 

@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import threading
 
-from paxos_ray.client.flow_control import in_a_loop
+from paxos_ray.client.flow_control import in_event_loop
 
 _NOT_THE_PROGRAMS = ("paxos_ray ", "Dummy-")  # the threads of this package, and those of Ray's core
 
@@ -27,7 +27,7 @@ def begin() -> None:
 def end_daemon_thread() -> None:
     """Call this before a wait fails. If the program is ending and this is one of its daemon
     threads, it raises `SystemExit`, which ends a thread silently."""
-    if _ending and _in_daemon_thread() and not in_a_loop():
+    if _ending and _in_daemon_thread() and not in_event_loop():
         raise SystemExit
 
 

@@ -40,7 +40,7 @@ ENOUGH = 256
 
 
 @dataclass(slots=True, eq=False)
-class Batch:
+class WriteBatch:
     """The operations of one call. They have consecutive sequence numbers, starting with `first`."""
 
     first: int
@@ -81,7 +81,7 @@ def tell(told: Iterable[Told]) -> None:
             deliver(response, reply)
 
 
-class Session:
+class ClientSession:
     """The operations of a session, in order. All up to the number `acknowledged` are answered."""
 
     def __init__(self, name: Position) -> None:
@@ -89,13 +89,13 @@ class Session:
         self.acknowledged = 0
         # All batches from the first unanswered one on. Later ones may be answered already, but are
         # kept: a repeated call must not leave a gap in the sequence numbers.
-        self.unanswered: deque[Batch] = deque()
+        self.unanswered: deque[WriteBatch] = deque()
         self.under_way = 0  # calls in progress
         self.again = False  # whether all unanswered operations must be sent again
         self._next = 1
         self._dropped = (0, 0)  # see `dropped`
 
-    def new(self, waiting: deque[tuple[Operation, Response[Any]]]) -> Batch | None:
+    def new(self, waiting: deque[tuple[Operation, Response[Any]]]) -> WriteBatch | None:
         """The next batch of the waiting operations; None if it should not be sent now."""
         count, unanswered = len(waiting), self.unanswered
         if self.again or self.under_way > 1 or count < (ENOUGH if self.under_way else 1):
@@ -103,7 +103,7 @@ class Session:
         if unanswered and (unanswered[0].repeated or len(unanswered) >= WINDOW):
             return None  # otherwise the repeated call would grow with each failure
         operation, response = waiting.popleft()
-        batch = Batch(self._next, [operation], [response], response.weight)
+        batch = WriteBatch(self._next, [operation], [response], response.weight)
         for _ in range(min(count, BATCH) - 1):
             if batch.weight + waiting[0][1].weight > BATCH_BYTES:
                 break
@@ -115,7 +115,7 @@ class Session:
         self.unanswered.append(batch)
         return batch
 
-    def repeat(self) -> Batch | None:
+    def repeat(self) -> WriteBatch | None:
         """After a failure, a batch of all unanswered operations, without a gap in the sequence
         numbers."""
         if not self.again or self.under_way:
@@ -123,7 +123,7 @@ class Session:
         self.again = False
         if not self.unanswered:
             return None
-        whole = Batch(self.unanswered[0].first, [], [], repeated=True)
+        whole = WriteBatch(self.unanswered[0].first, [], [], repeated=True)
         for batch in self.unanswered:
             whole.operations += batch.operations
             whole.weight += batch.weight
@@ -133,15 +133,15 @@ class Session:
         self.unanswered = deque((whole,))
         return whole
 
-    def keepalive(self) -> Batch:
+    def keepalive(self) -> WriteBatch:
         """A batch without operations."""
-        return Batch(self._next, [], [])
+        return WriteBatch(self._next, [], [])
 
-    def encode(self, batch: Batch) -> bytes:
+    def encode(self, batch: WriteBatch) -> bytes:
         """The encoded batch."""
         return encode_batch(self.name, batch.first, self.acknowledged, batch.operations)
 
-    def answer(self, batch: Batch, replies: list[Reply]) -> list[Told] | None:
+    def answer(self, batch: WriteBatch, replies: list[Reply]) -> list[Told] | None:
         """Take in the replies to a batch. Returns what to `tell` now. None if they show that the
         session has ended: it expired, or the island was recovered without entries that this session
         had seen acknowledged. Raises `ValueError` if the number of replies is wrong; then nothing
@@ -178,6 +178,6 @@ class Session:
         dropped, self._dropped = self._dropped, (0, 0)
         return dropped
 
-    def _drop(self, batch: Batch) -> None:
+    def _drop(self, batch: WriteBatch) -> None:
         weight, calls = self._dropped
         self._dropped = (weight + batch.weight, calls + len(batch.responses))

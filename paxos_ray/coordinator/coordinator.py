@@ -21,7 +21,7 @@ from paxos_ray.coordinator import deputy as standby
 from paxos_ray.core.position import Position
 from paxos_ray.released_names import keep_names
 from paxos_ray.transport.line_rpc import awaited_by_line
-from paxos_ray.transport.rpc import SignedHandle, signed_methods
+from paxos_ray.transport.rpc import Peer, signed_methods
 from paxos_ray.wire.reports import (
     CitizenReport,
     IslandReport,
@@ -29,8 +29,15 @@ from paxos_ray.wire.reports import (
     Progress,
     confirmed_progress,
 )
-from paxos_ray.wire.settings import COORDINATOR, SWEEP_S, Autoscale, Limits, Settings, TargetSize
-from paxos_ray.wire.signing import OPEN, Credentials
+from paxos_ray.wire.settings import (
+    COORDINATOR,
+    SWEEP_INTERVAL_S,
+    Autoscale,
+    Limits,
+    Settings,
+    TargetSize,
+)
+from paxos_ray.wire.signing import NO_SECRET, Credentials
 
 if TYPE_CHECKING:
     from paxos_ray.coordinator.relaying.members import Member
@@ -55,26 +62,26 @@ class Coordinator:
         republic: str,
         settings: Settings,
         target: TargetSize,
-        credentials: Credentials = OPEN,
+        credentials: Credentials = NO_SECRET,
     ) -> None:
         from paxos_ray.coordinator.maintenance.large_values import LargeValuesUpkeep
         from paxos_ray.coordinator.maintenance.state_audit import StateAudit
         from paxos_ray.coordinator.membership.autoscaler import Autoscaler
         from paxos_ray.coordinator.relay import Relay
-        from paxos_ray.coordinator.relaying.router import Engine
+        from paxos_ray.coordinator.relaying.router import Router
 
         self._credentials = credentials
-        self._engine = Engine(island, settings, republic, credentials)
-        self._relay = Relay(self._engine, target)
+        self._router = Router(island, settings, republic, credentials)
+        self._relay = Relay(self._router, target)
         self._population = self._relay.population
         self._ready = self._relay.ready
-        self._audit = StateAudit(self._engine, settings.audit_s)
-        self._values = LargeValuesUpkeep(self._engine)
+        self._audit = StateAudit(self._router, settings.audit_s)
+        self._values = LargeValuesUpkeep(self._router)
         self._population.can_spare = self._values.can_spare
-        self._scaling = Autoscaler(self._engine, self._population)
+        self._scaling = Autoscaler(self._router, self._population)
         self._line: LineAddress | None = None
         self._is_new = False  # whether this process has founded the island
-        self._engine.spawn(self._run())
+        self._router.spawn(self._run())
 
     async def open(self) -> bytes:
         """See `Relay.open`."""
@@ -98,18 +105,18 @@ class Coordinator:
 
     async def greet(self) -> str:
         """The cluster id. Callers need it, and the secret, to sign all other calls."""
-        return self._engine.republic
+        return self._router.republic
 
     async def limits(self) -> Limits:
         """The memory limits. Some of them are for clients."""
-        return self._engine.settings.limits
+        return self._router.settings.limits
 
     async def found(self) -> None:
         """Start the first citizen of a new island. Only `launch` calls this: a restarted
         coordinator that finds no citizens must not create an empty island in place of a lost
         one."""
         await self._ready.wait()
-        if not self._engine.members:
+        if not self._router.members:
             self._is_new = True
             self._population.joining.found()
 
@@ -135,7 +142,7 @@ class Coordinator:
         """Set the rules by which the number of citizens changes; None keeps the present number.
         `version` and the result are as for `want`."""
         await self._ready.wait()
-        last, government = self._population.target, self._engine.government
+        last, government = self._population.target, self._router.government
         citizens = last.citizens
         if rules is not None:
             seats = 1 if government is None else len(government.parliament)
@@ -151,17 +158,17 @@ class Coordinator:
         """The progress of the island. If nothing has changed since the number `news`, waits for a
         change, at most `limit_s` seconds."""
         await self._ready.wait()
-        return self._progress(await self._engine.changed.heard(news, limit_s))
+        return self._progress(await self._router.changed.heard(news, limit_s))
 
     def _progress(self, news: int) -> Progress:
-        engine, population = self._engine, self._population
+        router, population = self._router, self._population
         return Progress(
-            republic=engine.republic,
-            settings=engine.settings,
+            republic=router.republic,
+            settings=router.settings,
             target=population.target,
             shaped=population.shaped,
-            government=engine.government,
-            living=tuple(m.id for m in engine.members.values() if m.able),
+            government=router.government,
+            living=tuple(m.id for m in router.members.values() if m.able),
             underway=(*population.describe(), *self._values.describe()),
             news=news,
             line=self._line,
@@ -177,33 +184,33 @@ class Coordinator:
         waits for it at most `LAG_S` longer."""
         await self._ready.wait()
         loop = asyncio.get_running_loop()
-        end, engine = loop.time() + limit_s, self._engine
+        end, router = loop.time() + limit_s, self._router
         patient_until = end
         while True:
-            rung, now = engine.told.rung, loop.time()
-            holders = engine.holders(since)
+            rung, now = router.told.rung, loop.time()
+            holders = router.holders(since)
             if holders:
                 patient_until = min(patient_until, now + LAG_S)
             if reader_of in holders or now >= patient_until or (holders and reader_of is None):
                 return holders
-            await engine.told.heard(rung, patient_until - now)
+            await router.told.heard(rung, patient_until - now)
 
     async def survey(self, digest: bool, limit_s: float) -> IslandReport:
         """The report for `Island.status`. Waits for citizens at most `limit_s` seconds. With
         `digest`, each of them computes the digest of its state."""
         await self._ready.wait()
-        engine = self._engine
-        started = [m for m in engine.members.values() if m.able and m.introduction is not None]
+        router = self._router
+        started = [m for m in router.members.values() if m.able and m.introduction is not None]
         reports = await asyncio.gather(*(self._report(m, digest, limit_s) for m in started))
         report = IslandReport(
             pid=os.getpid(),
             node=self._population.sites.here,
-            progress=self._progress(engine.changed.rung),
-            reigns=tuple(engine.reigns),
-            calls=engine.queue.calls,
-            weight=engine.queue.weight,
-            refused=engine.queue.refused,
-            portraits=tuple(report for report in reports if report is not None),
+            progress=self._progress(router.changed.rung),
+            leader_history=tuple(router.leader_history),
+            calls=router.queue.calls,
+            weight=router.queue.weight,
+            refused=router.queue.refused,
+            citizen_reports=tuple(report for report in reports if report is not None),
             nodes=tuple(self._population.sites.all),
             divergences=tuple(self._audit.found),
             reads_per_s=self._scaling.reads_per_s,
@@ -212,7 +219,7 @@ class Coordinator:
 
     async def _report(self, member: Member, digest: bool, limit_s: float) -> CitizenReport | None:
         asked = member.citizen.portray.remote(digest)
-        report: CitizenReport | None = await self._engine.citizens.attempt(member, asked, limit_s)
+        report: CitizenReport | None = await self._router.citizens.attempt(member, asked, limit_s)
         return report
 
     # -- inside -------------------------------------------------------------------------------
@@ -226,47 +233,49 @@ class Coordinator:
         from paxos_ray.coordinator.membership.leader_placement import keep_near
 
         await self._relay.begin()
-        engine = self._engine
-        engine.spawn(self._population.sites.keep())
-        engine.spawn(self._population.keep())
-        engine.spawn(self._appoint())
-        engine.spawn(keep_level(engine))
-        engine.spawn(keep_near(engine, self._population))
-        engine.spawn(self._audit.keep())
-        engine.spawn(self._values.keep())
-        engine.spawn(
-            delete_lost_files(engine, self._population, self._values, lambda: self._is_new)
+        router = self._router
+        router.spawn(self._population.sites.keep())
+        router.spawn(self._population.keep())
+        router.spawn(self._appoint())
+        router.spawn(keep_level(router))
+        router.spawn(keep_near(router, self._population))
+        router.spawn(self._audit.keep())
+        router.spawn(self._values.keep())
+        router.spawn(
+            delete_lost_files(router, self._population, self._values, lambda: self._is_new)
         )
-        engine.spawn(self._scaling.keep())
-        engine.spawn(keep_metrics(engine, partial(Coordinator.survey, self, False, LIMIT_S)))
+        router.spawn(self._scaling.keep())
+        router.spawn(keep_metrics(router, partial(Coordinator.survey, self, False, LIMIT_S)))
         while True:
-            await asyncio.sleep(SWEEP_S)
+            await asyncio.sleep(SWEEP_INTERVAL_S)
             self._relay.sweep()
 
     async def _appoint(self) -> None:
         """Start the deputy when the island has its size, and keep it informed."""
         heard = -1
         while not self._population.shaped:
-            heard = await self._engine.changed.heard(heard, SWEEP_S)
+            heard = await self._router.changed.heard(heard, SWEEP_INTERVAL_S)
         if self._is_new:  # first the program that has launched it needs the processor
             await asyncio.sleep(APPOINT_S)
-        engine, sites, ended = self._engine, self._population.sites, True
+        router, sites, ended = self._router, self._population.sites, True
         while ended:
-            deputy = SignedHandle(await self._appointed(), self._credentials)
-            ended = await standby.inform(engine, deputy, sites)
-            await asyncio.sleep(SWEEP_S)  # after a shutdown, this process is about to end, too
+            deputy = Peer(await self._appointed(), self._credentials)
+            ended = await standby.inform(router, deputy, sites)
+            await asyncio.sleep(
+                SWEEP_INTERVAL_S
+            )  # after a shutdown, this process is about to end, too
 
     async def _appointed(self) -> object:
         """The deputy. Tries again while Ray cannot be reached, or still lists a dying deputy."""
-        engine, population = self._engine, self._population
+        router, population = self._router, self._population
         while True:
             node = population.sites.relay_node(population.homes())
-            arguments = (engine.island, engine.republic, engine.settings, node, engine.credentials)
+            arguments = (router.island, router.republic, router.settings, node, router.credentials)
             try:
                 return await asyncio.to_thread(standby.appoint, *arguments)
             except (RayError, ValueError, OSError, RuntimeError) as error:
-                log.warning("island %s: the deputy could not be started: %s", engine.island, error)
-                await asyncio.sleep(SWEEP_S)
+                log.warning("island %s: the deputy could not be started: %s", router.island, error)
+                await asyncio.sleep(SWEEP_INTERVAL_S)
 
 
 @signed_methods
@@ -277,9 +286,9 @@ class CoordinatorActor(Coordinator):
         from paxos_ray.coordinator.relaying.lines import accept_lines
 
         await super().__init__(*arguments)
-        engine, own = self._engine, self._credentials
+        router, own = self._router, self._credentials
         holders = awaited_by_line(own, "holders", partial(Coordinator.holders, self))
-        self._line = await accept_lines(engine.submit, engine.settings, own, holders=holders)
+        self._line = await accept_lines(router.submit, router.settings, own, holders=holders)
 
 
 def create(

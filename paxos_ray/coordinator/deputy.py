@@ -20,19 +20,25 @@ import ray
 from ray.exceptions import ActorDiedError, RayError
 
 from paxos_ray.released_names import keep_names
-from paxos_ray.transport.node_check import Port, cut_off, measure
+from paxos_ray.transport.node_check import Port, measure_port, silent_ports
 from paxos_ray.transport.ray_calls import named
-from paxos_ray.transport.rpc import SignedHandle, signed_methods
+from paxos_ray.transport.rpc import Peer, signed_methods
 from paxos_ray.wire.errors import NotAdmitted
 from paxos_ray.wire.reports import DeputyReport, LineAddress
-from paxos_ray.wire.settings import DEPUTY, STAYS_S, SWEEP_S, Settings, TargetSize
-from paxos_ray.wire.signing import OPEN, Credentials
+from paxos_ray.wire.settings import (
+    DEPUTY,
+    DEPUTY_IDLE_TIMEOUT_S,
+    SWEEP_INTERVAL_S,
+    Settings,
+    TargetSize,
+)
+from paxos_ray.wire.signing import NO_SECRET, Credentials
 
 if TYPE_CHECKING:
     from paxos_ray.coordinator.membership.placement import Nodes
     from paxos_ray.coordinator.relay import Relay
-    from paxos_ray.coordinator.relaying.leader_queue import Outcome
-    from paxos_ray.coordinator.relaying.router import Engine
+    from paxos_ray.coordinator.relaying.leader_queue import ResultSink
+    from paxos_ray.coordinator.relaying.router import Router
 
 INFORM_S = 5.0
 """How often the coordinator tells it the citizens when nothing changes: it may have restarted."""
@@ -43,19 +49,19 @@ LONGEST_S = 0.04
 is usually on the same node, may be lost, too, and must be suspected soon."""
 
 
-class Standby:
-    """The methods of the actor, see `StandbyActor`."""
+class Deputy:
+    """The methods of the actor, see `DeputyActor`."""
 
     def __init__(
-        self, island: str, republic: str, settings: Settings, credentials: Credentials = OPEN
+        self, island: str, republic: str, settings: Settings, credentials: Credentials = NO_SECRET
     ) -> None:
         from paxos_ray.coordinator.relay import Relay
-        from paxos_ray.coordinator.relaying.failure_detector import settle
-        from paxos_ray.coordinator.relaying.router import Engine
+        from paxos_ray.coordinator.relaying.failure_detector import error_of
+        from paxos_ray.coordinator.relaying.router import Router
 
-        self._credentials, self._settings, self._settle = credentials, settings, settle
+        self._credentials, self._settings, self._settle = credentials, settings, error_of
         arguments = (island, settings, republic, credentials, LONGEST_S)
-        self._new_relay: Callable[[], Relay] = lambda: Relay(Engine(*arguments), TargetSize(0, 0))
+        self._new_relay: Callable[[], Relay] = lambda: Relay(Router(*arguments), TargetSize(0, 0))
         self._relay: Relay | None = None
         self._citizens: dict[str, Any] = {}  # those that this process has called successfully
         self._greeted: set[str] = set()  # those that have not answered their first call yet
@@ -83,8 +89,8 @@ class Standby:
             self._greeted.discard(id)
         self._citizens[id] = handle
         with contextlib.suppress(RayError, NotAdmitted):
-            door = (await SignedHandle(handle, self._credentials).introduce.remote()).door
-            if door is not None and (port := await measure(door)) is not None:
+            ray_address = (await Peer(handle, self._credentials).introduce.remote()).ray_address
+            if ray_address is not None and (port := await measure_port(ray_address)) is not None:
                 self._ports[id] = port
 
     async def known(self) -> DeputyReport:
@@ -113,39 +119,39 @@ class Standby:
         if self._relay is not None:
             self._relay.leave()
 
-    def _submit(self, kind: str, matter: bytes, outcome: Outcome) -> None:
-        """See `Engine.submit`."""
-        self._awake().engine.submit(kind, matter, outcome)
+    def _submit(self, kind: str, payload: bytes, outcome: ResultSink) -> None:
+        """See `Router.submit`."""
+        self._awake().router.submit(kind, payload, outcome)
 
     def _awake(self) -> Relay:
         if self._relay is None:
             self._relay = self._new_relay()
-            self._relay.engine.spawn(self._run(self._relay))
+            self._relay.router.spawn(self._run(self._relay))
         return self._relay
 
-    async def _check_nodes(self, engine: Engine) -> None:
+    async def _check_nodes(self, router: Router) -> None:
         """Suspect the citizens whose nodes are cut off: the coordinator may have been on one."""
         ports = dict(self._ports)
-        silent = await cut_off(list(ports.values()))
-        for member in list(engine.members.values()):
+        silent = await silent_ports(list(ports.values()))
+        for member in list(router.members.values()):
             if member.able and member.introduction is None and ports.get(member.id) in silent:
                 probe = asyncio.ensure_future(self._settle(member.handle.probe.remote()))
-                engine.death_notices.suspect(member, probe)
+                router.failure_handler.suspect(member, probe)
 
     async def _run(self, relay: Relay) -> None:
-        relay.engine.spawn(self._check_nodes(relay.engine))
+        relay.router.spawn(self._check_nodes(relay.router))
         await relay.begin(tuple(self._citizens.items()))
-        asking = relay.engine.queue
-        while asking.calls or relay.engine.times.since(asking.asked_at) < STAYS_S:
-            await asyncio.sleep(SWEEP_S)
+        asking = relay.router.queue
+        while asking.calls or relay.router.times.since(asking.asked_at) < DEPUTY_IDLE_TIMEOUT_S:
+            await asyncio.sleep(SWEEP_INTERVAL_S)
             relay.sweep()
         self._relay = None
-        relay.engine.close()
+        relay.router.close()
 
 
 @signed_methods
-class StandbyActor(Standby):
-    """The Ray actor: a `Standby` that checks the signature of each call, and accepts lines."""
+class DeputyActor(Deputy):
+    """The Ray actor: a `Deputy` that checks the signature of each call, and accepts lines."""
 
     async def __init__(self, *arguments: Any) -> None:  # type: ignore[misc]  # Ray awaits it
         from paxos_ray.coordinator.relaying.lines import accept_lines
@@ -154,14 +160,14 @@ class StandbyActor(Standby):
         self._line = await accept_lines(self._submit, self._settings, self._credentials)
 
 
-async def inform(engine: Engine, deputy: SignedHandle, sites: Nodes) -> bool:
+async def inform(router: Router, deputy: Peer, sites: Nodes) -> bool:
     """Tell the deputy which citizens there are, after each change and regularly.
 
     A deputy on the node of this process would be lost together with it. So if there is another
     node, it is ended. Returns True when it has ended, and another is to be appointed."""
     heard = -1
     while True:
-        alive = [m for m in engine.members.values() if not (m.dead or m.stopped)]
+        alive = [m for m in router.members.values() if not (m.dead or m.stopped)]
         try:
             async with asyncio.timeout(INFORM_S):
                 node = await deputy.know.remote(tuple((m.id, m.handle) for m in alive))
@@ -172,7 +178,7 @@ async def inform(engine: Engine, deputy: SignedHandle, sites: Nodes) -> bool:
             return True
         except (RayError, NotAdmitted, TimeoutError):
             pass  # it is told again
-        heard = await engine.changed.heard(heard, INFORM_S)
+        heard = await router.changed.heard(heard, INFORM_S)
 
 
 def appoint(
@@ -184,7 +190,7 @@ def appoint(
 
     try:
         return start(
-            StandbyActor, DEPUTY, island, settings, node, island, republic, settings, credentials
+            DeputyActor, DEPUTY, island, settings, node, island, republic, settings, credentials
         )
     except ValueError:
         return named(DEPUTY, island)

@@ -11,16 +11,16 @@ from ray.exceptions import RayError
 
 from paxos_ray.coordinator.membership import placement
 from paxos_ray.coordinator.membership.membership import Membership
-from paxos_ray.coordinator.relaying.failure_detector import settle
+from paxos_ray.coordinator.relaying.failure_detector import error_of
 from paxos_ray.coordinator.relaying.members import Member, find
 from paxos_ray.coordinator.relaying.rounds import complete
-from paxos_ray.coordinator.relaying.router import Engine
+from paxos_ray.coordinator.relaying.router import Router
 from paxos_ray.machines import encode_open
 from paxos_ray.serving.applied_log import end_process
 from paxos_ray.transport.ray_calls import as_remote, create_named, normal_priority
 from paxos_ray.wire import messages
-from paxos_ray.wire.codec import agreed, seal, unseal
-from paxos_ray.wire.messages import Answer, Opening
+from paxos_ray.wire.codec import reply_version, seal, unseal
+from paxos_ray.wire.messages import ClientAnswer, SessionOpened
 from paxos_ray.wire.settings import Settings, TargetSize, namespace
 
 log = logging.getLogger("paxos_ray")
@@ -37,36 +37,38 @@ class Relay:
     """Serves clients. It stores nothing: when it starts, it learns all that it needs from the
     citizens."""
 
-    def __init__(self, engine: Engine, target: TargetSize) -> None:
-        self.engine = engine
-        self.population = Membership(engine, target)
+    def __init__(self, router: Router, target: TargetSize) -> None:
+        self.router = router
+        self.population = Membership(router, target)
         self.ready = asyncio.Event()
         self._missed: list[Member] = []  # citizens that did not introduce themselves
 
     async def open(self) -> bytes:
-        """Open a session, with the lifetime of this island's sessions. Returns an `Opening`,
+        """Open a session, with the lifetime of this island's sessions. Returns an `SessionOpened`,
         sealed."""
-        lifetime_ms = self.engine.settings.session_ms
-        answer: Answer = unseal(await self.engine.ask(messages.WRITE, encode_open(lifetime_ms)))
-        opening = Opening(answer.position, lifetime_ms, answer.level)
-        return seal(opening, version=agreed())
+        lifetime_ms = self.router.settings.session_ms
+        answer: ClientAnswer = unseal(
+            await self.router.ask(messages.WRITE, encode_open(lifetime_ms))
+        )
+        opening = SessionOpened(answer.position, lifetime_ms, answer.level)
+        return seal(opening, version=reply_version())
 
     async def write(self, body: bytes) -> bytes:
-        """Write an entry with this body to the log. Returns an `Answer`, sealed."""
-        answer: bytes = await self.engine.ask(messages.WRITE, body)
+        """Write an entry with this body to the log. Returns an `ClientAnswer`, sealed."""
+        answer: bytes = await self.router.ask(messages.WRITE, body)
         return answer
 
     async def read(self, queries: bytes) -> bytes:
         """Let the leader answer these queries, after it has confirmed that it leads. Returns an
-        `Answer`, sealed."""
-        answer: bytes = await self.engine.ask(messages.READ, queries)
+        `ClientAnswer`, sealed."""
+        answer: bytes = await self.router.ask(messages.READ, queries)
         return answer
 
     def leave(self) -> None:
         """Send clients to the other relay, because this process is about to be restarted. Ray would
         tell them only after a second."""
         self.ready.clear()  # `alive` does not answer any more
-        self.engine.queue.leave()
+        self.router.queue.leave()
         asyncio.get_running_loop().call_later(LEFT_S, end_process)
 
     async def alive(self) -> int:
@@ -79,16 +81,16 @@ class Relay:
         try:
             await self.recover(known)
         except Exception:
-            log.critical("island %s: this relay ends", self.engine.island, exc_info=True)
+            log.critical("island %s: this relay ends", self.router.island, exc_info=True)
             end_process()
             raise
 
     def sweep(self) -> None:
-        """Call `Engine.sweep`, and log its errors."""
+        """Call `Router.sweep`, and log its errors."""
         try:
-            self.engine.sweep()
+            self.router.sweep()
         except Exception:
-            log.exception("island %s: a sweep failed", self.engine.island)
+            log.exception("island %s: a sweep failed", self.router.island)
 
     async def recover(self, known: tuple[tuple[str, Any], ...] = ()) -> None:
         """Find the citizens, and the leader: of those that answer soon, the one with the latest
@@ -97,27 +99,27 @@ class Relay:
 
         `known` are citizens and their actors. Ray is asked for more only if none of them knows the
         leader: while Ray's control service is away, that would block the whole process."""
-        engine = self.engine
-        await self._consult([Member(id, handle, engine.credentials) for id, handle in known])
-        if engine.leader is None:
+        router = self.router
+        await self._consult([Member(id, handle, router.credentials) for id, handle in known])
+        if router.leader is None:
             await self._consult(await self._ask_ray())
-        if engine.leader is not None:
-            if engine.leader in self._missed and engine.leader.able:
+        if router.leader is not None:
+            if router.leader in self._missed and router.leader.able:
                 # Ray cannot reach it, but may take long to find out whether it is dead.
-                probe = asyncio.ensure_future(settle(engine.leader.handle.probe.remote()))
-                engine.death_notices.suspect(engine.leader, probe)
-            if engine.leader.able:
-                await self.look_after(engine.leader)
+                probe = asyncio.ensure_future(error_of(router.leader.handle.probe.remote()))
+                router.failure_handler.suspect(router.leader, probe)
+            if router.leader.able:
+                await self.look_after(router.leader)
         self.ready.set()
-        for member in list(engine.members.values()):
-            engine.schedule(member, 0.05, sooner=True)
+        for member in list(router.members.values()):
+            router.schedule(member, 0.05, sooner=True)
 
     async def _consult(self, members: list[Member]) -> None:
-        engine = self.engine
+        router = self.router
         for member in members:
-            engine.members.setdefault(member.id, member)
-        asked = {engine.spawn(self._meet(member)) for member in list(engine.members.values())}
-        while asked and engine.leader is None:
+            router.members.setdefault(member.id, member)
+        asked = {router.spawn(self._meet(member)) for member in list(router.members.values())}
+        while asked and router.leader is None:
             done, asked = await asyncio.wait(asked, timeout=SOON_S)
             met = [found for task in done if (found := task.result()) is not None]
             if met:
@@ -126,9 +128,9 @@ class Relay:
     async def _ask_ray(self) -> list[Member]:
         while True:
             try:
-                return await asyncio.to_thread(find, self.engine.island, self.engine.credentials)
+                return await asyncio.to_thread(find, self.router.island, self.router.credentials)
             except (RayError, OSError, RuntimeError) as error:
-                log.warning("island %s: who is there, is not known: %s", self.engine.island, error)
+                log.warning("island %s: who is there, is not known: %s", self.router.island, error)
                 await asyncio.sleep(AGAIN_S)
 
     async def _meet(self, member: Member) -> Member | None:
@@ -143,8 +145,8 @@ class Relay:
 
     async def look_after(self, member: Member) -> None:
         """Run a turn of a citizen now."""
-        engine = self.engine
-        await complete(engine, member, lambda each: each.ask("turn", engine.owner, engine.known))
+        router = self.router
+        await complete(router, member, lambda each: each.ask("turn", router.owner, router.known))
 
 
 def start(

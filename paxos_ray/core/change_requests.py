@@ -12,7 +12,7 @@ from paxos_ray.core.next_change import View, Wish, next_change
 from paxos_ray.core.position import Position
 from paxos_ray.core.state import State
 
-Answer = tuple[int | None, str | None]
+Admission = tuple[int | None, str | None]
 """A ticket, and what the request has to wait for, if anything; or None, and why it is refused."""
 
 
@@ -37,7 +37,7 @@ class ChangeRequests(Dissemination):
         self._loading: dict[str, int] = {}  # citizen without the application's state -> since when
         self.successor: str | None = None  # the citizen that should lead next
 
-    def embark(self, wish: Wish) -> Answer:
+    def embark(self, wish: Wish) -> Admission:
         """Add a citizen. Requests for the same citizen are merged."""
         citizen = wish.citizen
         present = self.government.citizens.get(citizen.id)
@@ -53,7 +53,7 @@ class ChangeRequests(Dissemination):
         self._reconsider()
         return ticket, None
 
-    def emigrate(self, id: str) -> Answer:
+    def emigrate(self, id: str) -> Admission:
         """Remove a citizen."""
         if id not in self.government.citizens:
             return self._confirm_change(self.government.position)
@@ -77,7 +77,7 @@ class ChangeRequests(Dissemination):
                 self.successor = None
                 self._reconsider()
 
-    def _confirm_change(self, position: Position) -> Answer:
+    def _confirm_change(self, position: Position) -> Admission:
         ticket = self.state.ticket()
         self.changes.append((ticket, position))
         if self.settled:

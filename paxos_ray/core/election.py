@@ -33,7 +33,7 @@ _PATIENCE = 3
 citizens that do not answer. If it did, others would run in the meantime, and wait as long."""
 
 
-def writers(government: Government, register: Register) -> set[str]:
+def possible_committers(government: Government, register: Register) -> set[str]:
     """The citizens that may have committed part of `register` beyond `government`, if the register
     has the highest ballot of an electorate.
 
@@ -249,7 +249,7 @@ class Proposer(Role):
         """
         government, register = self.state.census.government, self._highest()
         assert register is not None
-        return writers(government, register) <= self._electorate.keys()
+        return possible_committers(government, register) <= self._electorate.keys()
 
     def _stop(self) -> None:
         """End the attempt, as more is known now than when it began. The next one, with a higher

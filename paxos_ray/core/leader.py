@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from paxos_ray.core.census import Contact
-from paxos_ray.core.change_requests import Answer, ChangeRequests
+from paxos_ray.core.change_requests import Admission, ChangeRequests
 from paxos_ray.core.dissemination import catch_up, hear
 from paxos_ray.core.government import Government
 from paxos_ray.core.log import ENTRY_HEFT, Entry, heft
@@ -31,7 +31,7 @@ from paxos_ray.core.state import Flight, State
 
 
 @dataclass(slots=True)
-class Round:
+class CommitRound:
     """One pulse that all `waiting` contacts must answer. Contacts that lack entries get it
     again."""
 
@@ -58,7 +58,7 @@ class Leader(ChangeRequests):
         self.queue: deque[tuple[int, Any]] = deque()
         self.queued = 0  # weight of the queue in bytes
         self.reads: list[int] = []  # tickets
-        self.round: Round | None = None
+        self.round: CommitRound | None = None
         self.next_ping = state.now
         self._batch_first = False
         last = state.log.last
@@ -66,7 +66,7 @@ class Leader(ChangeRequests):
         self._clock = state.now
         self.lead()
 
-    def enqueue(self, body: Any) -> Answer:
+    def enqueue(self, body: Any) -> Admission:
         """Queue an entry. If it is refused, the reason is one of `THROTTLED`.
 
         Both limits apply to what is held before the entry, so that an entry larger than a limit can
@@ -83,7 +83,7 @@ class Leader(ChangeRequests):
         self.queued += heft(body) + ENTRY_HEFT
         return ticket, None
 
-    def confirm(self) -> Answer:
+    def confirm(self) -> Admission:
         """Ask the majority to confirm the leader, with a pulse that is first sent after this
         call."""
         ticket = self.state.ticket()
@@ -167,7 +167,7 @@ class Leader(ChangeRequests):
             self._complete(round)
             self.advance()
 
-    def _hear(self, round: Round, contact: Contact, reply: Any) -> bool:
+    def _hear(self, round: CommitRound, contact: Contact, reply: Any) -> bool:
         """Process one reply to a round. Returns False if the leader has lost its majority."""
         if hear(self.state, contact, reply):
             round.again.append(contact)
@@ -213,7 +213,7 @@ class Leader(ChangeRequests):
             return None
         return super().wakeup() if self.alone else self.next_ping
 
-    def _begin(self) -> Round | None:
+    def _begin(self) -> CommitRound | None:
         """The next round: a change of government, a batch between two changes, or a
         `synchronize`."""
         state = self.state
@@ -238,10 +238,10 @@ class Leader(ChangeRequests):
 
     def _round(
         self, proposals: tuple[Entry, ...], tickets: tuple[int, ...], contacts: list[Contact]
-    ) -> Round:
+    ) -> CommitRound:
         if proposals:
             self.state.register = Register(self.government.ballot, proposals)
-        return Round(proposals, tickets, len(self.reads), list(contacts), list(contacts))
+        return CommitRound(proposals, tickets, len(self.reads), list(contacts), list(contacts))
 
     def _batch(self) -> tuple[tuple[Entry, ...], tuple[int, ...]]:
         """Give the next positions to queued entries, up to the limits in entries and bytes."""
@@ -264,7 +264,7 @@ class Leader(ChangeRequests):
             previous = position
         return tuple(proposals), tuple(tickets)
 
-    def _send(self, round: Round) -> Pulse:
+    def _send(self, round: CommitRound) -> Pulse:
         """Send the round to the contacts that have not had it, or lacked entries for it."""
         state, ballot = self.state, self.government.ballot
         contacts, round.again = round.again, []
@@ -273,7 +273,7 @@ class Leader(ChangeRequests):
             return state.send(round, Write, contacts, ballot, round.proposals)
         return state.send(round, Synchronize, contacts, ballot)
 
-    def _complete(self, round: Round) -> None:
+    def _complete(self, round: CommitRound) -> None:
         """All contacts have answered: commit the proposals, and settle the tickets.
 
         Each contact's log ended where the leader's did, so all have committed the present

@@ -11,7 +11,7 @@ from collections.abc import Callable, Mapping
 from typing import Any
 
 from paxos_ray.core import changes, request_handlers
-from paxos_ray.core.change_requests import Answer
+from paxos_ray.core.change_requests import Admission
 from paxos_ray.core.errors import AlreadyFounded, InvalidArgument, InvalidCitizen, NotFounded
 from paxos_ray.core.follower import Follower
 from paxos_ray.core.government import Citizen, Cookie, Government, Republic
@@ -335,7 +335,9 @@ class Legislator(Visible):
                 f"{self._state.id} already belongs to republic {self._state.republic!r}"
             )
 
-    def _ask(self, now: int, republic: Republic | None, ask: Callable[[Leader], Answer]) -> Receipt:
+    def _ask(
+        self, now: int, republic: Republic | None, ask: Callable[[Leader], Admission]
+    ) -> Receipt:
         """Pass a request to the role of the leader. It is refused if this citizen does not lead."""
         state = self._clock(now)
         if state.republic is None or republic != state.republic:

@@ -15,7 +15,7 @@ from paxos_ray.core.government import Government
 from paxos_ray.core.log import Entry, governments_in
 from paxos_ray.core.messages import Register
 from paxos_ray.core.position import Position
-from paxos_ray.core.state import Role, beyond
+from paxos_ray.core.state import Role, uncommitted_part
 
 EPOCH = 1_000_000
 """An island that is founded anew begins with the next government number that is a multiple of this.
@@ -29,10 +29,10 @@ class Retired(Role):
     name = "retired"
 
 
-def inheritance(registers: Iterable[Register | None], top: Position) -> tuple[Entry, ...]:
+def inherited_entries(registers: Iterable[Register | None], top: Position) -> tuple[Entry, ...]:
     """The accepted entries beyond the committed `top` that have the highest ballot: what a
     candidate would continue with if these citizens had promised. Empty if none follow `top`."""
-    held = [beyond(register, top) for register in registers if register is not None]
+    held = [uncommitted_part(register, top) for register in registers if register is not None]
     following = [each for each in held if each is not None]
     return max(following, key=lambda each: each.ballot).entries if following else ()
 
@@ -47,13 +47,13 @@ def pending(registers: Iterable[Register | None], top: Position) -> tuple[Govern
     return tuple(sorted(found, key=lambda government: government.position))
 
 
-def can_go_on(governments: Iterable[Government], there: Container[str]) -> bool:
+def can_elect(governments: Iterable[Government], there: Container[str]) -> bool:
     """Whether the citizens in `there` are a strict majority of the voters of each government. Then
     they can elect a leader, and nothing is lost."""
     return all(government.covered_by(there) for government in governments)
 
 
-def keeps_all(governments: Sequence[Government], there: Container[str]) -> bool:
+def holds_all_acknowledged(governments: Sequence[Government], there: Container[str]) -> bool:
     """Whether the citizens in `there` hold every acknowledged entry.
 
     That is so if the others are at most half of the voters of each government: then they cannot

@@ -215,7 +215,7 @@ class State:
         self.log.extend(entries)
         register = self.register
         if register is not None:
-            self.register = beyond(register, self.log.top)
+            self.register = uncommitted_part(register, self.log.top)
         if entries[-1].position.government != self._number:
             self.install(governments_in(entries))
 
@@ -304,7 +304,9 @@ class State:
             top = stored
         return self.census.report(top, self.minimum, self.stateful, self.now)
 
-    def request(self, kind: Kind, contact: Contact, ballot: Ballot, *beyond: object) -> Request:
+    def request(
+        self, kind: Kind, contact: Contact, ballot: Ballot, *uncommitted_part: object
+    ) -> Request:
         """Make a request to `contact`: the fields of all requests, then those of its `kind`."""
         top = self.log.top
         entries: tuple[Entry, ...] = ()
@@ -323,7 +325,7 @@ class State:
         contact.more = contact.expected != top
         return kind(
             self.republic, self.id, self.cookie, contact.id, contact.cookie, ballot, top,
-            minimum, entries, start, written, self.stateful, *beyond,
+            minimum, entries, start, written, self.stateful, *uncommitted_part,
         )  # fmt: skip
 
     def since(self, top: Position) -> tuple[tuple[Entry, ...], Government | None]:
@@ -336,11 +338,18 @@ class State:
         return self.log.opening(limits.catch_up_entries, limits.catch_up_bytes), self.log.base
 
     def send(
-        self, purpose: object, kind: Kind, contacts: list[Contact], ballot: Ballot, *beyond: object
+        self,
+        purpose: object,
+        kind: Kind,
+        contacts: list[Contact],
+        ballot: Ballot,
+        *uncommitted_part: object,
     ) -> Pulse:
         """Make a pulse of a request to each contact (see `request`), and wait for its results."""
         self._pulses += 1
-        envelopes = [Envelope(to.id, self.request(kind, to, ballot, *beyond)) for to in contacts]
+        envelopes = [
+            Envelope(to.id, self.request(kind, to, ballot, *uncommitted_part)) for to in contacts
+        ]
         pulse = Pulse(
             f"{_incarnation(self.id, self.cookie)}/{self._pulses}", self.id, tuple(envelopes)
         )
@@ -364,7 +373,7 @@ class State:
         self.outcomes.append(Outcome(ticket, position))
 
 
-def beyond(register: Register, top: Position) -> Register | None:
+def uncommitted_part(register: Register, top: Position) -> Register | None:
     """The part of `register` beyond the committed log, which ends at `top`.
 
     None if it does not follow the log: then another chain was chosen, and these entries never will

@@ -16,7 +16,7 @@ if TYPE_CHECKING:  # the names that `_WHERE` lists
     from paxos_ray.handles.objects import Handle as Handle
     from paxos_ray.handles.objects import deploy as deploy
     from paxos_ray.handles.objects import find as find
-    from paxos_ray.handles.objects import listed as listed
+    from paxos_ray.handles.objects import list_objects as list_objects
     from paxos_ray.handles.objects import retire as retire
     from paxos_ray.handles.objects import upgrade as upgrade
     from paxos_ray.handles.queue import Queue as Queue
@@ -32,7 +32,7 @@ _WHERE = {
     "list": "List",
     "locks": "Lock Semaphore",
     "map": "Map",
-    "objects": "Handle deploy find listed retire upgrade",
+    "objects": "Handle deploy find list_objects retire upgrade",
     "queue": "Queue",
     "sequence": "Sequence",
     "set": "Set",

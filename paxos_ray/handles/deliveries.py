@@ -13,7 +13,7 @@ from paxos_ray.handles.acquisition import Holding, Verdict, Waiting
 from paxos_ray.handles.standard import Call
 from paxos_ray.handles.typed import UnreadableValue
 from paxos_ray.handles.waiting import Steps, ask
-from paxos_ray.machines.errors import NotHeld, words
+from paxos_ray.machines.errors import NotHeld, format_error
 from paxos_ray.machines.level import FIRST
 from paxos_ray.machines.standard.queue_jobs import CONFIRMING, JOBS, UNTAKING
 from paxos_ray.machines.values.checks import Duration, milliseconds
@@ -159,4 +159,4 @@ def pause_ms(attempts: int) -> int:
 
 def reason_of(error: BaseException) -> str:
     """An error as the reason why an item is dead."""
-    return words(error)[:_REASON_LENGTH]
+    return format_error(error)[:_REASON_LENGTH]

@@ -18,10 +18,10 @@ from itertools import takewhile
 from types import CodeType, FunctionType, ModuleType
 from typing import Any, NamedTuple
 
-from paxos_ray.machines.classes.decorators import hooks_of, methods_of, terms_of
-from paxos_ray.machines.pickling.bytecode import codes
-from paxos_ray.machines.pickling.structural_digest import content, examine
-from paxos_ray.machines.pickling.user_modules import including, of_user
+from paxos_ray.machines.classes.decorators import hooks_of, methods_of, options_of
+from paxos_ray.machines.pickling.bytecode import nested_code
+from paxos_ray.machines.pickling.structural_digest import cell_content, examine_class
+from paxos_ray.machines.pickling.user_modules import including_package_of, is_user_module
 from paxos_ray.wire.errors import NotDeterministic
 
 _CLOCK = "use context().now"
@@ -62,7 +62,7 @@ class Finding(NamedTuple):
 def warn_if_not_deterministic(cls: type, migrate: object = None) -> None:
     """Warn with `NotDeterministic` if there are `findings`. The warning points at the caller of the
     function that calls this one. Raises `InvalidClass` if the class is not marked as replicated."""
-    terms_of(cls)
+    options_of(cls)
     found = findings(cls, migrate)
     if found:
         lines = "".join(f"\n  {each}" for each in found)
@@ -80,8 +80,8 @@ def findings(cls: type, migrate: object = None) -> list[Finding]:
     writers = [*_CONSTRUCTORS, *sorted(hooks_of(cls)), *(n for n in methods if not methods[n])]
     found: dict[tuple[str, str], Finding] = {}
     # Users' classes can raise anything when they are examined; `deploy` reports what matters.
-    with including(cls), suppress(Exception):
-        scanner = _Scanner(examine(cls)[1])
+    with including_package_of(cls), suppress(Exception):
+        scanner = _Scanner(examine_class(cls)[1])
         roots = [(f"{cls.__qualname__}.{name}", getattr(cls, name, None)) for name in writers]
         for method, function in (*roots, ("migrate", migrate)):
             for name, place, advice in scanner.scan(function):
@@ -109,7 +109,9 @@ class _Scanner:
     def scan(self, value: Any) -> Iterator[_Use]:
         """The uses in `value`, if it is or wraps a function of the user, and in all it reaches."""
         for function in _functions_in(value):
-            if function in self._scanned or not of_user(function.__globals__.get("__name__")):
+            if function in self._scanned or not is_user_module(
+                function.__globals__.get("__name__")
+            ):
                 continue
             self._scanned.add(function)
             code = function.__code__
@@ -119,10 +121,10 @@ class _Scanner:
             for default in defaults:
                 yield from self._used(default, [], f"{code.co_filename}:{code.co_firstlineno}")
             variables = dict(function.__globals__)
-            cells = map(content, function.__closure__ or ())
+            cells = map(cell_content, function.__closure__ or ())
             variables.update(zip(code.co_freevars, cells, strict=True))
             imported: dict[str, _Imported] = {}
-            for inner in codes(code):
+            for inner in nested_code(code):
                 yield from self._scan_code(inner, variables, imported)
 
     def _scan_code(
@@ -253,7 +255,7 @@ def _name_of(value: Any) -> str:
 
 
 def _is_users_module(value: Any) -> bool:
-    return isinstance(value, ModuleType) and of_user(value.__name__)
+    return isinstance(value, ModuleType) and is_user_module(value.__name__)
 
 
 def _is_empty_call(step: dis.Instruction) -> bool:

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, Concatenate, Generic, NamedTuple, ParamSp
 from paxos_ray import machines
 from paxos_ray.machines import Operation
 from paxos_ray.machines.classes.call_digest import Parameters, call_digest, describe_parameters
-from paxos_ray.machines.errors import InvalidArguments, words
+from paxos_ray.machines.errors import InvalidArguments, format_error
 from paxos_ray.machines.replica.idempotency import MAX_KEY_LENGTH, MAX_TTL_MS, with_key
 from paxos_ray.machines.standard.base import qualified
 from paxos_ray.machines.values.checks import Duration, milliseconds, text
@@ -65,7 +65,7 @@ class IdempotencyKey(NamedTuple):
         except Exception as error:
             raise InvalidArguments(
                 f"{method} cannot have an idempotency key, as its arguments cannot be compared "
-                f"with those of a retry: {words(error)}. Pass simpler values"
+                f"with those of a retry: {format_error(error)}. Pass simpler values"
             ) from error
         return with_key(operation, self.key, self.ttl_ms, digest)
 

@@ -118,7 +118,7 @@ class IslandObjects:
     def objects(self) -> dict[str, str]:
         """All objects of the island, as a dict from name to kind. The kind is `"counter"`,
         `"lock"`, …, or the name of the deployed class."""
-        return handles.listed(self._client)
+        return handles.list_objects(self._client)
 
     def retire(self, name: str) -> None:
         """Delete the object `name` and its state. Raises `UnknownObject`."""

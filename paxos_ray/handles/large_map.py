@@ -10,17 +10,24 @@ from typing import Any
 from paxos_ray.client import feature_level
 from paxos_ray.client.client import Client
 from paxos_ray.client.interfaces import ArgumentFailed
-from paxos_ray.client.large_values import Limit, fetch, is_kept, send
+from paxos_ray.client.large_values import CallDeadline, fetch, is_stored, send
 from paxos_ray.client.live_iterator import limit_of
 from paxos_ray.handles.idempotency import IdempotencyKey, takes_key
 from paxos_ray.handles.map import Map
 from paxos_ray.handles.objects import check_name
-from paxos_ray.machines.errors import InvalidArguments, words
+from paxos_ray.machines.errors import InvalidArguments, format_error
 from paxos_ray.machines.level import LARGE_VALUES
 from paxos_ray.machines.values.checks import Duration, text
 from paxos_ray.released_names import keep_names
 from paxos_ray.wire.errors import StorageError, UpgradeNeeded, ValueLost
-from paxos_ray.wire.large_values import MENTIONS, Content, Packed, by_content, prefix_of, unpacked
+from paxos_ray.wire.large_values import (
+    REFERENCES_MAP,
+    Content,
+    PackedValue,
+    by_content,
+    prefix_of,
+    unpack_value,
+)
 
 log = logging.getLogger("paxos_ray")
 
@@ -51,7 +58,7 @@ class LargeMap:
 
     def __init__(self, client: Client, name: str) -> None:
         self._client, self._name = client, check_name(name)
-        self._map = Map(client, MENTIONS)
+        self._map = Map(client, REFERENCES_MAP)
         self._prefix = prefix_of(self._name)
 
     def __repr__(self) -> str:
@@ -77,10 +84,10 @@ class LargeMap:
         When this returns, more than half of the voters have the value. Do not change it meanwhile.
         Raises `InvalidArguments` if it cannot be pickled, `StorageError` if too few voters have
         room for it, and `UpgradeNeeded`."""
-        limit = Limit(f"putting {key!r}", limit_of(timeout_s))
+        limit = CallDeadline(f"putting {key!r}", limit_of(timeout_s))
         if ttl_ms is not None:  # before the value is sent
             ttl_ms = Map.machine.changes["put"].duration("ttl_ms", ttl_ms)
-        place, keepers = self._place(key), self._client.link.keepers
+        place, value_stores = self._place(key), self._client.link.value_stores
         value, packed = self._packed(key, value, limit)
         feature_level.require(self._client, LARGE_VALUES, limit.left_s)
         try:
@@ -94,16 +101,16 @@ class LargeMap:
         put = self._map.put.keyed(self._scoped_key(place, value, ttl_ms))
         version = put(place, mention, ttl_ms, ephemeral, timeout_s=limit.left_s)
         # Until now, the value could be deleted as one that no key has.
-        if not is_kept(keepers, packed.content, limit):
+        if not is_stored(value_stores, packed.content, limit):
             self._send(packed, limit)
         return version
 
     def _scoped_key(self, *compared: Any) -> IdempotencyKey | None:
-        """The idempotency key for `MENTIONS`, which all large maps share."""
+        """The idempotency key for `REFERENCES_MAP`, which all large maps share."""
         key = self.idempotency_key
         return key and key.within(self._prefix)._replace(compared=compared)
 
-    def _packed(self, key: str, value: Any, limit: Limit) -> tuple[Any, Packed]:
+    def _packed(self, key: str, value: Any, limit: CallDeadline) -> tuple[Any, PackedValue]:
         """The value, which replaces an ObjectRef, and its bytes."""
         references = self._client.link.references
         if references.among((value,), {}):
@@ -112,16 +119,16 @@ class LargeMap:
             except ArgumentFailed as failed:
                 raise failed.error from None
         try:
-            packed = Packed(value)
+            packed = PackedValue(value)
         except Exception as error:
             raise InvalidArguments(
-                f"the value of {key!r} cannot be pickled: {words(error)}"
+                f"the value of {key!r} cannot be pickled: {format_error(error)}"
             ) from error
         references.warn_of_nested(f"{self!r}.put", packed.pickle, (value,), {})
         return value, packed
 
-    def _send(self, packed: Packed, limit: Limit) -> None:
-        while not send(self._client.link.keepers, packed, limit):
+    def _send(self, packed: PackedValue, limit: CallDeadline) -> None:
+        while not send(self._client.link.value_stores, packed, limit):
             if limit.trouble:
                 log.warning(
                     "%r: a value waits%s. It is sent again. Can they reach this process at the "
@@ -135,7 +142,7 @@ class LargeMap:
         """The key's value, or `default` if it is absent: a new copy for each call.
 
         Raises `ValueLost` if no citizen has it any more, and what unpickling raises."""
-        limit, place = Limit(f"getting {key!r}", limit_of(timeout_s)), self._place(key)
+        limit, place = CallDeadline(f"getting {key!r}", limit_of(timeout_s)), self._place(key)
         since = time.monotonic()
         while True:
             mention = self._map.get(place, timeout_s=limit.left_s)
@@ -144,9 +151,9 @@ class LargeMap:
             content = Content.mentioned(mention)
             if content is None:
                 raise UpgradeNeeded(f"a later release has put {key!r} into {self!r}: install it")
-            found = fetch(self._client.link.keepers, content, limit)
+            found = fetch(self._client.link.value_stores, content, limit)
             if found is not None:
-                return unpacked(found)
+                return unpack_value(found)
             if time.monotonic() - since > PATIENCE_S:
                 raise ValueLost(
                     f"{self!r}: no citizen that answers has an intact copy of the value of "
@@ -177,7 +184,7 @@ class LargeMap:
         wanted = self._prefix + ("" if prefix == "" else text("a prefix", prefix))
         found = {}
         for key, mention in pages(
-            self._map, wanted, Limit("reading the keys", limit_of(timeout_s))
+            self._map, wanted, CallDeadline("reading the keys", limit_of(timeout_s))
         ):
             content = Content.mentioned(mention)
             found[key.removeprefix(self._prefix)] = 0 if content is None else content.size
@@ -187,12 +194,15 @@ class LargeMap:
         return self._prefix + text("a key", key)
 
 
-def mentioned(client: Client, limit_s: float | None = None) -> dict[Content, list[str]]:
-    """The contents of all large values that the island keeps, each with its keys in `MENTIONS`."""
-    return by_content(pages(Map(client, MENTIONS), "", Limit("reading the keys", limit_s)))
+def referenced_values(client: Client, limit_s: float | None = None) -> dict[Content, list[str]]:
+    """The contents of all large values that the island keeps, each with its keys in
+    `REFERENCES_MAP`."""
+    return by_content(
+        pages(Map(client, REFERENCES_MAP), "", CallDeadline("reading the keys", limit_s))
+    )
 
 
-def pages(map: Map, prefix: str, limit: Limit) -> Iterator[tuple[str, Any]]:
+def pages(map: Map, prefix: str, limit: CallDeadline) -> Iterator[tuple[str, Any]]:
     """The keys that begin with `prefix`, and their values, read in several calls."""
     cursor: str | None = None
     while True:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any, NamedTuple
 
-from paxos_ray.client.live_iterator import OWN, Listeners, LiveIterator, Own
+from paxos_ray.client.live_iterator import OWN, LiveIterator, Notifier, Own
 from paxos_ray.handles.standard import Call, StandardObject
 from paxos_ray.handles.waiting import Steps, ask, next_change, wait, wait_async
 from paxos_ray.handles.watch import Watch, refuse_if_shut_down
@@ -34,7 +34,7 @@ class Observation(LiveIterator[Leader | None]):
     def __init__(
         self, election: StandardObject, leader: Call[[], Any], timeout_s: Duration | None
     ) -> None:
-        super().__init__(Listeners(), timeout_s)
+        super().__init__(Notifier(), timeout_s)
         refuse_if_shut_down(election.client)
         self._election = election
         self._ask_leader = leader
@@ -118,7 +118,7 @@ class Observation(LiveIterator[Leader | None]):
                 raise
         raise StopAsyncIteration
 
-    def _stand(self) -> None:
+    def _poll_start(self) -> None:
         """The first call of `next` finds out the starting position."""
 
 

@@ -9,7 +9,7 @@ from typing import Any
 
 from paxos_ray.client.event_loop import shared_loop
 from paxos_ray.client.interfaces import Link
-from paxos_ray.client.live_iterator import OWN, Listeners, LiveIterator, Own
+from paxos_ray.client.live_iterator import OWN, LiveIterator, Notifier, Own
 from paxos_ray.client.streams.log_reader import WAIT_S, LogReader
 from paxos_ray.core.position import Position
 from paxos_ray.machines import LogEntry, read_entry
@@ -17,7 +17,7 @@ from paxos_ray.machines.values.checks import Duration, integer
 from paxos_ray.procession import EMPTY, END, Absent, Throttle
 from paxos_ray.released_names import keep_names
 from paxos_ray.wire.errors import InvalidArgument, IslandShutDown, RayNotInitialised
-from paxos_ray.wire.messages import Record, weight_of
+from paxos_ray.wire.messages import Record, record_weight
 
 AHEAD_BYTES = 4 << 20
 """Default limit of the entries that are fetched ahead, in bytes."""
@@ -51,7 +51,7 @@ class Stream(LiveIterator[LogEntry]):
         if since is not None and type(since) is not Position:
             raise InvalidArgument(f"since must be a Position, not {since!r}")
         ahead_bytes = integer("ahead_bytes", ahead_bytes, least=1)
-        super().__init__(Listeners(), timeout_s)
+        super().__init__(Notifier(), timeout_s)
         self._link = link
         self._pid = os.getpid()  # a forked child has no event loop that fetches
         self._position = since
@@ -103,7 +103,7 @@ class Stream(LiveIterator[LogEntry]):
         self._position = record.position
         return entry
 
-    def _stand(self) -> Absent | None:
+    def _poll_start(self) -> Absent | None:
         return self._pump.stand()
 
 
@@ -111,14 +111,14 @@ class _Pump:
     """Fetches entries ahead, in the event loop of the clients. It has no reference to its stream,
     so that the stream can be garbage collected."""
 
-    def __init__(self, reader: LogReader, ahead_bytes: int, calls: Listeners) -> None:
+    def __init__(self, reader: LogReader, ahead_bytes: int, calls: Notifier) -> None:
         self.began_at: Position | None = None
         self.stands = False
         """Whether the starting position is known, or fetching has failed."""
         self._reader = reader
         self._calls = calls
         self._error: Exception | None = None
-        self._throttle: Throttle[Record] = Throttle(weight_of, ahead_bytes)
+        self._throttle: Throttle[Record] = Throttle(record_weight, ahead_bytes)
         self._outlet = self._throttle.shifter()
         self._fetching = asyncio.run_coroutine_threadsafe(self._fetch(), shared_loop())
 

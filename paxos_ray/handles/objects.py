@@ -18,11 +18,15 @@ from paxos_ray.machines import FIRST, Operation
 from paxos_ray.machines.classes.call_digest import signatures_of
 from paxos_ray.machines.classes.decorators import (
     methods_of,
+    options_of,
     parameters_of,
-    terms_of,
     unknown_method,
 )
-from paxos_ray.machines.classes.deployed_class import blueprint_of, fingerprints_of, pack_arguments
+from paxos_ray.machines.classes.deployed_class import (
+    fingerprints_of,
+    pack_arguments,
+    pack_for_deployment,
+)
 from paxos_ray.machines.classes.upgrade import UPGRADES, Comparison, successor_of
 from paxos_ray.machines.errors import (
     AlreadyDeployed,
@@ -32,7 +36,7 @@ from paxos_ray.machines.errors import (
     WrongKind,
 )
 from paxos_ray.machines.pickling.changed_classes import BY_NAME
-from paxos_ray.machines.replica.registry import HOSTED
+from paxos_ray.machines.replica.registry import DEPLOYED
 from paxos_ray.machines.standard.base import REGISTRY
 from paxos_ray.machines.values.checks import Duration, text
 from paxos_ray.released_names import keep_names
@@ -209,8 +213,8 @@ def deploy(
 ) -> Handle[T]:
     """See `Island.deploy`."""
     name = check_name(name)
-    fingerprint, packed = blueprint_of(cls)
-    limit = terms_of(cls).argument_bytes
+    fingerprint, packed = pack_for_deployment(cls)
+    limit = options_of(cls).argument_bytes
     references = client.link.references
     if references.among(args, kwargs):
         try:
@@ -290,7 +294,7 @@ def _has_class(client: Client, name: str, about: Mapping[str, Any], cls: type) -
         return True
     try:
         successor = successor_of(cls)
-        forms = dict([blueprint_of(cls), (successor.fingerprint, successor.packed)])
+        forms = dict([pack_for_deployment(cls), (successor.fingerprint, successor.packed)])
     except InvalidClass:
         return False
     return any(_compare(client, name, *form) in ("same", "moved") for form in forms.items())
@@ -299,7 +303,7 @@ def _has_class(client: Client, name: str, about: Mapping[str, Any], cls: type) -
 def _described(client: Client, name: str) -> dict[str, Any]:
     """What the island says of a deployed object. Raises `UnknownObject`, `WrongKind`."""
     about: dict[str, Any] = client.read((REGISTRY, "describe", (name,))).result(LIMIT_S)
-    if about["kind"] != HOSTED:
+    if about["kind"] != DEPLOYED:
         raise WrongKind(f"{name!r} is a {about['kind']}, not an object of a class")
     return about
 
@@ -309,7 +313,7 @@ def _handle_of(client: Client, name: str, cls: type[T], fingerprint: str) -> Han
         "class": cls.__qualname__,
         "fingerprint": fingerprint,
         "methods": methods_of(cls),
-        "argument_bytes": terms_of(cls).argument_bytes,
+        "argument_bytes": options_of(cls).argument_bytes,
         "parameters": parameters_of(cls),
         "signatures": signatures_of(cls),
     }
@@ -331,7 +335,7 @@ def find(client: Client, name: str, cls: type[T] | None) -> Handle[T]:
     return Handle(client, name, about)
 
 
-def listed(client: Client) -> dict[str, str]:
+def list_objects(client: Client) -> dict[str, str]:
     """See `Island.objects`."""
     found = client.read((REGISTRY, "objects", ())).result(LIMIT_S)
     return {name: of or kind for name, kind, of in found}

@@ -34,7 +34,7 @@ from paxos_ray.handles.typed import Convert, DecodedResponse, convert_values, ha
 from paxos_ray.handles.watch import Watchable
 from paxos_ray.machines import FIRST, Context, Operation, Standard
 from paxos_ray.machines.errors import InvalidArguments
-from paxos_ray.machines.standard.base import Method as Told
+from paxos_ray.machines.standard.base import MethodSpec as Told
 from paxos_ray.machines.standard.base import qualified
 from paxos_ray.machines.values.checks import Duration
 from paxos_ray.machines.values.limits import V

@@ -18,10 +18,10 @@ from pydantic import BaseModel, Secret, SecretBytes, SecretStr, TypeAdapter, Val
 from pydantic_core import to_jsonable_python
 
 from paxos_ray.handles.typed import UnreadableValue
-from paxos_ray.machines.errors import InvalidArguments, words
+from paxos_ray.machines.errors import InvalidArguments, format_error
 from paxos_ray.machines.values.checks import native
 from paxos_ray.machines.values.limits import same
-from paxos_ray.machines.values.scalar_types import ATOMS, EXTENDED, settled
+from paxos_ray.machines.values.scalar_types import ATOMS, EXTENDED, normalized
 from paxos_ray.wire.errors import InvalidArgument
 
 _SEQUENCES = (list, tuple, deque)
@@ -130,7 +130,7 @@ def _repair_dataclasses(annotation: Any, seen: set[int]) -> None:
 def _problems(error: Exception) -> str:
     """Why validation failed. It leaves out the values, which may be confidential."""
     if not isinstance(error, ValidationError):
-        return words(error)
+        return format_error(error)
     return "; ".join(
         f"{'.'.join(map(str, each['loc']))}: {each['msg']}" if each["loc"] else each["msg"]
         for each in error.errors()[:_PROBLEMS_SHOWN]
@@ -159,7 +159,7 @@ def _plain(value: Any) -> Any:
     value = native(value)
     if type(value) in ATOMS or type(value) is bytearray:
         return value
-    found = settled(value)
+    found = normalized(value)
     return to_jsonable_python(value) if found is NotImplemented else found
 
 

@@ -14,9 +14,9 @@ from collections.abc import Awaitable, Callable, Generator
 from functools import partial
 from typing import Any, NamedTuple, TypeVar
 
-from paxos_ray.client.feature_level import MOMENT_S
+from paxos_ray.client.feature_level import MAX_LOOP_BLOCK_S
 from paxos_ray.client.interfaces import ArgumentFailed
-from paxos_ray.client.live_iterator import at_least_an_answer, limit_of
+from paxos_ray.client.live_iterator import at_least_answer_time, limit_of
 from paxos_ray.client.response import Response
 from paxos_ray.client.streams.event_buffer import Change
 from paxos_ray.handles.standard import Call
@@ -53,7 +53,7 @@ class Clock:
 
     def answer_s(self) -> float | None:
         """How long to wait for an answer."""
-        return at_least_an_answer(self.left_s())
+        return at_least_answer_time(self.left_s())
 
 
 Steps = Generator[Step | None, Any, T]
@@ -107,7 +107,7 @@ def send(call: Call[Any, Any], *arguments: Any) -> Steps[Response[Any]]:
     clock, references = (yield None), call.references
     if references.among(arguments, {}):
         left_s = clock.left_s()
-        limit_s = None if left_s is None else max(left_s, MOMENT_S)
+        limit_s = None if left_s is None else max(left_s, MAX_LOOP_BLOCK_S)
         resolve = references.resolved, references.resolved_async
         try:
             arguments, _ = yield Step(*resolve, (arguments, {}, limit_s))

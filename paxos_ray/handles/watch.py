@@ -7,8 +7,8 @@ from collections.abc import Callable, Iterable
 from typing import Any
 
 from paxos_ray.client.client import Client
-from paxos_ray.client.flow_control import in_a_loop
-from paxos_ray.client.live_iterator import OWN, LiveIterator, Own, at_least_an_answer, limit_of
+from paxos_ray.client.flow_control import in_event_loop
+from paxos_ray.client.live_iterator import OWN, LiveIterator, Own, at_least_answer_time, limit_of
 from paxos_ray.client.streams.event_buffer import Change, EventBuffer
 from paxos_ray.core.position import Position
 from paxos_ray.machines.classes.running_method import refuse_nested_call
@@ -108,7 +108,7 @@ class Watch(LiveIterator[Change]):
         """Stop watching. Events that were fetched but not returned are dropped. Further calls do
         nothing."""
         self._end()
-        self._reader.nudge()
+        self._reader.wake()
 
     @property
     def closed(self) -> bool:
@@ -126,7 +126,7 @@ class Watch(LiveIterator[Change]):
 
     def stand(self, timeout_s: float | None) -> None:
         """Wait until the starting position is known. Raises the errors of the watch."""
-        self._wait(self._stand, timeout_s)
+        self._wait(self._poll_start, timeout_s)
 
     def _next(self, timeout_s: Duration | Own | None) -> Change | None:
         seen = self._client.seen
@@ -134,7 +134,7 @@ class Watch(LiveIterator[Change]):
             return super()._next(timeout_s)
         except TimedOut:
             self._hurry(seen)
-            found = self._wait(self._take_by_now, at_least_an_answer(0))
+            found = self._wait(self._take_by_now, at_least_answer_time(0))
             if found is None:
                 raise
         return None if isinstance(found, Absent) else found
@@ -145,7 +145,7 @@ class Watch(LiveIterator[Change]):
             return await super()._next_async(timeout_s)
         except TimedOut:
             self._hurry(seen)
-            found = await self._wait_async(self._take_by_now, at_least_an_answer(0))
+            found = await self._wait_async(self._take_by_now, at_least_answer_time(0))
             if found is None:
                 raise
         return None if isinstance(found, Absent) else found
@@ -156,7 +156,7 @@ class Watch(LiveIterator[Change]):
         if seen is not None:
             self._buffer.want(seen)
         if self._buffer.behind:
-            self._reader.nudge()
+            self._reader.wake()
 
     def _take_by_now(self) -> Change | Absent | None:
         """The next event; None if there is none among those that must be returned by now."""
@@ -168,12 +168,12 @@ class Watch(LiveIterator[Change]):
         full = not self._buffer.room
         change = self._buffer.take()
         if full and self._buffer.room:
-            self._reader.nudge()
+            self._reader.wake()
         if self._decode is None or isinstance(change, Absent):
             return change
         return self._decode(change)
 
-    def _stand(self) -> Absent | None:
+    def _poll_start(self) -> Absent | None:
         self.start()
         return self._buffer.stand()
 
@@ -224,9 +224,11 @@ class Watchable:
         )
         if after is not None:
             made.start()
-        elif not in_a_loop():
+        elif not in_event_loop():
             try:
-                limit_s = STANDS_S if timeout_s is None else at_least_an_answer(limit_of(timeout_s))
+                limit_s = (
+                    STANDS_S if timeout_s is None else at_least_answer_time(limit_of(timeout_s))
+                )
                 made.stand(limit_s)
             except BaseException:
                 made.close()

@@ -13,29 +13,29 @@ from typing import Any
 
 from ray.exceptions import RayError
 
-from paxos_ray.citizen.snapshots.chunks import Reader, Writer, in_store
+from paxos_ray.citizen.snapshots.chunks import SnapshotReader, SnapshotWriter, in_store
 from paxos_ray.client.client import Client
 from paxos_ray.client.interfaces import CallFailed
 from paxos_ray.coordinator.relaying.members import Member, look_up
 from paxos_ray.core.log import NOTHING, Entry
 from paxos_ray.core.position import Position
 from paxos_ray.core.retirement import EPOCH, next_epoch
-from paxos_ray.handles.large_map import mentioned
+from paxos_ray.handles.large_map import referenced_values
 from paxos_ray.handles.map import Map
-from paxos_ray.handles.objects import listed
+from paxos_ray.handles.objects import list_objects
 from paxos_ray.island.control import AGAIN_S, Control, display
 from paxos_ray.island.large_values import FOLDER, retained, save_values, warn_of_missing
 from paxos_ray.island.state_copy import PATIENCE_S, copy_state, fetch_state
 from paxos_ray.storage.archive import LOG, folders
-from paxos_ray.storage.archive_search import find, following
+from paxos_ray.storage.archive_search import find_restore_point, read_log_after
 from paxos_ray.storage.archive_values import values_in
 from paxos_ray.storage.backup import KIND, Backup, BackupFile, save
 from paxos_ray.storage.container import Container
 from paxos_ray.storage.locations import named, reading, url_of, writing
 from paxos_ray.storage.paths import PathName
 from paxos_ray.wire.errors import SecretNeeded, StorageError, TimedOut, UpgradeNeeded, WrongSecret
-from paxos_ray.wire.large_values import MENTIONS, Content, by_content, split_key
-from paxos_ray.wire.reports import Holdings, Inheritance
+from paxos_ray.wire.large_values import REFERENCES_MAP, Content, by_content, split_key
+from paxos_ray.wire.reports import Holdings, InitialState
 from paxos_ray.wire.signing import Credentials, credentials_of
 from paxos_ray.wire.urls import redact_url
 
@@ -50,7 +50,9 @@ def write(client: Client, target: PathName, timeout_s: float, progress: bool | N
     shown = sys.stderr.isatty() if progress is None else progress
     with writing(url) as path, display(f"backup of island {name!r}", shown) as tell:
         while True:
-            listed(client)  # all that was acknowledged before this call has an earlier position
+            list_objects(
+                client
+            )  # all that was acknowledged before this call has an earlier position
             donor, said = _donor(client, client.seen or NOTHING, deadline)
             try:
                 made, lost = _write(path, url, client, donor, said, tell)
@@ -105,7 +107,7 @@ def _write(
     origin = client.island, said.identity.republic, said.applied
     await_pieces, values = _freeze(client, donor, said, copied)
     with retained(client, values):
-        copy = Reader(await_pieces(), credentials)
+        copy = SnapshotReader(await_pieces(), credentials)
         made = save(path, url, origin, copy.pieces, partial(credentials.sign, KIND.what))
         return made, save_values(client, url, values, tell)
 
@@ -120,9 +122,9 @@ def _freeze(
         return partial(fetch_state, donor, number, copied), by_content(mentions)
     # A citizen of an earlier release cannot name the values of its copy. The island's present
     # values are those, if no key changes meanwhile.
-    keys = Map(client, MENTIONS)
+    keys = Map(client, REFERENCES_MAP)
     for _ in range(_ATTEMPTS):
-        revision, values = keys.revision(), mentioned(client)
+        revision, values = keys.revision(), referenced_values(client)
         least, deadline = client.seen or NOTHING, time.monotonic() + PATIENCE_S
         while donor.citizen.testify.remote(None).get(PATIENCE_S).applied < least:
             if time.monotonic() > deadline:
@@ -142,7 +144,7 @@ def read(
     at: datetime | Position | None,
     secret: str | bytes | None,
     credentials: Credentials,
-) -> tuple[Inheritance, str]:
+) -> tuple[InitialState, str]:
     """What the first citizen of a new island starts with: the state in the backup `source`, or in
     an archive as of the moment `at`, signed with the `credentials` of that island. `secret` is that
     of both islands. Also returns the URL of the folder with the large values.
@@ -154,12 +156,12 @@ def read(
         raise StorageError(url, "there is no archive in this folder")
     if not is_archive and at is not None:
         raise StorageError(url, "there is no archive, and a backup has one state: leave `at` out")
-    moment = find(url, at) if is_archive else None
+    moment = find_restore_point(url, at) if is_archive else None
     url, values = (url, url + FOLDER) if moment is None else (moment.state.url, values_in(url))
     with reading(url) as path, BackupFile(path, url) as file:
         origin = credentials_of(file.backup.island, secret).under(file.republic)
         _check(origin, KIND.what, file)
-        copy = Writer(credentials)
+        copy = SnapshotWriter(credentials)
         for part in file.content():
             copy.write(part)
         copy.finish()
@@ -167,13 +169,13 @@ def read(
     entries: list[Entry] = []
     outcomes = None
     if moment is not None:
-        entries, outcomes = following(moment, partial(_check, origin, LOG))
+        entries, outcomes = read_log_after(moment, partial(_check, origin, LOG))
         last = moment.number
         top = entries[-1].position if entries else top
     # There may have been elections since.
     number = next_epoch([last, top.government]) + EPOCH
     state = in_store(copy.followed_by(tuple(entries)))
-    return Inheritance(state, (), number, top, outcomes, restoring=True), values
+    return InitialState(state, (), number, top, outcomes, restoring=True), values
 
 
 def _check(origin: Credentials, purpose: str, file: Container) -> None:

@@ -12,13 +12,13 @@ from pathlib import Path
 import ray
 
 from paxos_ray.coordinator.membership import placement
-from paxos_ray.coordinator.membership.stored_files import on_nodes
+from paxos_ray.coordinator.membership.stored_files import run_on_nodes
 from paxos_ray.core.government import Government
 from paxos_ray.island.ray_cluster import TaskFailed, start
 from paxos_ray.machines.values.checks import native
 from paxos_ray.storage.file import SUFFIX
 from paxos_ray.storage.filesystems import CONTAINER, MEMORY, filesystem_of, is_shared
-from paxos_ray.storage.inventory import Place
+from paxos_ray.storage.inventory import NodeDirectory
 from paxos_ray.storage.locations import make_directory
 from paxos_ray.storage.paths import PathName, check_lasting, is_url, local_path, url_of
 from paxos_ray.wire.errors import (
@@ -48,12 +48,15 @@ def check_cluster(settings: Settings, target: TargetSize) -> None:
         check_autoscale(target.autoscale, settings, target.citizens)
     if settings.record is not None:
         _check_directory(settings.record, settings.num_cpus)
-    nodes, seats = len(placement.able_nodes(settings.num_cpus)), settings.seats(target.citizens)
+    nodes, seats = (
+        len(placement.nodes_with_cpus(settings.num_cpus)),
+        settings.seats(target.citizens),
+    )
     if target.citizens < 3:
         many = "one citizen" if target.citizens == 1 else "two citizens"
         text = f"an island of {many}: one death can lose data or stop writes; launch at least three"
         warnings.warn(text, FewCitizens, stacklevel=3)
-    elif nodes > 1 and not placement.bears_a_lost_node(seats, nodes):
+    elif nodes > 1 and not placement.survives_node_loss(seats, nodes):
         text = (
             f"only {nodes} nodes can hold the {seats} citizens that vote, so the loss of one node "
             "can stop writes; use at least three nodes"
@@ -140,7 +143,7 @@ def storage_root(storage: PathName) -> Path:
     literal = Path(os.fsdecode(storage)).absolute()
     if literal != root and (
         _has_islands(literal)
-        or (ray.is_initialized() and any(on_nodes(_has_islands, literal).values()))
+        or (ray.is_initialized() and any(run_on_nodes(_has_islands, literal).values()))
     ):
         raise StorageError(
             literal,
@@ -161,7 +164,7 @@ def _has_islands(root: Path) -> bool:
     return any(root.glob(f"*/*{SUFFIX}"))
 
 
-def check_places(places: Mapping[Node, Place], settings: Settings, shared: bool) -> None:
+def check_places(places: Mapping[Node, NodeDirectory], settings: Settings, shared: bool) -> None:
     """Raise `StorageError` if what is written would not last as the settings promise, or if most
     nodes depend on one server and that was not allowed with `shared`. Warn if the files end with a
     container, or if the loss of one disk may be that of the island."""
@@ -222,7 +225,7 @@ def failures(
     """Run `test` with this `place` on all nodes that can hold a citizen, which needs `num_cpus`. It
     returns why it has failed, or None. Yields the addresses of the nodes where it has, with the
     reasons."""
-    nodes = placement.able_nodes(num_cpus)
+    nodes = placement.nodes_with_cpus(num_cpus)
     tried = {node.address: start(test, place, node_id=node.id, num_cpus=0) for node in nodes}
     for address, task in tried.items():
         try:

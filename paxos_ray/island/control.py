@@ -16,12 +16,12 @@ from paxos_ray.client.client import Client
 from paxos_ray.client.interfaces import CallFailed, NoAnswer, ProcessEnded, ProcessLost
 from paxos_ray.core.government import Government
 from paxos_ray.transport.lookup import holds_name
-from paxos_ray.transport.ray_calls import ask_ray, named
-from paxos_ray.transport.rpc import SignedHandle
+from paxos_ray.transport.ray_calls import call_ray, named
+from paxos_ray.transport.rpc import Peer
 from paxos_ray.transport.worker_process import in_worker
 from paxos_ray.wire.errors import Superseded, TimedOut
 from paxos_ray.wire.reports import Progress, confirmed_progress
-from paxos_ray.wire.settings import DEPUTY, STAYS_S, TargetSize
+from paxos_ray.wire.settings import DEPUTY, DEPUTY_IDLE_TIMEOUT_S, TargetSize
 
 STEP_S = 10.0
 """After this time without an answer, the call to the coordinator is repeated."""
@@ -35,7 +35,7 @@ _ALIVE_S = 2.0
 _VOTERS_LIMIT_S = 5.0  # for their answers; a voter that takes longer is asked again
 _LEAVING_S = 0.2  # until the last messages of a coordinator have reached its clients
 
-_REST_S = STAYS_S + 2.0
+_REST_S = DEPUTY_IDLE_TIMEOUT_S + 2.0
 """This long after the coordinator is back, its clients have returned to it, and the deputy relays
 nothing any more. If the deputy were killed while it relayed a pulse, the leader would wait for the
 replies until its timeout."""
@@ -160,7 +160,7 @@ class Control:
         before = self.ask("alive", deadline, step_s=_ALIVE_S)  # the id of its process
         # A call wakes the deputy. Without it, clients would find the deputy too, but later.
         with contextlib.suppress(ValueError, CallFailed):
-            deputy = SignedHandle(named(DEPUTY, island), coordinator.credentials)
+            deputy = Peer(named(DEPUTY, island), coordinator.credentials)
             deputy.alive.remote().get(timeout=_ALIVE_S)
         _restart(coordinator)
         try:
@@ -174,7 +174,7 @@ class Control:
             # In this order, both are of the same island, even if another one takes the name
             # meanwhile.
             if holds_name(island, coordinator):
-                _restart(SignedHandle(actor, coordinator.credentials))
+                _restart(Peer(actor, coordinator.credentials))
                 self._await_voters(max(deadline, time.monotonic() + STEP_S))
 
     def _await_voters(self, deadline: float) -> None:
@@ -186,13 +186,13 @@ class Control:
             progress = self.progress(deadline, progress.news)
 
 
-def _restart(relay: SignedHandle) -> None:
+def _restart(relay: Peer) -> None:
     """Tell the clients to leave this coordinator or deputy, then let Ray restart its process."""
     # Release 0.2.0 lacks the method, so this call may end it already.
     with contextlib.suppress(AttributeError, CallFailed):
         relay.leave.remote().get(timeout=_ALIVE_S)
         time.sleep(_LEAVING_S)
-    ask_ray(ray.kill, relay.actor, no_restart=False)
+    call_ray(ray.kill, relay.actor, no_restart=False)
 
 
 def summary(progress: Progress) -> str:

@@ -26,7 +26,7 @@ from paxos_ray.wire.errors import (
     NotAdmitted,
     NotEnoughCitizens,
     TimedOut,
-    ended,
+    shut_down_error,
 )
 from paxos_ray.wire.reports import IslandReport, Progress
 from paxos_ray.wire.settings import Autoscale
@@ -275,7 +275,7 @@ class Island(IslandObjects):
         Another call does nothing, even if a new island has the name by then. Raises `TimedOut`,
         `RayNotInitialised`, `InvalidArgument`."""
         from paxos_ray.island.archive import finishing
-        from paxos_ray.island.shutdown import end, save_all
+        from paxos_ray.island.shutdown import kill_actors, save_all
 
         client, limit_s, archive = self._client, seconds_of(timeout_s), flag("archive", archive)
         deadline = time.monotonic() + limit_s
@@ -293,8 +293,8 @@ class Island(IslandObjects):
                 save_all(client.link, progress, deadline)
         if not isinstance(client.closed_by, IslandReplaced):
             left_s = max(1.0, deadline - time.monotonic())
-            end(self.name, client.coordinator, left_s, finish)
-            client.close(ended(self.name))
+            kill_actors(self.name, client.coordinator, left_s, finish)
+            client.close(shut_down_error(self.name))
 
     def singleton(
         self,

@@ -12,13 +12,21 @@ from contextlib import contextmanager, suppress
 
 from paxos_ray.client.client import Client
 from paxos_ray.client.interfaces import CallFailed
-from paxos_ray.client.large_values import Limit, Sendable, fetch, is_kept, is_lost, prolong, send
+from paxos_ray.client.large_values import (
+    CallDeadline,
+    Sendable,
+    fetch,
+    is_lost,
+    is_stored,
+    prolong,
+    send,
+)
 from paxos_ray.coordinator.relaying.members import Member
 from paxos_ray.handles import large_map
-from paxos_ray.handles.large_map import mentioned
+from paxos_ray.handles.large_map import referenced_values
 from paxos_ray.island.state_copy import PATIENCE_S
 from paxos_ray.storage.locations import delete, names_in, read_bytes, write_bytes
-from paxos_ray.wire.errors import PaxosError, StorageError, TimedOut, ValuesMissing, line_of
+from paxos_ray.wire.errors import PaxosError, StorageError, TimedOut, ValuesMissing, error_line
 from paxos_ray.wire.large_values import Content, digest_of, format_keys, split_key
 from paxos_ray.wire.urls import redact_url
 
@@ -41,8 +49,12 @@ def retained(client: Client, contents: Collection[Content]) -> Iterator[None]:
     def run() -> None:
         while not done.wait(PROLONG_INTERVAL_S):
             with suppress(PaxosError):  # if a value is deleted meanwhile, `save_values` notices
-                unmentioned = set(contents).difference(mentioned(client, _SEND_S))
-                prolong(client.link.keepers, unmentioned, Limit("keeping large values", None))
+                unmentioned = set(contents).difference(referenced_values(client, _SEND_S))
+                prolong(
+                    client.link.value_stores,
+                    unmentioned,
+                    CallDeadline("keeping large values", None),
+                )
 
     if contents:
         threading.Thread(target=run, name="backup", daemon=True).start()
@@ -59,7 +71,7 @@ def save_values(
     the keys of those that the island has lost, sorted.
 
     Raises `StorageError`, and `TimedOut` if a value that is not lost cannot be read."""
-    folder, keepers = url + FOLDER, client.link.keepers
+    folder, value_stores = url + FOLDER, client.link.value_stores
     there = set(names_in(folder)) if values else set()
 
     def save(content: Content) -> bool:
@@ -69,7 +81,7 @@ def save_values(
                 return True
             there.remove(content.id)
             delete([folder + content.id])
-        found = fetch(keepers, content, Limit("reading a large value", _SEND_S))
+        found = fetch(value_stores, content, CallDeadline("reading a large value", _SEND_S))
         if found is not None:
             write_bytes(folder + content.id, bytes(found))
         return found is not None
@@ -79,9 +91,11 @@ def save_values(
     while missing and time.monotonic() < deadline:
         time.sleep(_AGAIN_S)
         missing = [content for content in missing if not save(content)]
-    kept = mentioned(client) if missing else {}
+    kept = referenced_values(client) if missing else {}
     for content in missing:
-        if content not in kept or not is_lost(keepers, content, Limit("a backup", None)):
+        if content not in kept or not is_lost(
+            value_stores, content, CallDeadline("a backup", None)
+        ):
             raise TimedOut(f"the value of {format_keys(values[content])} could not be read")
     return sorted(key for content in missing for key in values[content])
 
@@ -114,11 +128,11 @@ def stored_values(
 def spread_values(client: Client, folder: str, contents: Iterable[Content]) -> None:
     """Send these values from the folder to the voters of a restored island, until more than half
     of them have each. Raises `StorageError` if they have no room; `TimedOut`."""
-    keepers = client.link.keepers
+    value_stores = client.link.value_stores
     for content in contents:
-        limit = Limit("sending a large value", _SEND_S)
-        value = None if is_kept(keepers, content, limit) else _read(folder, content)
-        while value is not None and not send(keepers, value, limit):
+        limit = CallDeadline("sending a large value", _SEND_S)
+        value = None if is_stored(value_stores, content, limit) else _read(folder, content)
+        while value is not None and not send(value_stores, value, limit):
             time.sleep(_AGAIN_S)
 
 
@@ -137,7 +151,7 @@ def pass_values(name: str, first: Member, survivors: Sequence[Member]) -> None:
                         break
         first.citizen.finish_restore.remote().get()
     except CallFailed as error:
-        why = f"its first citizen did not get the large values ({line_of(error, -1)})"
+        why = f"its first citizen did not get the large values ({error_line(error, -1)})"
         raise TimedOut(f"island {name!r}: {why}; try again") from None
 
 

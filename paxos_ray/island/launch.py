@@ -25,7 +25,7 @@ from paxos_ray.island.control import AGAIN_S, STEP_S, Control, summary
 from paxos_ray.island.island import Island, attach
 from paxos_ray.island.large_values import spread_values
 from paxos_ray.island.recovery import first_identity, launch_first, marker
-from paxos_ray.island.shutdown import end
+from paxos_ray.island.shutdown import kill_actors
 from paxos_ray.island.stored import (
     await_files,
     for_next_launch,
@@ -36,7 +36,7 @@ from paxos_ray.island.stored import (
 )
 from paxos_ray.machines.values.checks import Duration, flag, integer, milliseconds, seconds
 from paxos_ray.released_names import keep_names
-from paxos_ray.storage.inventory import Restart
+from paxos_ray.storage.inventory import RestartPlan
 from paxos_ray.storage.locations import source_of, url_of
 from paxos_ray.storage.paths import PathName
 from paxos_ray.transport.ray_calls import names
@@ -310,7 +310,7 @@ class _New:
         own.flow_control.widen(settings.limits.client_bytes)
         return self._grown(own, new=True)
 
-    def _start_again(self, stored: Restart, credentials: Credentials) -> Client:
+    def _start_again(self, stored: RestartPlan, credentials: Credentials) -> Client:
         """Start the processes of a stored island."""
         shape = for_next_launch(self.settings, stored), self.target
         with started(self.name, stored, *shape, credentials, self.deadline):
@@ -373,7 +373,7 @@ class _New:
                 then()
         except BaseException:
             with contextlib.suppress(Exception):
-                end(self.name, own.coordinator, 10.0)
+                kill_actors(self.name, own.coordinator, 10.0)
             raise
         return Island(self.name, own)
 

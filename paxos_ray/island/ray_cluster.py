@@ -20,7 +20,7 @@ from paxos_ray.client.live_iterator import limit_of
 from paxos_ray.machines.values.checks import Duration
 from paxos_ray.released_names import keep_names
 from paxos_ray.transport.ray_calls import as_remote
-from paxos_ray.wire.errors import IslandError, TimedOut, line_of
+from paxos_ray.wire.errors import IslandError, TimedOut, error_line
 from paxos_ray.wire.urls import redact_text, redact_url
 
 T = TypeVar("T")
@@ -127,7 +127,7 @@ class Task(Generic[T]):
         except RayTaskError as error:
             raise error.cause from None
         except RayError as error:
-            raise TaskFailed(line_of(error)) from None
+            raise TaskFailed(error_line(error)) from None
         return value
 
 

@@ -23,15 +23,15 @@ from dataclasses import replace
 import ray
 from ray.exceptions import RayError
 
-from paxos_ray.citizen.recovery import heir_of
+from paxos_ray.citizen.recovery import successor_id
 from paxos_ray.client.interfaces import CallFailed, ProcessEnded
 from paxos_ray.client.live_iterator import seconds_of
 from paxos_ray.coordinator.coordinator import create
 from paxos_ray.coordinator.membership import placement
-from paxos_ray.coordinator.membership.stored_files import survey
+from paxos_ray.coordinator.membership.stored_files import list_files
 from paxos_ray.coordinator.relaying.members import Member, find, launch
 from paxos_ray.core import Entry
-from paxos_ray.core.retirement import EPOCH, inheritance, next_epoch
+from paxos_ray.core.retirement import EPOCH, inherited_entries, next_epoch
 from paxos_ray.island import checks
 from paxos_ray.island.control import Control
 from paxos_ray.island.large_values import pass_values
@@ -46,10 +46,10 @@ from paxos_ray.island.stored import (
 )
 from paxos_ray.machines.values.checks import Duration, native
 from paxos_ray.released_names import keep_names
-from paxos_ray.storage.inventory import plan
+from paxos_ray.storage.inventory import plan_restart
 from paxos_ray.storage.paths import PathName
 from paxos_ray.transport.lookup import replaced, root_at
-from paxos_ray.transport.ray_calls import as_remote, ask_ray, create_named, named, names, unknown
+from paxos_ray.transport.ray_calls import as_remote, call_ray, create_named, named, names, unknown
 from paxos_ray.transport.registry import connect
 from paxos_ray.wire.errors import (
     IslandError,
@@ -57,9 +57,9 @@ from paxos_ray.wire.errors import (
     StorageError,
     TimedOut,
     UnknownIsland,
-    line_of,
+    error_line,
 )
-from paxos_ray.wire.reports import Holdings, Identity, Inheritance
+from paxos_ray.wire.reports import Holdings, Identity, InitialState
 from paxos_ray.wire.settings import COORDINATOR, DEPUTY, RECOVERY, Settings, TargetSize, namespace
 from paxos_ray.wire.signing import Credentials, credentials_of, root_of
 
@@ -155,7 +155,7 @@ def _from_files(
     if directory is None or names(name):
         yield
         return
-    found = plan(name, survey(directory)[1])
+    found = plan_restart(name, list_files(directory)[1])
     if found is None or not found.returning:
         raise UnknownIsland(f"no node has files of island {name!r} in {directory}")
     options = latest_options(found)
@@ -292,28 +292,28 @@ def _retire(members: dict[str, Member], before: dict[str, Holdings]) -> dict[str
 
 def _collect(
     name: str, members: dict[str, Member], final: dict[str, Holdings], silent: list[str]
-) -> tuple[Prospect, Inheritance, str]:
+) -> tuple[Prospect, InitialState, str]:
     """The final prospect, what the first citizen of the new island starts with, and the new cluster
     id. `final` is what the retired survivors hold."""
-    before = {id: said._replace(bequests=said.bequests - 1) for id, said in final.items()}
+    before = {id: said._replace(retirements=said.retirements - 1) for id, said in final.items()}
     found = consider(name, before, silent, abandon_silent=True)
     donor = best(final)
     assert donor is not None, "a citizen that has retired keeps its state"
     known = _committed_after(members, final, donor)
     top = known[-1].position if known else final[donor].applied
-    accepted = inheritance([said.register for said in final.values()], top)
-    republics = [(said.identity.republic, said.bequests) for said in final.values()]
+    accepted = inherited_entries([said.register for said in final.values()], top)
+    republics = [(said.identity.republic, said.retirements) for said in final.values()]
     numbers = [said.seen for said in final.values()]
     numbers += [entry.position.government for said in final.values() for entry in _held(said)]
     # An earlier recovery may have launched an island that answered clients and was then lost, too.
-    earlier = max(said.bequests for said in final.values()) - 1
+    earlier = max(said.retirements for said in final.values()) - 1
     number = next_epoch(numbers) + earlier * EPOCH
     in_pieces = all(said.in_pieces for said in final.values())  # a new citizen runs their release
     last = accepted[-1].position if accepted else top
     state = copy_state(members[donor], in_pieces)
-    inherited = Inheritance(state, known + accepted, number, last, restoring=True)
+    inherited = InitialState(state, known + accepted, number, last, restoring=True)
     found = replace(found, goes_on_after=last, registered=len(accepted))
-    return found, inherited, heir_of(republics)
+    return found, inherited, successor_id(republics)
 
 
 def _held(said: Holdings) -> tuple[Entry, ...]:
@@ -355,7 +355,7 @@ def launch_first(
     identity: Identity,
     shape: tuple[Settings, TargetSize],
     node: str | None,
-    inherited: Inheritance,
+    inherited: InitialState,
     deadline: float,
 ) -> Member:
     """Launch the first citizen of an island that goes on from an earlier one, if possible on this
@@ -367,7 +367,7 @@ def launch_first(
         first.citizen.introduce.remote(None).get(left_s)
     except CallFailed as error:
         ray.kill(first.handle)
-        raise start_error(f"island {name!r}: its first citizen", line_of(error, -1)) from None
+        raise start_error(f"island {name!r}: its first citizen", error_line(error, -1)) from None
     return first
 
 
@@ -418,7 +418,7 @@ def _end_relays(name: str, credentials: Credentials, deadline: float) -> None:
                     credentials.root,
                 ):
                     raise replaced(name)
-                ask_ray(ray.kill, actor)
+                call_ray(ray.kill, actor)
         if time.monotonic() > deadline:
             raise TimedOut(f"island {name!r}: these actors are still running: {', '.join(left)}")
         time.sleep(_AGAIN_S)

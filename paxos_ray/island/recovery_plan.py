@@ -7,15 +7,15 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
-from paxos_ray.core.election import writers
+from paxos_ray.core.election import possible_committers
 from paxos_ray.core.government import Government
 from paxos_ray.core.position import Position
-from paxos_ray.core.retirement import can_go_on, inheritance, keeps_all, pending
-from paxos_ray.core.state import beyond
+from paxos_ray.core.retirement import can_elect, holds_all_acknowledged, inherited_entries, pending
+from paxos_ray.core.state import uncommitted_part
 from paxos_ray.island.status import seat
 from paxos_ray.released_names import keep_names
 from paxos_ray.wire.reports import Holdings
-from paxos_ray.wire.signing import succession
+from paxos_ray.wire.signing import recovery_count
 
 DEAD, SILENT = "dead", "silent"
 
@@ -108,8 +108,8 @@ def newest(statements: Statements) -> dict[str, Holdings]:
     there = {id: said for id, said in there.items() if not said.restoring}
     if not there:
         return {}
-    last = max(succession(said.identity.republic) for said in there.values())
-    return {id: s for id, s in there.items() if succession(s.identity.republic) == last}
+    last = max(recovery_count(said.identity.republic) for said in there.values())
+    return {id: s for id, s in there.items() if recovery_count(s.identity.republic) == last}
 
 
 def best(statements: Statements) -> str | None:
@@ -147,7 +147,7 @@ def consider(
     altered = any(said.altered for said in statements.values())  # their states may differ
     lives = not altered and _can_elect(governments, statements, there)
     heir = best(statements)
-    accepted = inheritance(registers, top) if heir is not None else ()
+    accepted = inherited_entries(registers, top) if heir is not None else ()
     seated = (*government.parliament, *government.constituents)
     order = (*seated, *sorted(statements.keys() - {*seated}))
     return Prospect(
@@ -189,15 +189,15 @@ def _can_elect(
 
     They also can if the dead make a pending change of government impossible, and the new leader may
     cancel it. For that, all citizens that may have committed the change must be there."""
-    if can_go_on(governments, there):
+    if can_elect(governments, there):
         return True
     ruling = governments[0]
     top = last_committed(statements)
-    found = (said.register and beyond(said.register, top) for said in statements.values())
+    found = (said.register and uncommitted_part(said.register, top) for said in statements.values())
     highest = max((r for r in found if r is not None), key=lambda r: r.ballot, default=None)
-    if highest is None or not can_go_on([ruling], there):
+    if highest is None or not can_elect([ruling], there):
         return False
-    return writers(ruling, highest) <= set(there)
+    return possible_committers(ruling, highest) <= set(there)
 
 
 def _losses(governments: Sequence[Government], statements: Statements) -> tuple[str, ...]:
@@ -206,7 +206,7 @@ def _losses(governments: Sequence[Government], statements: Statements) -> tuple[
     state = max((s.applied for s in statements.values() if s.has_state), default=None)
     top = last_committed(statements)
     there = [id for id, said in statements.items() if _votes(governments, id, said)]
-    if not keeps_all(governments, there):
+    if not holds_all_acknowledged(governments, there):
         if any(id in ruling.majority for id in there):
             losses.append(
                 f"everything that a government after {ruling.position} has acknowledged, if there "

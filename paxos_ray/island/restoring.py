@@ -16,7 +16,12 @@ from collections.abc import Iterator
 import ray
 
 from paxos_ray.client.interfaces import CallFailed
-from paxos_ray.coordinator.membership.stored_files import AGAIN_S, ENDING_S, on_nodes, survey
+from paxos_ray.coordinator.membership.stored_files import (
+    ENDING_S,
+    FILES_POLL_INTERVAL_S,
+    list_files,
+    run_on_nodes,
+)
 from paxos_ray.coordinator.relaying.members import Member, find
 from paxos_ray.island.large_values import stored_values
 from paxos_ray.island.recovery import marker
@@ -25,7 +30,7 @@ from paxos_ray.island.stored import survey_unused
 from paxos_ray.storage.directory import delete_lock, delete_unfinished, mark_restore
 from paxos_ray.storage.inventory import is_unfinished
 from paxos_ray.transport.ray_calls import names
-from paxos_ray.wire.errors import NotAdmitted, StorageError, TimedOut, line_of
+from paxos_ray.wire.errors import NotAdmitted, StorageError, TimedOut, error_line
 from paxos_ray.wire.large_values import Content
 from paxos_ray.wire.settings import CITIZEN, RECOVERY, Settings
 from paxos_ray.wire.signing import Credentials
@@ -46,20 +51,20 @@ def marked(name: str, settings: Settings, shared: bool) -> Iterator[None]:
             f"an island named {name!r} is stored there already: launch it without a backup, or "
             "delete it first with `paxos-ray storage erase`",
         )
-    on_nodes(mark_restore, directory, True, num_cpus=settings.num_cpus)
-    on_nodes(delete_unfinished, [file.path for file in files])
+    run_on_nodes(mark_restore, directory, True, num_cpus=settings.num_cpus)
+    run_on_nodes(delete_unfinished, [file.path for file in files])
     try:
         yield
     except Exception:
         with contextlib.suppress(Exception):  # then the mark stays
-            left = survey(directory)[1]
+            left = list_files(directory)[1]
             if is_unfinished(left):
-                on_nodes(delete_unfinished, [file.path for file in left])
-                on_nodes(delete_lock, directory)
+                run_on_nodes(delete_unfinished, [file.path for file in left])
+                run_on_nodes(delete_lock, directory)
             if not files:
-                on_nodes(mark_restore, directory, False)
+                run_on_nodes(mark_restore, directory, False)
         raise
-    on_nodes(mark_restore, directory, False)
+    run_on_nodes(mark_restore, directory, False)
 
 
 def finish(name: str, first: Member, folder: str) -> list[Content]:
@@ -75,7 +80,9 @@ def finish(name: str, first: Member, folder: str) -> list[Content]:
             given.append(value.content)
         first.citizen.finish_restore.remote().get()
     except CallFailed as error:
-        raise TimedOut(f"island {name!r}: its first citizen ended: {line_of(error, -1)}") from None
+        raise TimedOut(
+            f"island {name!r}: its first citizen ended: {error_line(error, -1)}"
+        ) from None
     return given
 
 
@@ -94,4 +101,4 @@ def end_interrupted(name: str, credentials: Credentials) -> None:
                     ending.add(CITIZEN + member.id)
     deadline = time.monotonic() + ENDING_S
     while ending.intersection(names(name)) and time.monotonic() < deadline:
-        time.sleep(AGAIN_S)
+        time.sleep(FILES_POLL_INTERVAL_S)

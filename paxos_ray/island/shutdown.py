@@ -17,8 +17,8 @@ import ray
 from paxos_ray.client.interfaces import CallFailed, Link, NoAnswer, ProcessEnded
 from paxos_ray.core.position import Position
 from paxos_ray.transport.lookup import STRANGER, root_at, roots_of
-from paxos_ray.transport.ray_calls import actor_id, ask_ray, find_named, names
-from paxos_ray.transport.rpc import SignedHandle
+from paxos_ray.transport.ray_calls import actor_id, call_ray, find_named, names
+from paxos_ray.transport.rpc import Peer
 from paxos_ray.wire.errors import NotAdmitted, TimedOut
 from paxos_ray.wire.reports import Holdings, Progress
 from paxos_ray.wire.settings import CITIZEN, COORDINATOR, DEPUTY, RECOVERY
@@ -87,9 +87,9 @@ def _ends(answers: Mapping[Any, Holdings]) -> set[Position]:
     return accepted.union(*((each.applied, each.top) for each in holdings))
 
 
-def end(
+def kill_actors(
     island: str,
-    coordinator: SignedHandle,
+    coordinator: Peer,
     timeout_s: float,
     finish: Callable[[], None] | None = None,
 ) -> None:
@@ -113,7 +113,7 @@ def end(
         for name in sorted(own, key=lambda name: (name != COORDINATOR, name != DEPUTY)):
             if name != RECOVERY:  # a recovery ends by itself when it finds no citizens
                 with contextlib.suppress(ValueError):
-                    ask_ray(ray.kill, actors[name])
+                    call_ray(ray.kill, actors[name])
                 killed.add(actor_id(actors[name]))
         ending = [name for name in there if name not in actors]  # Ray lists them a little longer
         left = ", ".join(sorted({*own, *doubtful, *ending}))
@@ -125,7 +125,7 @@ def end(
 
 
 def _tell_apart(
-    island: str, coordinator: SignedHandle, actors: Mapping[str, Any], killed: Collection[str]
+    island: str, coordinator: Peer, actors: Mapping[str, Any], killed: Collection[str]
 ) -> tuple[list[str], list[str]]:
     """The names of the actors that belong to the island of this coordinator, and of those that do
     not say whether they do.
@@ -146,7 +146,7 @@ def _tell_apart(
     return _ask(actors, coordinator.credentials, killed, alone=False)
 
 
-def _is_ours(holder: Any, coordinator: SignedHandle) -> bool | None:
+def _is_ours(holder: Any, coordinator: Peer) -> bool | None:
     """Whether the coordinator `holder` belongs to the same island; None if it does not answer."""
     known = actor_id(holder) == actor_id(coordinator)
     try:

@@ -30,7 +30,7 @@ from paxos_ray.island.singleton_start import Start
 from paxos_ray.machines.errors import NotHeld
 from paxos_ray.system import process_identity
 from paxos_ray.transport.object_refs import Arguments
-from paxos_ray.transport.ray_calls import as_remote, ask_ray, find_named
+from paxos_ray.transport.ray_calls import as_remote, call_ray, find_named
 from paxos_ray.wire.errors import (
     InvalidArgument,
     IslandShutDown,
@@ -97,7 +97,7 @@ def singleton(
         lifetime="detached",
         get_if_exists=True,
     )
-    return ask_ray(actor.remote, start.store(args, kwargs))
+    return call_ray(actor.remote, start.store(args, kwargs))
 
 
 def _guarded(cls: Any, lock: Lock, lease_ms: int, start: Start) -> type:

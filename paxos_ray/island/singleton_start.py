@@ -14,12 +14,12 @@ from typing import Any, NoReturn
 import ray
 
 from paxos_ray.handles.island_objects import IslandObjects
-from paxos_ray.machines.errors import InvalidArguments, words
+from paxos_ray.machines.errors import InvalidArguments, format_error
 from paxos_ray.transport.object_refs import Arguments, warn_of_nested
-from paxos_ray.transport.ray_calls import ask_ray
+from paxos_ray.transport.ray_calls import call_ray
 from paxos_ray.transport.worker_process import was_restarted
 from paxos_ray.wire.errors import IslandShutDown
-from paxos_ray.wire.large_values import Packed
+from paxos_ray.wire.large_values import PackedValue
 
 log = logging.getLogger("paxos_ray")
 
@@ -56,9 +56,9 @@ class Start:
         args = tuple(map(_value_of, args))
         kwargs = {name: _value_of(each) for name, each in kwargs.items()}
         try:
-            packed = Packed((args, kwargs))
+            packed = PackedValue((args, kwargs))
         except Exception as error:
-            why = f"the arguments of {self._name} cannot be pickled: {words(error)}"
+            why = f"the arguments of {self._name} cannot be pickled: {format_error(error)}"
             raise TypeError(why) from error
         if packed.content.size <= INLINE_BYTES:
             with suppress(InvalidArguments):  # Ray itself can pass the handles of Ray Client
@@ -126,4 +126,4 @@ class Start:
 
 
 def _value_of(argument: Any) -> Any:
-    return ask_ray(ray.get, argument) if isinstance(argument, ray.ObjectRef) else argument
+    return call_ray(ray.get, argument) if isinstance(argument, ray.ObjectRef) else argument

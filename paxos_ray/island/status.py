@@ -211,7 +211,7 @@ def compose(name: str, report: IslandReport) -> IslandStatus:
     """The status of the island `name`, from the report of its coordinator."""
     progress = confirmed_progress(report)  # coordinators of earlier releases do not confirm it
     government = progress.government
-    answered = {citizen.id: citizen for citizen in report.portraits}
+    answered = {citizen.id: citizen for citizen in report.citizen_reports}
     citizens: tuple[CitizenStatus, ...] = ()
     if government is not None:
         order = (*government.parliament, *government.constituents)
@@ -227,7 +227,7 @@ def compose(name: str, report: IslandReport) -> IslandStatus:
         population=progress.target.citizens,
         shaped=progress.shaped,
         government=government,
-        governments=report.reigns,
+        governments=report.leader_history,
         coordinator=coordinator,
         citizens=citizens,
         underway=progress.underway,

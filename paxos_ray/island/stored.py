@@ -18,18 +18,18 @@ from ray.exceptions import RayError
 from paxos_ray.citizen.persistence import PROOF
 from paxos_ray.client.interfaces import CallFailed
 from paxos_ray.coordinator.membership.stored_files import (
-    AGAIN_S,
     ENDING_S,
-    on_node,
+    FILES_POLL_INTERVAL_S,
+    list_files,
+    run_on_node,
     start_again,
-    survey,
 )
 from paxos_ray.coordinator.relaying.members import Member
 from paxos_ray.island.checks import check_places
 from paxos_ray.machines.classes.deployed_class import PYTHON
 from paxos_ray.storage.archive_writer import folder_to_continue
-from paxos_ray.storage.file import USED, citizen_in, options_in
-from paxos_ray.storage.inventory import Restart, StoredCitizen, plan
+from paxos_ray.storage.file import USED, citizen_id_of, decode_options
+from paxos_ray.storage.inventory import RestartPlan, StoredCitizen, plan_restart
 from paxos_ray.storage.listing import fault
 from paxos_ray.transport.ray_calls import actors_of
 from paxos_ray.wire.errors import (
@@ -39,7 +39,7 @@ from paxos_ray.wire.errors import (
     StorageError,
     TimedOut,
     WrongSecret,
-    line_of,
+    error_line,
 )
 from paxos_ray.wire.settings import CITIZEN, Settings, TargetSize
 from paxos_ray.wire.signing import Credentials
@@ -53,7 +53,7 @@ def survey_unused(name: str, settings: Settings, shared: bool) -> list[StoredCit
     """The files in the directory of an island that is about to start. Raises `StorageError` if the
     directory is not fit, and `NameTaken` if citizens on this cluster still use their files."""
     assert settings.storage is not None
-    places, files = survey(settings.storage, create_for=settings.num_cpus)
+    places, files = list_files(settings.storage, create_for=settings.num_cpus)
     check_places(places, settings, shared)
     if any(file.used for file in files) and actors_of(name, CITIZEN):
         raise without_coordinator(name)
@@ -70,29 +70,29 @@ def without_coordinator(name: str) -> NameTaken:
 
 def await_files(
     name: str, settings: Settings, credentials: Credentials, shared: bool, deadline: float
-) -> Restart | None:
+) -> RestartPlan | None:
     """How the island starts again; None if nothing of it is stored. While voters are missing, waits
     for nodes that may still join. Raises `MissingFiles`, `StorageError`, `NotAdmitted`,
     `NameTaken`."""
     while True:
-        found = plan(name, survey_unused(name, settings, shared))
+        found = plan_restart(name, survey_unused(name, settings, shared))
         if found is None or found.enough:
             _check_secret(found, credentials)
             return found
-        damaged = {citizen_in(file.path) for file in found.unusable if not file.used}
+        damaged = {citizen_id_of(file.path) for file in found.unusable if not file.used}
         if time.monotonic() > deadline or damaged.issuperset(found.missing):
             raise _missing(name, found)
-        time.sleep(AGAIN_S)
+        time.sleep(FILES_POLL_INTERVAL_S)
 
 
-def latest_options(found: Restart) -> tuple[Settings, TargetSize] | None:
+def latest_options(found: RestartPlan) -> tuple[Settings, TargetSize] | None:
     """The settings of the island's last launch, and its last target size; None if no file has them
     intact."""
-    options = filter(None, (options_in(file.about) for file in found.returning))
+    options = filter(None, (decode_options(file.about) for file in found.returning))
     return max(options, key=lambda each: (each[0].launch, each[1]), default=None)
 
 
-def for_next_launch(settings: Settings, found: Restart | None) -> Settings:
+def for_next_launch(settings: Settings, found: RestartPlan | None) -> Settings:
     """These settings, completed for a stored island that starts from `found`, or anew. Raises
     `StorageError` if its archive cannot be read."""
     options = None if found is None else latest_options(found)
@@ -106,14 +106,14 @@ def for_next_launch(settings: Settings, found: Restart | None) -> Settings:
     return replace(settings, launch=launch, python=PYTHON, archive_folder=folder)
 
 
-def _check_secret(found: Restart | None, credentials: Credentials) -> None:
+def _check_secret(found: RestartPlan | None, credentials: Credentials) -> None:
     for file in () if found is None else found.returning:
         if credentials.secret and not file.proof:
             raise WrongSecret("the island was stored without a secret: pass none")
         credentials.under(file.republic).verify(PROOF, file.proof)
 
 
-def _missing(name: str, found: Restart) -> MissingFiles:
+def _missing(name: str, found: RestartPlan) -> MissingFiles:
     directory = Path((*found.returning, *found.stale)[0].path).parent
     unusable = "".join(f"{file.path}: {file.problem}. " for file in found.unusable)
     return MissingFiles(
@@ -124,7 +124,7 @@ def _missing(name: str, found: Restart) -> MissingFiles:
     )
 
 
-def whereabouts(found: Restart) -> str:
+def whereabouts(found: RestartPlan) -> str:
     """The ids of the missing voters, with the addresses of the nodes that they were on."""
     citizens = found.government.citizens
     homes = {id: citizens[id].properties.get("address") for id in found.missing if id in citizens}
@@ -134,7 +134,7 @@ def whereabouts(found: Restart) -> str:
 @contextlib.contextmanager
 def started(
     name: str,
-    found: Restart,
+    found: RestartPlan,
     settings: Settings,
     target: TargetSize,
     credentials: Credentials,
@@ -155,7 +155,7 @@ def started(
         )
         pairs = zip(found.returning, members, strict=True)
         files = [_await_start(name, file, member, deadline) for file, member in pairs]
-        left = plan(name, [*files, *found.unusable])
+        left = plan_restart(name, [*files, *found.unusable])
         assert left is not None
         if not left.enough and not recovering:
             raise _missing(name, left)
@@ -176,7 +176,9 @@ def _await_start(name: str, file: StoredCitizen, member: Member, deadline: float
         ray.kill(member.handle)
         damage = _damage(file) if time.monotonic() < deadline else None
         if damage is None:
-            raise start_error(f"island {name!r}: citizen {file.id}", line_of(error, -1)) from None
+            raise start_error(
+                f"island {name!r}: citizen {file.id}", error_line(error, -1)
+            ) from None
         return file._replace(problem=damage)
     return file
 
@@ -186,10 +188,10 @@ def _damage(file: StoredCitizen) -> str | None:
     deadline = time.monotonic() + ENDING_S
     with contextlib.suppress(RayError):
         while time.monotonic() < deadline:
-            problem: str | None = ray.get(on_node(file.node, fault, file.path))
+            problem: str | None = ray.get(run_on_node(file.node, fault, file.path))
             if problem != USED:
                 return problem
-            time.sleep(AGAIN_S)
+            time.sleep(FILES_POLL_INTERVAL_S)
     return None
 
 
@@ -221,4 +223,4 @@ def _kill(name: str, members: Sequence[Member]) -> None:
         deadline = time.monotonic() + ENDING_S
         ids = {member.id for member in members}
         while ids.intersection(actors_of(name, CITIZEN)) and time.monotonic() < deadline:
-            time.sleep(AGAIN_S)
+            time.sleep(FILES_POLL_INTERVAL_S)

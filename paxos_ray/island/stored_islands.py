@@ -13,7 +13,11 @@ from pathlib import Path
 from urllib.parse import unquote
 
 from paxos_ray.coordinator.membership import placement
-from paxos_ray.coordinator.membership.stored_files import AGAIN_S, ENDING_S, on_nodes
+from paxos_ray.coordinator.membership.stored_files import (
+    ENDING_S,
+    FILES_POLL_INTERVAL_S,
+    run_on_nodes,
+)
 from paxos_ray.core.position import Position
 from paxos_ray.island.checks import check_name, storage_root
 from paxos_ray.island.control import display
@@ -22,7 +26,7 @@ from paxos_ray.island.recovery import marker
 from paxos_ray.island.status import seat
 from paxos_ray.island.stored import whereabouts
 from paxos_ray.recording.files import safe_name
-from paxos_ray.storage.inventory import Restart, StoredCitizen, distinct, plan
+from paxos_ray.storage.inventory import RestartPlan, StoredCitizen, distinct_files, plan_restart
 from paxos_ray.storage.listing import Findings, browse, delete, examine
 from paxos_ray.storage.paths import PathName
 from paxos_ray.transport.ray_calls import islands, names
@@ -128,7 +132,7 @@ def erase(name: str, storage: PathName) -> StoredIsland:
             if file.used:  # by an island on another cluster
                 raise StorageError(file.path, f"{file.problem}: shut its island down first")
         erased = _describe(name, files, False)
-        on_nodes(delete, str(Path(directory, safe_name(name))))
+        run_on_nodes(delete, str(Path(directory, safe_name(name))))
     return erased
 
 
@@ -141,16 +145,16 @@ def _find(
     deadline = time.monotonic() + ENDING_S
     while True:
         files: dict[str, list[StoredCitizen]] = {}
-        there = on_nodes(browse, directory, only, tuple(map(safe_name, running)))
+        there = run_on_nodes(browse, directory, only, tuple(map(safe_name, running)))
         for node, places in there.items():
             for folder, place in places.items():
                 own = [file._replace(node=node.id) for file in place.citizens]
                 files.setdefault(unquote(folder), []).extend(own)
-        found = {island: distinct(files[island]) for island in sorted(files)}
+        found = {island: distinct_files(files[island]) for island in sorted(files)}
         used = any(file.used for those in found.values() for file in those)
         if not used or time.monotonic() > deadline:
             return found
-        time.sleep(AGAIN_S)
+        time.sleep(FILES_POLL_INTERVAL_S)
 
 
 @contextlib.contextmanager
@@ -165,7 +169,7 @@ def _reserved(name: str, directory: str) -> Iterator[None]:
         raise StorageError(directory, f"island {name!r} is being started") from None
     deadline = time.monotonic() + ENDING_S
     while RECOVERY in names(name) and time.monotonic() < deadline:
-        time.sleep(AGAIN_S)
+        time.sleep(FILES_POLL_INTERVAL_S)
 
 
 def _is_running(name: str, directory: str) -> StorageError:
@@ -213,7 +217,7 @@ def _describe(name: str, files: Sequence[StoredCitizen], running: bool) -> Store
     found, problem = None, None
     if not running:
         try:
-            found = plan(name, files)
+            found = plan_restart(name, files)
         except StorageError as error:
             problem = error.why
         else:
@@ -236,7 +240,7 @@ def _describe(name: str, files: Sequence[StoredCitizen], running: bool) -> Store
     return StoredIsland(name, running, described, () if found is None else found.missing, problem)
 
 
-def _lack(found: Restart | None) -> str | None:
+def _lack(found: RestartPlan | None) -> str | None:
     """Why the island cannot start again from its files; None if it can."""
     if found is None:
         return "none of its files can be used"
@@ -245,7 +249,7 @@ def _lack(found: Restart | None) -> str | None:
     return f"too few of its voters have a file that can be used; missing: {whereabouts(found)}"
 
 
-def _seat(file: StoredCitizen, found: Restart | None) -> str | None:
+def _seat(file: StoredCitizen, found: RestartPlan | None) -> str | None:
     if not file.id:
         return None
     if found is None or file not in found.returning:

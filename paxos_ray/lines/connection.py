@@ -13,7 +13,7 @@ RECEIVE_BYTES = 1 << 16
 """The most that is received at once on asyncio's own event loop."""
 
 
-class Connection(asyncio.Protocol):
+class LineEnd(asyncio.Protocol):
     """One end of a line. It writes at once: an event loop may write only when its present callback
     is done, and the other end would wait for that."""
 

@@ -6,7 +6,7 @@ import asyncio
 import logging
 from collections.abc import Callable
 
-from paxos_ray.lines.connection import Connection
+from paxos_ray.lines.connection import LineEnd
 from paxos_ray.lines.errors import LineLost, decode_error
 from paxos_ray.lines.frames import ANSWER, CALL, FAILED, HELLO, FrameReader, frame
 from paxos_ray.lines.handshake import REPLY_BYTES, Proof
@@ -21,7 +21,7 @@ Done = Callable[[bytes | None, Exception | None], None]
 """Gets the result of a call, or its error."""
 
 
-class Line(Connection):
+class Line(LineEnd):
     """A connection to another process, whose methods can be called. Used in one event loop."""
 
     def __init__(self, address: LineAddress) -> None:

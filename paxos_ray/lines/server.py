@@ -12,14 +12,14 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from typing import cast
 
-from paxos_ray.lines.connection import Connection
+from paxos_ray.lines.connection import LineEnd
 from paxos_ray.lines.errors import encode_error
 from paxos_ray.lines.frames import ANSWER, FAILED, HELLO, NOTHING, FrameReader, frame
 from paxos_ray.lines.handshake import CONFIRM_BYTES, HELLO_BYTES, Proof, new_key
 from paxos_ray.lines.local import listening
 from paxos_ray.lines.tls import server_context
 from paxos_ray.system import raise_file_limit
-from paxos_ray.wire.codec import VERSION, agree
+from paxos_ray.wire.codec import VERSION, set_reply_version
 from paxos_ray.wire.reports import LineAddress
 
 log = logging.getLogger("paxos_ray")
@@ -34,17 +34,17 @@ STRANGERS = 64
 MOST = 4_000
 """The most lines to one process. Further callers use Ray."""
 
-Answer = Callable[[bytes | None, BaseException | None], None]
+Respond = Callable[[bytes | None, BaseException | None], None]
 """Takes the result of a call, or its error."""
 
-Method = Callable[[bytes, Answer], None]
+LineMethod = Callable[[bytes, Respond], None]
 """A method as lines call it: with the argument. It gives the answer now or later."""
 
 
 class LineServer:
     """Serves `methods` to all callers that have its key."""
 
-    def __init__(self, methods: Mapping[str, Method]) -> None:
+    def __init__(self, methods: Mapping[str, LineMethod]) -> None:
         self.methods = {name.encode(): method for name, method in methods.items()}
         self.key = new_key()
         self.lines: set[_Served] = set()
@@ -95,7 +95,7 @@ class _BeforeTls(asyncio.Protocol):
         cast(asyncio.Transport, transport).abort()  # it has read nothing
 
 
-class _Served(Connection):
+class _Served(LineEnd):
     """One connection."""
 
     def __init__(self, server: LineServer) -> None:
@@ -192,7 +192,7 @@ class _Served(Connection):
 
     def _call(self, number: int, name: bytes, argument: bytes) -> None:
         answer = partial(self._answer, number)
-        agree(self._version)
+        set_reply_version(self._version)
         try:
             self._server.methods[name](argument, answer)
         except Exception as error:  # noqa: BLE001 - the caller gets it

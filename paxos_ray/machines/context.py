@@ -20,7 +20,7 @@ from paxos_ray.machines.errors import InvalidArguments, NoContext
 from paxos_ray.machines.level import LEVEL, WALL_CLOCK
 from paxos_ray.machines.values.checks import Duration, milliseconds, native
 from paxos_ray.machines.values.convert import converted
-from paxos_ray.machines.values.scalar_types import ATOMS, EXTENDED, EXTENDED_VALUES, is_settled
+from paxos_ray.machines.values.scalar_types import ATOMS, EXTENDED, EXTENDED_VALUES, is_normalized
 
 MANY_EVENTS = 10_000
 """If a call publishes more events than this, they are replaced by a single `MISSED`."""
@@ -261,9 +261,9 @@ class Context:
         """
         # The fast path: most events are numbers or texts, or a tuple of them, and need no copy.
         if not (type(event) is tuple and ATOMS.issuperset(map(type, event))):
-            event = published(event, "the event", self.level >= EXTENDED_VALUES)
+            event = copy_for_event(event, "the event", self.level >= EXTENDED_VALUES)
         if type(key) not in ATOMS:
-            key = published(key, "the key", self.level >= EXTENDED_VALUES)
+            key = copy_for_event(key, "the key", self.level >= EXTENDED_VALUES)
         events, index = self._events, self._first + len(self._replies)
         if events and events[-1].index == index:  # not the first of this call
             if events[-1].value is MISSED:
@@ -369,7 +369,7 @@ DEPTH = 100
 """How deep a published value may be nested."""
 
 
-def published(value: Any, name: str, extended: bool) -> Any:
+def copy_for_event(value: Any, name: str, extended: bool) -> Any:
     """A copy of a value that an object publishes; errors call it `name`.
 
     With `extended`, from feature level 2 on, it may contain dates, times, decimals and UUIDs, and
@@ -390,7 +390,7 @@ def _copy(value: Any, depth: int, extended: bool) -> Any:
     """Copy a plain value. Raises `TypeError` for anything else, or if it is nested deeper than
     `depth`."""
     kind = type(value)
-    if kind in ATOMS or (extended and kind in EXTENDED and is_settled(value)):
+    if kind in ATOMS or (extended and kind in EXTENDED and is_normalized(value)):
         return value
     if kind is bytearray:
         return value.copy()

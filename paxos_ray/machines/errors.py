@@ -124,7 +124,7 @@ def unknown_object(name: str) -> UnknownObject:
     return UnknownObject(f"there is no object named {name!r} yet")
 
 
-def words(error: BaseException) -> str:
+def format_error(error: BaseException) -> str:
     """The error's type and text. A user's class may raise while it makes its text."""
     try:
         return f"{type(error).__name__}: {error}"

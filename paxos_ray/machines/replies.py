@@ -51,7 +51,7 @@ class Reply(NamedTuple):
     value: Any
 
 
-def likeness(reply: Reply) -> Reply:
+def deterministic_part(reply: Reply) -> Reply:
     """The part of a reply that is the same on every citizen. Of an error that is its name only, as
     a user's code may have made the text."""
     return Reply(reply[0], reply[1][0]) if reply[0] in (ERROR, RESULT, RAISED) else reply

@@ -9,12 +9,16 @@ from collections.abc import Callable, Iterable, Iterator
 
 from paxos_ray.core import Entry, Position
 from paxos_ray.machines import Replica, encode_replies
-from paxos_ray.machines.classes.recorded_failures import Failed, Outcomes, difference
+from paxos_ray.machines.classes.recorded_failures import (
+    FailedCalls,
+    FailuresByEntry,
+    replay_difference,
+)
 from paxos_ray.machines.replica.event_buffer import HELD
 from paxos_ray.machines.replica.replica import Applied
 from paxos_ray.serving.event_feed import EventFeed
 from paxos_ray.serving.log_tail import LogTail
-from paxos_ray.wire.codec import agreed, seal, unseal
+from paxos_ray.wire.codec import reply_version, seal, unseal
 from paxos_ray.wire.fields import from_fields
 from paxos_ray.wire.messages import EventRequest
 
@@ -23,31 +27,31 @@ log = logging.getLogger("paxos_ray")
 
 class AppliedLog:
     """Applies entries to `replica`. It stores them in `tail`, for log streams, and their events in
-    `board`, for watches. `flush` is called before the process ends after an error."""
+    `event_feed`, for watches. `flush` is called before the process ends after an error."""
 
-    __slots__ = ("_failed", "_flush", "_known_after", "board", "replica", "tail")
+    __slots__ = ("_failed", "_flush", "_known_after", "event_feed", "replica", "tail")
 
     def __init__(
-        self, replica: Replica, tail: LogTail, board: EventFeed, flush: Callable[[], None]
+        self, replica: Replica, tail: LogTail, event_feed: EventFeed, flush: Callable[[], None]
     ) -> None:
         self.replica = replica
         self.tail = tail
-        self.board = board
+        self.event_feed = event_feed
         self._flush = flush
-        self._failed: dict[Position, Failed] = {}  # of the entries in the tail that have any
+        self._failed: dict[Position, FailedCalls] = {}  # of the entries in the tail that have any
         self._known_after = replica.applied
 
-    def upon(self, replica: Replica) -> AppliedLog:
+    def for_installed_state(self, replica: Replica) -> AppliedLog:
         """A new applied log for a state that was installed from a snapshot. It shares the
         events."""
-        made = AppliedLog(replica, LogTail(self.tail.limit), self.board, self._flush)
+        made = AppliedLog(replica, LogTail(self.tail.limit), self.event_feed, self._flush)
         made.restart()
         return made
 
     def restart(self) -> None:
         """Drop all stored entries and events: streams and watches begin at the present state."""
         self.tail.restart(self.replica.applied)
-        self.board.restart(self.replica.applied)
+        self.event_feed.restart(self.replica.applied)
         self._failed, self._known_after = {}, self.replica.applied
 
     def perform(self, entry: Entry) -> tuple[bytes | None, bool]:
@@ -69,16 +73,16 @@ class AppliedLog:
             self._keep_failed(entry.position, failed)
         return self.note(entry, applied), applied is not None and applied.audit
 
-    def _keep_failed(self, position: Position, failed: Failed) -> None:
+    def _keep_failed(self, position: Position, failed: FailedCalls) -> None:
         self._failed[position] = failed
         while (oldest := next(iter(self._failed))) <= self.tail.earliest:
             del self._failed[oldest]
 
-    def failed(self, position: Position) -> Failed | None:
+    def failed(self, position: Position) -> FailedCalls | None:
         """The failed calls of an entry in the tail; None if this process has not applied it."""
         return self._failed.get(position, {}) if position > self._known_after else None
 
-    def replay(self, entries: Iterable[Entry], outcomes: Outcomes) -> Iterator[str]:
+    def replay(self, entries: Iterable[Entry], outcomes: FailuresByEntry) -> Iterator[str]:
         """Apply those of the entries that are not applied yet, with the `outcomes` of the first
         time. Yields how an entry differs from that, for each one that does."""
         failures = self.replica.failures
@@ -88,12 +92,12 @@ class AppliedLog:
                 failures.before = before or {}
                 self.perform(entry)
                 failures.before = {}
-                if found := difference(entry.position, before, failures.now):
+                if found := replay_difference(entry.position, before, failures.now):
                     yield found
 
     def note(self, entry: Entry, applied: Applied | None) -> bytes | None:
         """Keep an entry that was applied, with its events. Returns its encoded replies."""
-        self.board.append(entry.position, () if applied is None else applied.events)
+        self.event_feed.append(entry.position, () if applied is None else applied.events)
         if applied is None:
             self.tail.append(entry)
             return None
@@ -104,14 +108,14 @@ class AppliedLog:
     def extract(self, since: Position, entries: int, size: int) -> bytes:
         """The kept entries after `since`, as a sealed `LogExtract`: at most so many `entries`, and
         `size` bytes, but one entry if there is one."""
-        return seal(tuple(self.tail.after(since, entries, size)), version=agreed())
+        return seal(tuple(self.tail.after(since, entries, size)), version=reply_version())
 
     def watch(self, who: str, wants: bytes, limit_s: float) -> bytes:
         """Wait for events of objects, see `EventFeed.wait`. `wants` are sealed `EventRequest`s; the
         answer has a `Found` for each, sealed."""
         asked = [from_fields(EventRequest, want) for want in unseal(wants)]
-        found = self.board.wait(who, asked, limit_s)
-        return seal([tuple(each) for each in found], version=agreed())
+        found = self.event_feed.wait(who, asked, limit_s)
+        return seal([tuple(each) for each in found], version=reply_version())
 
     def since(self, position: Position) -> list[Entry] | None:
         """The entries after `position`; None if some of them were dropped."""

@@ -11,13 +11,20 @@ from contextlib import contextmanager
 from paxos_ray.core.log import NOTHING
 from paxos_ray.core.position import Position
 from paxos_ray.machines.context import MISSED, Event
-from paxos_ray.machines.replica.event_buffer import AHEAD, HELD, Found, Keys, Ring, minds
+from paxos_ray.machines.replica.event_buffer import (
+    AHEAD,
+    HELD,
+    EventRing,
+    FoundEvents,
+    Keys,
+    matches,
+)
 from paxos_ray.wire.messages import EventRequest
 
-WATCHES = "watches"
+WATCH_GROUP = "watches"
 """The concurrency group of these calls."""
 
-THREADS = 64
+WATCH_THREADS = 64
 """How many calls can wait at a citizen at the same time. Each watching process makes one."""
 
 BYTES = 1 << 20
@@ -62,7 +69,7 @@ class EventFeed:
     """The latest events, up to `limit` bytes. One thread appends, and others wait for events."""
 
     def __init__(self, limit: int) -> None:
-        self.ring = Ring(limit)
+        self.ring = EventRing(limit)
         """The events. Others only read its attributes."""
         self._lock = threading.Lock()
         # Only one waiting call searches at a time. If all did at once, the thread that applies
@@ -72,7 +79,7 @@ class EventFeed:
         self._minders: dict[str, list[tuple[Keys | None, _Waiter]]] = {}  # by object
 
     def restart(self, earliest: Position) -> None:
-        """See `Ring.restart`."""
+        """See `EventRing.restart`."""
         with self._lock:
             top = self.ring.top
             self.ring.restart(earliest)
@@ -93,10 +100,12 @@ class EventFeed:
                 return
             for event in events:
                 for keys, waiter in self._minders.get(event.object, ()):
-                    if not waiter.called.is_set() and (keys is None or minds(keys, event.key)):
+                    if not waiter.called.is_set() and (keys is None or matches(keys, event.key)):
                         waiter.call(top)
 
-    def wait(self, who: str, wants: Sequence[EventRequest], limit_s: float) -> tuple[Found, ...]:
+    def wait(
+        self, who: str, wants: Sequence[EventRequest], limit_s: float
+    ) -> tuple[FoundEvents, ...]:
         """The events for each of the requests `wants`, at most `BYTES` in total. Earlier requests
         have priority. If there are none, waits for events, at most `limit_s` seconds.
 
@@ -119,7 +128,7 @@ class EventFeed:
 
     def _look(
         self, wants: Sequence[EventRequest], waiter: _Waiter | None = None
-    ) -> tuple[Found, ...]:
+    ) -> tuple[FoundEvents, ...]:
         with self._lock:
             idle_until = NOTHING if waiter is None else waiter.look(self.ring.top)
             sights = [
@@ -161,6 +170,6 @@ class EventFeed:
                         del self._minders[name]
 
 
-def _is_idle(found: Sequence[Found]) -> bool:
+def _is_idle(found: Sequence[FoundEvents]) -> bool:
     """Whether there is nothing to return: no events, and no errors."""
     return not any(each.events or each.verdict not in (HELD, AHEAD) for each in found)

@@ -8,7 +8,7 @@ from typing import Any
 
 from paxos_ray.core import Entry, Position
 from paxos_ray.machines.context import Event
-from paxos_ray.machines.replica.event_buffer import Group, Losses
+from paxos_ray.machines.replica.event_buffer import EventBatch, Losses
 from paxos_ray.serving.applied_log import AppliedLog
 from paxos_ray.wire.messages import Record
 
@@ -21,12 +21,12 @@ Part = tuple[Any, ...]
 def copy_history(log: AppliedLog) -> Iterator[Part]:
     """The parts of the present history. The caller must hold the citizen's lock for this call, but
     not while it iterates."""
-    ring = log.board.ring
+    ring = log.event_feed.ring
     return _parts(log.tail.earliest, log.tail.records(), ring.losses(), ring.groups())
 
 
 def _parts(
-    earliest: Position, records: Sequence[Record], losses: Losses, groups: Sequence[Group]
+    earliest: Position, records: Sequence[Record], losses: Losses, groups: Sequence[EventBatch]
 ) -> Iterator[Part]:
     lost = {name: tuple(position) for name, position in losses.by_object.items()}
     yield "history", tuple(earliest), tuple(losses.earliest), tuple(losses.others), lost
@@ -36,16 +36,16 @@ def _parts(
         yield "events", [_row_of(group) for group in groups[at : at + _ROWS]]
 
 
-def _row_of(group: Group) -> Part:
+def _row_of(group: EventBatch) -> Part:
     events = [(event.index, event.key, event.value) for event in group.events]
     return *group.position, group.object, events, group.weight, group.gap
 
 
-def _group_of(row: Part) -> Group:
+def _group_of(row: Part) -> EventBatch:
     government, entry, name, plain, weight, gap = row
     position = Position(government, entry)
     events = tuple(Event(position, index, name, key, value) for index, key, value in plain)
-    return Group(position, name, events, weight, gap)
+    return EventBatch(position, name, events, weight, gap)
 
 
 def restore_history(log: AppliedLog, parts: Iterable[Part]) -> None:
@@ -57,7 +57,7 @@ def restore_history(log: AppliedLog, parts: Iterable[Part]) -> None:
         return
     previous, earliest, others = (Position(*each) for each in head[1:4])
     lost = {name: Position(*each) for name, each in head[4].items()}
-    groups: list[Group] = []
+    groups: list[EventBatch] = []
     log.tail.restart(previous)
     for kind, rows in rest:
         if kind == "events":
@@ -67,4 +67,4 @@ def restore_history(log: AppliedLog, parts: Iterable[Part]) -> None:
             position = Position(government, entry)
             log.tail.append(Entry(position, previous, stamp, body), fresh, replies)
             previous = position
-    log.board.ring.refill(Losses(earliest, others, lost), groups)
+    log.event_feed.ring.refill(Losses(earliest, others, lost), groups)

@@ -20,15 +20,15 @@ from typing import Any, NamedTuple
 from paxos_ray.core.log import NOTHING
 from paxos_ray.core.position import Position
 from paxos_ray.machines import FIRST, Operation, Replica, Reply
-from paxos_ray.machines.classes.results import unlikened
+from paxos_ray.machines.classes.results import without_digests
 from paxos_ray.machines.replica.event_buffer import heft_of
-from paxos_ray.machines.replica.long_answers import Long, bounded, look_up
+from paxos_ray.machines.replica.long_answers import LongAnswer, answer_query, limit_size
 from paxos_ray.machines.replies import encode_replies, write_replies
 from paxos_ray.serving.pauses import with_pauses
 from paxos_ray.wire import messages
-from paxos_ray.wire.codec import Pieces, is_long, seal, unseal
+from paxos_ray.wire.codec import PickleSink, is_long, seal, unseal
 from paxos_ray.wire.errors import NotAdmitted
-from paxos_ray.wire.messages import Answer, Call, Result
+from paxos_ray.wire.messages import CallResult, ClientAnswer, RelayedCall
 
 log = logging.getLogger("paxos_ray")
 
@@ -54,19 +54,19 @@ class Job:
     queries: Sequence[Operation]
     asked_at: float
     version: int  # the version of messages for the answer
-    found: list[Reply | Long] = field(default_factory=list)
+    found: list[Reply | LongAnswer] = field(default_factory=list)
     position: Position = NOTHING
     level: int = FIRST
 
     def go_on(self, replica: Replica) -> bool:
         """Answer some more queries, for `AT_ONCE_S`. Returns whether all are answered. The caller
         must hold the citizen's lock."""
-        answer_some(replica, self.queries, self.found)
+        answer_queries(replica, self.queries, self.found)
         self.position, self.level = replica.applied, replica.level
         return len(self.found) == len(self.queries)
 
 
-class LocalState(NamedTuple):
+class ReplicaAccess(NamedTuple):
     """The application's state at a citizen, as needed to answer reads.
 
     - `lock`: the lock of the citizen.
@@ -84,19 +84,21 @@ class LeaderReads:
     """Answers the reads at one citizen. `results` gets the answers that were made in the
     background, by the id of the caller."""
 
-    def __init__(self, state: LocalState, results: MutableMapping[str, list[Result]]) -> None:
+    def __init__(
+        self, state: ReplicaAccess, results: MutableMapping[str, list[CallResult]]
+    ) -> None:
         self._state = state
         self._results = results
         self._jobs: SimpleQueue[Job] = SimpleQueue()
         self._thread: threading.Thread | None = None
 
-    def read(self, call: Call, owner: str) -> Result:
+    def read(self, call: RelayedCall, owner: str) -> CallResult:
         """The answer to a read, or a note that it is being made in the background. An invalid read
         is refused. The caller must hold the lock."""
         if not self._state.stateful():
-            return Result(call.number, messages.RETRY, "")
+            return CallResult(call.number, messages.RETRY, "")
         try:
-            job = Job(owner, call.number, unseal(call.matter), time.monotonic(), call.version)
+            job = Job(owner, call.number, unseal(call.payload), time.monotonic(), call.version)
             if job.go_on(self._state.replica()) and not takes_long(job.found):
                 return self._done(job)
         except Exception as error:  # noqa: BLE001 - an invalid read must not harm others
@@ -105,24 +107,26 @@ class LeaderReads:
         if self._thread is None:
             self._thread = threading.Thread(target=self._work, name="answers", daemon=True)
             self._thread.start()
-        return Result(call.number, messages.WAITS, messages.MAKING)
+        return CallResult(call.number, messages.WAITS, messages.ANSWER_PENDING)
 
-    def _done(self, job: Job) -> Result:
-        answer = Answer(job.position, encode(job.found, self._state.most), job.level)
-        return Result(job.number, messages.DONE, seal(answer, is_long(answer.replies), job.version))
+    def _done(self, job: Job) -> CallResult:
+        answer = ClientAnswer(job.position, encode_answers(job.found, self._state.most), job.level)
+        return CallResult(
+            job.number, messages.DONE, seal(answer, is_long(answer.replies), job.version)
+        )
 
-    def _refused(self, number: int, error: Exception) -> Result:
+    def _refused(self, number: int, error: Exception) -> CallResult:
         if isinstance(error, NotAdmitted):
-            return Result(number, messages.REFUSED, error)
+            return CallResult(number, messages.REFUSED, error)
         log.error("a read could not be answered", exc_info=error)
-        return Result(number, messages.REFUSED, f"{type(error).__name__}: {error}")
+        return CallResult(number, messages.REFUSED, f"{type(error).__name__}: {error}")
 
     # -- in the background --------------------------------------------------------------------
 
     def _work(self) -> None:
         while True:
             job = self._jobs.get()
-            if time.monotonic() - job.asked_at < messages.MAKING_S:
+            if time.monotonic() - job.asked_at < messages.PENDING_ANSWER_TIMEOUT_S:
                 try:
                     result = self._make(job)
                 except Exception as error:  # noqa: BLE001 - later reads must still be answered
@@ -130,33 +134,35 @@ class LeaderReads:
                 with self._state.lock:
                     self._results.setdefault(job.owner, []).append(result)
 
-    def _make(self, job: Job) -> Result:
+    def _make(self, job: Job) -> CallResult:
         whole = len(job.found) == len(job.queries)
         while not whole:
             time.sleep(_PAUSE_S)
             with self._state.lock:
                 if not self._state.stateful():
-                    return Result(job.number, messages.RETRY, "")
+                    return CallResult(job.number, messages.RETRY, "")
                 whole = job.go_on(self._state.replica())
         return self._done(job)
 
 
-def answer_some(replica: Replica, queries: Sequence[Operation], found: list[Reply | Long]) -> None:
+def answer_queries(
+    replica: Replica, queries: Sequence[Operation], found: list[Reply | LongAnswer]
+) -> None:
     """Answer further `queries` in order, and append their replies to `found`. Begins no further
     query after `AT_ONCE_S` seconds."""
     end = time.monotonic() + AT_ONCE_S
-    with unlikened():
+    with without_digests():
         while len(found) < len(queries):
-            found.append(look_up(replica, queries[len(found)]))
+            found.append(answer_query(replica, queries[len(found)]))
             if time.monotonic() > end:
                 break
 
 
-def takes_long(found: Iterable[Reply | Long]) -> bool:
+def takes_long(found: Iterable[Reply | LongAnswer]) -> bool:
     """Whether these replies take so long to encode that it should be done in the background."""
     left = LONG
     for each in found:
-        if isinstance(each, Long):
+        if isinstance(each, LongAnswer):
             return True
         if type(each.value) is not int:  # most replies are integers
             left -= heft_of(each.value, left)
@@ -165,15 +171,17 @@ def takes_long(found: Iterable[Reply | Long]) -> bool:
     return False
 
 
-def encode(found: Iterable[Reply | Long], most: int) -> bytes:
+def encode_answers(found: Iterable[Reply | LongAnswer], most: int) -> bytes:
     """The replies as bytes. They are encoded in steps, so that other threads can run in between. A
     reply above `most` bytes becomes the error `TooLarge`."""
     replies = [
-        with_pauses(each.encode(most), PAUSES) if isinstance(each, Long) else bounded(each, most)
+        with_pauses(each.encode(most), PAUSES)
+        if isinstance(each, LongAnswer)
+        else limit_size(each, most)
         for each in found
     ]
     if all(type(reply.value) is int for reply in replies):
         return encode_replies(replies)
-    sink = Pieces()
+    sink = PickleSink()
     write_replies(replies, sink)
     return sink.getvalue()

@@ -11,7 +11,7 @@ from operator import attrgetter
 from paxos_ray.core.log import NOTHING, Entry
 from paxos_ray.core.position import Position
 from paxos_ray.machines.replica.event_buffer import ABSENT, GONE, HELD
-from paxos_ray.wire.messages import UNKNOWN, LogExtract, Record, weight_of
+from paxos_ray.wire.messages import UNKNOWN, LogExtract, Record, record_weight
 
 
 class LogTail:
@@ -54,7 +54,7 @@ class LogTail:
         position, previous, stamp, body = entry
         assert previous == self.top, f"{position} of {previous} after {self.top}"
         record = Record(position, stamp, body, fresh, replies)
-        weight = weight_of(record)
+        weight = record_weight(record)
         self._records.append(record)
         self._weights.append((self._weights[-1] if self._weights else self._base) + weight)
         self.weight += weight

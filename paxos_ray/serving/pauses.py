@@ -12,7 +12,7 @@ STEP_S = 0.002
 """How long background work runs between two pauses."""
 
 
-class Pauses:
+class Pacer:
     """Gives other threads time to run. Call it between the steps of long work."""
 
     def __init__(self, share: float = 1.0) -> None:
@@ -31,7 +31,7 @@ class Pauses:
 def with_pauses(steps: Generator[None, None, _T], share: float) -> _T:
     """Run the generator `steps` to its end, with such pauses between its steps. Returns its
     result."""
-    pause = Pauses(share)
+    pause = Pacer(share)
     while True:
         try:
             next(steps)

@@ -8,16 +8,16 @@ from collections.abc import Callable
 from paxos_ray.core.government import Government
 from paxos_ray.core.position import Position
 from paxos_ray.machines import Reply
-from paxos_ray.machines.replica.long_answers import Long
-from paxos_ray.serving.leader_reads import LocalState, answer_some, encode
-from paxos_ray.wire.codec import agreed, seal, unseal
+from paxos_ray.machines.replica.long_answers import LongAnswer
+from paxos_ray.serving.leader_reads import ReplicaAccess, answer_queries, encode_answers
+from paxos_ray.wire.codec import reply_version, seal, unseal
 from paxos_ray.wire.fields import from_fields
 from paxos_ray.wire.messages import QueryAnswer, QueryRequest, roster_of
 
-LOOKS = "looks"
+QUERY_GROUP = "looks"
 """The concurrency group of these calls, so that pulses do not queue behind them."""
 
-LOOKERS = 4
+QUERY_THREADS = 4
 """The number of its threads. One of them never waits for the log."""
 
 
@@ -25,7 +25,7 @@ class ReplicaQueries:
     """Answers these reads at one citizen. `government` returns the latest government that the
     citizen knows."""
 
-    def __init__(self, state: LocalState, government: Callable[[], Government | None]) -> None:
+    def __init__(self, state: ReplicaAccess, government: Callable[[], Government | None]) -> None:
         self._state = state
         self._government = government
         self._applied = threading.Condition()
@@ -44,25 +44,25 @@ class ReplicaQueries:
         queries = unseal(look.queries)
         if self._state.replica().applied < look.since:
             self._await(look.since, look.wait_s)
-        found: list[Reply | Long] = []
+        found: list[Reply | LongAnswer] = []
         with self._state.lock:
             government, replica = self._government(), self._state.replica()
             position = replica.applied if self._state.stateful() else None
             ready = position is not None and position >= look.since
             if ready:
-                answer_some(replica, queries, found)
+                answer_queries(replica, queries, found)
                 self.answered += len(found)
         roster = None
         if government is not None and government.number > look.known:
             roster = roster_of(government)
         # Without the lock: the replies do not change when the state does.
-        replies = encode(found, self._state.most) if ready else None
-        return seal(tuple(QueryAnswer(position, replies, roster)), version=agreed())
+        replies = encode_answers(found, self._state.most) if ready else None
+        return seal(tuple(QueryAnswer(position, replies, roster)), version=reply_version())
 
     def _await(self, since: Position, limit_s: float) -> None:
         """Wait until the state has reached the position `since`, at most `limit_s` seconds."""
         with self._applied:
-            if self._waiting >= LOOKERS - 1:
+            if self._waiting >= QUERY_THREADS - 1:
                 return
             self._waiting += 1  # before the state is checked, so that no wake-up is missed
             try:

@@ -11,8 +11,8 @@ from dataclasses import asdict
 from typing import Any
 
 from paxos_ray.core.messages import Envelope, Pulse, Reply
-from paxos_ray.simulation.scenario.scripted_world import Flight
-from paxos_ray.simulation.world.citizen import Inhabitant
+from paxos_ray.simulation.scenario.scripted_world import PulseFlight
+from paxos_ray.simulation.world.citizen import SimulatedCitizen
 from paxos_ray.simulation.world.random_world import Island
 
 
@@ -30,8 +30,8 @@ class Scribe(Island):
         self.commands: list[str] = []
         self._at = 0
         self._given: dict[str, int] = {}  # how many pulses, by sender
-        self._flights: dict[str, Flight] = {}  # by id of the pulse
-        self._requests: dict[int, tuple[Any, Flight]] = {}  # by identity: request and flight
+        self._flights: dict[str, PulseFlight] = {}  # by id of the pulse
+        self._requests: dict[int, tuple[Any, PulseFlight]] = {}  # by identity: request and flight
         self._snapshots: dict[int, tuple[object, int]] = {}  # by identity, with its number
         self._last_snapshot = 0
         self._bodies = 0
@@ -60,14 +60,14 @@ class Scribe(Island):
         sender = pulse.sender
         number = self._given[sender] = self._given.get(sender, 0) + 1
         if pulse.id not in self._flights:
-            flight = self._flights[pulse.id] = Flight(pulse, number)
+            flight = self._flights[pulse.id] = PulseFlight(pulse, number)
             for envelope in pulse.envelopes:
                 self._requests[id(envelope.request)] = envelope.request, flight
         super()._send(pulse)
 
     def _deliver(self, envelope: Envelope, answer: Callable[[Reply | None], None]) -> None:
         to = envelope.to
-        if to in self.inhabitants and self.inhabitants[to].alive:
+        if to in self.citizens and self.citizens[to].alive:
             flight = self._requests[id(envelope.request)][1]
             self.log("deliver", self._name(flight), to)
 
@@ -79,28 +79,28 @@ class Scribe(Island):
         super()._deliver(envelope, replied)
 
     def _give_back(self, pulse: Pulse, replies: dict[str, Reply | None]) -> None:
-        if self.inhabitants[pulse.sender].alive:
+        if self.citizens[pulse.sender].alive:
             flight = self._flights[pulse.id]
             arrived = [id(reply) for reply in replies.values()]
             names = [name for name, reply in flight.replies.items() if id(reply) in arrived]
             self.log("answer" if names else "lose", self._name(flight), *names)
         super()._give_back(pulse, replies)
 
-    def _name(self, flight: Flight) -> str:
+    def _name(self, flight: PulseFlight) -> str:
         """The name of a flight, whose key is its number among those of its sender."""
         sender = flight.pulse.sender
         return f"{sender}~{self._given[sender] - flight.key}"
 
     # -- snapshots ---------------------------------------------------------------------------
 
-    def _snapshot(self, donor: Inhabitant) -> object:
+    def _snapshot(self, donor: SimulatedCitizen) -> object:
         snapshot = super()._snapshot(donor)
         self.log("snapshot", donor)
         self._last_snapshot += 1
         self._snapshots[id(snapshot)] = snapshot, self._last_snapshot
         return snapshot
 
-    def _restore(self, who: Inhabitant, donor: Inhabitant, snapshot: object) -> None:
+    def _restore(self, who: SimulatedCitizen, donor: SimulatedCitizen, snapshot: object) -> None:
         if who.alive and not who.stateful and donor.alive and not who.paused:
             back = self._last_snapshot - self._snapshots[id(snapshot)][1]
             self.log("restore", who, f"s~{back}")

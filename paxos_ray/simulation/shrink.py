@@ -17,7 +17,7 @@ from paxos_ray.simulation.scenario import compose, failure_of, run_until
 from paxos_ray.simulation.scenario.commands import Script
 from paxos_ray.simulation.scenario.scripted_world import Unknown
 from paxos_ray.simulation.scenario_writer import Scribe
-from paxos_ray.simulation.schedules.liveness import Progress, patience_ms
+from paxos_ray.simulation.schedules.liveness import LivenessChecker, patience_ms
 from paxos_ray.simulation.schedules.plan import RATES, Plan
 from paxos_ray.simulation.schedules.schedule import Schedule
 from paxos_ray.simulation.seeds import Workload, schedule_of
@@ -96,7 +96,7 @@ def shrink(
     assert isinstance(island, Scribe)
     commands, epilogue = island.commands, []
     needed: Needed = partial(_violating, failure, make)
-    if failure == Progress.name:
+    if failure == LivenessChecker.name:
         # What the island did after the last fault is not the cause.
         commands = commands[: _written_by(commands, schedule.healed_ms)]
         needed = partial(_blocking, make)
@@ -230,9 +230,9 @@ def _blocking(make: Make, commands: Sequence[str]) -> int | None:
     script = Script(None, True, make)
     if any(failure_of(script, line) for line in commands):
         return None
-    stage = script.stage
-    living = {who.id: who.cookie for who in stage.living()}
-    known = [g for who in stage.living() if (g := who.legislator.government) is not None]
+    world = script.world
+    living = {who.id: who.cookie for who in world.living()}
+    known = [g for who in world.living() if (g := who.legislator.government) is not None]
     government = max(known, key=lambda government: government.number, default=None)
     if government is None:
         return None
@@ -241,12 +241,12 @@ def _blocking(make: Make, commands: Sequence[str]) -> int | None:
         < government.quorum
     ):
         return None
-    acknowledged = stage.history.acknowledged
-    run_until.run(stage, patience_ms(stage.settings))
-    for who in [who for who in stage.living() if who.leads]:
-        stage.enqueue(who, b"proof")
-    run_until.run(stage, 2 * stage.settings.timeout)
-    return len(commands) if stage.history.acknowledged == acknowledged else None
+    acknowledged = world.history.acknowledged
+    run_until.run(world, patience_ms(world.settings))
+    for who in [who for who in world.living() if who.leads]:
+        world.enqueue(who, b"proof")
+    run_until.run(world, 2 * world.settings.timeout)
+    return len(commands) if world.history.acknowledged == acknowledged else None
 
 
 def _carried_out(commands: Sequence[str], make: Make) -> list[str]:

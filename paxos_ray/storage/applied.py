@@ -18,7 +18,7 @@ from zlib import crc32
 
 from paxos_ray.core.log import NOTHING, Entry
 from paxos_ray.core.position import Position
-from paxos_ray.machines.classes.recorded_failures import Failed, Outcomes
+from paxos_ray.machines.classes.recorded_failures import FailedCalls, FailuresByEntry
 from paxos_ray.machines.values.plain_pickle import dumps, loads
 from paxos_ray.wire.errors import StorageError
 
@@ -74,14 +74,14 @@ class AppliedRecord:
         self.last = records[-2].end if len(records) > 1 else 0
         """The offset of the last record."""
 
-    def outcomes(self) -> Outcomes:
+    def outcomes(self) -> FailuresByEntry:
         """The failed calls of each recorded entry."""
         return {
             (each.position, each.stamp): loads(each.failed) if each.failed else {}
             for each in _records(_read(self._path))
         }
 
-    def append(self, entry: Entry, failed: Failed) -> None:
+    def append(self, entry: Entry, failed: FailedCalls) -> None:
         """Record an entry that was just applied."""
         packed = dumps(failed) if failed else b""
         record = _HEAD.pack(FORMAT, self._synced, *entry.position, entry.stamp, len(packed))

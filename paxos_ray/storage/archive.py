@@ -33,7 +33,7 @@ from urllib.parse import quote, unquote
 from paxos_ray.core.government import Government
 from paxos_ray.core.log import Entry
 from paxos_ray.core.position import Position
-from paxos_ray.machines.classes.recorded_failures import Failed
+from paxos_ray.machines.classes.recorded_failures import FailedCalls
 from paxos_ray.machines.values.plain_pickle import loads
 from paxos_ray.storage.container import Container, Kind
 from paxos_ray.storage.locations import names_in, read_bytes
@@ -203,7 +203,7 @@ class LogFile(Container):
         self.times = [(Position(*at), datetime.fromisoformat(t)) for *at, t in self.about["times"]]
         """Positions up to which everything was there, with that time."""
 
-    def entries(self) -> Iterator[tuple[Entry, Failed | None]]:
+    def entries(self) -> Iterator[tuple[Entry, FailedCalls | None]]:
         """The entries in order, each with its failed calls; None if these are not known. Raises
         `StorageError`."""
         failures = iter(loads(b64decode(self.about["failed"])) if "failed" in self.about else ())

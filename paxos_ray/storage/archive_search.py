@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 from paxos_ray.core.log import NOTHING, Entry
 from paxos_ray.core.position import Position
-from paxos_ray.machines.classes.recorded_failures import Outcomes
+from paxos_ray.machines.classes.recorded_failures import FailuresByEntry
 from paxos_ray.storage.archive import (
     PRECISION,
     Check,
@@ -42,7 +42,7 @@ class Moment(NamedTuple):
     stateless_later: list[File]
 
 
-def find(url: str, at: datetime | Position | None) -> Moment:
+def find_restore_point(url: str, at: datetime | Position | None) -> Moment:
     """How to bring back the island as it was at this time, or position; None: the latest that is
     there. Raises `StorageError` if the archive does not reach back so far."""
     there = [(folder, files(folder)) for folder in folders(url)]
@@ -107,11 +107,11 @@ def _is_before(file: File, at: datetime | Position | None) -> bool:
     return at is None or (file.at <= at if isinstance(at, datetime) else file.position <= at)
 
 
-def following(moment: Moment, check: Check) -> tuple[list[Entry], Outcomes]:
+def read_log_after(moment: Moment, check: Check) -> tuple[list[Entry], FailuresByEntry]:
     """The entries of the log between the state and that moment, and what is known of their failed
     calls. Raises `StorageError`, also if the archive shows that some entries are missing."""
     entries: list[Entry] = []
-    outcomes: Outcomes = {}
+    outcomes: FailuresByEntry = {}
     at = moment.at
     top = reach = moment.state.position  # `reach`: as far as the files lead, whatever the moment
     lost: list[tuple[File, str]] = []

@@ -15,7 +15,7 @@ from paxos_ray.wire.large_values import Content, digest_of
 
 _UNUSED = ".unused"
 
-Source = Callable[[Content, int], bytes | None]
+PieceSource = Callable[[Content, int], bytes | None]
 """Returns the piece with this number of a value; None if it does not have it."""
 
 
@@ -44,7 +44,7 @@ class ArchivedValues:
             delete([self._folder + self._unused.pop(content.id)])
         return content.id in self._ids
 
-    def write(self, content: Content, source: Source) -> bool:
+    def write(self, content: Content, source: PieceSource) -> bool:
         """Add a value, if the source has an intact copy. Returns whether it has."""
 
         def copied() -> Iterator[bytes]:

@@ -13,7 +13,7 @@ from typing import NamedTuple
 
 from paxos_ray.core.log import Entry
 from paxos_ray.core.position import Position
-from paxos_ray.machines.classes.recorded_failures import Failed
+from paxos_ray.machines.classes.recorded_failures import FailedCalls
 from paxos_ray.machines.values.plain_pickle import dumps
 from paxos_ray.storage.archive import (
     AGE,
@@ -119,7 +119,7 @@ class ArchiveWriter:
         self._folder: Folder
         self._file: File | None = None  # the file of the log that is being filled
         self._rows: list[Row] = []
-        self._failed: list[Failed | None] = []  # for each row
+        self._failed: list[FailedCalls | None] = []  # for each row
         self._size = 0
         self._written = 0  # how many of the rows are in the archive
         self._times: list[tuple[Position, datetime]] = []
@@ -164,7 +164,7 @@ class ArchiveWriter:
             )
         return there[-1] if there and there[-1][:2] == own[:2] else own
 
-    def check_turn(self) -> None:
+    def check_not_superseded(self) -> None:
         """Raise `StorageError` if a later island writes there."""
         self._own_folder()
 
@@ -174,7 +174,7 @@ class ArchiveWriter:
         self,
         entries: Sequence[Entry],
         span: str,
-        failures: Sequence[Failed | None] = (),
+        failures: Sequence[FailedCalls | None] = (),
         close: bool = False,
     ) -> None:
         """Add the next entries of the log to this span, with the failed calls of each, as far as

@@ -11,11 +11,11 @@ from paxos_ray.core.government import Cookie, Government, Republic
 from paxos_ray.core.log import NOTHING, Entry, governments_in
 from paxos_ray.core.messages import Kept, Register
 from paxos_ray.core.position import NO_BALLOT, Ballot, Position
-from paxos_ray.storage.journal import Change
+from paxos_ray.storage.journal import DiskChange
 
 
 @dataclass(slots=True)
-class Contents:
+class FileContents:
     """The end of the committed log, what was accepted after it, and the promised ballot.
 
     `start` is the government in force at the first entry. `checkpoint` is the application's state,
@@ -29,7 +29,7 @@ class Contents:
     reflected: Position = NOTHING
     checkpoint: Any = None
 
-    def write(self, change: Change) -> None:
+    def write(self, change: DiskChange) -> None:
         """Add a change. Changes come in order."""
         if change.start is not None:
             self.start, self.entries = change.start, []

@@ -11,12 +11,12 @@ from hashlib import blake2b
 from pathlib import Path
 from typing import NamedTuple
 
-from paxos_ray.storage.file import SUFFIX, citizen_in, delete_files
+from paxos_ray.storage.file import SUFFIX, citizen_id_of, delete_files
 from paxos_ray.storage.inventory import RESTORE_MARK, describe_file
 from paxos_ray.storage.large_values import folders_in
 from paxos_ray.storage.locations import make_directory, write_bytes
 from paxos_ray.wire.errors import StorageError
-from paxos_ray.wire.signing import root_of, succession
+from paxos_ray.wire.signing import recovery_count, root_of
 
 LOCK = ".lock"
 """The name of the file that running citizens lock."""
@@ -25,7 +25,7 @@ _PATIENCE_S = 2.0  # the citizens of an earlier island may still be ending
 _RETRY_DELAY_S = 0.05
 
 
-def claim(directory: Path, republic: str) -> None:
+def claim_directory(directory: Path, republic: str) -> None:
     """Create the directory, and keep other islands out of it until this process ends. Ray's names
     do that only within one cluster. Raises `StorageError`."""
     own = 2 + int.from_bytes(blake2b(root_of(republic).encode(), digest_size=7).digest())
@@ -122,7 +122,7 @@ def sweep(directory: str, citizens: Citizens, values: bool) -> None:
     mark_restore(directory, unfinished=False)
     found = (*Path(directory).glob(f"*{SUFFIX}*"), *folders_in(Path(directory)))
     for path in {each.with_name(each.name.partition(".")[0] + SUFFIX) for each in found}:
-        if citizen_in(str(path)) not in citizens.present:
+        if citizen_id_of(str(path)) not in citizens.present:
             if not path.exists() or _has_left(path, citizens):
                 with contextlib.suppress(OSError):
                     delete_files(path, values)
@@ -132,7 +132,7 @@ def _has_left(path: Path, citizens: Citizens) -> bool:
     """Whether the file is in no use, and is neither another island's nor newer than `citizens`."""
     file = describe_file(path)
     if file.problem is not None:
-        return not file.used and (file.unfinished or citizen_in(file.path) in citizens.former)
-    newest = succession(citizens.republic), citizens.government
+        return not file.used and (file.unfinished or citizen_id_of(file.path) in citizens.former)
+    newest = recovery_count(citizens.republic), citizens.government
     same = root_of(file.republic) == root_of(citizens.republic)
-    return same and (succession(file.republic), file.top.government) <= newest
+    return same and (recovery_count(file.republic), file.top.government) <= newest

@@ -19,7 +19,7 @@ from paxos_ray.core.log import ENTRY_HEFT, NOTHING, heft
 from paxos_ray.core.position import Position
 from paxos_ray.storage.disk_space import usable_bytes
 from paxos_ray.storage.file import CitizenFile
-from paxos_ray.storage.journal import Change, Journal
+from paxos_ray.storage.journal import DiskChange, Journal
 from paxos_ray.wire.errors import StorageError
 from paxos_ray.wire.settings import Settings, TargetSize
 
@@ -67,7 +67,7 @@ class Disk:
         """The end of the log on the disk."""
         self.checkpoint: Position | None = None
         """The position of the last checkpoint."""
-        self.one_at_a_time = threading.Lock()
+        self.checkpoint_lock = threading.Lock()
         """To be held from the copy of a state until its checkpoint is adopted. Otherwise an older
         one could replace a newer one, after which the log was trimmed."""
         self.writes = 0
@@ -77,7 +77,7 @@ class Disk:
         self.full = False
         """Whether only the reserve is left, see `room.RESERVE_BYTES`."""
         self._failed = failed
-        self._changes: deque[Change] = deque()
+        self._changes: deque[DiskChange] = deque()
         self._done = 0  # the last change on the disk
         self._writing = threading.Lock()
         self._wake = threading.Event()

@@ -18,7 +18,7 @@ from paxos_ray.core.log import NOTHING, Entry, governments_in
 from paxos_ray.core.messages import Register
 from paxos_ray.core.position import NO_BALLOT, Ballot, Position
 from paxos_ray.storage.applied import lost_end
-from paxos_ray.storage.journal import Change
+from paxos_ray.storage.journal import DiskChange
 from paxos_ray.storage.large_values import delete_values
 from paxos_ray.storage.locations import make_directory
 from paxos_ray.storage.log_edits import LogEdits
@@ -82,12 +82,12 @@ def file_name(id: str, cookie: str) -> str:
     return f"{id}-{cookie[:12]}{SUFFIX}"
 
 
-def citizen_in(path: str) -> str:
+def citizen_id_of(path: str) -> str:
     """The id of the citizen whose file this is."""
     return Path(path).name.rpartition("-")[0]
 
 
-def size_of(path: Path) -> int:
+def size_on_disk(path: Path) -> int:
     """The size of a citizen's file in bytes, with its journal."""
     return sum(each.stat().st_size for each in path.parent.glob(f"{path.name}*"))
 
@@ -100,7 +100,7 @@ def delete_files(path: Path, values: bool = True) -> None:
         delete_values(path)
 
 
-class Owner(NamedTuple):
+class FileOwner(NamedTuple):
     """The citizen that a file belongs to.
 
     `proof` shows whether somebody knows the island's secret, `about` has what the island needs to
@@ -115,8 +115,8 @@ class Owner(NamedTuple):
     starts: int = 0
 
 
-def options_in(about: bytes) -> tuple[Settings, TargetSize] | None:
-    """The settings and the target size in `Owner.about`; None if they are damaged."""
+def decode_options(about: bytes) -> tuple[Settings, TargetSize] | None:
+    """The settings and the target size in `FileOwner.about`; None if they are damaged."""
     try:
         settings, target = unseal(about)
     except Exception:  # noqa: BLE001 - a damaged pickle can raise nearly anything
@@ -124,7 +124,7 @@ def options_in(about: bytes) -> tuple[Settings, TargetSize] | None:
     return settings, target
 
 
-class Found(NamedTuple):
+class StoredLog(NamedTuple):
     """The votes and the log in a file; see `core.messages.Kept`. `reflected` is the position of the
     checkpoint; None if there is none."""
 
@@ -161,7 +161,7 @@ class CitizenFile:
     Raises `StorageError`: the file is in use, damaged, of a newer release, or cannot be written."""
 
     def __init__(
-        self, path: Path, owner: Owner | None = None, sync: bool = True, wait_s: float = 0.0
+        self, path: Path, owner: FileOwner | None = None, sync: bool = True, wait_s: float = 0.0
     ) -> None:
         """Open the file; with an `owner`, create it. If another process uses it, wait for `wait_s`
         seconds."""
@@ -187,7 +187,7 @@ class CitizenFile:
             self._writer = self._base.cursor()
             self._inode = os.stat(path).st_ino
 
-    def _open(self, owner: Owner | None, sync: bool) -> None:
+    def _open(self, owner: FileOwner | None, sync: bool) -> None:
         # In this order: then the journal's index is in memory, and the file has one owner.
         self._base.execute("PRAGMA locking_mode = EXCLUSIVE")
         self._base.execute("PRAGMA journal_mode = WAL")
@@ -200,7 +200,7 @@ class CitizenFile:
             self._create(owner)
         self._format = self._check()
 
-    def _create(self, owner: Owner) -> None:
+    def _create(self, owner: FileOwner) -> None:
         self._base.execute(f"PRAGMA application_id = {_APPLICATION}")
         self._base.execute(f"PRAGMA user_version = {FORMAT}")
         self._base.executescript(f"BEGIN; {_SCHEMA}")
@@ -229,7 +229,7 @@ class CitizenFile:
 
     # -- writing -----------------------------------------------------------------------------
 
-    def write(self, changes: Sequence[Change]) -> None:
+    def write(self, changes: Sequence[DiskChange]) -> None:
         """Write one or more changes in one transaction."""
         with _explained(self.path):
             if os.stat(self._name).st_ino != self._inode:
@@ -241,9 +241,9 @@ class CitizenFile:
                 self._writer.execute(statement, values)
 
     def store_options(self, settings: Settings, target: TargetSize) -> None:
-        """Store these in `Owner.about`, unless the file has newer ones. A recovery from the files
-        goes on with them."""
-        stored = options_in(self.owner().about)
+        """Store these in `FileOwner.about`, unless the file has newer ones. A recovery from the
+        files goes on with them."""
+        stored = decode_options(self.owner().about)
         if stored is None or (stored[0].launch, stored[1]) < (settings.launch, target):
             about = seal((settings, target), version=VERSION)
             with _explained(self.path):
@@ -338,10 +338,10 @@ class CitizenFile:
 
     # -- reading -----------------------------------------------------------------------------
 
-    def owner(self) -> Owner:
+    def owner(self) -> FileOwner:
         """The citizen that this file belongs to."""
         with _explained(self.path):
-            return Owner(*self._base.execute("SELECT * FROM citizen").fetchone())
+            return FileOwner(*self._base.execute("SELECT * FROM citizen").fetchone())
 
     def unused_bytes(self) -> int:
         """How much can be written before the file has to grow."""
@@ -350,13 +350,13 @@ class CitizenFile:
             (size,) = self._base.execute("PRAGMA page_size").fetchone()
         return int(pages * size)
 
-    def start_again(self) -> Owner:
+    def start_again(self) -> FileOwner:
         """Count a start of the citizen's process. Returns the owner."""
         with _explained(self.path):
             self._base.execute("UPDATE citizen SET starts = starts + 1")
         return self.owner()
 
-    def read(self) -> Found:
+    def read(self) -> StoredLog:
         """The votes and the log. Changes can be written after this."""
         with _explained(self.path):
             rows = self._base.execute("SELECT * FROM entry ORDER BY place").fetchall()
@@ -365,7 +365,7 @@ class CitizenFile:
             committed = tuple(self._entry(row) for row in rows if row[0] <= last)
             accepted = tuple(self._entry(row) for row in rows if row[0] > last)
             self._edits = LogEdits(last, accepted)
-            return Found(
+            return StoredLog(
                 None if start is None else unseal(start),
                 committed,
                 Register(Ballot(*ballot), accepted) if accepted else None,

@@ -10,13 +10,13 @@ from typing import NamedTuple
 from paxos_ray.core.government import Government
 from paxos_ray.core.log import NOTHING
 from paxos_ray.core.position import Position
-from paxos_ray.core.retirement import can_go_on
+from paxos_ray.core.retirement import can_elect
 from paxos_ray.released_names import keep_names
-from paxos_ray.storage.file import SUFFIX, USED, CitizenFile, Head, size_of
+from paxos_ray.storage.file import SUFFIX, USED, CitizenFile, Head, size_on_disk
 from paxos_ray.storage.filesystems import filesystem_of
 from paxos_ray.storage.locations import make_directory
 from paxos_ray.wire.errors import StorageError
-from paxos_ray.wire.signing import root_of, succession
+from paxos_ray.wire.signing import recovery_count, root_of
 
 RESTORE_MARK = f"unfinished-restore{SUFFIX}"
 """The name of an empty file that is in an island's directory during a restore. It looks like a
@@ -55,7 +55,7 @@ class StoredCitizen(NamedTuple):
     unfinished: bool = False
 
 
-class Place(NamedTuple):
+class NodeDirectory(NamedTuple):
     """A directory on a node: the filesystem's type and its source, and the citizens' files."""
 
     kind: str
@@ -63,7 +63,7 @@ class Place(NamedTuple):
     citizens: tuple[StoredCitizen, ...]
 
 
-def look(directory: str, create: bool) -> Place:
+def inspect_directory(directory: str, create: bool) -> NodeDirectory:
     """What is in this directory of this node. With `create`, it is made, and must be writable.
     Raises `StorageError`."""
     path = Path(directory)
@@ -78,14 +78,14 @@ def look(directory: str, create: bool) -> Place:
         needed = "written" if create else "read"
         raise StorageError(path, f"it cannot be {needed}: {error.strerror or error}") from None
     kind, source = filesystem_of(path)
-    return Place(kind, source, tuple(map(describe_file, files)))
+    return NodeDirectory(kind, source, tuple(map(describe_file, files)))
 
 
 def describe_file(path: Path) -> StoredCitizen:
     """What is in a citizen's file, or why it cannot be used."""
     if path.name == RESTORE_MARK:
         return StoredCitizen(str(path), 0, problem="a restore was interrupted", unfinished=True)
-    size = size_of(path)
+    size = size_on_disk(path)
     try:
         file = CitizenFile(path)
     except StorageError as error:
@@ -117,7 +117,7 @@ def _lacks_inherited_state(head: Head) -> bool:
 # -- whether they are enough -----------------------------------------------------------------
 
 
-class Restart(NamedTuple):
+class RestartPlan(NamedTuple):
     """How an island can start again: `returning` are the citizens to start, and `stale` those that
     have no part in it any more. `missing` has the ids of voters without a usable file. `enough`
     says whether a majority of the voters returns, in every government that may be in force: then
@@ -141,7 +141,7 @@ def is_unfinished(files: Sequence[StoredCitizen]) -> bool:
     return len(others) < len(files) and (not others or (marked and empty))
 
 
-def plan(island: str, files: Iterable[StoredCitizen]) -> Restart | None:
+def plan_restart(island: str, files: Iterable[StoredCitizen]) -> RestartPlan | None:
     """How the island can start again from these files; None if there are none. Raises
     `StorageError` if they belong to different islands, or none can be used."""
     files = list(files)
@@ -168,8 +168,8 @@ def plan(island: str, files: Iterable[StoredCitizen]) -> Restart | None:
             f"there are files of {len(roots)} islands that were named {island!r}: {where}. Move "
             "those of one of them away",
         )
-    last = max(succession(file.republic) for file in usable)
-    own = [file for file in usable if succession(file.republic) == last]
+    last = max(recovery_count(file.republic) for file in usable)
+    own = [file for file in usable if recovery_count(file.republic) == last]
     government = max((file.governments[0] for file in own), key=lambda g: g.position)
     pending = {g.position: g for file in own for g in file.governments[1:]}
     governments = (government, *(g for p, g in pending.items() if p > government.position))
@@ -177,13 +177,13 @@ def plan(island: str, files: Iterable[StoredCitizen]) -> Restart | None:
     returning = [f for f in own if any(g.lists(f.id, f.cookie) for g in governments)]
     there = [file.id for file in returning]
     voters = dict.fromkeys(id for each in governments for id in each.parliament)
-    return Restart(
+    return RestartPlan(
         republic=own[0].republic if own else usable[0].republic,
         government=government,
         returning=tuple(returning),
         stale=tuple(file for file in usable if file not in returning),
         missing=tuple(id for id in voters if id not in there),
-        enough=can_go_on(governments, there),
+        enough=can_elect(governments, there),
         unusable=tuple(file for file in files if file.problem),
     )
 
@@ -199,7 +199,7 @@ def _is_old_copy(
     return in_force and file.id in government.majority and file.reach < top
 
 
-def distinct(files: Iterable[StoredCitizen]) -> list[StoredCitizen]:
+def distinct_files(files: Iterable[StoredCitizen]) -> list[StoredCitizen]:
     """These files without repetitions: nodes may share a disk. The citizens are spread over the
     nodes that see their files."""
     seen: dict[tuple[str, str], list[StoredCitizen]] = {}

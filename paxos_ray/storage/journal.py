@@ -28,7 +28,7 @@ from paxos_ray.core.messages import Register
 from paxos_ray.core.position import NO_BALLOT, Ballot, Position
 
 
-class Change(NamedTuple):
+class DiskChange(NamedTuple):
     """What a citizen's disk lacks: one transaction.
 
     - `number`: changes are numbered from 1, and written in that order.
@@ -66,7 +66,7 @@ class Journal:
         self._top = legislator.log.top
         self._register, self._promised = legislator.register, legislator.promised
 
-    def follow(self, legislator: Legislator) -> Change | None:
+    def follow(self, legislator: Legislator) -> DiskChange | None:
         """What has changed since the last call; None if nothing has. To be called after each call
         of the Legislator: the next one may trim the log."""
         log, register, promised = legislator.log, legislator.register, legislator.promised
@@ -86,7 +86,7 @@ class Journal:
         if committed and (_has_government(committed) or not _accepted(committed, self._register)):
             self.replies = self.pulses = self.commits = number
         self._top, self._register, self._promised = top, register, promised
-        return Change(number, start, committed, top, register, promised)
+        return DiskChange(number, start, committed, top, register, promised)
 
 
 def _has_government(entries: Sequence[Entry]) -> bool:

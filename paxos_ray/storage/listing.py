@@ -10,13 +10,13 @@ from pathlib import Path
 from typing import NamedTuple
 
 from paxos_ray.storage.directory import delete_lock
-from paxos_ray.storage.file import SUFFIX, CitizenFile, Found, size_of
-from paxos_ray.storage.inventory import Place, StoredCitizen, look
+from paxos_ray.storage.file import SUFFIX, CitizenFile, StoredLog, size_on_disk
+from paxos_ray.storage.inventory import NodeDirectory, StoredCitizen, inspect_directory
 from paxos_ray.storage.large_values import files_in, folder_of, folders_in, is_intact
 from paxos_ray.wire.errors import StorageError
 
 
-def browse(storage: str, only: str | None, running: Collection[str]) -> dict[str, Place]:
+def browse(storage: str, only: str | None, running: Collection[str]) -> dict[str, NodeDirectory]:
     """The files of each island in the directory `storage` of this node, by the name of the island's
     directory there. With `only`, of that directory alone. The files of islands that are `running`
     are not opened: a citizen that starts at this moment could not open its own. Raises
@@ -25,7 +25,9 @@ def browse(storage: str, only: str | None, running: Collection[str]) -> dict[str
     try:
         folders = sorted(each.name for each in root.iterdir()) if root.is_dir() else []
         places = {
-            name: _unopened(root / name) if name in running else look(str(root / name), False)
+            name: _unopened(root / name)
+            if name in running
+            else inspect_directory(str(root / name), False)
             for name in folders
             if only in (None, name)
         }
@@ -34,9 +36,11 @@ def browse(storage: str, only: str | None, running: Collection[str]) -> dict[str
     return {name: each for name, each in places.items() if each.citizens or folders_in(root / name)}
 
 
-def _unopened(directory: Path) -> Place:
+def _unopened(directory: Path) -> NodeDirectory:
     files = sorted(directory.glob(f"*{SUFFIX}"))
-    return Place("", "", tuple(StoredCitizen(str(each), size_of(each)) for each in files))
+    return NodeDirectory(
+        "", "", tuple(StoredCitizen(str(each), size_on_disk(each)) for each in files)
+    )
 
 
 class Findings(NamedTuple):
@@ -70,7 +74,7 @@ def fault(path: str) -> str | None:
         file.close()
 
 
-def _gap(found: Found) -> str | None:
+def _gap(found: StoredLog) -> str | None:
     """Where the log is not continuous; None if it is."""
     accepted = () if found.register is None else found.register.entries
     for before, after in pairwise((*found.entries, *accepted)):

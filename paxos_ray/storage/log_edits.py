@@ -11,7 +11,7 @@ from typing import Any
 
 from paxos_ray.core.log import Entry
 from paxos_ray.core.position import Ballot
-from paxos_ray.storage.journal import Change
+from paxos_ray.storage.journal import DiskChange
 from paxos_ray.storage.rows import row_of
 from paxos_ray.wire.codec import VERSION, seal
 
@@ -31,7 +31,7 @@ class LogEdits:
         self._promised: Ballot | None = None  # as they were written last
         self._ballot: Ballot | None = None
 
-    def transaction(self, changes: Sequence[Change]) -> list[Statement]:
+    def transaction(self, changes: Sequence[DiskChange]) -> list[Statement]:
         """The statements that write one or more changes, all or nothing."""
         made: list[Statement] = []
         for change in changes:
@@ -47,7 +47,7 @@ class LogEdits:
             made.append(("UPDATE vote SET ballot_number = ?, ballot_id = ?", register.ballot))
         return made if len(made) == 1 else [("BEGIN", ()), *made, ("COMMIT", ())]
 
-    def _entries(self, change: Change, made: list[Statement]) -> bool:
+    def _entries(self, change: DiskChange, made: list[Statement]) -> bool:
         """Add the statements for the entries of a change. Returns whether the last row is new."""
         start, committed, known = change.start, tuple(change.committed), self._accepted
         if start is not None:

@@ -17,7 +17,7 @@ from paxos_ray.lines.errors import LineLost
 from paxos_ray.lines.line import Line, connect
 from paxos_ray.transport.line_rpc import ECHO, Done
 from paxos_ray.transport.ray_calls import actor_id
-from paxos_ray.transport.rpc import SignedHandle
+from paxos_ray.transport.rpc import Peer
 from paxos_ray.wire.reports import Introduction, LineAddress
 from paxos_ray.wire.signing import Credentials
 
@@ -43,7 +43,7 @@ async def opened(address: LineAddress) -> Line | None:
         return None
 
 
-class Citizen(SignedHandle):
+class CitizenPeer(Peer):
     """A citizen. Used in the clients' event loop."""
 
     def __init__(self, actor: Any, credentials: Credentials) -> None:
@@ -52,7 +52,7 @@ class Citizen(SignedHandle):
         self._keeping: asyncio.Task[None] | None = None
 
     def ask(self, method: str, arguments: tuple[Any, ...], done: Done) -> None:
-        """See `client.interfaces.Process`."""
+        """See `client.interfaces.RemoteProcess`."""
 
         def answered(result: Any, error: Exception | None) -> None:
             if isinstance(error, LineLost):
@@ -123,22 +123,22 @@ async def _echoes(line: Line) -> bool:
     return came.is_set()
 
 
-class Citizens:
+class CitizenPeers:
     """The citizens that a client and its log streams call, by id."""
 
     def __init__(self) -> None:
-        self._known: WeakValueDictionary[str, Citizen] = WeakValueDictionary()
+        self._known: WeakValueDictionary[str, CitizenPeer] = WeakValueDictionary()
         self._lock = threading.Lock()
 
-    def get(self, id: str, actor: Any, credentials: Credentials) -> Citizen:
+    def get(self, id: str, actor: Any, credentials: Credentials) -> CitizenPeer:
         """The citizen `id`, which has this actor. Can be called from any thread."""
         with self._lock:
             known = self._known.get(id)
             if known is None or actor_id(known) != actor_id(actor):
-                known = self._known[id] = Citizen(actor, credentials)
+                known = self._known[id] = CitizenPeer(actor, credentials)
             return known
 
     def close(self) -> None:
-        """See `Citizen.close`."""
+        """See `CitizenPeer.close`."""
         for citizen in list(self._known.values()):
             citizen.close()

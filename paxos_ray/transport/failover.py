@@ -18,7 +18,7 @@ from ray.exceptions import RayError
 
 from paxos_ray.transport.lookup import holds_name
 from paxos_ray.transport.ray_calls import named
-from paxos_ray.transport.rpc import SignedHandle
+from paxos_ray.transport.rpc import Peer
 from paxos_ray.wire.errors import RayNotInitialised
 from paxos_ray.wire.settings import DEPUTY
 
@@ -114,7 +114,7 @@ class Failover:
 
     def _look_up(self) -> None:
         try:
-            found = SignedHandle(named(DEPUTY, self._island), self.coordinator.credentials)
+            found = Peer(named(DEPUTY, self._island), self.coordinator.credentials)
             if not holds_name(self._island, self.coordinator):
                 return  # it may belong to another island that has the name now
             # Ray looks up an actor's address at its first call, so make one now.

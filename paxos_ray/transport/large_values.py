@@ -10,8 +10,8 @@ import ray
 from ray.exceptions import ObjectStoreFullError, OutOfDiskError
 
 from paxos_ray.client.interfaces import CallFailed, ProcessLost
-from paxos_ray.transport.ray_calls import ask_ray
-from paxos_ray.transport.rpc import PendingCall, SignedHandle, meant, pack
+from paxos_ray.transport.ray_calls import call_ray
+from paxos_ray.transport.rpc import Peer, PendingCall, pack, translate_error
 from paxos_ray.wire.errors import StorageError
 from paxos_ray.wire.large_values import Content
 from paxos_ray.wire.reports import Progress
@@ -20,7 +20,7 @@ from paxos_ray.wire.reports import Progress
 def put_piece(piece: bytes) -> Any:
     """Put a piece into the object store, and return its reference. Raises `StorageError`."""
     try:
-        return ask_ray(ray.put, piece)
+        return call_ray(ray.put, piece)
     except (ObjectStoreFullError, OutOfDiskError) as error:
         raise StorageError("Ray's object store", "it is full, or its disk is full") from error
 
@@ -45,17 +45,17 @@ class _Failed:
         raise self._error
 
 
-class Keepers:
-    """See `client.interfaces.Keepers`."""
+class RayValueStores:
+    """See `client.interfaces.RayValueStores`."""
 
     def __init__(
-        self, coordinator: Callable[[], SignedHandle], citizen: Callable[[str], SignedHandle | None]
+        self, coordinator: Callable[[], Peer], citizen: Callable[[str], Peer | None]
     ) -> None:
         self._coordinator = coordinator
         self._citizen = citizen
 
     def voters(self, limit_s: float) -> tuple[tuple[str, ...], tuple[str, ...]]:
-        """See `client.interfaces.Keepers`."""
+        """See `client.interfaces.RayValueStores`."""
         try:
             progress: Progress = self._coordinator().progress.remote().wait(limit_s)
         except CallFailed:
@@ -68,16 +68,16 @@ class Keepers:
     def keep(
         self, ids: Sequence[str], content: Content, number: int, piece: bytes
     ) -> dict[str, Any]:
-        """See `client.interfaces.Keepers`."""
+        """See `client.interfaces.RayValueStores`."""
         reference = put_piece(piece)
         return {id: self._call(id, "keep_piece", (content, number), reference) for id in ids}
 
     def has(self, id: str, content: Content) -> Any:
-        """See `client.interfaces.Keepers`."""
+        """See `client.interfaces.RayValueStores`."""
         return self._call(id, "has_value", (content,))
 
     def read(self, id: str, content: Content, number: int) -> Any:
-        """See `client.interfaces.Keepers`."""
+        """See `client.interfaces.RayValueStores`."""
         return self._call(id, "read_piece", (content, number), made=_Unsigned)
 
     def _call(
@@ -94,9 +94,9 @@ class Keepers:
         content, *others = arguments
         signed = pack(citizen.credentials, method, (tuple(content), *others))
         try:
-            reference = ask_ray(getattr(citizen.actor, method).remote, signed, *more)
+            reference = call_ray(getattr(citizen.actor, method).remote, signed, *more)
         except AttributeError:  # an earlier release has launched it
             return _Failed(CallFailed(f"citizen {id} keeps no large values"))
         except Exception as error:  # noqa: BLE001 - the caller gets it
-            return _Failed(meant(error))
+            return _Failed(translate_error(error))
         return made(reference, citizen, method)

@@ -9,8 +9,8 @@ from contextvars import copy_context
 from typing import Any
 
 from paxos_ray.lines.line import Line
-from paxos_ray.lines.server import Answer, Method
-from paxos_ray.wire.codec import agreed, seal, unseal
+from paxos_ray.lines.server import LineMethod, Respond
+from paxos_ray.wire.codec import reply_version, seal, unseal
 from paxos_ray.wire.errors import InvalidArgument, NotAdmitted
 from paxos_ray.wire.signing import Credentials
 
@@ -43,11 +43,11 @@ def call_by(
     line.call(method, credentials.sign(method + ">", body), answered)
 
 
-def called_by_line(credentials: Credentials, name: str, method: Callable[..., Any]) -> Method:
+def called_by_line(credentials: Credentials, name: str, method: Callable[..., Any]) -> LineMethod:
     """A method as lines call it. It runs in the event loop of the lines, so it must take little
     time."""
 
-    def call(signed: bytes, answer: Answer) -> None:
+    def call(signed: bytes, answer: Respond) -> None:
         answer(_answer(credentials, name, method(*_arguments(credentials, name, signed))), None)
 
     return call
@@ -55,11 +55,11 @@ def called_by_line(credentials: Credentials, name: str, method: Callable[..., An
 
 def awaited_by_line(
     credentials: Credentials, name: str, method: Callable[..., Awaitable[Any]]
-) -> Method:
+) -> LineMethod:
     """The same for a coroutine function, which may wait long."""
     tasks: set[asyncio.Task[None]] = set()  # the event loop does not keep them alive
 
-    def call(signed: bytes, answer: Answer) -> None:
+    def call(signed: bytes, answer: Respond) -> None:
         arguments = _arguments(credentials, name, signed)
 
         async def run() -> None:
@@ -83,13 +83,13 @@ def _arguments(credentials: Credentials, name: str, signed: bytes) -> tuple[Any,
 
 
 def _answer(credentials: Credentials, name: str, result: Any) -> bytes:
-    return credentials.sign(name + "<", seal(result, False, agreed()))
+    return credentials.sign(name + "<", seal(result, False, reply_version()))
 
 
-def in_thread_of(pool: Executor, method: Method) -> Method:
+def in_thread_of(pool: Executor, method: LineMethod) -> LineMethod:
     """The same method, run by a thread of `pool`, because it may take long."""
 
-    def call(signed: bytes, answer: Answer) -> None:
+    def call(signed: bytes, answer: Respond) -> None:
         loop = asyncio.get_running_loop()
 
         def answered(result: bytes | None, error: BaseException | None) -> None:
@@ -107,11 +107,11 @@ def in_thread_of(pool: Executor, method: Method) -> Method:
 
 
 def passed_by_line(
-    credentials: Credentials, name: str, method: Callable[[bytes, Answer], None]
-) -> Method:
+    credentials: Credentials, name: str, method: Callable[[bytes, Respond], None]
+) -> LineMethod:
     """The same for one of the methods `BYTES`. It gives its answer itself, now or later."""
 
-    def call(signed: bytes, answer: Answer) -> None:
+    def call(signed: bytes, answer: Respond) -> None:
         def answered(result: bytes | None, error: BaseException | None) -> None:
             answer(None if result is None else credentials.sign(name + "<", result), error)
 

@@ -18,9 +18,9 @@ from ray.exceptions import RayError
 from paxos_ray.client.interfaces import ProcessEnded
 from paxos_ray.lines.line import Line
 from paxos_ray.transport import object_refs
-from paxos_ray.transport.citizens import Citizen, Citizens, opened
+from paxos_ray.transport.citizens import CitizenPeer, CitizenPeers, opened
 from paxos_ray.transport.failover import Failover
-from paxos_ray.transport.large_values import Keepers
+from paxos_ray.transport.large_values import RayValueStores
 from paxos_ray.transport.line_rpc import ECHO
 from paxos_ray.transport.lookup import (
     STRANGER,
@@ -30,9 +30,9 @@ from paxos_ray.transport.lookup import (
     root_at,
     successor,
 )
-from paxos_ray.transport.ray_calls import UNSOUGHT, Connection, ask_ray, named, names
+from paxos_ray.transport.ray_calls import UNSOUGHT, RayConnection, call_ray, named, names
 from paxos_ray.transport.relay_nodes import RelayNodes
-from paxos_ray.transport.rpc import SignedHandle, meant
+from paxos_ray.transport.rpc import Peer, translate_error
 from paxos_ray.transport.worker_process import is_idle
 from paxos_ray.wire.errors import (
     IslandReplaced,
@@ -40,9 +40,9 @@ from paxos_ray.wire.errors import (
     NotAdmitted,
     RayNotInitialised,
     TimedOut,
-    ended,
+    shut_down_error,
 )
-from paxos_ray.wire.messages import Roster, roster_of
+from paxos_ray.wire.messages import ReplicaRoster, roster_of
 from paxos_ray.wire.reports import DeputyReport, LineAddress, Progress
 from paxos_ray.wire.settings import CITIZEN, COORDINATOR
 from paxos_ray.wire.signing import Credentials
@@ -64,7 +64,7 @@ _ROSTER_S = 1.0
 """How long to wait for the coordinator's list of citizens before Ray is asked, in seconds."""
 
 
-class RayLink(Connection):
+class RayLink(RayConnection):
     """A client's connection to its island."""
 
     references = object_refs
@@ -73,10 +73,10 @@ class RayLink(Connection):
     def __init__(
         self,
         island: str,
-        coordinator: SignedHandle,
+        coordinator: Peer,
         known: bool = True,
         reopen: Callable[[str, Credentials], Any] | None = None,
-        citizens: Citizens | None = None,
+        citizens: CitizenPeers | None = None,
     ) -> None:
         """If `known` is False, the coordinator may be `UNSOUGHT`, or belong to another island than
         its credentials are for; `identify` then finds out before the first call. `reopen` returns
@@ -88,13 +88,13 @@ class RayLink(Connection):
         if known:
             self.known.set()
         self._reopen = reopen
-        self._processes = Citizens() if citizens is None else citizens
+        self._processes = CitizenPeers() if citizens is None else citizens
         self._doubted_at = float("-inf")
         self._nodes = RelayNodes()
-        self.keepers = Keepers(lambda: self.coordinator, self.citizen)
+        self.value_stores = RayValueStores(lambda: self.coordinator, self.citizen)
         self._turn_to(coordinator)
 
-    def _turn_to(self, coordinator: SignedHandle) -> None:
+    def _turn_to(self, coordinator: Peer) -> None:
         self.coordinator = coordinator
         self.failover = Failover(self.island, coordinator)
 
@@ -114,7 +114,7 @@ class RayLink(Connection):
             self._nodes.look(failover.coordinator.line, failover.deputy.line)
         return failover.look(silent_s, lost)
 
-    def _check_line(self, relay: SignedHandle, method: str) -> None:
+    def _check_line(self, relay: Peer, method: str) -> None:
         """Close the line if nothing gets through, though Ray's calls do; or if it leads to another
         process than these: when Ray has lost a coordinator, it starts another one, though the first
         may go on."""
@@ -171,7 +171,7 @@ class RayLink(Connection):
             coordinator = self.coordinator
             if coordinator.actor is UNSOUGHT:
                 found = named(COORDINATOR, self.island)
-                coordinator = SignedHandle(found, coordinator.credentials)
+                coordinator = Peer(found, coordinator.credentials)
                 self._turn_to(coordinator)
             self._turn_to(identified(self.island, coordinator.actor, coordinator.credentials))
         except TimedOut:
@@ -197,9 +197,9 @@ class RayLink(Connection):
             return None
         except NotAdmitted:
             root = STRANGER
-        return None if root is None else self.turn(found, root)
+        return None if root is None else self.switch_to(found, root)
 
-    def turn(self, coordinator: Any, root: str) -> Exception | None:
+    def switch_to(self, coordinator: Any, root: str) -> Exception | None:
         """The actor `coordinator` has the island's name now, and serves an island with this root.
         Change to it if it is the same island after a recovery. Returns the same as `identify`."""
         own = self.coordinator.credentials.root
@@ -207,12 +207,12 @@ class RayLink(Connection):
             return None  # `identify` finds out which island has the name
         if not root or root != own:
             return replaced(self.island)
-        self._turn_to(SignedHandle(coordinator, self.coordinator.credentials))
+        self._turn_to(Peer(coordinator, self.coordinator.credentials))
         return None
 
     def _gone(self) -> IslandShutDown:
         elsewhere = " or is on another cluster" if self.coordinator.actor is UNSOUGHT else ""
-        return ended(self.island, elsewhere)
+        return shut_down_error(self.island, elsewhere)
 
     # -- the line -----------------------------------------------------------------------------
 
@@ -227,16 +227,16 @@ class RayLink(Connection):
             self._processes.close()
 
     async def _keep_line(self, lost: Callable[[], None]) -> None:
-        pause_s, had_one, ended = _LINE_AGAIN_S, False, None
+        pause_s, had_one, shut_down_error = _LINE_AGAIN_S, False, None
         while self.end() is None:
             coordinator = self.coordinator
-            if coordinator is ended:
+            if coordinator is shut_down_error:
                 await asyncio.sleep(_LOOK_S)
                 continue
             try:
                 line = await _line_to(coordinator, _PROGRESS)
             except ProcessEnded:
-                ended = coordinator
+                shut_down_error = coordinator
                 continue
             if line is None:
                 await asyncio.sleep(pause_s)
@@ -266,7 +266,7 @@ class RayLink(Connection):
 
     # -- its citizens -------------------------------------------------------------------------
 
-    def roster(self) -> Roster | None:
+    def roster(self) -> ReplicaRoster | None:
         """See `Link.roster`. Asks the coordinator first, then Ray."""
         try:
             progress: Progress = self.coordinator.progress.remote().wait(_ROSTER_S)
@@ -280,7 +280,7 @@ class RayLink(Connection):
             if not ray.is_initialized():
                 return None
         try:
-            return Roster(0, self._citizens())
+            return ReplicaRoster(0, self._citizens())
         except Exception:  # noqa: BLE001 - Ray's control service is away, too
             return None
 
@@ -297,33 +297,33 @@ class RayLink(Connection):
             return ()  # another island has its name now
         return tuple(name.removeprefix(CITIZEN) for name in found if name.startswith(CITIZEN))
 
-    def citizen(self, id: str) -> Citizen | None:
+    def citizen(self, id: str) -> CitizenPeer | None:
         """See `Link.citizen`."""
         try:
             actor = named(CITIZEN + id, self.island)
             citizen = self._processes.get(id, actor, self.coordinator.credentials)
             # For the first method of a handle, Ray Client waits for a task. In the event loop,
             # that would hold up all calls and heartbeats.
-            ask_ray(hasattr, citizen.actor, "introduce")
+            call_ray(hasattr, citizen.actor, "introduce")
         except (RayError, OSError, RuntimeError, ValueError):
             return None
         return citizen
 
 
-async def _line_to(relay: SignedHandle, method: str) -> Line | None:
+async def _line_to(relay: Peer, method: str) -> Line | None:
     """A line to this relay; None if it accepts none, or does not answer. `method` tells where it
     accepts lines. Raises `ProcessEnded`."""
     try:
         told = await getattr(relay, method).remote()
     except Exception as error:  # noqa: BLE001 - calls go by Ray then
-        if isinstance(ended := meant(error), ProcessEnded):
-            raise ended from None
+        if isinstance(shut_down_error := translate_error(error), ProcessEnded):
+            raise shut_down_error from None
         return None
     address: LineAddress | None = getattr(told, "line", None)
     return None if address is None else await opened(address)
 
 
-async def _use(line: Line, relay: SignedHandle, nodes: RelayNodes) -> None:
+async def _use(line: Line, relay: Peer, nodes: RelayNodes) -> None:
     """Call this relay by this line until it is closed."""
     relay.line = line
     try:

@@ -10,7 +10,7 @@ from ray.exceptions import RayError
 
 from paxos_ray.client.interfaces import CallFailed, ProcessEnded
 from paxos_ray.transport.ray_calls import actor_id, actors_of, find_named, named
-from paxos_ray.transport.rpc import PendingCall, SignedHandle
+from paxos_ray.transport.rpc import Peer, PendingCall
 from paxos_ray.wire.errors import IslandReplaced, NotAdmitted, TimedOut
 from paxos_ray.wire.settings import CITIZEN, COORDINATOR, RECOVERY
 from paxos_ray.wire.signing import Credentials, root_of
@@ -30,7 +30,7 @@ _SOON_S = 0.5  # a running actor answers sooner
 _AGAIN_S = 0.1
 
 
-def identified(island: str, coordinator: Any, credentials: Credentials) -> SignedHandle:
+def identified(island: str, coordinator: Any, credentials: Credentials) -> Peer:
     """The island's coordinator, or the one that has replaced it, with the credentials to call it.
     These include the root of its cluster id.
 
@@ -51,16 +51,16 @@ def identified(island: str, coordinator: Any, credentials: Credentials) -> Signe
                 raise replaced(island) from None
             if credentials.secret:
                 raise
-            return SignedHandle(coordinator, credentials)
+            return Peer(coordinator, credentials)
         except ProcessEnded:  # Ray still has its name, but will drop it soon
             coordinator, root = named(COORDINATOR, island), None
         if root:
             if bound and credentials.root != root:
                 raise replaced(island)
-            return SignedHandle(coordinator, credentials.under(root))
+            return Peer(coordinator, credentials.under(root))
         waited_s = time.monotonic() - started
         if not bound and not credentials.secret and waited_s > OPEN_LIMIT_S:
-            return SignedHandle(coordinator, credentials)
+            return Peer(coordinator, credentials)
         if waited_s > LIMIT_S:
             raise TimedOut(f"island {island!r}: none of its actors answers")
         time.sleep(_AGAIN_S)
@@ -71,7 +71,7 @@ def root_at(coordinator: Any, credentials: Credentials, limit_s: float = _STEP_S
     """The root of the coordinator's cluster id; None if it does not answer within `limit_s`
     seconds. Raises `ProcessEnded` if it has ended for good; `NotAdmitted`, `RayNotInitialised`."""
     try:
-        asked: PendingCall = SignedHandle(coordinator, credentials).greet.remote()
+        asked: PendingCall = Peer(coordinator, credentials).greet.remote()
         return root_of(asked.future().result(limit_s))
     except ProcessEnded:
         raise
@@ -86,7 +86,7 @@ def roots_of(
     rejects the caller. Citizens that do not answer within `limit_s` seconds are left out."""
     asked = {}
     for id, handle in citizens.items():
-        asked[id] = SignedHandle(handle, credentials).testify.remote(None).future()
+        asked[id] = Peer(handle, credentials).testify.remote(None).future()
     deadline, roots = time.monotonic() + limit_s, {}
     for id, answer in asked.items():
         try:

@@ -14,7 +14,7 @@ import socket
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from paxos_ray.wire.reports import Address
+from paxos_ray.wire.reports import RayAddress
 
 LEAST_S = 0.05
 TRIPS = 4
@@ -29,11 +29,11 @@ _LOOK_S = 0.002
 class Port(NamedTuple):
     """A port that this process could reach, and within how many seconds it should answer."""
 
-    address: Address
+    address: RayAddress
     limit_s: float
 
 
-async def measure(address: Address) -> Port | None:
+async def measure_port(address: RayAddress) -> Port | None:
     """The port at this address; None if it cannot be reached, for example because of a firewall."""
     clock = asyncio.get_running_loop().time
     began = clock()
@@ -42,7 +42,7 @@ async def measure(address: Address) -> Port | None:
     return Port(address, max(LEAST_S, TRIPS * (clock() - began)))
 
 
-async def cut_off(ports: Sequence[Port]) -> list[Port]:
+async def silent_ports(ports: Sequence[Port]) -> list[Port]:
     """Those of these ports that are silent. None are if all are: then the fault may be here."""
     answers = await asyncio.gather(*map(_answers, ports))
     silent = [port for port, answer in zip(ports, answers, strict=True) if not answer]

@@ -19,13 +19,13 @@ from typing import Any
 import ray
 from ray.exceptions import GetTimeoutError, RayTaskError
 
-from paxos_ray.client.feature_level import MOMENT_S
-from paxos_ray.client.flow_control import in_a_loop
+from paxos_ray.client.feature_level import MAX_LOOP_BLOCK_S
+from paxos_ray.client.flow_control import in_event_loop
 from paxos_ray.client.interfaces import ArgumentFailed
 from paxos_ray.machines.errors import InvalidArguments
 from paxos_ray.released_names import keep_names
 from paxos_ray.transport import ray_client
-from paxos_ray.transport.ray_calls import ask_ray
+from paxos_ray.transport.ray_calls import call_ray
 from paxos_ray.wire.errors import RayNotInitialised, TimedOut
 
 advice = "pass its value, `ray.get(reference)`, or the reference itself as an argument"
@@ -61,10 +61,10 @@ def resolved(
     `RayNotInitialised`, `ArgumentFailed`."""
     references = _references(args, kwargs)
     try:
-        if in_a_loop():
+        if in_event_loop():
             values = _at_once(references)
         else:
-            values = ask_ray(ray.get, references, timeout=limit_s)
+            values = call_ray(ray.get, references, timeout=limit_s)
     except Exception as error:  # noqa: BLE001 - whatever the task has raised
         raise _meant(error, limit_s) from None
     return _with_values(args, kwargs, values)
@@ -165,8 +165,8 @@ def _with_values(args: tuple[Any, ...], kwargs: dict[str, Any], values: Sequence
 
 
 def _at_once(references: list[Any]) -> list[Any]:
-    futures = [ask_ray(reference.future) for reference in references]
-    missing = concurrent.futures.wait(futures, timeout=MOMENT_S).not_done
+    futures = [call_ray(reference.future) for reference in references]
+    missing = concurrent.futures.wait(futures, timeout=MAX_LOOP_BLOCK_S).not_done
     if missing:
         raise TimedOut(
             "an argument is an ObjectRef whose value is not there yet; the call was not made. In a "

@@ -15,7 +15,7 @@ from typing import Any
 
 import ray
 
-from paxos_ray.wire.reports import Address
+from paxos_ray.wire.reports import RayAddress
 
 log = logging.getLogger("paxos_ray")
 
@@ -23,7 +23,7 @@ _HELLO = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + b"\0\0\0\4\0\0\0\0\0"
 """The start of an HTTP/2 connection: the preface and empty settings."""
 
 
-def own_address() -> Address | None:
+def own_address() -> RayAddress | None:
     """The address of this process; None if Ray does not give it."""
     try:
         from ray.core.generated import common_pb2
@@ -37,7 +37,7 @@ def own_address() -> Address | None:
         return None
 
 
-async def answers(address: Address, limit_s: float) -> bool:
+async def process_answers(address: RayAddress, limit_s: float) -> bool:
     """Whether the process at address `address` answers within `limit_s` seconds."""
     try:
         async with asyncio.timeout(limit_s):

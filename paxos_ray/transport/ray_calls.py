@@ -21,7 +21,7 @@ T = TypeVar("T")
 _NICENESS = "RAY_worker_niceness"
 
 
-def ask_ray(function: Callable[..., T], *arguments: Any, **options: Any) -> T:
+def call_ray(function: Callable[..., T], *arguments: Any, **options: Any) -> T:
     """Call a function of Ray and return its result. Raises its errors, and `RayNotInitialised`,
     also if Ray is shut down in the meantime."""
     ray_shutdown.inside.append(None)  # before the check: `disconnect.leave` looks in reverse order
@@ -60,22 +60,22 @@ def normal_priority() -> dict[str, Any]:
 
     Ray's workers lower their own priority. On a busy node, each message would then wait for a core,
     and a write takes eight of them. Raises `RayNotInitialised`."""
-    inherited = ask_ray(ray.get_runtime_context).runtime_env.get("env_vars") or {}
+    inherited = call_ray(ray.get_runtime_context).runtime_env.get("env_vars") or {}
     return {"env_vars": {_NICENESS: inherited.get(_NICENESS, os.environ.get(_NICENESS, "0"))}}
 
 
 def connection_id() -> str:
     """Identifies this process's connection to Ray: a later one has another id. Raises
     `RayNotInitialised`."""
-    remote = ask_ray(ray_client.connection_id)
+    remote = call_ray(ray_client.connection_id)
     if remote is not None:
         return remote
-    context = ask_ray(ray.get_runtime_context)
+    context = call_ray(ray.get_runtime_context)
     # A driver's worker id depends only on its number in the cluster, so clusters can share one.
-    return f"{ask_ray(context.get_node_id)}/{ask_ray(context.get_worker_id)}"
+    return f"{call_ray(context.get_node_id)}/{call_ray(context.get_worker_id)}"
 
 
-class Connection:
+class RayConnection:
     """The connection to Ray that this process has now. Actor handles cannot be used without it, nor
     with a later one."""
 
@@ -113,7 +113,7 @@ def _known_id() -> str:
 def named(actor: str, island: str) -> Any:
     """The island's actor called `actor`. Raises `ValueError` if there is none, the errors of Ray,
     and `RayNotInitialised`."""
-    return ask_ray(ray.get_actor, actor, namespace=namespace(island))
+    return call_ray(ray.get_actor, actor, namespace=namespace(island))
 
 
 def find_named(actor: str, island: str) -> Any | None:
@@ -127,7 +127,7 @@ def find_named(actor: str, island: str) -> Any | None:
 def all_named() -> list[dict[str, str]]:
     """The `name` and `namespace` of each named actor on the cluster. Raises the errors of Ray, and
     `RayNotInitialised`."""
-    found: Any = ask_ray(ray.util.list_named_actors, all_namespaces=True)
+    found: Any = call_ray(ray.util.list_named_actors, all_namespaces=True)
     return list(found)
 
 

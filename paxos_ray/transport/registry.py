@@ -16,7 +16,7 @@ from paxos_ray.transport import ray_shutdown
 from paxos_ray.transport.link import RayLink
 from paxos_ray.transport.lookup import identified
 from paxos_ray.transport.ray_calls import UNSOUGHT, actor_id, connection_id, named
-from paxos_ray.transport.rpc import SignedHandle
+from paxos_ray.transport.rpc import Peer
 from paxos_ray.transport.worker_process import in_worker, when_actor_ends
 from paxos_ray.wire.errors import ProcessForked, RayNotInitialised
 from paxos_ray.wire.settings import COORDINATOR
@@ -44,15 +44,15 @@ def client(island: str, credentials: Credentials, launched: Any | None = None) -
         return _handed(present)
     coordinator = named(COORDINATOR, island) if launched is None else launched
     if present is not None and _serves(present, coordinator):
-        present.heard_at = time.monotonic()  # as Ray has just confirmed
+        present.answered_at = time.monotonic()  # as Ray has just confirmed
         return _handed(present)
     if launched is None:
         handle = identified(island, coordinator, credentials)
     else:
-        handle = SignedHandle(launched, credentials)
+        handle = Peer(launched, credentials)
     for former in _all(island, connection) if handle.credentials.root else ():
         if not former.closed and not _serves(former, handle.actor):
-            former.turn(handle.actor, handle.credentials.root)
+            former.switch_to(handle.actor, handle.credentials.root)
     rooted_key = (island, handle.credentials, connection)
     with _lock:
         present = _clients.get(rooted_key)
@@ -100,7 +100,7 @@ def _connected(island: str, credentials: Credentials) -> Client:
     with _lock:
         present = _clients.get(key)
         if present is None or present.closed:
-            handle = SignedHandle(UNSOUGHT, credentials)
+            handle = Peer(UNSOUGHT, credentials)
             present = Client(RayLink(island, handle, known=False, reopen=connect))
             _clients[key] = present
     return _handed(present)

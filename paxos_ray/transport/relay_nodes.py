@@ -8,7 +8,7 @@ from weakref import WeakKeyDictionary
 
 from paxos_ray.lines.line import Line
 from paxos_ray.transport.line_rpc import ECHO
-from paxos_ray.transport.node_check import Port, cut_off, measure
+from paxos_ray.transport.node_check import Port, measure_port, silent_ports
 
 SILENCE_S = 0.02
 """After this time without an answer, the coordinator is asked for an echo. Its node is checked if
@@ -28,7 +28,7 @@ class RelayNodes:
 
     async def meet(self, line: Line) -> None:
         """Measure how soon the node at the end of a new line answers."""
-        self._ports[line] = await measure(line.address[:2])
+        self._ports[line] = await measure_port(line.address[:2])
 
     def look(self, coordinator: Line | None, deputy: Line | None) -> None:
         """Begin a check if the line to the coordinator is silent."""
@@ -43,6 +43,6 @@ class RelayNodes:
         echoes: list[object] = []
         line.call(ECHO, b"", lambda *echo: echoes.append(echo))
         await asyncio.sleep(SILENCE_S)
-        if not echoes and port in await cut_off((port, other)) and not echoes:
+        if not echoes and port in await silent_ports((port, other)) and not echoes:
             self.lost()
         await asyncio.sleep(AGAIN_S)

@@ -2,7 +2,7 @@
 has a secret. Nothing is read before its signature is verified.
 
 `signed_methods` wraps all public methods of an actor's class, so that none is forgotten. Callers
-use a `SignedHandle`, whose methods are called like those of Ray's handles."""
+use a `Peer`, whose methods are called like those of Ray's handles."""
 
 from __future__ import annotations
 
@@ -23,10 +23,18 @@ from paxos_ray.lines.line import Line
 from paxos_ray.released_names import keep_names
 from paxos_ray.transport import ray_client, ray_shutdown
 from paxos_ray.transport.line_rpc import Done, call_by
-from paxos_ray.transport.ray_calls import ask_ray
-from paxos_ray.wire.codec import agree, agreed, is_long, seal, seal_call, unseal, version_of
+from paxos_ray.transport.ray_calls import call_ray
+from paxos_ray.wire.codec import (
+    is_long,
+    reply_version,
+    seal,
+    seal_call,
+    set_reply_version,
+    unseal,
+    version_of,
+)
 from paxos_ray.wire.errors import InvalidArgument, NotAdmitted, PaxosError, TimedOut
-from paxos_ray.wire.fields import RELEASED
+from paxos_ray.wire.fields import BASELINE_VERSION
 from paxos_ray.wire.signing import Credentials
 
 INTRODUCTORY = frozenset({"greet", "testify"})
@@ -40,7 +48,10 @@ E = TypeVar("E", bound=BaseException)
 
 
 def pack(
-    credentials: Credentials, method: str, arguments: tuple[Any, ...], version: int = RELEASED
+    credentials: Credentials,
+    method: str,
+    arguments: tuple[Any, ...],
+    version: int = BASELINE_VERSION,
 ) -> bytes:
     """A call of `method`, signed, in that version of messages."""
     return _serving(credentials, method).sign(method + ">", seal_call(arguments, version))
@@ -53,7 +64,7 @@ def unpack(credentials: Credentials, method: str, signed: object) -> tuple[Any, 
     arguments = unseal(sealed)
     if not isinstance(arguments, tuple):
         raise InvalidArgument(f"that is no call of {method}")
-    agree(version_of(sealed))
+    set_reply_version(version_of(sealed))
     return arguments
 
 
@@ -62,7 +73,7 @@ def pack_answer(
 ) -> bytes:
     """The answer to a call of `method`, signed. `version` is that of messages, if it is not what
     was agreed for the present call."""
-    sealed = seal(result, is_long(result), agreed() if version is None else version)
+    sealed = seal(result, is_long(result), reply_version() if version is None else version)
     return _serving(credentials, method).sign(method + "<", sealed)
 
 
@@ -111,13 +122,13 @@ class PendingCall:
 
     __slots__ = ("_handle", "_method", "reference")
 
-    def __init__(self, reference: Any, handle: SignedHandle, method: str) -> None:
+    def __init__(self, reference: Any, handle: Peer, method: str) -> None:
         self.reference = reference
         self._handle = handle
         self._method = method
 
     def __await__(self) -> Generator[Any, None, Any]:
-        return self.read((yield from ask_ray(self._await)))
+        return self.read((yield from call_ray(self._await)))
 
     def _await(self) -> Any:
         return ray_client.cancellable(self.reference).__await__()
@@ -125,20 +136,20 @@ class PendingCall:
     def get(self, timeout: float | None = None) -> Any:
         """As `wait`, but by `ray.get`: while a worker waits there, others can use its CPUs."""
         try:
-            return self.read(ask_ray(ray.get, self.reference, timeout=timeout))
+            return self.read(call_ray(ray.get, self.reference, timeout=timeout))
         except RayError as error:
-            raise meant(error) from None
+            raise translate_error(error) from None
 
     def wait(self, timeout_s: float | None = None) -> Any:
-        """See `client.interfaces.Call`. The thread does not wait inside Ray, so the program can end
-        meanwhile: see `disconnect`."""
+        """See `client.interfaces.RemoteCall`. The thread does not wait inside Ray, so the program
+        can end meanwhile: see `disconnect`."""
         try:
             return ray_shutdown.wait(self.future(), timeout_s)
         except TimeoutError as error:
             raise error if isinstance(error, TimedOut) else NoAnswer("no answer") from None
 
     def future(self) -> Future[Any]:
-        """See `client.interfaces.Call`."""
+        """See `client.interfaces.RemoteCall`."""
         made: Future[Any] = Future()
 
         def back(done: Future[Any]) -> None:
@@ -152,9 +163,9 @@ class PendingCall:
                 if error is None:
                     made.set_result(result)
                 else:
-                    made.set_exception(meant(error))
+                    made.set_exception(translate_error(error))
 
-        ask_ray(self.reference.future).add_done_callback(back)
+        call_ray(self.reference.future).add_done_callback(back)
         return made
 
     def read(self, signed: object) -> Any:
@@ -166,7 +177,7 @@ class PendingCall:
         return result
 
 
-def meant(error: E) -> E | Exception:
+def translate_error(error: E) -> E | Exception:
     """Ray's error as a client knows it, see `client.interfaces`. Other errors stay as they are."""
     if isinstance(error, RayTaskError):
         cause = error.cause
@@ -180,14 +191,14 @@ def meant(error: E) -> E | Exception:
     return CallFailed(str(error)) if isinstance(error, RayError) else error
 
 
-class SignedHandle:
+class Peer:
     """A handle of an actor with signed methods: `handle.method.remote(…)` returns a
     `PendingCall`."""
 
     def __init__(self, actor: Any, credentials: Credentials) -> None:
         self.actor = actor
         self.credentials = credentials
-        self.version = RELEASED
+        self.version = BASELINE_VERSION
         """The highest version of messages that both sides know, as far as this side knows."""
         self.line: Line | None = None
         """If this is set, `submit` uses it for the methods that it has."""
@@ -204,13 +215,13 @@ class SignedHandle:
     def _call(self, method: str, remote: Callable[..., Any], *arguments: Any) -> PendingCall:
         """Call a method. Raises `RayNotInitialised`."""
         signed = pack(self.credentials, method, arguments, self.version)
-        return PendingCall(ask_ray(remote, signed), self, method)
+        return PendingCall(call_ray(remote, signed), self, method)
 
     def ask(self, method: str, arguments: tuple[Any, ...], done: Done) -> None:
-        """See `client.interfaces.Process`."""
+        """See `client.interfaces.RemoteProcess`."""
 
         def answered(result: Any, error: Exception | None) -> None:
-            done(result, None if error is None else meant(error))
+            done(result, None if error is None else translate_error(error))
 
         self.submit(method, arguments, answered)
 
@@ -221,7 +232,9 @@ class SignedHandle:
         if line is not None and method in line.methods:
             call_by(line, self.credentials, method, arguments, done)
             return
-        task = asyncio.get_running_loop().create_task(tell(self._by_ray(method, arguments), done))
+        task = asyncio.get_running_loop().create_task(
+            forward_outcome(self._by_ray(method, arguments), done)
+        )
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
 
@@ -230,11 +243,11 @@ class SignedHandle:
             return await getattr(self, method).remote(*arguments)
         # One citizen's request goes to another as it is.
         signed = self.credentials.sign("receive>", *arguments)
-        reply = await ask_ray(self.receive.unsigned, signed)
+        reply = await call_ray(self.receive.unsigned, signed)
         return None if reply is None else bytes(self.credentials.verify("receive<", reply))
 
 
-async def tell(reference: Awaitable[Any], done: Done) -> None:
+async def forward_outcome(reference: Awaitable[Any], done: Done) -> None:
     """Wait for the result of a call, and give it to `done`, or else the error."""
     try:
         result = await reference

@@ -20,7 +20,7 @@ from paxos_ray.core.messages import Denied
 from paxos_ray.released_names import keep_names
 from paxos_ray.wire.compact import DECODERS, ENCODERS
 from paxos_ray.wire.errors import WrongVersion
-from paxos_ray.wire.fields import RELEASED, reducers
+from paxos_ray.wire.fields import BASELINE_VERSION, reducers
 
 VERSION = 4
 """The latest version of messages that this release knows. Raised with a new field or method."""
@@ -39,42 +39,42 @@ _MARK, _STOP = MARK[0], pickle.STOP[0]
 _SHORT = 4_096
 """Fewer bytes are copied in less time than it takes to make a view of them."""
 
-LONG = 1 << 20
+LONG_MESSAGE_BYTES = 1 << 20
 """Messages that contain so many bytes are written with as few copies as possible."""
 
 
 # -- sealing ---------------------------------------------------------------------------------
 
-_agreed: ContextVar[int] = ContextVar("message version", default=RELEASED)
+_agreed: ContextVar[int] = ContextVar("message version", default=BASELINE_VERSION)
 _written: int | None = None
 
 
-agree = _agreed.set
+set_reply_version = _agreed.set
 """Says in which version the call that this thread or task serves is to be answered."""
 
-agreed = _agreed.get
+reply_version = _agreed.get
 """Returns that version."""
 
 
-def seal(message: object, long: bool = False, version: int = RELEASED) -> bytes:
+def seal(message: object, long: bool = False, version: int = BASELINE_VERSION) -> bytes:
     """The bytes of a message. If it is `long`, its contents are copied only once, and other threads
     run meanwhile; for a short one that would take longer."""
     if not long:
-        if version <= RELEASED:
+        if version <= BASELINE_VERSION:
             return _head(version) + pickle.dumps(message, protocol=5)
         flatten = ENCODERS.get(type(message))
         if flatten is not None and _written is None and (flat := flatten(message)) is not None:
             return _COMPACT_HEAD + pickle.dumps(flat, 5)
-    sink: Pieces | BytesIO = Pieces() if long else BytesIO()
+    sink: PickleSink | BytesIO = PickleSink() if long else BytesIO()
     seal_into(sink, message, version)
     return sink.getvalue()
 
 
-def seal_into(sink: Any, message: object, version: int = RELEASED) -> None:
+def seal_into(sink: Any, message: object, version: int = BASELINE_VERSION) -> None:
     """Write the same bytes to `sink`, piece by piece."""
     sink.write(_head(version))
     pickler = pickle.Pickler(sink, protocol=5)
-    if version > RELEASED:
+    if version > BASELINE_VERSION:
         pickler.dispatch_table = reducers
     pickler.dump(message)
 
@@ -95,7 +95,7 @@ def seal_call(arguments: tuple[Any, ...], version: int) -> bytes:
 def version_of(sealed: bytes | memoryview) -> int:
     """The highest version that both this release and the writer of a sealed message know."""
     if len(sealed) < 2 or sealed[0] != _MARK:
-        return RELEASED
+        return BASELINE_VERSION
     if sealed[1] == _COMPACT:
         return VERSION
     told = sealed[-1] if sealed[-1] != _STOP else 0
@@ -128,10 +128,10 @@ def write_version(version: int | None) -> None:
 
 def is_long(value: object) -> bool:
     """Whether a message with this value in it is long."""
-    return type(value) is bytes and len(value) >= LONG
+    return type(value) is bytes and len(value) >= LONG_MESSAGE_BYTES
 
 
-class Pieces:
+class PickleSink:
     """A file for a pickle. Since `write` is a Python function, other threads run in between."""
 
     def __init__(self) -> None:

@@ -16,7 +16,7 @@ from typing import Any
 from paxos_ray.core.log import Entry
 from paxos_ray.core.messages import Received, Report, Synchronize, Write
 from paxos_ray.core.position import Ballot, Position
-from paxos_ray.wire.messages import Answer, Bundle, Call, Result, Turn
+from paxos_ray.wire.messages import Bundle, CallResult, ClientAnswer, RelayedCall, TurnResult
 
 _new = tuple.__new__  # half the time of `Position(…)`
 _PLAIN: frozenset[type] = frozenset({int, str, bytes, bool, float, type(None)})
@@ -96,7 +96,7 @@ def _received_of(flat: tuple[Any, ...]) -> Received:
     return Received(_new(Position, flat[1:3]), report)
 
 
-def _rows(rows: Sequence[Any], kind: type[Call | Result]) -> list[Any] | None:
+def _rows(rows: Sequence[Any], kind: type[RelayedCall | CallResult]) -> list[Any] | None:
     flat = []
     for row in rows:
         if type(row) is not kind or type(row[2]) not in _PLAIN:
@@ -105,9 +105,9 @@ def _rows(rows: Sequence[Any], kind: type[Call | Result]) -> list[Any] | None:
     return flat
 
 
-def _turn(turn: Turn) -> Any:
+def _turn(turn: TurnResult) -> Any:
     results, number, government, wakeup_ms, urgent, donor, top, bundle, republic, full = turn
-    rows = _rows(results, Result) if results else []
+    rows = _rows(results, CallResult) if results else []
     if government is not None or rows is None or full:
         return None
     return (
@@ -123,10 +123,10 @@ def _turn(turn: Turn) -> Any:
     )
 
 
-def _turn_of(flat: tuple[Any, ...]) -> Turn:
+def _turn_of(flat: tuple[Any, ...]) -> TurnResult:
     _, results, number, wakeup_ms, urgent, donor, top, bundle, republic = flat
     made = (
-        tuple([_new(Result, result) for result in results]) if results else (),
+        tuple([_new(CallResult, result) for result in results]) if results else (),
         number,
         None,
         wakeup_ms,
@@ -137,26 +137,26 @@ def _turn_of(flat: tuple[Any, ...]) -> Turn:
         republic,
         False,
     )
-    return _new(Turn, made)
+    return _new(TurnResult, made)
 
 
 def _calls(calls: list[Any]) -> Any:
-    rows = _rows(calls, Call)
+    rows = _rows(calls, RelayedCall)
     return None if rows is None else (6, rows)
 
 
-def _calls_of(flat: tuple[Any, ...]) -> list[Call]:
-    return [_new(Call, call) for call in flat[1]]
+def _calls_of(flat: tuple[Any, ...]) -> list[RelayedCall]:
+    return [_new(RelayedCall, call) for call in flat[1]]
 
 
-def _answer(answer: Answer) -> Any:
+def _answer(answer: ClientAnswer) -> Any:
     (government, entry), replies, level = answer
     return 5, government, entry, replies, level
 
 
-def _answer_of(flat: tuple[Any, ...]) -> Answer:
+def _answer_of(flat: tuple[Any, ...]) -> ClientAnswer:
     _, government, entry, replies, level = flat
-    return _new(Answer, (_new(Position, (government, entry)), replies, level))
+    return _new(ClientAnswer, (_new(Position, (government, entry)), replies, level))
 
 
 ENCODERS: dict[type, Callable[[Any], Any]] = {
@@ -165,8 +165,8 @@ ENCODERS: dict[type, Callable[[Any], Any]] = {
     Write: _request,
     Synchronize: _request,
     Received: _received,
-    Turn: _turn,
-    Answer: _answer,
+    TurnResult: _turn,
+    ClientAnswer: _answer,
     list: _calls,
 }
 """By the type of a message: returns its compact form, or None if it has none."""

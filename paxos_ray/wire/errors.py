@@ -33,7 +33,7 @@ class IslandShutDown(IslandError, RuntimeError):
     were in progress is unknown."""
 
 
-def ended(island: str, elsewhere: str = "") -> IslandShutDown:
+def shut_down_error(island: str, elsewhere: str = "") -> IslandShutDown:
     """The error for handles of an island that was shut down. `elsewhere` names another possibility,
     such as " or is on another cluster"."""
     return IslandShutDown(
@@ -210,7 +210,7 @@ class NotDeterministic(UserWarning):
     citizens may come to different states. The message names each method and line."""
 
 
-def line_of(error: BaseException, which: int = 0) -> str:
+def error_line(error: BaseException, which: int = 0) -> str:
     """Line number `which` of the error's message, by default the first; the name of the error's
     type if the message is empty."""
     return (str(error).strip().splitlines() or [type(error).__name__])[which]

@@ -19,7 +19,7 @@ from paxos_ray.wire.tags import TAGS, class_of, classes_of
 
 T = TypeVar("T")
 
-RELEASED = 3
+BASELINE_VERSION = 3
 """The version of messages that every release understands which can be in one island with this
 one."""
 

@@ -16,7 +16,7 @@ from urllib.parse import unquote
 
 from paxos_ray.machines.pickling.by_value import pack_in_parts
 
-MENTIONS = "large values"
+REFERENCES_MAP = "large values"
 """The map that has the `Content` of each large value that the island keeps. All others are deleted.
 Its keys are the name of the `LargeMap` and the key there, see `prefix_of`."""
 
@@ -53,31 +53,31 @@ class Content(NamedTuple):
 
     @classmethod
     def mentioned(cls, value: Any) -> Self | None:
-        """The content that a value in the map `MENTIONS` stands for. None if it stands for none, or
-        for one that only a later release can read."""
+        """The content that a value in the map `REFERENCES_MAP` stands for. None if it stands for
+        none, or for one that only a later release can read."""
         if type(value) not in (tuple, list) or len(value) != 4 or value[0] != FORMAT:
             return None
         return cls(*value[1:])
 
     @property
     def mention(self) -> list[Any]:
-        """The value in the map `MENTIONS`."""
+        """The value in the map `REFERENCES_MAP`."""
         return [FORMAT, *self]
 
 
 def prefix_of(name: str) -> str:
-    """How the keys in `MENTIONS` begin that belong to the large map with this name."""
+    """How the keys in `REFERENCES_MAP` begin that belong to the large map with this name."""
     return name.replace("%", "%25").replace("/", "%2F") + "/"
 
 
 def split_key(key: str) -> tuple[str, str]:
-    """The name of the large map and the key there, for a key in `MENTIONS`."""
+    """The name of the large map and the key there, for a key in `REFERENCES_MAP`."""
     name, _, own = key.partition("/")
     return unquote(name), own
 
 
 def format_keys(keys: Iterable[str], most: int = 100) -> str:
-    """These keys in `MENTIONS` for a message, as users know them. Names the first `most`."""
+    """These keys in `REFERENCES_MAP` for a message, as users know them. Names the first `most`."""
     ordered = sorted(keys)
     named = [f"{key!r} of large map {name!r}" for name, key in map(split_key, ordered[:most])]
     more = f" and {len(ordered) - most:,} more" if len(ordered) > most else ""
@@ -85,7 +85,7 @@ def format_keys(keys: Iterable[str], most: int = 100) -> str:
 
 
 def by_content(mentions: Iterable[tuple[str, Any]]) -> dict[Content, list[str]]:
-    """The contents that these keys and values of `MENTIONS` stand for, each with its keys."""
+    """The contents that these keys and values of `REFERENCES_MAP` stand for, each with its keys."""
     keys: dict[Content, list[str]] = {}
     for key, mention in mentions:
         if content := Content.mentioned(mention):
@@ -93,7 +93,7 @@ def by_content(mentions: Iterable[tuple[str, Any]]) -> dict[Content, list[str]]:
     return keys
 
 
-class Packed:
+class PackedValue:
     """A value as bytes. The value must not change meanwhile, as its large parts are not copied.
     Raises what pickling raises."""
 
@@ -136,7 +136,7 @@ class Packed:
             yield b"".join(piece)
 
 
-def unpacked(content: bytearray) -> Any:
+def unpack_value(content: bytearray) -> Any:
     """The value that has these bytes, which are not copied: large arrays are parts of them."""
     view = memoryview(content)
     (count,) = struct.unpack_from(">Q", view)

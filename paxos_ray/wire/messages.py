@@ -18,7 +18,7 @@ from paxos_ray.machines import FIRST
 from paxos_ray.machines.replica.event_buffer import Keys, Prefix
 from paxos_ray.released_names import keep_names
 from paxos_ray.wire.errors import NotAdmitted
-from paxos_ray.wire.fields import RELEASED, versioned
+from paxos_ray.wire.fields import BASELINE_VERSION, versioned
 
 WRITE, READ, EMBARK, EMIGRATE = "write", "read", "embark", "emigrate"
 """The kinds of calls to a leader."""
@@ -27,27 +27,27 @@ DONE, RETRY, REFUSED, WAITS, FULL = "done", "retry", "refused", "waits", "full"
 """The status that a leader gives a call. `WAITS` is not final. `FULL`: no more entries for now."""
 
 
-MAKING = "its answer is being made"
+ANSWER_PENDING = "its answer is being made"
 """The value of a `WAITS` status for a read whose answer takes the leader long."""
 
-MAKING_S = 60.0
+PENDING_ANSWER_TIMEOUT_S = 60.0
 """How much longer to wait for the answer to such a read before it is sent again, in seconds."""
 
 
-class Call(NamedTuple):
+class RelayedCall(NamedTuple):
     """A call to the leader. `number` is given by the coordinator.
 
-    `matter` is the body of a log entry (`WRITE`), a sealed list of `(object, method, arguments)`
+    `payload` is the body of a log entry (`WRITE`), a sealed list of `(object, method, arguments)`
     (`READ`), the `Citizen` to add (`EMBARK`) or the id of the one to remove (`EMIGRATE`).
     """
 
     number: int
     kind: str
-    matter: bytes | Citizen | str
-    version: int = RELEASED
+    payload: bytes | Citizen | str
+    version: int = BASELINE_VERSION
 
 
-class Round(NamedTuple):
+class PulseRequest(NamedTuple):
     """The coordinator `owner` asks a citizen for its next pulse, under the name `key`. `calls` are
     sealed, `expected` are the citizens that the pulse should go to, and `known` is the number of
     the government that the coordinator knows."""
@@ -59,16 +59,16 @@ class Round(NamedTuple):
     known: int
 
 
-class Result(NamedTuple):
-    """The result of a call to the leader. `value` is an encoded `Answer` for a write or read that
-    is `DONE`; otherwise the reason as text, or an error to raise."""
+class CallResult(NamedTuple):
+    """The result of a call to the leader. `value` is an encoded `ClientAnswer` for a write or read
+    that is `DONE`; otherwise the reason as text, or an error to raise."""
 
     number: int
     status: str
     value: bytes | str | NotAdmitted
 
 
-class Answer(NamedTuple):
+class ClientAnswer(NamedTuple):
     """The answer to a client: the position that it reflects, and the encoded replies (see
     `machines.encode_replies`). `level` is the island's feature level at that position."""
 
@@ -90,7 +90,7 @@ class QueryRequest(NamedTuple):
     queries: bytes
 
 
-class Roster(NamedTuple):
+class ReplicaRoster(NamedTuple):
     """The citizens that have the state and can answer reads, under the government `number`: the
     leader first, then the rest of the majority, the minority and the constituents."""
 
@@ -109,13 +109,13 @@ class QueryAnswer(NamedTuple):
 
     position: Position | None
     replies: bytes | None
-    roster: Roster | None
+    roster: ReplicaRoster | None
 
 
-class Opening(NamedTuple):
+class SessionOpened(NamedTuple):
     """The answer to a client that opened a session: the position of the entry that opened it, which
     is also the session's name, and how long the session lives without use, in ms of log time.
-    `level` is that of an `Answer`."""
+    `level` is that of an `ClientAnswer`."""
 
     position: Position
     lifetime_ms: int
@@ -129,7 +129,7 @@ class Bundle(NamedTuple):
     envelopes: tuple[tuple[str, bytes], ...]
 
 
-class Turn(NamedTuple):
+class TurnResult(NamedTuple):
     """A citizen's answer to any input.
 
     `number` is that of its government; `government` is set if it is newer than the coordinator's.
@@ -139,7 +139,7 @@ class Turn(NamedTuple):
     the citizen will end if much more is written.
     """
 
-    results: tuple[Result, ...]
+    results: tuple[CallResult, ...]
     number: int
     government: Government | None
     wakeup_ms: int | None
@@ -186,7 +186,7 @@ class Record(NamedTuple):
     replies: bytes | None
 
 
-def weight_of(record: Record) -> int:
+def record_weight(record: Record) -> int:
     """The memory that a record needs, in bytes."""
     replies = record.replies
     return ENTRY_HEFT + heft(record.body) + (0 if replies is None else len(replies))
@@ -205,11 +205,11 @@ class LogExtract(NamedTuple):
     top: Position
 
 
-def roster_of(government: Government) -> Roster:
+def roster_of(government: Government) -> ReplicaRoster:
     """The citizens that can answer reads under this government."""
     ordered = (*government.parliament, *government.constituents)
     ready = frozenset(government.acclimated)
-    return Roster(government.number, tuple(id for id in ordered if id in ready))
+    return ReplicaRoster(government.number, tuple(id for id in ordered if id in ready))
 
 
 versioned(__name__)

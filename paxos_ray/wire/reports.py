@@ -12,12 +12,12 @@ from paxos_ray.core.messages import Register
 from paxos_ray.core.position import Position
 from paxos_ray.core.renamed import formerly_promise
 from paxos_ray.machines import FIRST
-from paxos_ray.machines.classes.recorded_failures import Outcomes
+from paxos_ray.machines.classes.recorded_failures import FailuresByEntry
 from paxos_ray.released_names import keep_names
 from paxos_ray.wire.fields import versioned
 from paxos_ray.wire.settings import Settings, TargetSize
 
-Address = tuple[str, int]
+RayAddress = tuple[str, int]
 """IP address and port at which Ray's own threads answer for a process, even if its interpreter is
 busy."""
 
@@ -47,7 +47,7 @@ class Holdings(NamedTuple):
     - `applied`: the position of its application state.
     - `stateful`: whether its log continues from that state.
     - `seen`: the highest number of a ballot or government that it knows.
-    - `bequests`: how often it was asked to retire; it is retired if that is above 0.
+    - `retirements`: how often it was asked to retire; it is retired if that is above 0.
     - `in_pieces`: whether it can send and receive snapshots in pieces.
     - `altered`: how its state differs from what was acknowledged, because a call had another
       outcome in the replay of its log; empty if none had.
@@ -65,7 +65,7 @@ class Holdings(NamedTuple):
     stateful: bool
     register: Register | None
     seen: int
-    bequests: int
+    retirements: int
     in_pieces: bool = False
     altered: str = ""
     restoring: bool = False
@@ -78,10 +78,10 @@ class Holdings(NamedTuple):
     @property
     def retired(self) -> bool:
         """Whether it no longer takes part."""
-        return self.bequests > 0
+        return self.retirements > 0
 
 
-class Inheritance(NamedTuple):
+class InitialState(NamedTuple):
     """What the first citizen of a recovered island starts with: a pickled snapshot as object
     references in a list, the log entries after it, the number of its first government, and the
     position of the last entry that it must have.
@@ -93,7 +93,7 @@ class Inheritance(NamedTuple):
     entries: tuple[Entry, ...]
     number: int
     upto: Position = NOTHING
-    outcomes: Outcomes | None = None
+    outcomes: FailuresByEntry | None = None
     restoring: bool = False
 
 
@@ -103,7 +103,7 @@ class Introduction(NamedTuple):
     - `number`: that of its government; 0 if it has none.
     - `arrived`: whether it has been added to the island.
     - `level`: the highest feature level that it supports.
-    - `door`: the address at which to check whether its process lives.
+    - `ray_address`: the address at which to check whether its process lives.
     - `in_pieces`: whether it can send and receive snapshots in pieces.
     - `line`: where it accepts lines.
     - `hands_over`: whether it has the method `hand_over`.
@@ -117,7 +117,7 @@ class Introduction(NamedTuple):
     settings: Settings
     target: TargetSize
     level: int = FIRST
-    door: Address | None = None
+    ray_address: RayAddress | None = None
     in_pieces: bool = False
     line: LineAddress | None = None
     hands_over: bool = False
@@ -213,11 +213,11 @@ class IslandReport:
     pid: int
     node: str
     progress: Progress
-    reigns: tuple[tuple[int, str], ...]
+    leader_history: tuple[tuple[int, str], ...]
     calls: int  # unanswered
     weight: int  # of the unanswered calls, in bytes
     refused: int  # calls rejected since it started
-    portraits: tuple[CitizenReport, ...]
+    citizen_reports: tuple[CitizenReport, ...]
     nodes: tuple[Node, ...]
     divergences: tuple[Divergence, ...] = ()
     reads_per_s: float | None = None  # reads answered by the citizens directly, if measured
@@ -293,7 +293,7 @@ def confirmed_progress(report: IslandReport) -> Progress:
     progress = report.progress
     if not progress.shaped or progress.government is None:
         return progress
-    answered = {citizen.id for citizen in report.portraits}
+    answered = {citizen.id for citizen in report.citizen_reports}
     voters = progress.government.parliament
     silent = [f"{id} does not answer" for id in voters if id not in answered]
     return replace(progress, shaped=not silent, underway=(*silent, *progress.underway))

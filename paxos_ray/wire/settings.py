@@ -17,15 +17,15 @@ COORDINATOR = "coordinator"
 DEPUTY = "deputy"
 CITIZEN = "citizen/"
 RECOVERY = "recovery"
-SHARE = 0.1
+DEFAULT_CPUS = 0.1
 """CPUs that a citizen requests by default on a cluster of several nodes, and that a coordinator or
 deputy requests at most. Ray's autoscaler considers a node idle, and removes it, if no actor on it
 requests any CPU."""
 
-SWEEP_S = 1.0
+SWEEP_INTERVAL_S = 1.0
 """How often the coordinator and its deputy do their regular work, in seconds."""
 
-STAYS_S = 5.0
+DEPUTY_IDLE_TIMEOUT_S = 5.0
 """The deputy stops relaying this long after the last call of a client."""
 
 _NAMESPACE = "paxos_ray/"
@@ -200,7 +200,7 @@ class Settings:
     @property
     def relay_cpus(self) -> float:
         """The CPUs that the coordinator and its deputy each request from Ray."""
-        return min(self.num_cpus, SHARE)
+        return min(self.num_cpus, DEFAULT_CPUS)
 
     def seats(self, citizens: int) -> int:
         """The number of seats that the parliament grows to in an island of `citizens` citizens."""

@@ -18,7 +18,7 @@ from typing import Any
 from paxos_ray.released_names import keep_names
 from paxos_ray.wire.errors import InvalidArgument, SecretNeeded, WrongSecret
 
-VARIABLE = "PAXOS_RAY_SECRET"
+SECRET_VARIABLE = "PAXOS_RAY_SECRET"
 """The environment variable with the secret, used if none is passed."""
 
 LEAST_BYTES = 16
@@ -32,7 +32,7 @@ _HEAD = 1 + _SIGNATURE
 _KEY = 32
 
 _WHAT_TO_DO = (
-    f"pass secret= to launch, attach or recover, or set {VARIABLE}; on the command line, "
+    f"pass secret= to launch, attach or recover, or set {SECRET_VARIABLE}; on the command line, "
     "`paxos-ray --secret-file FILE …`"
 )
 
@@ -97,7 +97,8 @@ class Credentials:
         if self._key is None:
             if marked:
                 raise WrongSecret(
-                    f"this island was launched without a secret: pass none, and unset {VARIABLE}; "
+                    f"this island was launched without a secret: pass none, and unset "
+                    f"{SECRET_VARIABLE}; "
                     "or launch it with one"
                 )
             return signed
@@ -131,13 +132,13 @@ def root_of(republic: str) -> str:
     return republic.partition("+")[0]
 
 
-def succession(republic: str) -> int:
+def recovery_count(republic: str) -> int:
     """How often the island with this cluster id has been recovered."""
     number = republic.partition("+")[2].partition("-")[0]
     return int(number) if number.isdigit() else 0
 
 
-OPEN = Credentials()
+NO_SECRET = Credentials()
 """The credentials for islands without a secret."""
 
 
@@ -147,9 +148,9 @@ def credentials_of(island: str, secret: str | bytes | None) -> Credentials:
 
     Raises `InvalidArgument`, which does not show the secret.
     """
-    said = os.environ.get(VARIABLE) or None if secret is None else secret
+    said = os.environ.get(SECRET_VARIABLE) or None if secret is None else secret
     if said is None:
-        return OPEN
+        return NO_SECRET
     if not isinstance(said, str | bytes):
         raise InvalidArgument(f"a secret must be bytes or a text, not a {type(said).__name__}")
     known = said.encode() if isinstance(said, str) else said

@@ -14,11 +14,11 @@ _TABLE = """
  4 core.government  Citizen Government
  6 core.messages    Report Register Synchronize Write Prepare Accept Received Promised Refused
 15 core.messages    Behind Lacks Exiled Denied
-19 wire.messages    Call Round Result Answer QueryRequest Roster QueryAnswer Opening Bundle Turn
-29 wire.messages    Record
+19 wire.messages    RelayedCall PulseRequest CallResult ClientAnswer QueryRequest ReplicaRoster
+25 wire.messages    QueryAnswer SessionOpened Bundle TurnResult Record
 30 wire.settings    Limits Settings Autoscale TargetSize
-34 wire.reports     Identity Holdings Inheritance Introduction CitizenReport Progress IslandReport
-41 wire.reports     Digests Divergence Node InstallProgress DeputyReport
+34 wire.reports     Identity Holdings InitialState Introduction CitizenReport Progress
+40 wire.reports     IslandReport Digests Divergence Node InstallProgress DeputyReport
 """
 """The tag of the first type in a row, the module of all types in the row, and their names. Each
 type has the next tag after that of the type before it."""

@@ -21,7 +21,7 @@ from paxos_ray.serving.applied_log import AppliedLog
 from paxos_ray.serving.event_feed import EventFeed
 from paxos_ray.serving.log_tail import LogTail
 from paxos_ray.storage.archive import spans
-from paxos_ray.storage.archive_search import find, following
+from paxos_ray.storage.archive_search import find_restore_point, read_log_after
 from tests.storage.test_archive import check, writer
 from tests.support.soon import until
 
@@ -70,8 +70,8 @@ class Citizen:
 
 def restored(url: str) -> Position:
     """How far the archive really reaches."""
-    moment = find(url, None)
-    entries, _ = following(moment, check)
+    moment = find_restore_point(url, None)
+    entries, _ = read_log_after(moment, check)
     return entries[-1].position if entries else moment.state.position
 
 

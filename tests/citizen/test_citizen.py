@@ -30,13 +30,13 @@ from paxos_ray.machines import (
     encode_open,
     read_entry,
 )
-from paxos_ray.machines.replica.event_buffer import Found
+from paxos_ray.machines.replica.event_buffer import FoundEvents
 from paxos_ray.machines.values.digest import digest
 from paxos_ray.serving import applied_log as chronicle
 from paxos_ray.wire.codec import MARK, VERSION, seal, unseal
 from paxos_ray.wire.errors import WrongVersion
-from paxos_ray.wire.messages import READ, WRITE, Call, EventRequest, LogExtract, Turn
-from paxos_ray.wire.reports import Inheritance
+from paxos_ray.wire.messages import READ, WRITE, EventRequest, LogExtract, RelayedCall, TurnResult
+from paxos_ray.wire.reports import InitialState
 from paxos_ray.wire.settings import Limits, Settings, TargetSize
 
 pytestmark = pytest.mark.usefixtures("cluster")
@@ -50,15 +50,15 @@ def citizen(id: str, republic: str = "republic", founder: bool = False) -> Citiz
     return Citizen(Identity(id, republic, cookie, founder), Settings(), TargetSize(1, 3))
 
 
-def turn(sealed: bytes) -> Turn:
+def turn(sealed: bytes) -> TurnResult:
     said = unseal(sealed)
-    assert isinstance(said, Turn)
+    assert isinstance(said, TurnResult)
     return said
 
 
-def embark(leader: Citizen, id: str) -> Turn:
+def embark(leader: Citizen, id: str) -> TurnResult:
     newcomer = government.Citizen(id=id, cookie=f"{id}'s cookie")
-    return turn(leader.turn(OWNER, 0, seal([Call(1, "embark", newcomer)])))
+    return turn(leader.turn(OWNER, 0, seal([RelayedCall(1, "embark", newcomer)])))
 
 
 def request_to(newcomer: Citizen, id: str = "b") -> tuple[Citizen, bytes]:
@@ -149,7 +149,7 @@ def test_replies_to_an_unknown_pulse_are_ignored() -> None:
 
 def test_a_citizen_that_is_not_the_leader_answers_retry() -> None:
     other = citizen("b")
-    said = turn(other.turn(OWNER, 0, seal([Call(7, WRITE, encode_open(1000))])))
+    said = turn(other.turn(OWNER, 0, seal([RelayedCall(7, WRITE, encode_open(1000))])))
     assert [(result.number, result.status) for result in said.results] == [(7, "retry")]
 
 
@@ -158,8 +158,8 @@ def test_a_leader_with_a_full_log_refuses_writes_and_answers_reads() -> None:
     identity = Identity("leader", "republic", "republic", True)
     leader = Citizen(identity, Settings(limits=limits), TargetSize(1, 1))
     embark(leader, "b")  # which keeps the log from being trimmed
-    bodies = [Call(number, WRITE, encode_open(1000)) for number in (1, 2, 3)]
-    said = turn(leader.turn(OWNER, 0, seal([*bodies, Call(4, READ, seal([]))])))
+    bodies = [RelayedCall(number, WRITE, encode_open(1000)) for number in (1, 2, 3)]
+    said = turn(leader.turn(OWNER, 0, seal([*bodies, RelayedCall(4, READ, seal([]))])))
     told = {result.number: result.status for result in said.results}
     assert told == {1: "full", 2: "full", 3: "full", 4: "done"}
     before = state_of(leader)
@@ -178,7 +178,7 @@ def test_it_wants_its_next_turn_at_once_while_it_hurries(monkeypatch: pytest.Mon
 
 def test_extracts_of_the_log_contain_the_applied_entries() -> None:
     leader = citizen("leader", founder=True)
-    calls = [Call(1, WRITE, encode_open(1000)), Call(2, WRITE, b"junk")]
+    calls = [RelayedCall(1, WRITE, encode_open(1000)), RelayedCall(2, WRITE, b"junk")]
     turn(leader.turn(OWNER, 0, seal(calls)))
     extract = LogExtract(*unseal(leader.extract(NOTHING, 10, 1 << 20)))
     entries = [read_entry(*record) for record in extract.records]
@@ -207,7 +207,7 @@ def test_the_log_is_readable_from_an_installed_snapshot_on() -> None:
 
 def test_results_go_to_the_coordinator_that_asked() -> None:
     leader = citizen("leader", founder=True)
-    calls = seal([Call(1, WRITE, encode_open(1000))])
+    calls = seal([RelayedCall(1, WRITE, encode_open(1000))])
     leader.give(seal(("one", "key", calls, ("b",), 0)))
     assert turn(leader.turn("another", 0)).results == ()
     assert [result.status for result in turn(leader.turn("one", 0)).results] == ["done"]
@@ -309,7 +309,11 @@ def test_a_citizen_answers_while_it_installs_a_large_snapshot(
             given = threads.submit(newcomer.restore, OWNER, 0, references)
             assert turn(given.result(SOON_S)).donor is None, "it is being given the state"
             assert newcomer.loading().doing
-            turn(leader.turn(OWNER, 0, seal([Call(n, WRITE, encode_open(n)) for n in range(1, 9)])))
+            turn(
+                leader.turn(
+                    OWNER, 0, seal([RelayedCall(n, WRITE, encode_open(n)) for n in range(1, 9)])
+                )
+            )
             threads.submit(carry, leader, newcomer).result(SOON_S)
         finally:
             may_end.set()
@@ -325,7 +329,7 @@ def test_requests_soon_after_each_other_share_a_snapshot() -> None:
     newcomer = citizen("b")
     leader = acquainted(newcomer)
     first = leader.freeze(in_pieces=True)
-    turn(leader.turn(OWNER, 0, seal([Call(1, WRITE, encode_open(1000))])))
+    turn(leader.turn(OWNER, 0, seal([RelayedCall(1, WRITE, encode_open(1000))])))
     carry(leader, newcomer)
     second = leader.freeze(in_pieces=True)
     assert leader.freeze() != second, "an older release gets one of its own"
@@ -406,12 +410,12 @@ def test_after_a_recovery_a_watch_learns_that_earlier_events_are_gone() -> None:
     told = [
         append(encode_batch(session, n, n - 1, [("m", "map.put", (f"k{n}", n))])) for n in (1, 2, 3)
     ]
-    estate = Inheritance([ray.put(seal(replica.snapshot()))], (), 1_000_000)
+    estate = InitialState([ray.put(seal(replica.snapshot()))], (), 1_000_000)
     identity = Identity("h", "rome+1-x", "rome+1-x", True)
     heir = Citizen(identity, Settings(), TargetSize(2, 1), estate)
     for after, verdict in ((told[0], "gone"), (told[-1], "held")):
         wants = seal([tuple(EventRequest(after, "m", None, 10**6))])
-        (found,) = [Found(*each) for each in unseal(heir.watch("w", wants, 0.0))]
+        (found,) = [FoundEvents(*each) for each in unseal(heir.watch("w", wants, 0.0))]
         assert found.verdict == verdict
     extract = LogExtract(*unseal(heir.extract(told[0], 10, 10**6)))
     assert extract.verdict == "gone", "as whoever reads the log is"
@@ -427,18 +431,18 @@ def test_a_recovery_from_a_shared_snapshot_is_complete() -> None:
             time.sleep(0.01)
         return references
 
-    turn(donor.turn(OWNER, 0, seal([Call(1, WRITE, encode_open(10**6))])))
+    turn(donor.turn(OWNER, 0, seal([RelayedCall(1, WRITE, encode_open(10**6))])))
     session = donor.portray(False).applied
     for count in range(3):
         given()  # as for a newcomer; later requests share this snapshot
         body = encode_batch(session, count + 1, count, [("c", "increment", (1,))])
-        turn(donor.turn(OWNER, 0, seal([Call(2 + count, WRITE, body)])))
+        turn(donor.turn(OWNER, 0, seal([RelayedCall(2 + count, WRITE, body)])))
     upto = donor.portray(False).applied
     identity = Identity("h", "republic+1-x", "republic+1-x", True)
     heir = Citizen(
-        identity, Settings(), TargetSize(2, 1), Inheritance(given(), (), 1_000_000, upto)
+        identity, Settings(), TargetSize(2, 1), InitialState(given(), (), 1_000_000, upto)
     )
-    said = turn(heir.turn(OWNER, 0, seal([Call(1, READ, seal([("c", "value", ())]))])))
+    said = turn(heir.turn(OWNER, 0, seal([RelayedCall(1, READ, seal([("c", "value", ())]))])))
     (answer,) = said.results
     assert isinstance(answer.value, bytes)
     assert decode_replies(unseal(answer.value).replies)[0].value == 3
@@ -449,7 +453,7 @@ def test_a_recovery_from_an_incomplete_snapshot_is_refused() -> None:
 
     replica = Replica()
     replica.apply(Entry(Position(1, 1), NOTHING, 0, encode_open(10**6)))
-    estate = Inheritance([ray.put(seal(replica.snapshot()))], (), 1_000_000, Position(1, 2))
+    estate = InitialState([ray.put(seal(replica.snapshot()))], (), 1_000_000, Position(1, 2))
     identity = Identity("h", "rome+1-x", "rome+1-x", True)
     with pytest.raises(LookupError, match="end at 1/1, not at 1/2"):
         Citizen(identity, Settings(), TargetSize(2, 1), estate)
@@ -460,8 +464,11 @@ def test_an_invalid_read_does_not_affect_others() -> None:
     good = seal([("count", "counter.value", ())])
     ahead = MARK + bytes([VERSION + 2]) + pickle.dumps([], protocol=5)
     bad = (ahead, seal([("count",)]), seal(7), b"junk")
-    calls = [Call(1, READ, good), *(Call(2 + n, READ, each) for n, each in enumerate(bad))]
-    said = turn(leader.turn(OWNER, 0, seal([*calls, Call(9, READ, good)])))
+    calls = [
+        RelayedCall(1, READ, good),
+        *(RelayedCall(2 + n, READ, each) for n, each in enumerate(bad)),
+    ]
+    said = turn(leader.turn(OWNER, 0, seal([*calls, RelayedCall(9, READ, good)])))
     results = {result.number: result for result in said.results}
     statuses = [results[number].status for number in sorted(results)]
     assert statuses == ["done", *["refused"] * len(bad), "done"]
@@ -472,7 +479,9 @@ def test_a_process_that_has_applied_half_an_entry_ends(monkeypatch: pytest.Monke
     ended: list[bool] = []
     monkeypatch.setattr(chronicle, "end_process", lambda: ended.append(True))
     leader = citizen("leader", founder=True)
-    (result,) = turn(leader.turn(OWNER, 0, seal([Call(1, WRITE, encode_open(10**6))]))).results
+    (result,) = turn(
+        leader.turn(OWNER, 0, seal([RelayedCall(1, WRITE, encode_open(10**6))]))
+    ).results
     session = unseal(result.value)[0]
 
     def apply(*_: Any) -> Any:
@@ -481,5 +490,5 @@ def test_a_process_that_has_applied_half_an_entry_ends(monkeypatch: pytest.Monke
     monkeypatch.setattr("paxos_ray.machines.standard.counter.Counter.apply", apply)
     body = encode_batch(session, 1, 0, [("m", "map.put", ("k", 1)), ("count", "increment", (1,))])
     with pytest.raises(MemoryError):
-        leader.turn(OWNER, 0, seal([Call(2, WRITE, body)]))
+        leader.turn(OWNER, 0, seal([RelayedCall(2, WRITE, body)]))
     assert ended == [True]

@@ -8,7 +8,7 @@ from collections.abc import Iterator
 import pytest
 
 from paxos_ray.citizen import clock
-from paxos_ray.citizen.clock import BEAT_MS, Clock
+from paxos_ray.citizen.clock import BEAT_MS, TimeoutClock
 
 
 class Scene:
@@ -19,7 +19,7 @@ class Scene:
     def __init__(self, patch: pytest.MonkeyPatch) -> None:
         patch.setattr(clock, "_ms", lambda: self.ms)
         self.lock = threading.Lock()
-        self.clock = Clock(self.lock)
+        self.clock = TimeoutClock(self.lock)
 
 
 @pytest.fixture

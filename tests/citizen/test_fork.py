@@ -10,8 +10,8 @@ import warnings
 
 import pytest
 
-from paxos_ray.citizen.fork import begin
-from paxos_ray.citizen.maintenance import Upkeep
+from paxos_ray.citizen.fork import start_in_fork
+from paxos_ray.citizen.maintenance import Maintenance
 from paxos_ray.core import Position
 from paxos_ray.core.log import NOTHING
 from paxos_ray.machines import Replica
@@ -31,15 +31,15 @@ def no_thread(_: object) -> None:
 
 def test_a_forked_copy_returns_its_result_or_its_error() -> None:
     pid = os.getpid()
-    assert begin(lambda: b"done" * (1 << 20))() == b"done" * (1 << 20)
-    assert begin(lambda: str(os.getpid()).encode())() != str(pid).encode()
+    assert start_in_fork(lambda: b"done" * (1 << 20))() == b"done" * (1 << 20)
+    assert start_in_fork(lambda: str(os.getpid()).encode())() != str(pid).encode()
     with pytest.raises(CannotSnapshot, match="ZeroDivisionError"):
-        begin(lambda: b"%d" % (1 // 0))()
+        start_in_fork(lambda: b"%d" % (1 // 0))()
 
 
 def test_a_copy_whose_result_is_not_wanted_is_ended() -> None:
     before = _children(os.getpid())
-    made = begin(lambda: time.sleep(LIMIT_S) or b"")
+    made = start_in_fork(lambda: time.sleep(LIMIT_S) or b"")
     (copy,) = _children(os.getpid()) - before
     del made
     with pytest.raises(ProcessLookupError):
@@ -54,7 +54,7 @@ def test_a_process_with_threads_is_copied_without_a_warning() -> None:
     try:
         with warnings.catch_warnings(record=True) as warned:
             warnings.simplefilter("always")
-            collects = begin(lambda: str(gc.isenabled()).encode())()
+            collects = start_in_fork(lambda: str(gc.isenabled()).encode())()
     finally:
         end.set()
         thread.join()
@@ -66,7 +66,7 @@ def test_a_failed_start_leaves_no_files_behind(monkeypatch: pytest.MonkeyPatch) 
     monkeypatch.setattr("os.fork", no_process)
     before = os.listdir("/proc/self/fd")
     with pytest.raises(OSError, match="process"):
-        begin(lambda: b"")
+        start_in_fork(lambda: b"")
     assert os.listdir("/proc/self/fd") == before
 
 
@@ -78,7 +78,7 @@ def test_a_citizen_that_cannot_compute_digests_reports_none(
         monkeypatch.setattr("os.fork", no_process)
     else:
         monkeypatch.setattr(threading.Thread, "start", no_thread)
-    keeping, replica, position = Upkeep(lock := threading.Lock()), Replica(), Position(1, 1)
+    keeping, replica, position = Maintenance(lock := threading.Lock()), Replica(), Position(1, 1)
     with lock:
         keeping.audit(replica, position)
         digests = keeping.audited(position, position)

@@ -15,12 +15,12 @@ from paxos_ray.citizen import value_store
 from paxos_ray.citizen.value_store import LargeValues
 from paxos_ray.storage.disk_space import RESERVE_BYTES
 from paxos_ray.storage.large_values import ValueFiles, delete_values, folder_of
-from paxos_ray.wire.large_values import Content, Packed
+from paxos_ray.wire.large_values import Content, PackedValue
 from tests.support.damage import flip
 
 
-def packed(seed: int, pieces: int = 5) -> Packed:
-    return Packed(random.Random(seed).randbytes(1_000 * pieces - 500), 1_000)
+def packed(seed: int, pieces: int = 5) -> PackedValue:
+    return PackedValue(random.Random(seed).randbytes(1_000 * pieces - 500), 1_000)
 
 
 def citizen(folder: Path, name: str = "a") -> LargeValues:
@@ -28,7 +28,7 @@ def citizen(folder: Path, name: str = "a") -> LargeValues:
     return LargeValues(ValueFiles(folder_of(folder / f"{name}-1.citizen"), sync=True))
 
 
-def give(values: LargeValues, value: Packed) -> None:
+def give(values: LargeValues, value: PackedValue) -> None:
     for number, piece in enumerate(value.pieces()):
         values.hold(value.content, number, piece)
 
@@ -118,7 +118,7 @@ def test_a_value_stays_for_a_while_after_its_last_key(
     assert not file(tmp_path, "a", value).exists()
 
 
-def file(folder: Path, name: str, value: Packed) -> Path:
+def file(folder: Path, name: str, value: PackedValue) -> Path:
     return folder / f"{name}-1.values" / value.content.id
 
 

@@ -13,8 +13,8 @@ from typing import Any
 import pytest
 
 import paxos_ray
-from paxos_ray.citizen.fork import begin
-from paxos_ray.citizen.maintenance import Upkeep
+from paxos_ray.citizen.fork import start_in_fork
+from paxos_ray.citizen.maintenance import Maintenance
 from paxos_ray.machines import ERROR, RAISED, RESULT, Replica
 from paxos_ray.machines.classes import checkpoints
 from paxos_ray.machines.classes import deployed_object as hosted_module
@@ -60,8 +60,8 @@ def unexpected(*_: object) -> Any:
 def test_copies_work_with_high_descriptors_and_close_them() -> None:
     with crowded(free=100):
         before = open_files()
-        assert begin(lambda: b"done")() == b"done"
-        begin(lambda: b"not wanted")
+        assert start_in_fork(lambda: b"done")() == b"done"
+        start_in_fork(lambda: b"not wanted")
         assert open_files() == before
 
 
@@ -79,13 +79,13 @@ def test_the_process_of_an_object_works_with_high_descriptors() -> None:
 def test_a_copy_that_lacks_descriptors_leaks_none(free: int) -> None:
     before = open_files()
     with crowded(free), pytest.raises(OSError, match="Too many open files"):
-        begin(lambda: b"")
+        start_in_fork(lambda: b"")
     assert open_files() == before
 
 
 def test_a_copy_keeps_no_file_of_the_original_open() -> None:
     with crowded(free=3):
-        listed = begin(lambda: b"%d" % len(os.listdir("/dev/fd")))()
+        listed = start_in_fork(lambda: b"%d" % len(os.listdir("/dev/fd")))()
     assert int(listed) == 3 + 2 + 1  # the standard streams, its own two files, and the listing
 
 
@@ -123,7 +123,7 @@ def test_an_unexpected_error_in_upkeep_changes_no_reply(
     monkeypatch.setattr(checkpoints, "APART", 1_000 if moves else 1 << 30)
     monkeypatch.setattr(hosted_module, "A_WHILE_S", -1.0)  # small objects use a copy, too
     shop, lock = Shop(Chronicle()), threading.Lock()
-    upkeep = Upkeep(lock)
+    upkeep = Maintenance(lock)
     upkeep.adopt(shop.replica)
     shop.deploy(Inventory, "a", each=0)
     hosted = shop.replica.deployed("x")

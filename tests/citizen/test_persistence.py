@@ -13,8 +13,8 @@ from paxos_ray.citizen import persistence
 from paxos_ray.citizen.citizen import Citizen
 from paxos_ray.machines import encode_open
 from paxos_ray.wire.codec import seal
-from paxos_ray.wire.messages import WRITE, Call
-from paxos_ray.wire.reports import Identity, Inheritance
+from paxos_ray.wire.messages import WRITE, RelayedCall
+from paxos_ray.wire.reports import Identity, InitialState
 from paxos_ray.wire.settings import Settings, TargetSize
 from tests.citizen.test_fork import no_thread
 from tests.support.soon import SOON_S, until
@@ -40,7 +40,7 @@ def test_an_older_checkpoint_does_not_replace_a_newer_one(
     older = threading.Thread(target=citizen._checkpoint)
     older.start()
     assert begun.wait(SOON_S)
-    citizen.turn("coordinator", 0, seal([Call(1, WRITE, encode_open(1000))]))
+    citizen.turn("coordinator", 0, seal([RelayedCall(1, WRITE, encode_open(1000))]))
     newer = threading.Thread(target=citizen.save)
     newer.start()
     newer.join(0.5)
@@ -59,7 +59,7 @@ def test_an_island_is_not_recovered_without_room_for_its_state(
     monkeypatch.setattr(persistence, "was_restarted", lambda: False)
     old = Citizen(Identity("a", "old", "old", founder=True), Settings(), TargetSize(1, 1))
     number = old.freeze()
-    estate = Inheritance(until(lambda: old.fetch(number)), (), 1_000_000)
+    estate = InitialState(until(lambda: old.fetch(number)), (), 1_000_000)
     monkeypatch.setattr("shutil.disk_usage", lambda _: (1 << 40, 1 << 40, 0))
     identity = Identity("founder", "old+1", "old+1", founder=True)
     with pytest.raises(StorageError, match="the disk is full"):

@@ -25,8 +25,8 @@ from paxos_ray.machines import OK, Batch, Reply, decode, encode_replies
 from paxos_ray.transport.link import RayLink
 from paxos_ray.wire.codec import MARK, VERSION, seal, unseal
 from paxos_ray.wire.errors import IslandShutDown, WrongVersion
-from paxos_ray.wire.messages import Answer, Opening
-from paxos_ray.wire.signing import OPEN
+from paxos_ray.wire.messages import ClientAnswer, SessionOpened
+from paxos_ray.wire.signing import NO_SECRET
 from tests.support.collector import comes_in_between
 
 SOON_S = 30.0
@@ -38,7 +38,7 @@ class Coordinator:
     """Answers a call of a method with the function in `answers`. Without one, the call stays
     unanswered."""
 
-    credentials = OPEN
+    credentials = NO_SECRET
 
     def __init__(self, id: str = "first") -> None:
         self.actor: Any = SimpleNamespace(_actor_id=id)
@@ -88,11 +88,11 @@ class Coordinator:
 
 
 def opens() -> bytes:
-    return seal(Opening(Position(1, 1), 60_000))
+    return seal(SessionOpened(Position(1, 1), 60_000))
 
 
 def says(*values: Any) -> bytes:
-    return seal(Answer(ANSWERED, encode_replies([Reply(OK, value) for value in values])))
+    return seal(ClientAnswer(ANSWERED, encode_replies([Reply(OK, value) for value in values])))
 
 
 def dies() -> None:
@@ -208,7 +208,9 @@ def test_an_answer_of_an_unsupported_version_ends_the_call(
 
 
 @pytest.mark.parametrize("method", ["write", "read"])
-@pytest.mark.parametrize("wrong", [b"", seal(Answer(Position(1, 2), b"none")), says(), says(1, 2)])
+@pytest.mark.parametrize(
+    "wrong", [b"", seal(ClientAnswer(Position(1, 2), b"none")), says(), says(1, 2)]
+)
 def test_a_call_is_repeated_after_an_unreadable_answer(
     coordinator: Coordinator, client: Client, method: str, wrong: bytes
 ) -> None:

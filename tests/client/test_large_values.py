@@ -9,8 +9,8 @@ import pytest
 from paxos_ray import StorageError, TimedOut
 from paxos_ray.client import large_values
 from paxos_ray.client.interfaces import NoAnswer
-from paxos_ray.client.large_values import Limit, send
-from paxos_ray.wire.large_values import Packed
+from paxos_ray.client.large_values import CallDeadline, send
+from paxos_ray.wire.large_values import PackedValue
 
 VOTERS = ("ann", "bob", "cyd")
 
@@ -44,8 +44,8 @@ class Keepers:
 
 @pytest.mark.parametrize(("taking", "kept"), [(("ann", "cyd"), True), (("ann",), False)])
 def test_an_error_names_those_that_do_not_take_a_value(taking: Any, kept: bool) -> None:
-    limit = Limit("putting 'v1'", 60.0)
-    assert send(Keepers(*taking), Packed(bytes(100)), limit) is kept
+    limit = CallDeadline("putting 'v1'", 60.0)
+    assert send(Keepers(*taking), PackedValue(bytes(100)), limit) is kept
     limit._limit_s = 0.0
     silent = " and ".join(id for id in VOTERS if id not in taking)
     with pytest.raises(TimedOut, match=f"{silent} did not take the value from this process$"):
@@ -57,9 +57,9 @@ def test_many_pieces_that_are_not_taken_are_not_waited_for_one_by_one(
 ) -> None:
     waits = []
     monkeypatch.setattr(Call, "wait", lambda self, limit_s: waits.append(limit_s) or self.result)
-    packed = Packed(bytes(large_values.AHEAD * 5_000_000))
+    packed = PackedValue(bytes(large_values.AHEAD * 5_000_000))
     assert packed.content.pieces > 1
-    assert not send(Keepers(), packed, Limit("putting 'v1'", None))
+    assert not send(Keepers(), packed, CallDeadline("putting 'v1'", None))
     pieces = [limit_s for limit_s in waits if limit_s > large_values._PIECE_S / 2]
     assert len(pieces) <= len(VOTERS)
 
@@ -74,9 +74,9 @@ def test_a_value_is_refused_if_no_majority_has_room(full: tuple[str, ...]) -> No
         def keep(self, ids: list[str], content: Any, number: int, piece: bytes) -> dict[str, Any]:
             return super().keep(ids, content, number, piece) | {id: Refused() for id in full}
 
-    keepers, limit = Full(*set(VOTERS).difference(full)), Limit("putting 'v1'", None)
+    value_stores, limit = Full(*set(VOTERS).difference(full)), CallDeadline("putting 'v1'", None)
     if len(full) == 1:
-        assert send(keepers, Packed(bytes(100)), limit)
+        assert send(value_stores, PackedValue(bytes(100)), limit)
     else:
         with pytest.raises(StorageError, match="the disk is full"):
-            send(keepers, Packed(bytes(100)), limit)
+            send(value_stores, PackedValue(bytes(100)), limit)

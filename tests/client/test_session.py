@@ -11,7 +11,7 @@ import pytest
 
 from paxos_ray import OperationFailed, OutcomeUnknown, Position, TimedOut
 from paxos_ray.client.response import Response
-from paxos_ray.client.session import BATCH, BATCH_BYTES, ENOUGH, WINDOW, Session, tell
+from paxos_ray.client.session import BATCH, BATCH_BYTES, ENOUGH, WINDOW, ClientSession, tell
 from paxos_ray.machines import (
     ACKNOWLEDGED,
     ERROR,
@@ -25,7 +25,7 @@ from paxos_ray.machines import (
     decode,
 )
 from paxos_ray.machines.pickling.by_value import pack
-from paxos_ray.machines.pickling.structural_digest import likeness
+from paxos_ray.machines.pickling.structural_digest import structural_digest
 
 NAME = Position(3, 5)
 
@@ -34,20 +34,20 @@ def waiting(count: int) -> deque[tuple[Any, Response[Any]]]:
     return deque((("ship", "increment", (n,)), Response()) for n in range(1, count + 1))
 
 
-def send(session: Session, queue: deque[Any]) -> Any:
+def send(session: ClientSession, queue: deque[Any]) -> Any:
     batch = session.new(queue)
     if batch is not None:
         session.under_way += 1
     return batch
 
 
-def decoded(session: Session, batch: Any) -> Batch:
+def decoded(session: ClientSession, batch: Any) -> Batch:
     body = decode(session.encode(batch))
     assert isinstance(body, Batch)
     return body
 
 
-def taken(session: Session, batch: Any, replies: list[Reply]) -> bool:
+def taken(session: ClientSession, batch: Any, replies: list[Reply]) -> bool:
     """Give a batch its replies. Returns whether the session goes on."""
     found = session.answer(batch, replies)
     tell(found or ())
@@ -59,7 +59,7 @@ def ok(batch: Any) -> list[Reply]:
 
 
 def test_waiting_operations_share_a_call_and_a_second_call_needs_enough_of_them() -> None:
-    session, queue = Session(NAME), waiting(3)
+    session, queue = ClientSession(NAME), waiting(3)
     first = send(session, queue)
     assert (first.first, len(first.operations)) == (1, 3)
     queue.extend(waiting(ENOUGH - 1))
@@ -72,7 +72,7 @@ def test_waiting_operations_share_a_call_and_a_second_call_needs_enough_of_them(
 
 
 def test_operations_are_acknowledged_up_to_the_first_unanswered_one() -> None:
-    session, queue = Session(NAME), waiting(2)
+    session, queue = ClientSession(NAME), waiting(2)
     first = send(session, queue)
     queue.extend(waiting(ENOUGH))
     second = send(session, queue)
@@ -85,7 +85,7 @@ def test_operations_are_acknowledged_up_to_the_first_unanswered_one() -> None:
 
 
 def test_after_a_gap_all_unanswered_operations_are_sent_again_in_one_call() -> None:
-    session, queue = Session(NAME), waiting(2)
+    session, queue = ClientSession(NAME), waiting(2)
     first = send(session, queue)
     queue.extend(waiting(ENOUGH))
     second = send(session, queue)
@@ -109,7 +109,7 @@ def test_after_a_gap_all_unanswered_operations_are_sent_again_in_one_call() -> N
 
 def test_operations_keep_their_numbers_when_they_are_sent_again() -> None:
     """The second call was answered, the first and the third were lost."""
-    session, queue = Session(NAME), waiting(2)
+    session, queue = ClientSession(NAME), waiting(2)
     first = send(session, queue)
     queue.extend(waiting(ENOUGH))
     second = send(session, queue)
@@ -134,7 +134,7 @@ def test_operations_keep_their_numbers_when_they_are_sent_again() -> None:
 def test_a_gap_after_operations_that_are_all_answered_ends_the_session() -> None:
     """A recovery has lost operations that were answered before. The later ones can never be
     applied, however often they are sent."""
-    session, queue = Session(NAME), waiting(2)
+    session, queue = ClientSession(NAME), waiting(2)
     first = send(session, queue)
     session.under_way -= 1
     assert taken(session, first, ok(first))
@@ -152,7 +152,7 @@ def test_a_gap_after_operations_that_are_all_answered_ends_the_session() -> None
 
 
 def test_an_expired_session_leaves_the_outcome_unknown() -> None:
-    session, queue = Session(NAME), waiting(2)
+    session, queue = ClientSession(NAME), waiting(2)
     batch = send(session, queue)
     assert not taken(session, batch, [Reply(EXPIRED, None)] * 2)
     session.end(OutcomeUnknown("expired"))
@@ -163,7 +163,7 @@ def test_an_expired_session_leaves_the_outcome_unknown() -> None:
 
 
 def test_errors_are_raised_where_the_result_is_asked_for() -> None:
-    session, queue = Session(NAME), waiting(3)
+    session, queue = ClientSession(NAME), waiting(3)
     batch = send(session, queue)
     replies = [Reply(OK, 1), Reply(ERROR, ("InvalidArguments", "no")), Reply(ACKNOWLEDGED, None)]
     taken(session, batch, replies)
@@ -202,11 +202,11 @@ class Fails:
 def test_a_result_that_raises_system_exit_is_an_error_and_others_are_answered(
     answer: object, raised: bool
 ) -> None:
-    session, queue = Session(NAME), waiting(3)
+    session, queue = ClientSession(NAME), waiting(3)
     batch = send(session, queue)
-    told: tuple[Any, ...] = (likeness(1), pack(answer))
+    told: tuple[Any, ...] = (structural_digest(1), pack(answer))
     if raised:
-        told = (likeness("Wrong"), "Wrong", "by the object", "", pack(answer))
+        told = (structural_digest("Wrong"), "Wrong", "by the object", "", pack(answer))
     taken(session, batch, [Reply(OK, 1), Reply(RAISED if raised else RESULT, told), Reply(OK, 3)])
     assert [batch.responses[n].result(0.0) for n in (0, 2)] == [1, 3]
     with pytest.raises(OperationFailed, match="Wrong: by the object" if raised else "be read here"):
@@ -219,9 +219,9 @@ class Untouchable(Exception):
 
 
 def test_an_exception_that_raises_system_exit_is_replaced() -> None:
-    session, queue = Session(NAME), waiting(2)
+    session, queue = ClientSession(NAME), waiting(2)
     batch = send(session, queue)
-    told = (likeness("Untouchable"), "Untouchable", "", "", pack(Untouchable()))
+    told = (structural_digest("Untouchable"), "Untouchable", "", "", pack(Untouchable()))
     taken(session, batch, [Reply(RAISED, tuple(told)), Reply(OK, 2)])
     assert batch.responses[1].result(0.0) == 2
     with pytest.raises(OperationFailed, match="cannot be read: SystemExit"):
@@ -242,7 +242,7 @@ def heavy(count: int, weight: int) -> deque[tuple[Any, Response[Any]]]:
 
 
 def test_a_batch_is_limited_in_bytes_too() -> None:
-    session, queue = Session(NAME), heavy(10, BATCH_BYTES // 3)
+    session, queue = ClientSession(NAME), heavy(10, BATCH_BYTES // 3)
     assert len(send(session, queue).operations) == 3
     queue.extend(heavy(ENOUGH, 2 * BATCH_BYTES))
     assert len(queue) > ENOUGH
@@ -250,7 +250,7 @@ def test_a_batch_is_limited_in_bytes_too() -> None:
 
 
 def test_operations_are_dropped_when_all_earlier_ones_are_answered() -> None:
-    session, queue = Session(NAME), heavy(2, 70)
+    session, queue = ClientSession(NAME), heavy(2, 70)
     first = send(session, queue)
     queue.extend(heavy(ENOUGH, 5))
     second = send(session, queue)
@@ -262,7 +262,7 @@ def test_operations_are_dropped_when_all_earlier_ones_are_answered() -> None:
 
 
 def test_a_batch_that_is_sent_again_keeps_its_weight_and_does_not_grow() -> None:
-    session, queue = Session(NAME), heavy(2, 70)
+    session, queue = ClientSession(NAME), heavy(2, 70)
     first = send(session, queue)
     queue.extend(heavy(ENOUGH, 5))
     second = send(session, queue)
@@ -285,7 +285,7 @@ def test_a_batch_that_is_sent_again_keeps_its_weight_and_does_not_grow() -> None
 
 
 def test_the_number_of_batches_to_send_again_is_limited() -> None:
-    session, queue = Session(NAME), heavy(1, 1)
+    session, queue = ClientSession(NAME), heavy(1, 1)
     send(session, queue)
     for _ in range(WINDOW - 1):
         queue.extend(heavy(ENOUGH, 1))

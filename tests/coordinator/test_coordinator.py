@@ -12,11 +12,11 @@ from paxos_ray.coordinator import coordinator as coordinators
 from paxos_ray.coordinator import deputy as deputies
 from paxos_ray.coordinator import relay as relays
 from paxos_ray.coordinator.coordinator import Coordinator
-from paxos_ray.coordinator.deputy import Standby
+from paxos_ray.coordinator.deputy import Deputy
 from paxos_ray.coordinator.membership import membership as populations
 from paxos_ray.coordinator.relay import Relay
 from paxos_ray.wire.settings import Autoscale, Settings, TargetSize
-from paxos_ray.wire.signing import OPEN
+from paxos_ray.wire.signing import NO_SECRET
 
 LIMIT_S = 60.0
 
@@ -27,7 +27,7 @@ def sites(monkeypatch: pytest.MonkeyPatch) -> None:
     nowhere = SimpleNamespace(keep=forever, here="", all=[], relay_node=lambda homes: None)
     monkeypatch.setattr(populations, "Nodes", lambda *_: nowhere)
     for module in (coordinators, deputies):
-        monkeypatch.setattr(module, "SWEEP_S", 0.0)
+        monkeypatch.setattr(module, "SWEEP_INTERVAL_S", 0.0)
 
 
 async def forever() -> None:
@@ -37,13 +37,13 @@ async def forever() -> None:
 async def coordinator() -> Coordinator:
     """Return a coordinator that has just started."""
     made = Coordinator.__new__(Coordinator)
-    await made.__init__("island", "rome", Settings(), TargetSize(1, 3), OPEN)  # type: ignore[misc]
+    await made.__init__("island", "rome", Settings(), TargetSize(1, 3), NO_SECRET)  # type: ignore[misc]
     return made
 
 
-async def all_ends(engine: Any) -> None:
-    engine.close()
-    for task in list(engine.times._tasks):
+async def all_ends(router: Any) -> None:
+    router.close()
+    for task in list(router.times._tasks):
         task.cancel()
     await asyncio.sleep(0)
 
@@ -82,23 +82,23 @@ def test_appointing_a_deputy_is_retried_until_it_succeeds(monkeypatch: pytest.Mo
             await appointed.wait()
             assert await informed == "done"
             await appointing
-        await all_ends(made._engine)
+        await all_ends(made._router)
 
     asyncio.run(run())
 
 
 async def sweeps_of_a_coordinator(sweep: Any) -> Any:
     made = await coordinator()
-    made._engine.sweep = sweep  # type: ignore[method-assign]
-    return made._engine
+    made._router.sweep = sweep  # type: ignore[method-assign]
+    return made._router
 
 
 async def sweeps_of_a_deputy(sweep: Any) -> Any:
-    relay = Standby("island", "rome", Settings())._awake()
+    relay = Deputy("island", "rome", Settings())._awake()
     outcome: Any = asyncio.get_running_loop().create_future()
-    relay.engine.queue.add("read", b"", outcome)  # a deputy with calls does not go back to sleep
-    relay.engine.sweep = sweep  # type: ignore[method-assign]
-    return relay.engine
+    relay.router.queue.add("read", b"", outcome)  # a deputy with calls does not go back to sleep
+    relay.router.sweep = sweep  # type: ignore[method-assign]
+    return relay.router
 
 
 @pytest.mark.parametrize("begin", [sweeps_of_a_coordinator, sweeps_of_a_deputy])
@@ -110,10 +110,10 @@ def test_sweeps_continue_after_one_has_failed(begin: Any, monkeypatch: pytest.Mo
 
     async def run() -> None:
         sweep, swept = fails_first(2)
-        engine = await begin(sweep)
+        router = await begin(sweep)
         async with asyncio.timeout(LIMIT_S):
             await swept.wait()
-        await all_ends(engine)
+        await all_ends(router)
 
     asyncio.run(run())
 
@@ -132,10 +132,10 @@ def test_a_relay_that_cannot_recover_ends_its_process(
     async def run() -> None:
         ended = asyncio.Event()
         monkeypatch.setattr(relays, "end_process", ended.set)
-        engine = await begin(print)
+        router = await begin(print)
         async with asyncio.timeout(LIMIT_S):
             await ended.wait()
-        await all_ends(engine)
+        await all_ends(router)
 
     asyncio.run(run())
 
@@ -153,7 +153,7 @@ def test_a_caller_gets_its_own_target_size_even_if_there_is_a_later_one() -> Non
             await noted.wait()
 
         frozen = SimpleNamespace(able=True, introduction="frozen")
-        made._engine.members = {"a": frozen}  # type: ignore[dict-item]
+        made._router.members = {"a": frozen}  # type: ignore[dict-item]
         made._population.introduce = introduce  # type: ignore[assignment, method-assign]
         first = asyncio.ensure_future(made.want(7, (), 1))
         await asyncio.sleep(0)
@@ -168,7 +168,7 @@ def test_a_caller_gets_its_own_target_size_even_if_there_is_a_later_one() -> Non
         assert (await third).autoscale == rules
         assert made._population.target.version == 4
         assert await made.want(7, (), 1) == made._population.target, "it came again, too late"
-        made._engine.members = {}
-        await all_ends(made._engine)
+        made._router.members = {}
+        await all_ends(made._router)
 
     asyncio.run(run())

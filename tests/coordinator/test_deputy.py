@@ -9,9 +9,9 @@ from typing import Any
 import pytest
 from ray.exceptions import ActorDiedError, RayError
 
-from paxos_ray.coordinator.deputy import Standby, inform
+from paxos_ray.coordinator.deputy import Deputy, inform
 from paxos_ray.coordinator.relaying.members import Member
-from paxos_ray.coordinator.relaying.router import Engine
+from paxos_ray.coordinator.relaying.router import Router
 from paxos_ray.wire.codec import seal
 from paxos_ray.wire.settings import Settings
 from tests.coordinator.relaying.test_router import Silent
@@ -34,7 +34,7 @@ class Actor:
         self.calls: list[asyncio.Future[None]] = []
 
     async def _introduce(self, _: bytes) -> bytes:
-        return seal(SimpleNamespace(door=None))
+        return seal(SimpleNamespace(ray_address=None))
 
     def remote(self) -> asyncio.Future[None]:
         self.calls.append(asyncio.get_running_loop().create_future())
@@ -45,7 +45,7 @@ def told(*actors: Actor) -> tuple[tuple[str, Any], ...]:
     return tuple((f"citizen {number}", actor) for number, actor in enumerate(actors))
 
 
-async def known(deputy: Standby) -> tuple[str, ...]:
+async def known(deputy: Deputy) -> tuple[str, ...]:
     return (await deputy.known()).citizens
 
 
@@ -56,7 +56,7 @@ async def all_that_is_ready() -> None:
 
 def test_a_deputy_calls_each_citizen_once_and_forgets_removed_ones() -> None:
     async def play() -> None:
-        deputy, one, other = Standby("shop", "republic", Settings(5, 3)), Actor(), Actor()
+        deputy, one, other = Deputy("shop", "republic", Settings(5, 3)), Actor(), Actor()
         telling = asyncio.ensure_future(deputy.know(told(one, other)))
         await all_that_is_ready()
         other.calls[0].set_result(None)
@@ -76,7 +76,7 @@ def test_a_citizen_that_hangs_is_called_once() -> None:
     """Further calls would remain unanswered as long as the first."""
 
     async def play() -> None:
-        deputy, one = Standby("shop", "republic", Settings(5, 3)), Actor()
+        deputy, one = Deputy("shop", "republic", Settings(5, 3)), Actor()
         telling = [asyncio.ensure_future(deputy.know(told(one))) for _ in range(3)]
         await all_that_is_ready()
         assert len(one.calls) == 1
@@ -95,7 +95,7 @@ def test_a_deputy_on_the_coordinators_node_is_replaced_if_there_is_another_node(
     monkeypatch.setattr("ray.kill", killed.append)
 
     async def play() -> None:
-        engine, told = Engine("shop", Settings()), asyncio.Event()
+        router, told = Router("shop", Settings()), asyncio.Event()
 
         async def know(_: object) -> str:
             if killed:
@@ -105,28 +105,28 @@ def test_a_deputy_on_the_coordinators_node_is_replaced_if_there_is_another_node(
 
         deputy: Any = SimpleNamespace(know=SimpleNamespace(remote=know), actor="the deputy")
         sites: Any = SimpleNamespace(here="here", relay_node=lambda _: next(iter(others), None))
-        informing = asyncio.ensure_future(inform(engine, deputy, sites))
+        informing = asyncio.ensure_future(inform(router, deputy, sites))
         await told.wait()
         while ended and not killed:  # noqa: ASYNC110 - it is killed in a thread
             await asyncio.sleep(0.001)
-        engine.changed.ring()
+        router.changed.ring()
         await all_that_is_ready()
         assert informing.done() is ended
         assert killed == ["the deputy"] * ended
         informing.cancel()
-        engine.close()
+        router.close()
 
     asyncio.run(play())
 
 
 def test_a_deputy_suspects_the_citizens_whose_nodes_are_cut_off() -> None:
     async def play() -> None:
-        deputy, engine = Standby("shop", "republic", Settings()), Engine("shop", Settings())
+        deputy, router = Deputy("shop", "republic", Settings()), Router("shop", Settings())
         with port() as near, port(silent=True) as far:
             deputy._ports = {"near": near, "far": far}
-            engine.members.update({id: Member(id, Silent()) for id in ("near", "far", "unknown")})
-            await deputy._check_nodes(engine)
-        assert [id for id, member in engine.members.items() if not member.able] == ["far"]
-        engine.close()
+            router.members.update({id: Member(id, Silent()) for id in ("near", "far", "unknown")})
+            await deputy._check_nodes(router)
+        assert [id for id, member in router.members.items() if not member.able] == ["far"]
+        router.close()
 
     asyncio.run(play())

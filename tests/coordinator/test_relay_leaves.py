@@ -7,9 +7,9 @@ import asyncio
 import pytest
 from ray.exceptions import RayActorError
 
-from paxos_ray.coordinator.deputy import Standby
+from paxos_ray.coordinator.deputy import Deputy
 from paxos_ray.coordinator.relay import Relay
-from paxos_ray.coordinator.relaying.router import Engine
+from paxos_ray.coordinator.relaying.router import Router
 from paxos_ray.machines import encode_pass
 from paxos_ray.wire.settings import Settings, TargetSize
 
@@ -18,7 +18,7 @@ pytestmark = pytest.mark.usefixtures("cluster")  # a relay asks Ray on which nod
 
 def test_unanswered_and_new_calls_fail_at_once_when_a_relay_leaves() -> None:
     async def play() -> None:
-        relay = Relay(Engine("shop", Settings(), "republic"), TargetSize(1, 3))
+        relay = Relay(Router("shop", Settings(), "republic"), TargetSize(1, 3))
         relay.ready.set()
         assert await relay.alive() > 0
         waits = asyncio.ensure_future(relay.write(encode_pass()))
@@ -30,14 +30,14 @@ def test_unanswered_and_new_calls_fail_at_once_when_a_relay_leaves() -> None:
                 await asked
         with pytest.raises(TimeoutError):
             await asyncio.wait_for(relay.alive(), 0.01)
-        relay.engine.close()
+        relay.router.close()
 
     asyncio.run(play())
 
 
 def test_an_idle_deputy_starts_no_relay_when_it_leaves() -> None:
     async def play() -> None:
-        deputy = Standby("shop", "republic", Settings())
+        deputy = Deputy("shop", "republic", Settings())
         await deputy.leave()
         assert deputy._relay is None
 

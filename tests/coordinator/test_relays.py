@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 from ray.exceptions import ActorUnavailableError
 
-from paxos_ray.coordinator.deputy import Standby
+from paxos_ray.coordinator.deputy import Deputy
 from paxos_ray.coordinator.membership import membership as populations
 from paxos_ray.coordinator.relaying import discovery as strangers
 from paxos_ray.coordinator.relaying.members import Member
@@ -18,9 +18,9 @@ from paxos_ray.wire import messages
 from tests.support import fake_cluster
 from tests.support.fake_cluster import (
     CALL_S,
+    FakeCluster,
     Handle,
     Reference,
-    Theatre,
     longest_write,
     until,
     write,
@@ -30,7 +30,7 @@ SOON_S = 1.0
 AGAIN_S = 0.25  # share of the timeout after which a leader repeats an unanswered pulse
 LONG_S = 5.0
 
-Play = Callable[[Theatre], Coroutine[Any, Any, None]]
+Play = Callable[[FakeCluster], Coroutine[Any, Any, None]]
 
 
 @pytest.fixture
@@ -39,12 +39,12 @@ def perform(monkeypatch: pytest.MonkeyPatch) -> Callable[[Play], None]:
 
     def run(play: Play) -> None:
         async def whole() -> None:
-            stage = Theatre()
+            stage = FakeCluster()
             await stage.open()
             await play(stage)
             stage.close()
 
-        with fake_cluster.clockwork(monkeypatch) as loop:
+        with fake_cluster.simulated_loop(monkeypatch) as loop:
             loop.run_until_complete(whole())
 
     return run
@@ -69,7 +69,7 @@ class Directory:
 
 
 def test_both_relays_answer_their_clients(perform: Callable[[Play], None]) -> None:
-    async def play(stage: Theatre) -> None:
+    async def play(stage: FakeCluster) -> None:
         first, second = await stage.enter(), await stage.enter()
         known = first.known
         longest = await asyncio.gather(longest_write(first, LONG_S), longest_write(second, LONG_S))
@@ -82,7 +82,7 @@ def test_both_relays_answer_their_clients(perform: Callable[[Play], None]) -> No
 def test_a_relay_that_hangs_with_a_pulse_of_the_leader_delays_others_only_briefly(
     perform: Callable[[Play], None],
 ) -> None:
-    async def play(stage: Theatre) -> None:
+    async def play(stage: FakeCluster) -> None:
         loop = asyncio.get_running_loop()
         stands_until = 0.0
 
@@ -110,7 +110,7 @@ def test_a_relay_that_gets_no_answers_from_ray_serves_its_clients(
     """One relay cannot reach the control service, and the other one launches new citizens."""
     directory = Directory(monkeypatch)
 
-    async def play(stage: Theatre) -> None:
+    async def play(stage: FakeCluster) -> None:
         cut_off, other = await stage.enter(), await stage.enter()
         writing = asyncio.ensure_future(longest_write(cut_off, LONG_S))
         await stage.arrive(other, "d")
@@ -132,7 +132,7 @@ def test_a_single_relay_sends_pulses_to_the_citizens_that_it_knows(
     """It does not leave pulses to other relays for ever."""
     directory = Directory(monkeypatch)
 
-    async def play(stage: Theatre) -> None:
+    async def play(stage: FakeCluster) -> None:
         cut_off, other = await stage.enter(), await stage.enter()
         await stage.arrive(other, "d")
         stage.leave(other)
@@ -148,7 +148,7 @@ def test_a_single_relay_soon_goes_on_at_full_speed(
     """It finds out that it is alone, also without clients."""
     Directory(monkeypatch)
 
-    async def play(stage: Theatre) -> None:
+    async def play(stage: FakeCluster) -> None:
         one, other = await stage.enter(), await stage.enter()
         await stage.arrive(other, "d")
         stage.leave(other)
@@ -164,7 +164,7 @@ def test_an_unknown_citizen_is_known_once_ray_has_answered(
 ) -> None:
     directory = Directory(monkeypatch)
 
-    async def play(stage: Theatre) -> None:
+    async def play(stage: FakeCluster) -> None:
         cut_off, other = await stage.enter(), await stage.enter()
         await stage.arrive(other, "d")
         await write(cut_off)
@@ -184,7 +184,7 @@ def test_a_citizen_that_ray_does_not_know_is_not_waited_for(
     """Ray does not know citizens that are dead."""
     directory = Directory(monkeypatch)
 
-    async def play(stage: Theatre) -> None:
+    async def play(stage: FakeCluster) -> None:
         first, other = await stage.enter(), await stage.enter()
         await stage.arrive(other, "d")
         await write(first)
@@ -223,18 +223,18 @@ def test_a_deputy_soon_replaces_a_leader_that_was_lost_with_the_coordinator(
 ) -> None:
     monkeypatch.setattr(populations, "Nodes", lambda *_: SimpleNamespace(here=""))
 
-    async def play(stage: Theatre) -> None:
+    async def play(stage: FakeCluster) -> None:
         loop = asyncio.get_running_loop()
         await asyncio.sleep(10.0)  # a real clock is never near 0
-        deputy = Standby("island", "republic", stage.settings)
+        deputy = Deputy("island", "republic", stage.settings)
         others = {id: Handle(id, stage.actors[id], lambda: CALL_S) for id in ("b", "c")}
         deputy._citizens = {"a": Away(silent), **others}
         began = loop.time()
         await deputy.open()
         assert loop.time() - began < soon_s
-        engine = deputy._awake().engine
-        assert engine.government is not None and engine.government.leader == "b"
-        engine.close()
+        router = deputy._awake().router
+        assert router.government is not None and router.government.leader == "b"
+        router.close()
 
     perform(play)
 
@@ -250,7 +250,7 @@ def test_a_relay_has_a_leader_replaced_that_ray_has_given_up(
 
     monkeypatch.setattr(strangers.asyncio, "to_thread", nobody)
 
-    async def play(stage: Theatre) -> None:
+    async def play(stage: FakeCluster) -> None:
         first, second = await stage.enter(), await stage.enter()
         second.forget(second.members["a"])
         longest = asyncio.ensure_future(longest_write(first, LONG_S))
@@ -276,7 +276,7 @@ def test_a_follower_is_replaced_that_ray_has_given_up(
 
     monkeypatch.setattr(strangers.asyncio, "to_thread", nobody)
 
-    async def play(stage: Theatre) -> None:
+    async def play(stage: FakeCluster) -> None:
         cut_off, other = await stage.enter(), await stage.enter()
         monkeypatch.setattr(cut_off.discovery, "_look_up", silence)
         other.forget(other.members[lost])

@@ -13,10 +13,10 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, precondition,
 from paxos_ray.core.government import Government
 from paxos_ray.simulation.scenario import RULE
 from paxos_ray.simulation.scenario.commands import Script
-from paxos_ray.simulation.scenario.scripted_world import Flight
-from paxos_ray.simulation.schedules.fault_budget import may_stop, views
-from paxos_ray.simulation.schedules.liveness import HEALING_PINGS, Progress
-from paxos_ray.simulation.world.citizen import Inhabitant
+from paxos_ray.simulation.scenario.scripted_world import PulseFlight
+from paxos_ray.simulation.schedules.fault_budget import known_governments, may_stop
+from paxos_ray.simulation.schedules.liveness import HEALING_PINGS, LivenessChecker
+from paxos_ray.simulation.world.citizen import SimulatedCitizen
 from paxos_ray.simulation.world.monitor import Violation
 
 PLACE = st.integers(0, 11)  # selects one of several, counted from the last
@@ -68,42 +68,42 @@ class IslandMachine(RuleBasedStateMachine):
     # -- citizens and messages -----------------------------------------------------------
 
     @property
-    def living(self) -> list[Inhabitant]:
+    def living(self) -> list[SimulatedCitizen]:
         """All living citizens. The founder is last, so that failures shrink to it."""
-        return list(self.script.stage.living())[::-1]
+        return list(self.script.world.living())[::-1]
 
     @property
-    def leaders(self) -> list[Inhabitant]:
+    def leaders(self) -> list[SimulatedCitizen]:
         """Living citizens that consider themselves leader, the newest government last."""
         leading = [who for who in self.living if who.leads]
-        return sorted(leading, key=lambda who: next(views(who)).number)
+        return sorted(leading, key=lambda who: next(known_governments(who)).number)
 
     @property
-    def stateless(self) -> list[Inhabitant]:
+    def stateless(self) -> list[SimulatedCitizen]:
         """Living citizens that lack the application's state."""
         return [who for who in self.living if not who.stateful]
 
     @property
     def unused(self) -> list[str]:
         """Ids of dead citizens, and the first id that was never used."""
-        there = self.script.stage.inhabitants
+        there = self.script.world.citizens
         free = [id for id in NAMES if id not in there]
         return [*(id for id, who in there.items() if not who.alive), *free[:1]]
 
     @property
-    def under_way(self) -> list[Flight]:
+    def under_way(self) -> list[PulseFlight]:
         """The latest flights whose sender still waits for the results."""
-        flights = self.script.stage.flights
+        flights = self.script.world.flights
         return [flight for name, flight in flights.items() if name not in self.finished][-RECENT:]
 
     @property
-    def done(self) -> list[Flight]:
+    def done(self) -> list[PulseFlight]:
         """The latest completed flights. Their messages can be delivered again."""
-        return [self.script.stage.flights[name] for name in self.finished[-RECENT // 2 :]]
+        return [self.script.world.flights[name] for name in self.finished[-RECENT // 2 :]]
 
-    def may_stop(self, who: Inhabitant) -> bool:
+    def may_stop(self, who: SimulatedCitizen) -> bool:
         """Whether the island survives the loss of this citizen. See the simulator's nemesis."""
-        stage = self.script.stage
+        world = self.script.world
 
         def under_way() -> Iterator[object]:
             for flight in [*self.done, *self.under_way]:
@@ -111,9 +111,9 @@ class IslandMachine(RuleBasedStateMachine):
                 yield from flight.replies.values()
 
         place: Any = SimpleNamespace(
-            living=stage.living,
-            inhabitants=stage.inhabitants,
-            settings=stage.settings,
+            living=world.living,
+            citizens=world.citizens,
+            settings=world.settings,
             lasting=lambda _: None,
             network=SimpleNamespace(under_way=under_way),
         )
@@ -176,7 +176,7 @@ class IslandMachine(RuleBasedStateMachine):
     @rule(place=PLACE, leader=PLACE)
     def embark(self, place: int, leader: int) -> None:
         """Ask to add any citizen. It may be a member already, or dead."""
-        newcomer = pick(list(self.script.stage.inhabitants), place)
+        newcomer = pick(list(self.script.world.citizens), place)
         self.do(f"embark {pick(self.leaders, leader)} {newcomer}")
 
     @precondition(lambda self: self.leaders)
@@ -194,13 +194,13 @@ class IslandMachine(RuleBasedStateMachine):
     def load(self, place: int, donor: int) -> None:
         """Let a citizen install the present state of another one, or an earlier snapshot."""
         who = pick(self.stateless, place)
-        sources = [*self.script.stage.snapshots, *(w.id for w in self.living if w.stateful)]
+        sources = [*self.script.world.snapshots, *(w.id for w in self.living if w.stateful)]
         if sources:
             source = pick(sources, donor)
-            verb = "restore" if source in self.script.stage.snapshots else "load"
+            verb = "restore" if source in self.script.world.snapshots else "load"
             self.do(f"{verb} {who} {source}")
 
-    @precondition(lambda self: self.stateless and len(self.script.stage.snapshots) < 3)
+    @precondition(lambda self: self.stateless and len(self.script.world.snapshots) < 3)
     @rule(place=PLACE)
     def snapshot(self, place: int) -> None:
         having = [who for who in self.living if who.stateful]
@@ -212,7 +212,7 @@ class IslandMachine(RuleBasedStateMachine):
     def idle(self, place: int) -> None:
         """Keep a new citizen from installing a snapshot by itself."""
         who = pick(self.stateless, place)
-        if who.id not in self.script.stage.idle:
+        if who.id not in self.script.world.idle:
             self.do(f"idle {who}")
 
     # -- messages ------------------------------------------------------------------------
@@ -245,7 +245,7 @@ class IslandMachine(RuleBasedStateMachine):
     def carry(self, place: int, lost: int) -> None:
         self.carry_without(pick(self.under_way, place), lost)
 
-    def carry_without(self, flight: Flight, lost: int) -> None:
+    def carry_without(self, flight: PulseFlight, lost: int) -> None:
         to = without([envelope.to for envelope in flight.pulse.envelopes], lost)
         self.finished.append(flight.name)
         self.do(f"carry {flight.name} {words(to if lost else ())}" if to else f"lose {flight.name}")
@@ -264,13 +264,13 @@ class IslandMachine(RuleBasedStateMachine):
         others = without(self.living, aside)
         self.run_without(ms, [who for who in self.living if who not in others])
 
-    def run_without(self, ms: int, aside: Sequence[Inhabitant]) -> None:
+    def run_without(self, ms: int, aside: Sequence[SimulatedCitizen]) -> None:
         others = [who for who in self.living if who not in aside]
         self.do(f"run {ms} only {words(others)}" if aside and others else f"run {ms}")
 
     # -- faults --------------------------------------------------------------------------
 
-    def half_done(self, leader: Inhabitant, what: str, lost: int) -> None:
+    def half_done(self, leader: SimulatedCitizen, what: str, lost: int) -> None:
         """Let the leader send an entry, or a requested change, and receive all replies but the lost
         ones. No other citizen has committed it yet, and some may not have accepted it."""
         if what == "entry":
@@ -307,7 +307,7 @@ class IslandMachine(RuleBasedStateMachine):
     @precondition(lambda self: len(self.living) > 1)
     @rule(place=PLACE, dead=PLACE)
     def hint(self, place: int, dead: int) -> None:
-        who, other = pick(self.living, place), pick(list(self.script.stage.inhabitants), dead)
+        who, other = pick(self.living, place), pick(list(self.script.world.citizens), dead)
         if other != who.id:
             self.do(f"hint {who} {other}")
 
@@ -356,7 +356,7 @@ class IslandMachine(RuleBasedStateMachine):
             if self.acknowledged_since(first):
                 return
         who = ", ".join(f"{leader} leads" for leader in self.leaders) or "nobody leads"
-        violation = Violation(Progress.name, f"nothing is acknowledged; {who}")
+        violation = Violation(LivenessChecker.name, f"nothing is acknowledged; {who}")
         self.tell(violation)
         raise violation
 
@@ -371,7 +371,7 @@ class IslandMachine(RuleBasedStateMachine):
     def acknowledged_since(self, first: int) -> bool:
         """Whether an entry with the number `first` or a higher one is known to be committed."""
         bodies = [f"x{number}".encode() for number in range(first, self.entries + 1)]
-        history = self.script.stage.history
+        history = self.script.world.history
         last = [history.entries[position] for position in history.chain[-20:]]
         return any(e.body in bodies and e.position <= history.acknowledged for e in last)
 
@@ -379,11 +379,11 @@ class IslandMachine(RuleBasedStateMachine):
         """Whether a majority lives of each parliament that is committed, or that is pending at a
         citizen with a vote. An island without such a majority may be blocked, by design
         (docs/protocol.md)."""
-        stage = self.script.stage
+        world = self.script.world
         living = {who.id: who.cookie for who in self.living}
-        binding: list[Government] = stage.history.governments[-1:]
+        binding: list[Government] = world.history.governments[-1:]
         for who in self.living:
-            bound = list(views(who))
+            bound = list(known_governments(who))
             if any(who.id in government.parliament for government in bound):
                 binding += bound
         return all(

@@ -13,9 +13,9 @@ from paxos_ray.core.log import Entry
 from paxos_ray.core.messages import Denied, Envelope, Pulse, Register
 from paxos_ray.core.retirement import (
     EPOCH,
-    can_go_on,
-    inheritance,
-    keeps_all,
+    can_elect,
+    holds_all_acknowledged,
+    inherited_entries,
     next_epoch,
     pending,
 )
@@ -209,7 +209,7 @@ def test_an_acknowledged_entry_that_is_only_accepted_here_is_inherited() -> None
     survivor = island["b"]
     assert survivor.top is not None and survivor.top < position
     survivor.retire(island.now)
-    entries = inheritance([survivor.register, None], survivor.top)
+    entries = inherited_entries([survivor.register, None], survivor.top)
     assert [(e.position, e.body) for e in entries] == [(position, "acknowledged")]
 
 
@@ -251,9 +251,9 @@ INHERITED: dict[str, tuple[list[Register | None], list[str]]] = {
 def test_the_inherited_entries_are_those_that_an_election_would_continue(
     registers: list[Register | None], carried: list[str]
 ) -> None:
-    entries = inheritance(registers, position("7/1"))
+    entries = inherited_entries(registers, position("7/1"))
     assert [str(e.position) for e in entries] == carried
-    assert inheritance(reversed(registers), position("7/1")) == entries
+    assert inherited_entries(reversed(registers), position("7/1")) == entries
 
 
 def test_pending_governments_are_those_that_are_not_committed() -> None:
@@ -265,13 +265,13 @@ def test_pending_governments_are_those_that_are_not_committed() -> None:
 def test_survivors_that_can_go_on_and_survivors_that_keep_everything() -> None:
     three, five = government("ab", "c"), government("abc", "de")
     four = government("abc", "d")
-    assert can_go_on([three], "ab") and can_go_on([five], "cde") and can_go_on([four], "abd")
-    assert not can_go_on([three], "c") and not can_go_on([five], "de")
-    assert not can_go_on([four], "ab"), "half is no majority"
-    assert not can_go_on([three, five], "ab"), "a parliament that is pending has its say"
-    assert keeps_all([four], "ab"), "neither half could have gone on without the other"
-    assert not keeps_all([three], "c")
-    assert not keeps_all([four, three], "ad")
+    assert can_elect([three], "ab") and can_elect([five], "cde") and can_elect([four], "abd")
+    assert not can_elect([three], "c") and not can_elect([five], "de")
+    assert not can_elect([four], "ab"), "half is no majority"
+    assert not can_elect([three, five], "ab"), "a parliament that is pending has its say"
+    assert holds_all_acknowledged([four], "ab"), "neither half could have gone on without the other"
+    assert not holds_all_acknowledged([three], "c")
+    assert not holds_all_acknowledged([four, three], "ad")
 
 
 def test_each_epoch_is_above_all_known_numbers() -> None:

@@ -42,12 +42,12 @@ def kill(island: Island, id: str) -> None:
 
 def have(island: Island, map: LargeMap, keys: int) -> bool:
     """Whether all voters have as many values."""
-    keepers = map._client.link.keepers
-    voters, living = keepers.voters(LIMIT_S)
+    value_stores = map._client.link.value_stores
+    voters, living = value_stores.voters(LIMIT_S)
     mentions = [row[1] for row in map._map.prefix(map._prefix, timeout_s=LIMIT_S)[0]]
     contents = [large_values.Content.mentioned(mention) for mention in mentions]
     assert len(contents) == keys
-    asked = [keepers.has(id, content) for id in living for content in contents if content]
+    asked = [value_stores.has(id, content) for id in living for content in contents if content]
     return voters == living and all(call.wait(LIMIT_S) for call in asked)
 
 

@@ -12,11 +12,11 @@ import pytest
 
 from paxos_ray import InvalidArgument, IslandShutDown, Position, RayNotInitialised, TimedOut
 from paxos_ray.client.interfaces import ProcessEnded
-from paxos_ray.client.live_iterator import Listeners
+from paxos_ray.client.live_iterator import Notifier
 from paxos_ray.handles.log_stream import Stream, _Pump
 from paxos_ray.machines.replica.event_buffer import HELD
 from paxos_ray.wire.codec import seal
-from paxos_ray.wire.messages import Answer, Record
+from paxos_ray.wire.messages import ClientAnswer, Record
 from tests.client.streams.test_event_reader import Process
 
 SOON_S = 30.0
@@ -35,7 +35,9 @@ class Link:
         self.top = top
         self.ended: Exception | None = None
         self.news = threading.Event()
-        self.coordinator = Process(read=lambda _: seal(Answer(at(self.top), b"")), holders=self._on)
+        self.coordinator = Process(
+            read=lambda _: seal(ClientAnswer(at(self.top), b"")), holders=self._on
+        )
 
     def _on(self, since: Position, _: str | None, wait_s: float) -> tuple[str, ...]:
         if since >= at(self.top):
@@ -146,7 +148,7 @@ def test_a_stream_ends_when_ray_is_shut_down() -> None:
         async def begin(self) -> None:
             raise SystemExit
 
-    pump = _Pump(Reader(), 1_000, Listeners())  # type: ignore[arg-type]
+    pump = _Pump(Reader(), 1_000, Notifier())  # type: ignore[arg-type]
     pump._fetching.result(SOON_S)
     with pytest.raises(RayNotInitialised):
         pump.take()

@@ -151,9 +151,9 @@ def test_a_large_value_that_the_archiving_citizen_never_got(
     """It is overwritten before the coordinator has brought a copy."""
     island = launch(name, archive=tmp_path, secret="known to its friends")
     await_archive(island)
-    government, keepers = island.status().government, island._client.link.keepers
+    government, value_stores = island.status().government, island._client.link.value_stores
     others = tuple(set(government.parliament) - {archiving_citizen(government)})
-    monkeypatch.setattr(keepers, "voters", lambda _: (government.parliament, others))
+    monkeypatch.setattr(value_stores, "voters", lambda _: (government.parliament, others))
     models = island.large_map("models")
     models.put("a", b"first")
     models.put("a", b"second")

@@ -13,15 +13,15 @@ import pytest
 from paxos_ray import StorageError, TimedOut, ValuesMissing
 from paxos_ray.citizen import value_store
 from paxos_ray.citizen.value_store import LargeValues
-from paxos_ray.client.large_values import Limit, send
+from paxos_ray.client.large_values import CallDeadline, send
 from paxos_ray.island import large_values
 from paxos_ray.island.large_values import retained, save_values, stored_values
 from paxos_ray.storage.large_values import ValueFiles
-from paxos_ray.testing.local.large_values import Kept
-from paxos_ray.wire.large_values import Content, Packed
+from paxos_ray.testing.local.large_values import CompletedCall
+from paxos_ray.wire.large_values import Content, PackedValue
 from tests.support.soon import SOON_S
 
-VALUE = Packed(bytes(range(250)) * 10, 1_000)
+VALUE = PackedValue(bytes(range(250)) * 10, 1_000)
 VALUES = {VALUE.content: ["models/v1"]}
 
 
@@ -34,22 +34,22 @@ class Island:
         }
         self.living = tuple(self.citizens)
         self.mentioned = dict(VALUES)
-        self.client: Any = SimpleNamespace(island="shop", link=SimpleNamespace(keepers=self))
+        self.client: Any = SimpleNamespace(island="shop", link=SimpleNamespace(value_stores=self))
 
     def voters(self, limit_s: float) -> tuple[tuple[str, ...], tuple[str, ...]]:
         return tuple(self.citizens), self.living
 
     def keep(self, ids: Any, content: Content, number: int, piece: bytes) -> Any:
-        return {id: Kept(self.citizens[id].hold(content, number, piece)) for id in ids}
+        return {id: CompletedCall(self.citizens[id].hold(content, number, piece)) for id in ids}
 
-    def has(self, id: str, content: Content) -> Kept:
-        return Kept(self.citizens[id].has(content))
+    def has(self, id: str, content: Content) -> CompletedCall:
+        return CompletedCall(self.citizens[id].has(content))
 
-    def read(self, id: str, content: Content, number: int) -> Kept:
-        return Kept(self.citizens[id].piece(content, number))
+    def read(self, id: str, content: Content, number: int) -> CompletedCall:
+        return CompletedCall(self.citizens[id].piece(content, number))
 
     def put(self) -> None:
-        assert send(self, VALUE, Limit("putting", None))
+        assert send(self, VALUE, CallDeadline("putting", None))
 
     def save(self, url: Path) -> list[str]:
         return save_values(self.client, str(url), VALUES, lambda _: None)
@@ -59,7 +59,7 @@ class Island:
 def island(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Island:
     (tmp_path / "shop").mkdir()
     island = Island(tmp_path / "shop")
-    monkeypatch.setattr(large_values, "mentioned", lambda *_: island.mentioned)
+    monkeypatch.setattr(large_values, "referenced_values", lambda *_: island.mentioned)
     monkeypatch.setattr("paxos_ray.handles.large_map.PATIENCE_S", 0.0)
     return island
 

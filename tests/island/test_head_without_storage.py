@@ -23,7 +23,7 @@ def storage(cluster: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Pa
     """A directory that `HEAD` lacks and cannot create. The tasks of that node run on the real one,
     with a path below /proc in its place."""
     (real,) = placement.living_nodes()
-    on_node, root = stored_files.on_node, str(tmp_path / "islands")
+    on_node, root = stored_files.run_on_node, str(tmp_path / "islands")
 
     def on_head(argument: Any) -> Any:
         if isinstance(argument, list):
@@ -35,7 +35,7 @@ def storage(cluster: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Pa
         return on_node(real.id, function, *given)
 
     monkeypatch.setattr(placement, "living_nodes", lambda: [HEAD, real])
-    monkeypatch.setattr(stored_files, "on_node", on_either)
+    monkeypatch.setattr(stored_files, "run_on_node", on_either)
     return Path(root)
 
 

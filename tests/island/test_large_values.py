@@ -12,7 +12,7 @@ import pytest
 import paxos_ray
 from paxos_ray import Island, StorageError, ValueLost, ValuesMissing
 from paxos_ray.island import backup
-from paxos_ray.wire.large_values import Packed
+from paxos_ray.wire.large_values import PackedValue
 from tests.island.test_full_disk import disk as disk
 from tests.support.damage import flip
 from tests.support.soon import SOON_S, await_status, until
@@ -81,7 +81,7 @@ def test_lost_values_are_named_and_block_nothing(
 
 def test_damaged_copies_are_found_and_repaired(name: str, tmp_path: Path) -> None:
     value = os.urandom(100_000)
-    whole, id = b"".join(Packed(value).pieces()), Packed(value).content.id
+    whole, id = b"".join(PackedValue(value).pieces()), PackedValue(value).content.id
 
     def copies() -> list[Path]:
         return sorted(tmp_path.glob(f"*/*.values/{id}"))

@@ -10,11 +10,11 @@ import pytest
 import ray
 
 from paxos_ray import Island, launch
-from paxos_ray.citizen.snapshots.chunks import SMALL
+from paxos_ray.citizen.snapshots.chunks import SMALL_BYTES
 from paxos_ray.lines.line import Line
-from paxos_ray.transport.citizens import Citizen
+from paxos_ray.transport.citizens import CitizenPeer
 from paxos_ray.transport.ray_calls import actors_of
-from paxos_ray.transport.rpc import SignedHandle
+from paxos_ray.transport.rpc import Peer
 from paxos_ray.wire.settings import CITIZEN
 from tests.support.soon import until
 
@@ -27,9 +27,7 @@ def addresses(island: Island) -> list[Any]:
     """Where the coordinator and the citizens accept lines."""
     client: Any = island._client
     credentials = client.credentials
-    citizens = [
-        SignedHandle(actor, credentials) for actor in actors_of(island.name, CITIZEN).values()
-    ]
+    citizens = [Peer(actor, credentials) for actor in actors_of(island.name, CITIZEN).values()]
     told = [citizen.introduce.remote().wait(SOON_S).line for citizen in citizens]
     return [client.coordinator.progress.remote().wait(SOON_S).line, *told]
 
@@ -94,7 +92,7 @@ def test_reads_watches_and_streams_take_the_same_lines(
             return None not in lines_to_citizens(island)
 
         until(has_lines)
-        monkeypatch.setattr(Citizen, "_by_ray", refuse)
+        monkeypatch.setattr(CitizenPeer, "_by_ray", refuse)
         for _ in range(20):
             assert has_lines()
     island.shutdown()
@@ -133,8 +131,8 @@ def test_only_a_large_state_goes_through_rays_store(name: str) -> None:
 
     island = launch(name, secret="sixteen letters!")
     donors = actors_of(name, CITIZEN).values()
-    for size, citizens in ((SMALL // 2, 4), (2 * SMALL, 5)):
-        ray.get([each.__ray_call__.remote(break_the_store, size < SMALL) for each in donors])
+    for size, citizens in ((SMALL_BYTES // 2, 4), (2 * SMALL_BYTES, 5)):
+        ray.get([each.__ray_call__.remote(break_the_store, size < SMALL_BYTES) for each in donors])
         island.map("shelf").put("a", bytes(size))
         island.scale(citizens, timeout_s=SOON_S)
     assert len({citizen.digest for citizen in island.settled(SOON_S).citizens}) == 1

@@ -33,8 +33,14 @@ from paxos_ray import (
 )
 from paxos_ray.machines.errors import MachineError
 from paxos_ray.simulation import HistoryRecorder
-from paxos_ray.simulation.workloads.object_schedule import QUESTIONS
-from paxos_ray.simulation.workloads.random_calls import PARTIES, Knowledge, choose, look, setup
+from paxos_ray.simulation.workloads.object_schedule import STATE_QUERIES
+from paxos_ray.simulation.workloads.random_calls import (
+    PARTIES,
+    ClientKnowledge,
+    random_query,
+    random_write,
+    setup_calls,
+)
 from tests.support.soon import PAUSE_S, await_status, is_whole
 from tests.support.witness import Log, Witness, judge, refuses_what_is_planted
 
@@ -92,12 +98,12 @@ class Hand:
     def __init__(self, kind: str, name: str, witness: Witness) -> None:
         self._kind = kind
         self._random = Random(witness.name)
-        self._known = Knowledge(witness.name, LEASE_MS, self._random)
+        self._known = ClientKnowledge(witness.name, LEASE_MS, self._random)
         self._handle = HANDLES[kind](witness, name)
         self._open: list[tuple[str, tuple[Any, ...], Any]] = []
 
     def prepare(self) -> None:
-        for method, arguments in SETUP.get(self._kind) or setup(self._kind):
+        for method, arguments in SETUP.get(self._kind) or setup_calls(self._kind):
             self._call(method, arguments)
         self._hear()
 
@@ -115,12 +121,12 @@ class Hand:
     def last(self) -> None:
         """Read the final state."""
         self._hear()
-        for method, *arguments in QUESTIONS.get(self._kind, (("value",),)):
+        for method, *arguments in STATE_QUERIES.get(self._kind, (("value",),)):
             getattr(self._handle, method).remote(*arguments).result(SOON_S)
 
     def _choose(self) -> tuple[str, tuple[Any, ...]]:
         if self._kind != "counter":
-            return choose(self._kind, self._known)
+            return random_write(self._kind, self._known)
         pick = self._random.choice
         if self._random.random() < 0.7:
             return "increment", (pick((1, 2, 3)),)
@@ -140,7 +146,7 @@ class Hand:
     def _look(self) -> None:
         method, arguments = "value", ()
         if self._kind != "counter":
-            method, arguments = look(self._kind, self._known)
+            method, arguments = random_query(self._kind, self._known)
         self._open.append(("look", (), getattr(self._handle, method).remote(*arguments)))
 
     # -- calls that wait: some time out before an election is over ---------------------------------

@@ -11,7 +11,7 @@ import pytest
 import paxos_ray
 from paxos_ray import InvalidArgument, NotStored, StorageError
 from paxos_ray.island import checks
-from paxos_ray.storage.inventory import Place
+from paxos_ray.storage.inventory import NodeDirectory
 from paxos_ray.storage.locations import named
 from paxos_ray.wire.reports import Node
 from paxos_ray.wire.settings import Settings
@@ -76,7 +76,7 @@ def test_nothing_is_kept_in_temporary_directories_of_ray(
 def outcome(*mounts: str, shared: bool = False) -> str:
     """The error or the warnings for nodes with these filesystems, each given as "type source"."""
     places = {
-        Node(f"n{number}", f"10.0.0.{number}", "", 1.0): Place(kind, source, ())
+        Node(f"n{number}", f"10.0.0.{number}", "", 1.0): NodeDirectory(kind, source, ())
         for number, (kind, source) in enumerate(map(str.split, mounts))
     }
     with warnings.catch_warnings(record=True) as warned:

@@ -13,12 +13,12 @@ import pytest
 
 from paxos_ray import CannotRecord, InvalidArgument, islands, launch
 from paxos_ray.citizen.citizen import Citizen, Identity
-from paxos_ray.citizen.clock import Clock
+from paxos_ray.citizen.clock import TimeoutClock
 from paxos_ray.core import Entry
 from paxos_ray.machines import Replica, encode_open
 from paxos_ray.simulation import Recorder, RecordExists, RecordFile, records, replay
 from paxos_ray.wire.codec import seal, unseal
-from paxos_ray.wire.messages import WRITE, Call
+from paxos_ray.wire.messages import WRITE, RelayedCall
 from paxos_ray.wire.settings import Settings, TargetSize
 from tests.island.test_survival import Load, kill
 from tests.support.soon import await_status, is_whole
@@ -77,7 +77,7 @@ def founder(directory: Path) -> Citizen:
 
 
 def ask(citizen: Citizen, number: int) -> list[tuple[int, str]]:
-    calls = seal([Call(number, WRITE, encode_open(1000))])
+    calls = seal([RelayedCall(number, WRITE, encode_open(1000))])
     said = unseal(citizen.turn("coordinator", 0, calls))
     return [(result.number, result.status) for result in said.results]
 
@@ -139,7 +139,9 @@ def test_a_process_ends_though_its_record_cannot_be_flushed(
 ) -> None:
     """If memory is short for an entry, it may be short for the record, too. The process must end
     all the same, since its state may differ from the others'."""
-    monkeypatch.setattr(Clock, "begin", lambda self: None)  # its thread would raise the error, too
+    monkeypatch.setattr(
+        TimeoutClock, "begin", lambda self: None
+    )  # its thread would raise the error, too
     citizen, ended = founder(tmp_path), []
     ask(citizen, 1)
 

@@ -32,7 +32,7 @@ from paxos_ray.island.recovery import _end_relays, marker
 from paxos_ray.simulation import records, replay
 from paxos_ray.transport.ray_calls import names
 from paxos_ray.wire.settings import CITIZEN
-from paxos_ray.wire.signing import OPEN
+from paxos_ray.wire.signing import NO_SECRET
 from tests.island.test_survival import kill
 from tests.support.soon import SOON_S, await_status, is_whole, until
 
@@ -284,7 +284,7 @@ def test_a_retired_citizen_accepts_no_entries(name: str) -> None:
     island = launch(name)
     assert island.counter("count").increment.remote(1).result(SOON_S) == 1
     island.settled(timeout_s=SOON_S)
-    members = find(name, OPEN)
+    members = find(name, NO_SECRET)
     for member in members:
         republic = member.citizen.testify.remote(None).get(SOON_S).identity.republic
         said = member.citizen.testify.remote(republic).get(SOON_S)

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from paxos_ray import Citizen, Government, Position, TimedOut
-from paxos_ray.citizen.recovery import heir_of, precedes, succession
+from paxos_ray.citizen.recovery import precedes, recovery_count, successor_id
 from paxos_ray.client.interfaces import ProcessEnded
 from paxos_ray.core import Ballot, Entry
 from paxos_ray.core.log import Log
@@ -50,7 +50,7 @@ def says(id: str, rules: Government | None = THREE, **fields: Any) -> Holdings:
         "stateful": True,
         "register": None,
         "seen": 7,
-        "bequests": 0,
+        "retirements": 0,
         **fields,
     }
     identity = Identity(id, told.pop("republic", "rome"), told.pop("cookie", id), founder=False)
@@ -106,7 +106,7 @@ def test_an_island_with_a_majority_is_not_recovered() -> None:
 
 
 def test_retired_citizens_are_no_majority() -> None:
-    found = comes_to(says("a", bequests=1), says("b", bequests=1), says("c"))
+    found = comes_to(says("a", retirements=1), says("b", retirements=1), says("c"))
     assert (found.refused, found.lives, found.missing) == (None, False, ())
     (loss,) = found.losses  # although all three have reported what they hold
     assert "an earlier recovery" in loss
@@ -204,15 +204,15 @@ def test_only_survivors_with_the_newest_cluster_id_count() -> None:
 
 
 def test_the_order_of_cluster_ids() -> None:
-    first = heir_of([("rome", 1)])
-    second = heir_of([(first, 1)])
-    assert (succession("rome"), succession(first), succession(second)) == (0, 1, 2)
+    first = successor_id([("rome", 1)])
+    second = successor_id([(first, 1)])
+    assert (recovery_count("rome"), recovery_count(first), recovery_count(second)) == (0, 1, 2)
     assert precedes("rome", first) and precedes(first, second) and precedes("rome", second)
     assert not precedes(first, "rome") and not precedes("rome", "rome")
-    assert not precedes("rome", heir_of([("carthage", 1)]))
-    lost = heir_of([("rome", 1)])  # another recovery of the same island, which has been lost
+    assert not precedes("rome", successor_id([("carthage", 1)]))
+    lost = successor_id([("rome", 1)])  # another recovery of the same island, which has been lost
     assert lost != first and not precedes(lost, first)
-    assert precedes(lost, heir_of([("rome", 1), ("rome", 2)]))
+    assert precedes(lost, successor_id([("rome", 1), ("rome", 2)]))
 
 
 # -- which entries are kept ------------------------------------------------------------------
@@ -256,7 +256,7 @@ def held(applied: int | None, *steps: int, stateful: bool = False) -> dict[str, 
         "applied": Position(0, 0) if applied is None else at(applied),
         "stateful": stateful,
         "register": registered(*rest, after=after) if rest else None,
-        "bequests": 1,
+        "retirements": 1,
     }
 
 

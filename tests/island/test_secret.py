@@ -27,12 +27,12 @@ from paxos_ray import (
 from paxos_ray.citizen.actor import CitizenActor
 from paxos_ray.citizen.citizen import Citizen
 from paxos_ray.coordinator.coordinator import Coordinator, CoordinatorActor
-from paxos_ray.coordinator.deputy import Standby, StandbyActor
+from paxos_ray.coordinator.deputy import Deputy, DeputyActor
 from paxos_ray.machines import encode_open
 from paxos_ray.transport.ray_calls import names
 from paxos_ray.transport.rpc import UNGUARDED, pack
 from paxos_ray.wire.settings import CITIZEN, COORDINATOR, DEPUTY, namespace
-from paxos_ray.wire.signing import OPEN, VARIABLE, Credentials, credentials_of
+from paxos_ray.wire.signing import NO_SECRET, SECRET_VARIABLE, Credentials, credentials_of
 from tests.support.soon import await_status, is_whole, until
 
 pytestmark = pytest.mark.usefixtures("cluster")
@@ -42,7 +42,7 @@ SECRET = "correct horse battery staple"
 OTHER = b"incorrect horse battery staple"
 NAME = "secret"
 
-KINDS: dict[str, type] = {CITIZEN: Citizen, COORDINATOR: Coordinator, DEPUTY: Standby}
+KINDS: dict[str, type] = {CITIZEN: Citizen, COORDINATOR: Coordinator, DEPUTY: Deputy}
 DOORS = [
     (kind, name)
     for kind, actor in KINDS.items()
@@ -84,7 +84,13 @@ def test_each_method_refuses_unsigned_and_forged_calls(
     forged = pack(known, "another", ()), pack(wrong, method, ())
     for actor in until(lambda: actors(kind)):  # the deputy comes a little later
         call = getattr(actor, method)
-        for argument in ((), (b"",), (b"body",), (pack(OPEN, method, (1, 2)),), (7, "old", ())):
+        for argument in (
+            (),
+            (b"",),
+            (b"body",),
+            (pack(NO_SECRET, method, (1, 2)),),
+            (7, "old", ()),
+        ):
             if (method, argument) == ("receive", ()):
                 assert ray.get(call.remote(), timeout=SOON_S) is None, "nothing to nothing"
                 continue
@@ -97,7 +103,7 @@ def test_each_method_refuses_unsigned_and_forged_calls(
 
 
 def test_each_method_verifies_signatures() -> None:
-    for actor in (CitizenActor, CoordinatorActor, StandbyActor):
+    for actor in (CitizenActor, CoordinatorActor, DeputyActor):
         for name, method in inspect.getmembers(actor, inspect.isfunction):
             if not name.startswith("_") and name not in UNGUARDED:
                 assert name in actor.__dict__, f"{actor.__name__}.{name} is as it was inherited"
@@ -129,9 +135,9 @@ WAYS: dict[str, Callable[[Island], Any]] = {
 def test_an_island_can_only_be_used_with_its_secret(island: Island, way: str) -> None:
     WAYS[way](attach(NAME, secret=SECRET))
     before = island.counter("count").value(timeout_s=SOON_S)
-    with pytest.raises(SecretNeeded, match=rf"secret=.*{VARIABLE}"):
+    with pytest.raises(SecretNeeded, match=rf"secret=.*{SECRET_VARIABLE}"):
         WAYS[way](attach(NAME))
-    with pytest.raises(WrongSecret, match=rf"secret=.*{VARIABLE}"):
+    with pytest.raises(WrongSecret, match=rf"secret=.*{SECRET_VARIABLE}"):
         WAYS[way](attach(NAME, secret=OTHER))
     assert island.counter("count").value(timeout_s=SOON_S) == before
 
@@ -146,9 +152,9 @@ def test_a_secret_for_an_island_without_one_is_refused(name: str) -> None:
 def test_the_secret_is_taken_from_the_environment(
     island: Island, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setenv(VARIABLE, SECRET)
+    monkeypatch.setenv(SECRET_VARIABLE, SECRET)
     assert attach(NAME).counter("environment").increment(1, timeout_s=SOON_S) == 1
-    monkeypatch.setenv(VARIABLE, OTHER.decode())
+    monkeypatch.setenv(SECRET_VARIABLE, OTHER.decode())
     with pytest.raises(WrongSecret):
         attach(NAME)
     assert attach(NAME, secret=SECRET).counter("environment").value(timeout_s=SOON_S) == 1
@@ -230,7 +236,7 @@ def test_a_fake_coordinator_learns_no_secret_and_is_not_trusted(name: str) -> No
 
         def greet(self, signed: bytes) -> bytes:
             self.heard.append(signed)
-            return pack(OPEN, "greet", ("republic",))
+            return pack(NO_SECRET, "greet", ("republic",))
 
         def said(self) -> list[bytes]:
             return self.heard

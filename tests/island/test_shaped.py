@@ -13,7 +13,7 @@ import pytest
 from paxos_ray import TimedOut, launch
 from paxos_ray.coordinator.membership import membership
 from paxos_ray.coordinator.relaying.members import Member
-from paxos_ray.coordinator.relaying.router import Engine
+from paxos_ray.coordinator.relaying.router import Router
 from paxos_ray.island.control import Control
 from paxos_ray.island.status import compose
 from paxos_ray.wire.reports import IslandReport, Progress
@@ -30,18 +30,18 @@ def test_a_voter_that_hangs_is_named_and_delays_a_renewal(monkeypatch: pytest.Mo
     monkeypatch.setattr(membership, "Nodes", lambda *_: None)
 
     async def run() -> None:
-        engine = Engine("island", Settings())
-        engine.government = GOVERNMENT
-        engine.members.update({id: Member(id, Silent()) for id in "abcd"})
-        population = membership.Membership(engine, TARGET)
-        engine.members["d"].hung_at = 1.0  # it has no vote
+        router = Router("island", Settings())
+        router.government = GOVERNMENT
+        router.members.update({id: Member(id, Silent()) for id in "abcd"})
+        population = membership.Membership(router, TARGET)
+        router.members["d"].hung_at = 1.0  # it has no vote
         assert population.shaped
-        engine.members["c"].hung_at = 1.0
+        router.members["c"].hung_at = 1.0
         assert (population.shaped, population.describe()) == (False, ["c does not answer"])
         population.renew("a")
         population._move(list("abcd"))
         assert population._moving is None
-        engine.close()
+        router.close()
 
     asyncio.run(run())
 
@@ -71,7 +71,7 @@ def test_waiting_for_the_shape_ends_only_when_all_voters_answer() -> None:
 
 
 def test_the_status_is_not_shaped_if_voters_have_not_answered() -> None:
-    status = compose("shop", control_with("").ask("survey"))
+    status = compose("shop", control_with("").ask("list_files"))
     assert not status.shaped and "a does not answer" in status.underway
 
 

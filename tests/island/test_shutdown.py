@@ -15,11 +15,11 @@ from ray.exceptions import ActorDiedError
 
 from paxos_ray import TimedOut
 from paxos_ray.island import shutdown as ending
-from paxos_ray.island.shutdown import end
+from paxos_ray.island.shutdown import kill_actors
 from paxos_ray.transport.ray_calls import names
-from paxos_ray.transport.rpc import SignedHandle, pack_answer
+from paxos_ray.transport.rpc import Peer, pack_answer
 from paxos_ray.wire.settings import CITIZEN, COORDINATOR, DEPUTY, namespace
-from paxos_ray.wire.signing import OPEN
+from paxos_ray.wire.signing import NO_SECRET
 
 
 class Actor:
@@ -39,7 +39,7 @@ class Actor:
             if self.dead:
                 future.set_exception(ActorDiedError())
             elif not self.hangs:
-                future.set_result(pack_answer(OPEN, name, answer))
+                future.set_result(pack_answer(NO_SECRET, name, answer))
             return SimpleNamespace(future=lambda: future)
 
         return SimpleNamespace(remote=remote)
@@ -63,10 +63,10 @@ class Cluster:
         monkeypatch.setattr(ray.util, "list_named_actors", self._list)
         monkeypatch.setattr(ending, "_SOON_S", 0.01)
 
-    def launch(self, republic: str, citizens: int = 2) -> SignedHandle:
+    def launch(self, republic: str, citizens: int = 2) -> Peer:
         names = [COORDINATOR, DEPUTY, *(f"{CITIZEN}{republic}{n}" for n in range(citizens))]
         self.actors += [Actor(name, republic, next(self._ids)) for name in names]
-        return SignedHandle(self.of(republic)[0], OPEN.under(republic))
+        return Peer(self.of(republic)[0], NO_SECRET.under(republic))
 
     def of(self, republic: str) -> list[Actor]:
         return [each for each in self.actors if each.republic == republic and not each.dead]
@@ -129,7 +129,7 @@ def test_an_island_s_own_actors_are_killed_and_no_others(
         first = cluster.launch("first")
         cluster.at, cluster.happens = at, lambda: happens(cluster)
         cluster.forgets = forgets
-        end("rome", first, 10.0)
+        kill_actors("rome", first, 10.0)
         return cluster
 
     calls = ended(at=-1).calls
@@ -144,25 +144,25 @@ def test_the_names_are_free_afterwards(cluster: Cluster) -> None:
     """Ray may still list an actor that it does not find any more."""
     first = cluster.launch("first")
     cluster.lingers = 3
-    end("rome", first, 10.0)
+    kill_actors("rome", first, 10.0)
     assert names("rome") == []
 
 
 def test_an_island_that_was_already_replaced_counts_as_shut_down(cluster: Cluster) -> None:
     first = cluster.launch("first")
     replaces(cluster)
-    end("rome", first, 0.0)
+    kill_actors("rome", first, 0.0)
     assert len(cluster.of("second")) == 4
 
 
 def test_actors_without_a_coordinator_are_recognised_by_their_cluster_id(cluster: Cluster) -> None:
     first = cluster.launch("first")
     cluster.of("first")[0].dead = True
-    end("rome", first, 10.0)
+    kill_actors("rome", first, 10.0)
     assert not cluster.of("first")
     cluster.launch("second")
     cluster.of("second")[0].dead = True
-    end("rome", first, 10.0)
+    kill_actors("rome", first, 10.0)
     assert len(cluster.of("second")) == 3
 
 
@@ -170,7 +170,7 @@ def test_an_island_is_shut_down_after_a_recovery_too(cluster: Cluster) -> None:
     first = cluster.launch("first")
     cluster.end("first")
     cluster.launch("first+1-x")
-    end("rome", first, 10.0)
+    kill_actors("rome", first, 10.0)
     assert not cluster.of("first+1-x")
 
 
@@ -178,7 +178,7 @@ def test_an_island_whose_actors_hang_can_be_shut_down(cluster: Cluster) -> None:
     first = cluster.launch("first")
     for each in cluster.of("first"):
         each.hangs = True
-    end("rome", first, 10.0)
+    kill_actors("rome", first, 10.0)
     assert not cluster.of("first")
 
 
@@ -188,7 +188,7 @@ def test_the_error_names_actors_that_do_not_answer(cluster: Cluster) -> None:
         each.hangs = True
     cluster.of("first")[0].dead = True
     with pytest.raises(TimedOut, match=CITIZEN):
-        end("rome", first, 0.0)
+        kill_actors("rome", first, 0.0)
 
 
 def test_the_coordinator_is_killed_before_the_actors_that_it_would_replace(
@@ -198,5 +198,5 @@ def test_the_coordinator_is_killed_before_the_actors_that_it_would_replace(
     monkeypatch.setattr(
         ray, "kill", lambda actor: killed.append(actor.name) or cluster._kill(actor)
     )
-    end("rome", cluster.launch("first"), 30.0)
+    kill_actors("rome", cluster.launch("first"), 30.0)
     assert killed[:2] == [COORDINATOR, DEPUTY]

@@ -18,7 +18,7 @@ from paxos_ray.lines import server as servers
 from paxos_ray.lines.errors import LineLost
 from paxos_ray.lines.handshake import Proof, new_key
 from paxos_ray.lines.line import Line, connect
-from paxos_ray.lines.server import Answer, LineServer
+from paxos_ray.lines.server import LineServer, Respond
 from paxos_ray.wire.reports import LineAddress
 
 SOON_S = 30.0
@@ -29,23 +29,23 @@ class Process:
     """Serves a few methods."""
 
     def __init__(self) -> None:
-        self.kept: list[Answer] = []  # calls of `keep`, which are not answered
+        self.kept: list[Respond] = []  # calls of `keep`, which are not answered
         self.server = LineServer(
             {"echo": self.echo, "nothing": self.nothing, "fail": self.fail, "keep": self.keep}
         )
 
-    def echo(self, argument: bytes, answer: Answer) -> None:
+    def echo(self, argument: bytes, answer: Respond) -> None:
         answer(argument, None)
 
-    def nothing(self, argument: bytes, answer: Answer) -> None:
+    def nothing(self, argument: bytes, answer: Respond) -> None:
         answer(None, None)
 
-    def fail(self, argument: bytes, answer: Answer) -> None:
+    def fail(self, argument: bytes, answer: Respond) -> None:
         if argument == b"ours":
             raise InvalidArgument("not that")
         answer(None, ZeroDivisionError("a user's"))
 
-    def keep(self, argument: bytes, answer: Answer) -> None:
+    def keep(self, argument: bytes, answer: Respond) -> None:
         self.kept.append(answer)
 
 

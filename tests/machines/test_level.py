@@ -27,7 +27,7 @@ from paxos_ray.machines import (
     encode_raise,
 )
 from paxos_ray.machines.errors import InvalidSnapshot
-from paxos_ray.machines.values.digest import finished
+from paxos_ray.machines.values.digest import run_steps
 
 OLD_DIGEST = "164f3159f2a87c0367236351f474972f7fe160510457ffe332a8cce5b5ed7fa0"
 """What release 0.1.0 makes of the entries of `Story`."""
@@ -184,7 +184,7 @@ class OfAMap(Story):
 def test_digests_of_a_map_are_those_of_the_release_that_added_the_level() -> None:
     replica = OfAMap(2).replica
     assert replica.query("m", "count") > 1_000
-    assert replica.digests() == finished(replica.digesting()) == DIGESTS_AT_2
+    assert replica.digests() == run_steps(replica.digesting()) == DIGESTS_AT_2
 
 
 @pytest.mark.parametrize("level", range(FIRST, LEVEL + 1))
@@ -194,7 +194,7 @@ def test_a_snapshot_of_any_level_restores_the_same_state(level: int) -> None:
     snapshot: Any = story.replica.snapshot()
     steps = story.replica.digesting()
     story.call(("delete_prefix", "a"), ("put", "b", 1))  # must not affect the digests
-    assert finished(steps) == expected != story.replica.digests()
+    assert run_steps(steps) == expected != story.replica.digests()
     sent = pickle.loads(pickle.dumps(snapshot, protocol=5))
     assert type(sent["objects"]["map"]["m"][1]) is (dict if level < 3 else list)
     newcomer.restore(sent)

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from paxos_ray.client.leader_calls import Calls
-from paxos_ray.client.session import Session
+from paxos_ray.client.leader_calls import LeaderCalls
+from paxos_ray.client.session import ClientSession
 from tests.core.harness import plant
 from tests.mutants.mutant import customers, mutant
 from tests.mutants.sessions import WRONG
@@ -14,7 +14,7 @@ from tests.mutants.sessions import WRONG
 @mutant(*WRONG, run=customers)
 def operations_numbered_anew(patch: pytest.MonkeyPatch) -> None:
     """Operations that are sent again get new sequence numbers."""
-    plant(patch, Session, "repeat", "Batch(self.unanswered[0].first,", "Batch(self._next,")
+    plant(patch, ClientSession, "repeat", "Batch(self.unanswered[0].first,", "Batch(self._next,")
 
 
 @mutant(*WRONG, run=customers)
@@ -25,4 +25,4 @@ def unknown_outcome_tried_again(patch: pytest.MonkeyPatch) -> None:
         "[self.waiting.append(each) for batch in session.unanswered if not batch.answered "
         "for each in zip(batch.operations, batch.responses)]"
     )
-    plant(patch, Calls, "answered", rule, again)
+    plant(patch, LeaderCalls, "answered", rule, again)

@@ -10,7 +10,7 @@ import pytest
 from paxos_ray.core.state import State
 from paxos_ray.simulation.schedules.disks import IslandWithDisks, ScheduleWithDisks
 from paxos_ray.simulation.world.random_world import Island
-from paxos_ray.storage.contents import Contents
+from paxos_ray.storage.contents import FileContents
 from paxos_ray.storage.journal import Journal
 from tests.core.harness import plant
 from tests.mutants.mutant import FORK, PROGRESS, UNAPPLIED, mutant
@@ -83,4 +83,4 @@ def state_reported_before_it_is_stored(patch: pytest.MonkeyPatch) -> None:
 @mutant(*LOST, run=checkpoints)
 def checkpoint_drops_what_others_need(patch: pytest.MonkeyPatch) -> None:
     """A checkpoint drops entries from the disk that other citizens lack."""
-    plant(patch, Contents, "save", "min(reflected, minimum)", "reflected")
+    plant(patch, FileContents, "save", "min(reflected, minimum)", "reflected")

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from paxos_ray.core.change_requests import Answer
+from paxos_ray.core.change_requests import Admission
 from paxos_ray.core.leader import Leader
-from paxos_ray.simulation.world.citizen import Inhabitant
+from paxos_ray.simulation.world.citizen import SimulatedCitizen
 from paxos_ray.simulation.world.random_world import Island
 from tests.core.harness import plant
 from tests.mutants.mutant import mutant
@@ -17,7 +17,7 @@ from tests.scenarios.bugs import BUGS
 def read_without_a_fresh_pulse(patch: pytest.MonkeyPatch) -> None:
     """A leader assumes that it still leads, and confirms reads at once."""
 
-    def confirm(self: Leader) -> Answer:
+    def confirm(self: Leader) -> Admission:
         ticket = self.state.ticket()
         self.state.settle(ticket, self.state.log.top)
         return ticket, None
@@ -51,7 +51,7 @@ def read_answered_before_it_is_applied(patch: pytest.MonkeyPatch) -> None:
     """A citizen answers a read before its application has applied the committed entries."""
     apply = Island._apply
 
-    def late(self: Island, who: Inhabitant) -> None:
+    def late(self: Island, who: SimulatedCitizen) -> None:
         self.agenda.after(1, apply, self, who)
 
     patch.setattr(Island, "_apply", late)

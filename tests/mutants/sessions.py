@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from paxos_ray.machines.replica.replica import Replica
-from paxos_ray.machines.replica.sessions import Session, Sessions
+from paxos_ray.machines.replica.sessions import Sessions, SessionState
 from tests.core.harness import plant
 from tests.mutants.mutant import customers, mutant
 
@@ -18,7 +18,7 @@ WRONG = ("exactly once", "linearizable", "one state")
 @mutant(*WRONG, run=customers)
 def sequence_reused(patch: pytest.MonkeyPatch) -> None:
     """An operation that was applied is applied again when it is sent again."""
-    plant(patch, Session, "settled", "first == self.applied + 1", "first <= self.applied + 1")
+    plant(patch, SessionState, "settled", "first == self.applied + 1", "first <= self.applied + 1")
 
 
 @mutant(*WRONG, run=customers)
@@ -30,23 +30,23 @@ def session_table_lost_in_a_snapshot(patch: pytest.MonkeyPatch) -> None:
 @mutant(*WRONG, run=customers)
 def gap_not_seen(patch: pytest.MonkeyPatch) -> None:
     """An operation is applied although the one before it has not arrived."""
-    plant(patch, Session, "settled", "return [Reply(GAP, None)] * count", "return []")
+    plant(patch, SessionState, "settled", "return [Reply(GAP, None)] * count", "return []")
 
 
 @mutant(*WRONG, run=customers)
 def gap_taken_for_an_outcome(patch: pytest.MonkeyPatch) -> None:
     """An answer that operations came too early counts as their outcome, and as that of the missing
     ones."""
-    settled = Session.settled
+    settled = SessionState.settled
 
-    def final(self: Session, first: int, count: int) -> Any:
+    def final(self: SessionState, first: int, count: int) -> Any:
         replies = settled(self, first, count)
         if first > self.applied + 1:
             missing = [replies[0]] * (first - self.applied - 1)
             self.keep([*missing, *replies])
         return replies
 
-    patch.setattr(Session, "settled", final)
+    patch.setattr(SessionState, "settled", final)
 
 
 @mutant(*WRONG, run=customers)
@@ -60,7 +60,7 @@ def session_opened_anew_by_a_late_copy(patch: pytest.MonkeyPatch) -> None:
 @mutant(*WRONG, run=customers)
 def reply_let_go_before_it_was_acknowledged(patch: pytest.MonkeyPatch) -> None:
     """A stored reply is deleted although its client may not have received it."""
-    plant(patch, Session, "acknowledge", "min(sequence, self.applied)", "self.applied")
+    plant(patch, SessionState, "acknowledge", "min(sequence, self.applied)", "self.applied")
 
 
 @mutant(*WRONG, run=customers)
@@ -73,4 +73,4 @@ def session_in_use_expires(patch: pytest.MonkeyPatch) -> None:
 def reply_of_another_operation(patch: pytest.MonkeyPatch) -> None:
     """An operation that is sent again is answered with the reply to the one after it."""
     rule = "start = first + gone - self.acknowledged - 1"
-    plant(patch, Session, "settled", rule, "start = first + gone - self.acknowledged")
+    plant(patch, SessionState, "settled", rule, "start = first + gone - self.acknowledged")

@@ -31,15 +31,20 @@ BUGS = {
         test_inventory.test_a_file_that_was_copied_back_counts_as_missing,
     ),
     "an island starts with the files of a minority": (
-        (inventory, "plan", "can_go_on(governments, there)", "True"),
+        (inventory, "plan_restart", "can_go_on(governments, there)", "True"),
         test_inventory.test_a_majority_of_the_voters_is_enough,
     ),
     "a restart overlooks a pending change": (
-        (inventory, "plan", "can_go_on(governments, there)", "can_go_on(governments[:1], there)"),
+        (
+            inventory,
+            "plan_restart",
+            "can_go_on(governments, there)",
+            "can_go_on(governments[:1], there)",
+        ),
         test_inventory.test_a_pending_change_needs_a_majority_of_its_own,
     ),
     "the island before a recovery starts again": (
-        (inventory, "plan", "max(succession(", "min(succession("),
+        (inventory, "plan_restart", "max(succession(", "min(succession("),
         test_inventory.test_citizens_that_were_removed_and_earlier_islands_are_stale,
     ),
     "a recovery counts before its state is stored": (
@@ -53,7 +58,9 @@ BUGS = {
 def test_a_broken_rule_is_noticed(name, monkeypatch, request):
     bug, test = BUGS[name]
     plant(monkeypatch, *bug)
-    monkeypatch.setattr(test_inventory, "plan", inventory.plan)  # it was imported by name
+    monkeypatch.setattr(
+        test_inventory, "plan_restart", inventory.plan_restart
+    )  # it was imported by name
     fixtures = [request.getfixturevalue(each) for each in inspect.signature(test).parameters]
     with pytest.raises((AssertionError, pytest.fail.Exception)):
         test(*fixtures)

@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 
-from paxos_ray.core.change_requests import Answer
-from paxos_ray.core.leader import Leader, Round
+from paxos_ray.core.change_requests import Admission
+from paxos_ray.core.leader import CommitRound, Leader
 from paxos_ray.core.messages import Outcome
 from paxos_ray.core.state import State
 from tests.core.harness import plant
@@ -66,7 +66,7 @@ def acknowledged_when_queued(patch: pytest.MonkeyPatch) -> None:
     """A write is acknowledged before any other citizen has accepted it."""
     begin = Leader._round
 
-    def early(self: Leader, proposals: Any, tickets: Any, contacts: Any) -> Round:
+    def early(self: Leader, proposals: Any, tickets: Any, contacts: Any) -> CommitRound:
         self.state.outcomes.extend(map(Outcome, tickets, [p.position for p in proposals]))
         return begin(self, proposals, (), contacts)
 
@@ -78,7 +78,7 @@ def written_twice(patch: pytest.MonkeyPatch) -> None:
     """Queued entries are written twice."""
     enqueue = Leader.enqueue
 
-    def twice(self: Leader, body: Any) -> Answer:
+    def twice(self: Leader, body: Any) -> Admission:
         enqueue(self, body)
         return enqueue(self, body)
 

@@ -22,7 +22,7 @@ import ray
 
 import paxos_ray
 from paxos_ray import Island
-from paxos_ray.island.shutdown import end
+from paxos_ray.island.shutdown import kill_actors
 from tests.support.soon import SOON_S, await_status
 
 HERE = Path(__file__).parent
@@ -89,7 +89,7 @@ def write(release: Path, work: Path) -> None:
     island.backup(work / "backup" / "shop.backup")
     await_status(island, lambda status: status.archive.position == status.leader.applied)
     assert island.settled(SOON_S).citizens[0].digest == digest, "a session was renewed: try again"
-    end("shop", island._client.coordinator, SOON_S)  # as in a crash
+    kill_actors("shop", island._client.coordinator, SOON_S)  # as in a crash
 
     shutil.copytree(work / "crashed", work / "stopped")
     launch("stopped").shutdown()

@@ -21,7 +21,7 @@ from paxos_ray.machines.classes.deployed_class import PYTHON
 from paxos_ray.machines.operations import encode_clock
 from paxos_ray.machines.pickling.by_value import pack
 from paxos_ray.machines.replica.idempotency import with_key
-from paxos_ray.simulation.workloads.object_schedule import QUESTIONS
+from paxos_ray.simulation.workloads.object_schedule import STATE_QUERIES
 from tests.machines.classes.test_deployed_object import Shop
 from tests.machines.conftest import Chronicle
 from tests.machines.standard.test_bad_input import TWICE
@@ -117,7 +117,7 @@ def answers(replica: Replica) -> list[str]:
     return [
         f"{kind}.{method}: {replica.query(kind, method, tuple(given))!r}"
         for kind, present in replica.objects().items()
-        for method, *given in QUESTIONS.get(present, ())
+        for method, *given in STATE_QUERIES.get(present, ())
     ]
 
 

@@ -23,7 +23,7 @@ import ray
 
 import paxos_ray
 from paxos_ray import Island, IslandStatus
-from paxos_ray.island.shutdown import end, save_all
+from paxos_ray.island.shutdown import kill_actors, save_all
 from paxos_ray.storage import archive, backup
 from paxos_ray.storage.file import FORMAT, SUFFIX, CitizenFile
 from tests.released import client
@@ -108,7 +108,7 @@ def write(folder: Path, backups: Path, archives: Path) -> None:
         island.backup(backups / f"{name}.backup")
         await_status(island, lambda status: not any(c.storage_lag for c in status.citizens))
         await_status(island, _is_archived)
-        end(name, island._client.coordinator, SOON_S)  # as after a crash
+        kill_actors(name, island._client.coordinator, SOON_S)  # as after a crash
         expected[name] = digest
     ray.shutdown()  # until then, ending processes may use their files
     s3.get("archives/", str(archives), recursive=True)

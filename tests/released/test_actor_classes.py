@@ -16,7 +16,7 @@ from ray import cloudpickle
 
 from paxos_ray.citizen.actor import CitizenActor
 from paxos_ray.coordinator.coordinator import CoordinatorActor
-from paxos_ray.coordinator.relaying.members import _GROUPS
+from paxos_ray.coordinator.relaying.members import CONCURRENCY_GROUPS
 from paxos_ray.transport.ray_calls import as_remote
 
 (WHEEL,) = Path(__file__).with_name("0.3.0").glob("*.whl")
@@ -29,7 +29,9 @@ pickle.load(sys.stdin.buffer)
 
 
 @pytest.mark.parametrize(
-    "actor", [(CitizenActor, _GROUPS), (CoordinatorActor,)], ids=["citizen", "coordinator"]
+    "actor",
+    [(CitizenActor, CONCURRENCY_GROUPS), (CoordinatorActor,)],
+    ids=["citizen", "coordinator"],
 )
 def test_the_earlier_release_loads_the_class(actor, tmp_path: Path) -> None:
     with zipfile.ZipFile(WHEEL) as wheel:

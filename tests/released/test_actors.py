@@ -15,8 +15,6 @@ import pytest
 
 WHEELS = sorted(Path(__file__).parent.glob("*/*.whl"))
 ACTORS = ("coordinator:CoordinatorActor", "deputy:DeputyActor", "doors:CitizenActor")
-RENAMED = {"DeputyActor": "StandbyActor"}
-"""The names of these classes since release 0.3.0."""
 
 PICKLE = """
 import sys
@@ -44,6 +42,5 @@ def test_pickled_actor_classes_of_earlier_releases_can_be_loaded(
         name = actor.split(":")[1]
         if wheel.parent.name in ("0.1.0", "0.2.0"):
             assert b"paxos_ray.actors" in sent
-        else:
-            name = RENAMED.get(name, name)
-        assert pickle.loads(sent).__name__ == name
+        # Releases 0.3 to 0.5 call the deputy's class `StandbyActor`.
+        assert pickle.loads(sent).__name__.replace("Standby", "Deputy") == name

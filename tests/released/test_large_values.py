@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from paxos_ray.wire.large_values import Content, digest_of, unpacked
+from paxos_ray.wire.large_values import Content, digest_of, unpack_value
 from tests.released.storage import HERE
 
 FOLDERS = sorted(HERE.glob("large-values-*"))
@@ -22,6 +22,6 @@ def test_a_large_value_is_read(folder: Path) -> None:
         assert content is not None
         found = (folder / content.id).read_bytes()
         assert (len(found), digest_of([found])) == (content.size, content.id)
-        value = unpacked(bytearray(found))
+        value = unpack_value(bytearray(found))
         assert value["name"] == name
         assert bytes(value["table"]) == bytes(range(256)) * 300

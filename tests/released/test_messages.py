@@ -12,8 +12,15 @@ from paxos_ray.core import Entry, Position, messages
 from paxos_ray.core.government import Citizen, Government
 from paxos_ray.core.position import Ballot
 from paxos_ray.wire.codec import MARK, OLDEST, VERSION, seal, unseal
-from paxos_ray.wire.fields import RELEASED
-from paxos_ray.wire.messages import Answer, Bundle, Call, Opening, Result, Turn
+from paxos_ray.wire.fields import BASELINE_VERSION
+from paxos_ray.wire.messages import (
+    Bundle,
+    CallResult,
+    ClientAnswer,
+    RelayedCall,
+    SessionOpened,
+    TurnResult,
+)
 from paxos_ray.wire.reports import Identity, Introduction
 from paxos_ray.wire.settings import Autoscale, Settings, TargetSize
 
@@ -50,12 +57,22 @@ EXPECTED = {
     "lacks": messages.Lacks(None, None),
     "exiled": messages.Exiled(9),
     "denied": messages.Denied("no"),
-    "turn": Turn(
-        *((Result(1, "done", b"answer"),), 7, GOVERNMENT, 250, True, "b", TOP, BUNDLE, "republic")
+    "turn": TurnResult(
+        *(
+            (CallResult(1, "done", b"answer"),),
+            7,
+            GOVERNMENT,
+            250,
+            True,
+            "b",
+            TOP,
+            BUNDLE,
+            "republic",
+        )
     ),
-    "calls": [Call(1, "write", b"body")],
-    "answer": Answer(TOP, b"replies"),
-    "opening": Opening(TOP, 60_000),
+    "calls": [RelayedCall(1, "write", b"body")],
+    "answer": ClientAnswer(TOP, b"replies"),
+    "opening": SessionOpened(TOP, 60_000),
     "settings": Settings(parliament_size=7),
     "wish": TARGET,
     "introduction": Introduction(IDENTITY, 17, "node", 7, True, Settings(), TARGET),
@@ -74,7 +91,7 @@ def test_a_stored_message_is_decoded_to_the_same_value(path: Path, name: str) ->
     assert unseal(sealed) == EXPECTED[name]
 
 
-@pytest.mark.parametrize("version", [RELEASED, VERSION])
+@pytest.mark.parametrize("version", [BASELINE_VERSION, VERSION])
 @pytest.mark.parametrize("name", EXPECTED)
 def test_a_message_can_be_encoded_in_each_version_in_use(version: int, name: str) -> None:
     sealed = seal(EXPECTED[name], version=version)

@@ -17,7 +17,7 @@ from paxos_ray.machines.classes.deployed_class import PYTHON
 from paxos_ray.storage import archive, archive_search, backup
 from paxos_ray.storage.backup import BackupFile
 from paxos_ray.storage.file import FORMAT, SUFFIX, CitizenFile
-from paxos_ray.storage.journal import Change
+from paxos_ray.storage.journal import DiskChange
 from tests.released.storage import HELD, HERE
 
 BACKUPS = sorted(HERE.glob("backup-*/*.backup"))
@@ -59,7 +59,7 @@ def test_a_citizen_goes_on_with_all_that_was_stored(path: Path, tmp_path: Path) 
     assert legislator.top == found.top
 
     entry = Entry(Position(found.top.government, found.top.entry + 1), found.top, 1 << 40, b"new")
-    file.write([Change(1, None, (entry,), entry.position, None, found.promised)])
+    file.write([DiskChange(1, None, (entry,), entry.position, None, found.promised)])
     file.close()
     file = CitizenFile(file.path)
     assert file.damage() is None
@@ -95,11 +95,11 @@ def test_there_are_archives_of_every_format() -> None:
 
 @pytest.mark.parametrize("path", ARCHIVES, ids=lambda path: "-".join(path.parts[-2:]))
 def test_an_archive_is_read_whole(path: Path) -> None:
-    moment = archive_search.find(str(path), None)
+    moment = archive_search.find_restore_point(str(path), None)
     replica = Replica()
     with BackupFile(Path(moment.state.url), moment.state.url) as file:
         replica.restore(PieceReader(map(memoryview, list(file.content()))).next())
-    entries, _ = archive_search.following(moment, lambda file: None)
+    entries, _ = archive_search.read_log_after(moment, lambda file: None)
     assert entries
     try:
         replica.check(entries)

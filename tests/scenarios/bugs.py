@@ -46,7 +46,7 @@ ELECTIONS = {
     ),
     "a register stays that the log has left": Bug(
         state,
-        "beyond",
+        "uncommitted_part",
         "return register if entries[0].previous == top else None",
         "return register",
     ),

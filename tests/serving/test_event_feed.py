@@ -12,7 +12,7 @@ import pytest
 from paxos_ray.core.log import NOTHING
 from paxos_ray.core.position import Position
 from paxos_ray.machines.context import MISSED, Event
-from paxos_ray.machines.replica.event_buffer import AHEAD, GONE, HELD, Found
+from paxos_ray.machines.replica.event_buffer import AHEAD, GONE, HELD, FoundEvents
 from paxos_ray.serving import event_feed as boards
 from paxos_ray.serving.event_feed import EventFeed
 from paxos_ray.wire.messages import EventRequest
@@ -33,7 +33,7 @@ class Waiting:
     """A call of `wait` in a thread."""
 
     def __init__(self, board: EventFeed, who: str, *wants: EventRequest) -> None:
-        self.found: tuple[Found, ...] | None = None
+        self.found: tuple[FoundEvents, ...] | None = None
         self._board = board
         self._who = who
 

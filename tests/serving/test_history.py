@@ -37,7 +37,7 @@ def go_on(log: AppliedLog, numbers: range) -> AppliedLog:
 
 def answers(log: AppliedLog) -> list[object]:
     places = [Position(1, number) for number in (0, 4, 700, LAST - 10, LAST - 3, LAST)]
-    ring, names = log.board.ring, ("early", "a", "b", "silent")
+    ring, names = log.event_feed.ring, ("early", "a", "b", "silent")
     return [
         (ring.earliest, ring.weight, log.tail.weight),
         [log.tail.after(since, LAST, 1 << 30) for since in places],

@@ -13,10 +13,10 @@ from paxos_ray.core.log import NOTHING, Entry
 from paxos_ray.machines import Replica, decode_replies, encode_batch, encode_open, value_of
 from paxos_ray.machines.replica import long_answers, long_queries
 from paxos_ray.serving import leader_reads as answers
-from paxos_ray.serving.leader_reads import LeaderReads, LocalState
+from paxos_ray.serving.leader_reads import LeaderReads, ReplicaAccess
 from paxos_ray.wire import messages
 from paxos_ray.wire.codec import seal, unseal
-from paxos_ray.wire.messages import READ, Answer, Call, Result
+from paxos_ray.wire.messages import READ, CallResult, ClientAnswer, RelayedCall
 
 SOON_S = 30.0
 SESSION = Position(1, 1)
@@ -30,11 +30,11 @@ class Leader:
     def __init__(self, most: int = 1 << 20) -> None:
         self.lock = threading.Lock()
         self.stateful = True
-        self.results: dict[str, list[Result]] = {}
+        self.results: dict[str, list[CallResult]] = {}
         self.replica = Replica()
         self.replica.apply(Entry(SESSION, NOTHING, 0, encode_open(1_000_000)))
         self.write(*(("m", "map.put", (f"key {number}", number)) for number in range(10)))
-        state = LocalState(self.lock, lambda: self.replica, lambda: self.stateful, most)
+        state = ReplicaAccess(self.lock, lambda: self.replica, lambda: self.stateful, most)
         self.answers = LeaderReads(state, self.results)
 
     def write(self, *operations: Any) -> None:
@@ -43,11 +43,11 @@ class Leader:
         body = encode_batch(SESSION, first, 0, operations)
         self.replica.apply(Entry(Position(1, before.entry + 1), before, 0, body))
 
-    def read(self, *queries: Any, number: int = 7) -> Result:
+    def read(self, *queries: Any, number: int = 7) -> CallResult:
         with self.lock:
-            return self.answers.read(Call(number, READ, seal(list(queries))), "owner")
+            return self.answers.read(RelayedCall(number, READ, seal(list(queries))), "owner")
 
-    def later(self) -> Result:
+    def later(self) -> CallResult:
         deadline = time.monotonic() + SOON_S
         while not self.results.get("owner"):
             assert time.monotonic() < deadline
@@ -55,10 +55,10 @@ class Leader:
         return self.results["owner"].pop(0)
 
 
-def values(result: Result) -> list[Any]:
+def values(result: CallResult) -> list[Any]:
     assert result.status == messages.DONE
     assert isinstance(result.value, bytes)
-    answer: Answer = unseal(result.value)
+    answer: ClientAnswer = unseal(result.value)
     return [value_of(reply) for reply in decode_replies(answer.replies)]
 
 
@@ -76,7 +76,7 @@ def test_short_reads_are_answered_at_once() -> None:
 def test_long_reads_return_the_state_at_the_time_of_the_call() -> None:
     leader = Leader()
     with leader.lock:
-        call = Call(7, READ, seal([COUNT, ALL]))
+        call = RelayedCall(7, READ, seal([COUNT, ALL]))
         assert leader.answers.read(call, "owner").status == messages.WAITS
         leader.write(("m", "map.put", ("key 3", "changed")))
         asked_of = leader.replica.applied.entry - 1
@@ -101,7 +101,8 @@ def test_several_slow_queries_do_not_block_other_work(monkeypatch: pytest.Monkey
     leader = Leader()
     with leader.lock:
         assert (
-            leader.answers.read(Call(7, READ, seal([COUNT] * 3)), "owner").status == messages.WAITS
+            leader.answers.read(RelayedCall(7, READ, seal([COUNT] * 3)), "owner").status
+            == messages.WAITS
         )
         leader.write(("m", "map.delete", ("key 3",)))
     assert values(leader.later()) == [10, 9, 9]
@@ -119,7 +120,7 @@ def test_a_citizen_that_has_lost_its_state_answers_retry(monkeypatch: pytest.Mon
     monkeypatch.setattr(answers, "AT_ONCE_S", -1.0)
     leader = Leader()
     with leader.lock:
-        leader.answers.read(Call(7, READ, seal([COUNT, COUNT])), "owner")
+        leader.answers.read(RelayedCall(7, READ, seal([COUNT, COUNT])), "owner")
         leader.stateful = False
     assert leader.later().status == messages.RETRY
 

@@ -12,10 +12,10 @@ from paxos_ray.core.government import Government
 from paxos_ray.core.log import NOTHING, Entry
 from paxos_ray.machines import Replica, decode_replies, encode_batch, encode_open
 from paxos_ray.serving import leader_reads
-from paxos_ray.serving.leader_reads import LocalState
-from paxos_ray.serving.queries import LOOKERS, ReplicaQueries
+from paxos_ray.serving.leader_reads import ReplicaAccess
+from paxos_ray.serving.queries import QUERY_THREADS, ReplicaQueries
 from paxos_ray.wire.codec import seal, unseal
-from paxos_ray.wire.messages import QueryAnswer, Roster, roster_of
+from paxos_ray.wire.messages import QueryAnswer, ReplicaRoster, roster_of
 from tests.core.harness import government
 
 SOON_S = 30.0
@@ -31,7 +31,7 @@ class Place:
         self.replica = Replica()
         self.stateful = True
         self.government: Government | None = government("ab", "", "c", number=3)
-        state = LocalState(self.lock, lambda: self.replica, lambda: self.stateful, 1 << 20)
+        state = ReplicaAccess(self.lock, lambda: self.replica, lambda: self.stateful, 1 << 20)
         self.onlookers = ReplicaQueries(state, lambda: self.government)
         self._apply(encode_open(1_000_000))
 
@@ -94,11 +94,11 @@ def test_one_thread_stays_free_for_queries_that_need_not_wait() -> None:
     ahead = Position(1, place.increment().entry + 1)
     looks = [
         threading.Thread(target=place.look, kwargs={"since": ahead, "wait_s": 10 * SOON_S})
-        for _ in range(LOOKERS)
+        for _ in range(QUERY_THREADS)
     ]
     for thread in looks:
         thread.start()
-    while sum(thread.is_alive() for thread in looks) >= LOOKERS:
+    while sum(thread.is_alive() for thread in looks) >= QUERY_THREADS:
         looks[0].join(0.01)
     assert values(place.look()) == [1]
     place.increment()
@@ -110,7 +110,7 @@ def test_one_thread_stays_free_for_queries_that_need_not_wait() -> None:
 def test_without_a_state_only_the_roster_is_returned() -> None:
     place = Place()
     place.stateful = False
-    assert place.look(known=2) == QueryAnswer(None, None, Roster(3, ("a", "b", "c")))
+    assert place.look(known=2) == QueryAnswer(None, None, ReplicaRoster(3, ("a", "b", "c")))
 
 
 def test_a_batch_that_takes_too_long_is_answered_in_part(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -123,11 +123,11 @@ def test_a_batch_that_takes_too_long_is_answered_in_part(monkeypatch: pytest.Mon
 def test_the_roster_is_sent_to_clients_with_an_older_one() -> None:
     place = Place()
     assert place.look(known=3).roster is None
-    assert place.look(known=2).roster == Roster(3, ("a", "b", "c"))
+    assert place.look(known=2).roster == ReplicaRoster(3, ("a", "b", "c"))
     place.government = None
     assert place.look(known=0).roster is None
 
 
 def test_only_citizens_with_the_state_are_in_the_roster() -> None:
     ruling = government("ba", "c", "de", number=5, acclimated="abe")
-    assert roster_of(ruling) == Roster(5, ("b", "a", "e"))
+    assert roster_of(ruling) == ReplicaRoster(5, ("b", "a", "e"))

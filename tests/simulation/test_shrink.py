@@ -53,9 +53,9 @@ def test_the_commands_of_a_schedule_repeat_it(seed: int) -> None:
     script = Script()
     for command in island.commands:
         script.do(command)
-    assert script.stage.history.chain == schedule.history.chain
+    assert script.world.history.chain == schedule.history.chain
     for name, who in island.incarnations.items():
-        again = script.stage.incarnations[name].legislator
+        again = script.world.incarnations[name].legislator
         assert standing(again) == standing(who.legislator)
 
 

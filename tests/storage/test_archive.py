@@ -15,7 +15,7 @@ from paxos_ray import Position, StorageError
 from paxos_ray.core import Entry
 from paxos_ray.storage import archive, archive_writer
 from paxos_ray.storage.archive import spans
-from paxos_ray.storage.archive_search import find, following
+from paxos_ray.storage.archive_search import find_restore_point, read_log_after
 from paxos_ray.storage.archive_writer import ArchiveWriter
 from paxos_ray.storage.backup import BackupFile
 from paxos_ray.storage.container import Container
@@ -47,10 +47,10 @@ def state(own: ArchiveWriter, position: Position, span: str = "1", anew: bool = 
 
 
 def restored(url: str, at: datetime | Position | None = None) -> tuple[bytes, Sequence[Entry]]:
-    moment = find(url, at)
+    moment = find_restore_point(url, at)
     with reading(moment.state.url) as path, BackupFile(path, moment.state.url) as file:
         check(file)
-        return b"".join(file.content()), following(moment, check)[0]
+        return b"".join(file.content()), read_log_after(moment, check)[0]
 
 
 def begun(url: str) -> ArchiveWriter:
@@ -230,16 +230,16 @@ def test_a_later_island_takes_over(tmp_path: Path) -> None:
     url = str(tmp_path)
     own, later = begun(url), writer(url, "def+1-2")
     assert later.open() is None
-    own.check_turn()
+    own.check_not_superseded()
     later.write_state(Position(1_000_000, 0), "1", True, lambda draft: draft.write(b"later"))
-    for refused in (own.check_turn, own.open):
+    for refused in (own.check_not_superseded, own.open):
         with pytest.raises(StorageError, match=r"a later island writes there: .* id def\+1-2"):
             refused()
     later.append(entries(1, 5, government=1_000_000), "1")
     assert restored(url) == (b"later", entries(1, 5, government=1_000_000))
     assert restored(url, Position(1, 0)) == (b"state at 1/0", [])
     assert [span.republic for span in spans(url)] == ["abc", "def+1-2"]
-    assert find(url, None).number == 1_000_000
+    assert find_restore_point(url, None).number == 1_000_000
 
 
 def test_old_moments_are_deleted(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -17,7 +17,7 @@ from paxos_ray.citizen import archiver
 from paxos_ray.machines.operations import encode_batch, encode_pass
 from paxos_ray.storage import archive, archive_writer
 from paxos_ray.storage.archive import spans
-from paxos_ray.storage.archive_search import find, following
+from paxos_ray.storage.archive_search import find_restore_point, read_log_after
 from paxos_ray.storage.archive_writer import ArchiveWriter
 from paxos_ray.storage.locations import delete, names_in, read_bytes, write_bytes
 from tests.citizen import test_archiver
@@ -61,7 +61,7 @@ def test_any_moment_is_in_the_parts_and_then_in_the_file(url: str, clock: type[C
         assert kinds(url) == {"begin": 1, "mark": 1, **left}
         assert [restored(url, at)[1] for at in times] == [entries(1, n) for n in (10, 20, 30)]
         assert restored(url, Position(1, 15))[1] == entries(1, 15)
-        known = following(find(url, None), check)[1]
+        known = read_log_after(find_restore_point(url, None), check)[1]
         assert [position.entry for position, _ in known] == list(range(11, 21))
         assert [(span.first, span.last) for span in spans(url)] == [((1, 0), (1, 30))]
         own.append([], "1", close=True)
@@ -122,9 +122,9 @@ def test_a_damaged_part_is_an_error(url: str, number: int) -> None:
 
 def test_a_file_may_be_closed_while_it_is_being_restored(url: str) -> None:
     own = three_parts(url)
-    moment = find(url, None)
+    moment = find_restore_point(url, None)
     own.append([], "1", close=True)
-    assert following(moment, check)[0] == entries(1, 30)
+    assert read_log_after(moment, check)[0] == entries(1, 30)
 
 
 def test_parts_that_cannot_be_deleted_are_deleted_later(
@@ -149,13 +149,13 @@ def test_parts_that_cannot_be_deleted_are_deleted_later(
 def test_an_archive_of_an_earlier_release_is_continued(url: str, source: str) -> None:
     MemoryFileSystem().put(f"{RELEASED / source}/", url, recursive=True)
     (folder,) = archive.folders(url)
-    before, _ = following(find(url, None), id)
+    before, _ = read_log_after(find_restore_point(url, None), id)
     own = ArchiveWriter(url, folder.island, folder.republic, lambda _, text: text, id)
     end, last = own.open(), before[-1]
     assert end is not None and end.top == last.position
     new = last._replace(position=Position(99, 0), previous=last.position)
     own.append([new], end.span)
-    assert following(find(url, None), id)[0] == [*before, new]
+    assert read_log_after(find_restore_point(url, None), id)[0] == [*before, new]
 
 
 # -- the citizen that writes -------------------------------------------------------------------

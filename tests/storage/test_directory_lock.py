@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from paxos_ray.storage import directory, listing
-from paxos_ray.storage.directory import LOCK, claim, delete_lock
+from paxos_ray.storage.directory import LOCK, claim_directory, delete_lock
 
 HOLD = """
 import pathlib, sys
@@ -32,7 +32,7 @@ def test_it_is_deleted_only_when_nobody_holds_it(
         for delete in deleters:
             delete(str(tmp_path))
             with pytest.raises(OSError, match="another island of this name runs there"):
-                claim(tmp_path, "own")
+                claim_directory(tmp_path, "own")
     delete_lock(str(tmp_path))
     assert not list(tmp_path.iterdir())
 
@@ -48,5 +48,5 @@ def test_a_citizen_does_not_hold_a_file_that_was_just_deleted(
         return lock_alone(file, own)
 
     monkeypatch.setattr(directory, "_lock_alone", after_a_deletion)
-    claim(tmp_path, "own")
+    claim_directory(tmp_path, "own")
     assert (tmp_path / LOCK).exists()

@@ -12,17 +12,17 @@ import pytest
 from paxos_ray import StorageError
 from paxos_ray.core import Legislator, Position
 from paxos_ray.simulation.schedules.disks import ScheduleWithDisks
-from paxos_ray.storage.contents import Contents
-from paxos_ray.storage.file import FORMAT, CitizenFile, Found, Owner
-from paxos_ray.storage.journal import Change, Journal
+from paxos_ray.storage.contents import FileContents
+from paxos_ray.storage.file import FORMAT, CitizenFile, FileOwner, StoredLog
+from paxos_ray.storage.journal import DiskChange, Journal
 
-OWNER = Owner("a", "republic", "cookie", "shop", b"proof", b"about")
+OWNER = FileOwner("a", "republic", "cookie", "shop", b"proof", b"about")
 
 
-def found(contents: Contents) -> Found:
+def found(contents: FileContents) -> StoredLog:
     reflected = None if contents.checkpoint is None else contents.reflected
     entries = tuple(contents.entries)
-    return Found(contents.start, entries, contents.register, contents.promised, reflected)
+    return StoredLog(contents.start, entries, contents.register, contents.promised, reflected)
 
 
 @pytest.mark.parametrize("seed", [3, 7, 12])
@@ -32,19 +32,19 @@ def test_it_has_what_a_simulated_disk_has(
     """Every disk of a schedule is written to a file, too, and the file is opened again now and
     then."""
     files: dict[int, CitizenFile] = {}
-    disks: list[Contents] = []
-    unwritten: dict[int, list[Change]] = {}
-    write, save = Contents.write, Contents.save
+    disks: list[FileContents] = []
+    unwritten: dict[int, list[DiskChange]] = {}
+    write, save = FileContents.write, FileContents.save
     compared = 0
 
-    def of(contents: Contents) -> CitizenFile:
+    def of(contents: FileContents) -> CitizenFile:
         if id(contents) not in files:
             disks.append(contents)
             path = tmp_path / f"{len(disks)}.citizen"
             files[id(contents)] = CitizenFile(path, OWNER, sync=False)
         return files[id(contents)]
 
-    def compare(contents: Contents) -> None:
+    def compare(contents: FileContents) -> None:
         nonlocal compared
         compared += 1
         file = files[id(contents)]
@@ -56,11 +56,11 @@ def test_it_has_what_a_simulated_disk_has(
         assert head.top == contents.entries[-1].position
         assert head.governments[0] == file.read().government
 
-    def flush(contents: Contents) -> None:
+    def flush(contents: FileContents) -> None:
         if changes := unwritten.pop(id(contents), None):
             of(contents).write(changes)
 
-    def write_both(self: Contents, change: Change) -> None:
+    def write_both(self: FileContents, change: DiskChange) -> None:
         write(self, change)
         unwritten.setdefault(id(self), []).append(change)
         if change.number % 3 == 0 or change.number % 5 == 0:
@@ -68,7 +68,9 @@ def test_it_has_what_a_simulated_disk_has(
         if self.entries and change.number % 5 == 0:
             compare(self)
 
-    def save_both(self: Contents, reflected: Position, checkpoint: Any, minimum: Position) -> None:
+    def save_both(
+        self: FileContents, reflected: Position, checkpoint: Any, minimum: Position
+    ) -> None:
         flush(self)
         save(self, reflected, checkpoint, minimum)
         number = of(self).begin_checkpoint()
@@ -79,8 +81,8 @@ def test_it_has_what_a_simulated_disk_has(
         compare(self)
         assert b"".join(of(self).pieces()) == repr(checkpoint).encode()
 
-    monkeypatch.setattr(Contents, "write", write_both)
-    monkeypatch.setattr(Contents, "save", save_both)
+    monkeypatch.setattr(FileContents, "write", write_both)
+    monkeypatch.setattr(FileContents, "save", save_both)
     monkeypatch.setattr("paxos_ray.storage.file._AT_ONCE", 0)  # one entry at a time is deleted
     assert ScheduleWithDisks(seed).run().failure is None
     assert compared > 40

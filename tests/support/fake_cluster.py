@@ -21,7 +21,7 @@ from paxos_ray.citizen import clock
 from paxos_ray.citizen.actor import CitizenActor
 from paxos_ray.citizen.citizen import Citizen, Identity
 from paxos_ray.coordinator.relaying.members import Member
-from paxos_ray.coordinator.relaying.router import Engine
+from paxos_ray.coordinator.relaying.router import Router
 from paxos_ray.core.government import Citizen as Record
 from paxos_ray.core.government import Government
 from paxos_ray.machines import encode_open
@@ -44,7 +44,7 @@ class _Hands(selectors.SelectSelector):
         return []
 
 
-class Clockwork(asyncio.SelectorEventLoop):
+class SimulatedLoop(asyncio.SelectorEventLoop):
     """An event loop with simulated time, which passes only when nothing else is left to do."""
 
     def __init__(self) -> None:
@@ -132,56 +132,56 @@ class Snapshots:
         pass
 
 
-class Theatre:
+class FakeCluster:
     """An island of three citizens, led by `a`, and the relays that a test adds."""
 
     def __init__(self) -> None:
         self.settings = Settings()
         self.actors: dict[str, Actor] = {}
-        self._engines: list[Engine] = []
+        self._engines: list[Router] = []
         self._tasks: list[asyncio.Task[None]] = []
 
     async def open(self) -> None:
         """Found the island."""
         self._add("a")
-        engine = await self.enter()
+        router = await self.enter()
         for id in ("b", "c"):
-            await self.arrive(engine, id)
-        await until(engine, lambda government: len(government.parliament) == 3)
-        self.leave(engine)
+            await self.arrive(router, id)
+        await until(router, lambda government: len(government.parliament) == 3)
+        self.leave(router)
 
-    async def enter(self, way_s: Callable[[], float] = lambda: CALL_S) -> Engine:
+    async def enter(self, way_s: Callable[[], float] = lambda: CALL_S) -> Router:
         """Add a relay that knows all citizens."""
-        engine = Engine("island", self.settings)
+        router = Router("island", self.settings)
         for id in self.actors:
-            self.introduce(engine, id, way_s)
-        self._engines.append(engine)
-        self._tasks.append(asyncio.ensure_future(self._sweep(engine)))
-        engine.schedule(engine.members["a"], 0.0)
-        await until(engine, lambda government: True)
-        return engine
+            self.introduce(router, id, way_s)
+        self._engines.append(router)
+        self._tasks.append(asyncio.ensure_future(self._sweep(router)))
+        router.schedule(router.members["a"], 0.0)
+        await until(router, lambda government: True)
+        return router
 
-    async def arrive(self, engine: Engine, id: str) -> None:
+    async def arrive(self, router: Router, id: str) -> None:
         """Add a citizen, launched by that relay. No other relay knows it."""
         self._add(id)
-        self.introduce(engine, id)
-        await engine.ask(messages.EMBARK, Record(id=id, cookie=f"{id}'s"))
-        await until(engine, lambda government: id in government.acclimated)
+        self.introduce(router, id)
+        await router.ask(messages.EMBARK, Record(id=id, cookie=f"{id}'s"))
+        await until(router, lambda government: id in government.acclimated)
 
     def introduce(
-        self, engine: Engine, id: str, way_s: Callable[[], float] = lambda: CALL_S
+        self, router: Router, id: str, way_s: Callable[[], float] = lambda: CALL_S
     ) -> None:
-        engine.members[id] = Member(id, Handle(id, self.actors[id], way_s))
+        router.members[id] = Member(id, Handle(id, self.actors[id], way_s))
 
-    def leave(self, engine: Engine) -> None:
+    def leave(self, router: Router) -> None:
         """Stop that relay."""
-        self._tasks.pop(self._engines.index(engine)).cancel()
-        self._engines.remove(engine)
-        engine.close()
+        self._tasks.pop(self._engines.index(router)).cancel()
+        self._engines.remove(router)
+        router.close()
 
     def close(self) -> None:
-        for engine in list(self._engines):
-            self.leave(engine)
+        for router in list(self._engines):
+            self.leave(router)
 
     def _add(self, id: str) -> None:
         founder = id == "a"
@@ -191,40 +191,40 @@ class Theatre:
         citizen._loading.start = lambda work: work()
         self.actors[id] = Actor(citizen)
 
-    async def _sweep(self, engine: Engine) -> None:
+    async def _sweep(self, router: Router) -> None:
         while True:
             await asyncio.sleep(SWEEP_S)
-            engine.sweep()
+            router.sweep()
 
 
-async def until(engine: Engine, told: Callable[[Government], bool]) -> None:
+async def until(router: Router, told: Callable[[Government], bool]) -> None:
     """Wait until the relay knows a government for which `told` is true."""
-    heard = engine.changed.rung
-    while engine.government is None or not told(engine.government):
-        heard = await engine.changed.heard(heard, SWEEP_S)
+    heard = router.changed.rung
+    while router.government is None or not told(router.government):
+        heard = await router.changed.heard(heard, SWEEP_S)
 
 
-async def write(engine: Engine) -> float:
+async def write(router: Router) -> float:
     """Write an entry through that relay. Returns how long it took, in s."""
     loop = asyncio.get_running_loop()
     began = loop.time()
-    await engine.ask(messages.WRITE, encode_open(60_000))
+    await router.ask(messages.WRITE, encode_open(60_000))
     return loop.time() - began
 
 
-async def longest_write(engine: Engine, for_s: float) -> float:
+async def longest_write(router: Router, for_s: float) -> float:
     """Write entries one after the other for `for_s` seconds. Returns the longest time, in s."""
     loop = asyncio.get_running_loop()
     until, longest = loop.time() + for_s, 0.0
     while loop.time() < until:
-        longest = max(longest, await write(engine))
+        longest = max(longest, await write(router))
     return longest
 
 
 @contextmanager
-def clockwork(monkeypatch: pytest.MonkeyPatch) -> Iterator[Clockwork]:
+def simulated_loop(monkeypatch: pytest.MonkeyPatch) -> Iterator[SimulatedLoop]:
     """The event loop to run everything in. Ray is replaced, and random numbers come from a seed."""
-    loop = Clockwork()
+    loop = SimulatedLoop()
     there = SimpleNamespace(get_node_id=lambda: "node")
     ray = SimpleNamespace(get_runtime_context=lambda: there)
     monkeypatch.setattr(citizens, "ray", ray)
@@ -233,7 +233,7 @@ def clockwork(monkeypatch: pytest.MonkeyPatch) -> Iterator[Clockwork]:
     monkeypatch.setattr("ray.is_initialized", lambda: True)  # all callees are in this process
     monkeypatch.setattr(citizens, "own_address", lambda: None)
     monkeypatch.setattr(clock, "_ms", lambda: int(loop.time() * 1000))
-    monkeypatch.setattr(clock.Clock, "begin", lambda _: None)  # no work here takes long
+    monkeypatch.setattr(clock.TimeoutClock, "begin", lambda _: None)  # no work here takes long
     monkeypatch.setattr("os.urandom", random.Random(1).randbytes)
     try:
         yield loop

@@ -8,8 +8,8 @@ from paxos_ray.core import Citizen, Entry, Government, Position
 from paxos_ray.core.log import NOTHING
 from paxos_ray.core.position import NO_BALLOT
 from paxos_ray.recording.files import safe_name
-from paxos_ray.storage.file import CitizenFile, Owner, file_name
-from paxos_ray.storage.journal import Change
+from paxos_ray.storage.file import CitizenFile, FileOwner, file_name
+from paxos_ray.storage.journal import DiskChange
 
 GOVERNED = Position(3, 0)
 
@@ -35,7 +35,7 @@ def store(
     for number in range(1, entries + 1):
         log.append(Entry(Position(3, number), log[-1].position, number, b"body"))
     path = storage / safe_name(island) / file_name(id, id * 16)
-    file = CitizenFile(path, Owner(id, republic, id * 16, island, b"", b""))
-    file.write([Change(1, None, log, log[-1].position, None, NO_BALLOT)])
+    file = CitizenFile(path, FileOwner(id, republic, id * 16, island, b"", b""))
+    file.write([DiskChange(1, None, log, log[-1].position, None, NO_BALLOT)])
     file.close()
     return path

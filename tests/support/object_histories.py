@@ -16,7 +16,7 @@ from paxos_ray.core.log import Entry
 from paxos_ray.core.position import Position
 from paxos_ray.machines.operations import Operation as Call
 from paxos_ray.simulation.histories.history import HistoryRecorder, OpenCall, Operation
-from paxos_ray.simulation.workloads.models import Where
+from paxos_ray.simulation.workloads.models import CallContext
 from paxos_ray.simulation.workloads.object_clients import ObjectCustomer
 from paxos_ray.simulation.workloads.reference_replay import ObjectReplay
 
@@ -37,11 +37,11 @@ class Replay(ObjectReplay):
 
     def __init__(self, entries: Iterable[Entry]) -> None:
         self.endings: list[Ending] = []
-        self._wheres: list[Where] = []
+        self._wheres: list[CallContext] = []
         super().__init__(entries)
         self.places = dict(zip(self.applied, self._wheres, strict=True))
 
-    def _perform(self, call: Call, where: Where) -> Any:
+    def _perform(self, call: Call, where: CallContext) -> Any:
         self._wheres.append(where)
         return super()._perform(call, where)
 
@@ -54,24 +54,24 @@ class Replay(ObjectReplay):
             self.endings.append(Ending(entry.position, name, method, session, arguments))
 
 
-class Heard(NamedTuple):
+class AppliedCall(NamedTuple):
     """A call that was applied: its session, where it is in the log, and its result, None if the
     client was not told."""
 
     call: Call
     session: Position
-    where: Where
+    where: CallContext
     position: Position
     acknowledged: bool
     result: Any
     operation: Operation
 
 
-def heard(
+def applied_calls(
     recorder: HistoryRecorder, customers: Iterable[ObjectCustomer], replay: Replay
-) -> list[Heard]:
+) -> list[AppliedCall]:
     """All calls that were applied, in the order of the log."""
-    found: list[Heard] = []
+    found: list[AppliedCall] = []
     for customer in customers:
         for wish in customer.wishes:
             operation = recorder.operation(wish.open)
@@ -81,14 +81,14 @@ def heard(
                     where, position = replay.places[place], replay.applied[place].position
                     where = where._replace(stamp=None)
                     known = wish.acknowledged, wish.result, operation
-                    found.append(Heard(wish.call, place[0], where, position, *known))
+                    found.append(AppliedCall(wish.call, place[0], where, position, *known))
     return sorted(found, key=lambda call: (call.position, call.where.place))
 
 
 def history(
     recorder: HistoryRecorder,
     reads: Iterable[OpenCall],
-    calls: Sequence[Heard],
+    calls: Sequence[AppliedCall],
     replay: Replay,
 ) -> list[Operation]:
     """The history for the models, of all objects."""
@@ -96,7 +96,7 @@ def history(
     for read in reads:
         operation = recorder.operation(read)
         if operation is not None and operation.returned is not None:
-            operations.append(_of(operation, Where((0, 0), None)))
+            operations.append(_of(operation, CallContext((0, 0), None)))
     operations += [
         _ending(ending, [call for call in calls if call.call[0] == ending.object])
         for ending in replay.endings
@@ -104,11 +104,11 @@ def history(
     return operations
 
 
-def _of(operation: Operation, where: Where) -> Operation:
+def _of(operation: Operation, where: CallContext) -> Operation:
     return operation._replace(arguments=(where, *operation.arguments))
 
 
-def _ending(ending: Ending, calls: Sequence[Heard]) -> Operation:
+def _ending(ending: Ending, calls: Sequence[AppliedCall]) -> Operation:
     before = [c.operation.invoked for c in calls if c.position < ending.position]
     after = [
         c.operation.returned
@@ -117,6 +117,6 @@ def _ending(ending: Ending, calls: Sequence[Heard]) -> Operation:
     ]
     invoked = max(before, default=0)
     returned = max(invoked, min(after)) if after else None
-    where = Where((ending.session.government, ending.session.entry), None)
+    where = CallContext((ending.session.government, ending.session.entry), None)
     arguments = (where, *ending.arguments)
     return Operation("nobody", ending.object, ending.method, arguments, invoked, returned)

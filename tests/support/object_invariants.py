@@ -17,8 +17,8 @@ from typing import Any
 
 from paxos_ray.core.position import Position
 from paxos_ray.simulation.workloads.bank import ACCOUNTS, EACH
-from paxos_ray.simulation.workloads.models import BANK, Refused
-from tests.support.object_histories import Heard, Replay
+from paxos_ray.simulation.workloads.models import BANK, Refusal
+from tests.support.object_histories import AppliedCall, Replay
 
 DONE = ("acknowledge", "answer")
 GIVES_BACK = ("release", "resign", "revoke", *DONE, "retry", "bury", "untake")
@@ -31,12 +31,14 @@ End = tuple[Position, Any, Position | None]
 """The position at which something ended: a number, or everything of a session."""
 
 
-def broken(name: str, calls: Sequence[Heard], replay: Replay, items: frozenset[int]) -> list[str]:
+def broken(
+    name: str, calls: Sequence[AppliedCall], replay: Replay, items: frozenset[int]
+) -> list[str]:
     """The invariants of one object that are violated, a sentence each. `calls` are those that were
     applied, in the order of the log; `items` are the ids of the items that are still in the
     queue, dead ones included."""
     kind = replay.kinds[name]
-    told = [c for c in calls if c.acknowledged and not isinstance(c.result, Refused)]
+    told = [c for c in calls if c.acknowledged and not isinstance(c.result, Refusal)]
     found = _once(kind, told)
     ends = _ends(name, calls, replay)
     if kind in ("lock", "election"):
@@ -54,7 +56,7 @@ def broken(name: str, calls: Sequence[Heard], replay: Replay, items: frozenset[i
 
 def _conserved(replay: Replay) -> list[str]:
     accounts, held = replay.ask(BANK, "accounts"), replay.ask(BANK, "held")
-    if isinstance(accounts, Refused):  # it is not deployed
+    if isinstance(accounts, Refusal):  # it is not deployed
         return []
     money = sum(left for _, left in accounts) + sum(amount for _, _, amount, _ in held)
     right = len(ACCOUNTS) * EACH
@@ -63,7 +65,7 @@ def _conserved(replay: Replay) -> list[str]:
     return [f"there is {money} of {right}: {accounts}, and {held} is held"]
 
 
-def _once(kind: str, told: Sequence[Heard]) -> list[str]:
+def _once(kind: str, told: Sequence[AppliedCall]) -> list[str]:
     given: list[Any] = []
     for call in told:
         _, method, arguments = call.call
@@ -78,7 +80,7 @@ def _once(kind: str, told: Sequence[Heard]) -> list[str]:
     return [f"{twice} are not unique"] if twice else []
 
 
-def _ends(name: str, calls: Sequence[Heard], replay: Replay) -> list[End]:
+def _ends(name: str, calls: Sequence[AppliedCall], replay: Replay) -> list[End]:
     ends: list[End] = [
         (call.position, call.call[2][0], None) for call in calls if call.call[1] in GIVES_BACK
     ]
@@ -104,8 +106,8 @@ def _in_turn(grants: Sequence[Grant], ends: Sequence[End]) -> list[str]:
 
 
 def _items(
-    calls: Sequence[Heard],
-    told: Sequence[Heard],
+    calls: Sequence[AppliedCall],
+    told: Sequence[AppliedCall],
     ends: Sequence[End],
     items: frozenset[int],
 ) -> list[str]:
@@ -146,5 +148,5 @@ def _items(
     return found
 
 
-def _grant(call: Heard) -> Grant:
+def _grant(call: AppliedCall) -> Grant:
     return call.position, call.result[1], call.session

@@ -5,7 +5,7 @@ from __future__ import annotations
 
 import sys
 
-from paxos_ray.citizen.object_process.proxy import RemoteObject
+from paxos_ray.citizen.object_process.proxy import ProcessProxy
 from tests.machines.classes.test_deployed_object import Shop
 from tests.machines.conftest import Chronicle
 from tests.machines.users import Inventory
@@ -15,7 +15,7 @@ def main() -> None:
     shop = Shop(Chronicle())
     shop.deploy(Inventory, "a")
     hosted = shop.replica.deployed("x")
-    apart = RemoteObject("x", hosted.snapshot())
+    apart = ProcessProxy("x", hosted.snapshot())
     apart.rely()
     hosted.settle(apart)
     while True:

@@ -16,15 +16,15 @@ from typing import Any, TypeVar
 from paxos_ray import Island, IslandShutDown, OutcomeUnknown, Position
 from paxos_ray.client.client import Client
 from paxos_ray.client.event_loop import shared_loop
-from paxos_ray.client.leader_calls import Call as Sent
+from paxos_ray.client.leader_calls import LeaderCall as Sent
 from paxos_ray.client.reads.read_batches import Consistency
 from paxos_ray.client.response import Response
 from paxos_ray.client.streams.log_reader import LogReader
 from paxos_ray.core.log import Entry
 from paxos_ray.handles import acquisition
 from paxos_ray.machines.operations import Operation as Call
-from paxos_ray.machines.standard.base import kind_meant
-from paxos_ray.simulation.histories.exactly_once import Place, faults
+from paxos_ray.machines.standard.base import kind_in_name
+from paxos_ray.simulation.histories.exactly_once import OperationId, find_violations
 from paxos_ray.simulation.histories.history import (
     CounterModel,
     HistoryRecorder,
@@ -32,11 +32,11 @@ from paxos_ray.simulation.histories.history import (
     Operation,
 )
 from paxos_ray.simulation.histories.linearizability import check
-from paxos_ray.simulation.workloads.clients import Wish
-from paxos_ray.simulation.workloads.models import MODELS, Refused
+from paxos_ray.simulation.workloads.clients import PendingWrite
+from paxos_ray.simulation.workloads.models import MODELS, Refusal
 from paxos_ray.simulation.workloads.random_calls import untimed
 from paxos_ray.transport.link import RayLink
-from tests.support.object_histories import Replay, heard, history
+from tests.support.object_histories import Replay, applied_calls, history
 from tests.support.object_invariants import broken
 
 T = TypeVar("T")
@@ -51,17 +51,17 @@ class Witness(Client):
 
     def __init__(self, name: str, island: Island, recorder: HistoryRecorder) -> None:
         self.name = name
-        self.wishes: list[Wish] = []
+        self.wishes: list[PendingWrite] = []
         self.reads: list[OpenCall] = []
         self._recorder = recorder
         self._responses: list[Response[Any]] = []
-        self._places: dict[Response[Any], list[Place]] = {}
+        self._places: dict[Response[Any], list[OperationId]] = {}
         super().__init__(RayLink(island.name, island._client.coordinator))
 
     def _write_inside(self, operation: Call, weight: int) -> Response[Any]:
         name, method, arguments = call = _meant(operation)
         open = self._recorder.begin(self.name, name, method, *arguments)
-        wish = Wish(self.name, call, open=open)
+        wish = PendingWrite(self.name, call, open=open)
         self.wishes.append(wish)
         response = super()._write_inside(operation, weight)
         wish.places = self._places.setdefault(response, wish.places)
@@ -87,7 +87,7 @@ class Witness(Client):
         super()._send(call)
 
     def _when_told(
-        self, response: Response[Any], open: OpenCall, method: str, wish: Wish | None
+        self, response: Response[Any], open: OpenCall, method: str, wish: PendingWrite | None
     ) -> None:
         told: list[Any] = []
 
@@ -102,7 +102,7 @@ class Witness(Client):
             except (OutcomeUnknown, IslandShutDown):
                 return
             except Exception as error:  # noqa: BLE001 - whatever the object has raised
-                told.append(Refused(type(error).__name__))
+                told.append(Refusal(type(error).__name__))
             open.returned(untimed(method, told[0]))
             if wish is not None:
                 wish.acknowledged = True
@@ -126,7 +126,7 @@ class Witness(Client):
 def _meant(operation: Call) -> Call:
     """The call with the method's own name, without the prefix for its kind."""
     name, method, arguments = operation
-    kind = kind_meant(method)
+    kind = kind_in_name(method)
     return (name, method[len(kind) + 1 :], arguments) if kind else operation
 
 
@@ -164,12 +164,12 @@ def judge(
     linearizable, and the guarantees of the kind must hold. Returns the history, so that a test can
     plant an error in it."""
     replay = Replay(log)
-    found = faults(replay, [wish for each in witnesses for wish in each.wishes])
+    found = find_violations(replay, [wish for each in witnesses for wish in each.wishes])
     assert not found, found[:3]
     if kind == "counter":
         operations, model = [o for o in recorder.operations() if o.object == name], CounterModel()
     else:
-        calls = heard(recorder, witnesses, replay)  # type: ignore[arg-type]
+        calls = applied_calls(recorder, witnesses, replay)  # type: ignore[arg-type]
         items: frozenset[int] = frozenset()
         if kind == "queue":
             ready, taken = replay.ask(name, "peek", 10**6), replay.ask(name, "deliveries")

@@ -11,13 +11,13 @@ from typing import Any
 
 import pytest
 
-from paxos_ray.lines.server import Answer, LineServer
+from paxos_ray.lines.server import LineServer, Respond
 from paxos_ray.transport import citizens
-from paxos_ray.transport.citizens import Citizens
+from paxos_ray.transport.citizens import CitizenPeers
 from paxos_ray.transport.line_rpc import ECHO, called_by_line
 from paxos_ray.transport.rpc import pack_answer
 from paxos_ray.wire.reports import LineAddress
-from paxos_ray.wire.signing import OPEN
+from paxos_ray.wire.signing import NO_SECRET
 from tests.coordinator.membership.test_joining import INTRODUCTION
 
 SOON_S = 30.0
@@ -28,25 +28,25 @@ class Scene:
 
     def __init__(self, *lacks: str) -> None:
         self.introduced = self.echoes = 0
-        self.held: list[Answer] | None = None  # if it is a list, calls by lines are not answered
-        methods = {ECHO: self._echo, "look": called_by_line(OPEN, "look", lambda _: "a line")}
+        self.held: list[Respond] | None = None  # if it is a list, calls by lines are not answered
+        methods = {ECHO: self._echo, "look": called_by_line(NO_SECRET, "look", lambda _: "a line")}
         methods = {name: self._held(each) for name, each in methods.items() if name not in lacks}
         self.server = LineServer(methods)
         self.address: LineAddress | None = None
-        self.citizens = Citizens()
+        self.citizens = CitizenPeers()
         self.actor = SimpleNamespace(
             _actor_id=b"first",
             look=SimpleNamespace(remote=lambda _: self._answer("look", "Ray")),
             introduce=SimpleNamespace(remote=lambda _: self._introduce()),
         )
-        self.citizen = self.citizens.get("a", self.actor, OPEN)
+        self.citizen = self.citizens.get("a", self.actor, NO_SECRET)
 
-    def _echo(self, argument: bytes, answer: Answer) -> None:
+    def _echo(self, argument: bytes, answer: Respond) -> None:
         self.echoes += 1
         answer(argument, None)
 
-    def _held(self, method: Callable[[bytes, Answer], None]) -> Callable[[bytes, Answer], None]:
-        def call(argument: bytes, answer: Answer) -> None:
+    def _held(self, method: Callable[[bytes, Respond], None]) -> Callable[[bytes, Respond], None]:
+        def call(argument: bytes, answer: Respond) -> None:
             if self.held is None:
                 method(argument, answer)
             else:
@@ -55,7 +55,7 @@ class Scene:
         return call
 
     async def _answer(self, method: str, result: object) -> bytes:
-        return pack_answer(OPEN, method, result)
+        return pack_answer(NO_SECRET, method, result)
 
     def _introduce(self) -> Coroutine[Any, Any, bytes]:
         self.introduced += 1
@@ -152,12 +152,12 @@ def test_a_call_may_take_long_while_echoes_come(monkeypatch: pytest.MonkeyPatch)
 
     async def story(scene: Scene) -> None:
         await scene.asks_until("a line")
-        kept: list[Answer] = []
+        kept: list[Respond] = []
         scene.server.methods[b"look"] = lambda _, answer: kept.append(answer)
         waiting, echoes = scene.ask(), scene.echoes
         while scene.echoes < echoes + 5:  # noqa: ASYNC110 - there is no event for this
             await asyncio.sleep(0.001)
-        kept[0](pack_answer(OPEN, "look", "at last"), None)
+        kept[0](pack_answer(NO_SECRET, "look", "at last"), None)
         assert await waiting == "at last"
 
     play(story, Scene())
@@ -194,7 +194,7 @@ def test_a_line_that_is_not_used_is_closed(monkeypatch: pytest.MonkeyPatch) -> N
 def test_lines_are_closed_and_citizens_forgotten() -> None:
     async def story(scene: Scene) -> None:
         await scene.asks_until("a line")
-        assert scene.citizens.get("a", scene.actor, OPEN) is scene.citizen
+        assert scene.citizens.get("a", scene.actor, NO_SECRET) is scene.citizen
         scene.citizens.close()
         while scene.server.lines:  # noqa: ASYNC110 - there is no event for this
             await asyncio.sleep(0.001)
@@ -208,5 +208,5 @@ def test_lines_are_closed_and_citizens_forgotten() -> None:
 
 def test_a_citizen_with_another_actor_is_called_there() -> None:
     scene, other = Scene(), SimpleNamespace(_actor_id=b"second")
-    assert scene.citizens.get("a", other, OPEN).actor is other
+    assert scene.citizens.get("a", other, NO_SECRET).actor is other
     assert scene.citizen.actor is scene.actor

@@ -13,10 +13,10 @@ import ray
 from paxos_ray.transport import failover as lookout
 from paxos_ray.transport import ray_calls as connection
 from paxos_ray.transport.failover import DEPUTY_S, PATIENCE_S, SILENCE_S, Failover
-from paxos_ray.transport.rpc import SignedHandle
+from paxos_ray.transport.rpc import Peer
 from paxos_ray.wire.errors import RayNotInitialised
 from paxos_ray.wire.settings import DEPUTY
-from paxos_ray.wire.signing import OPEN
+from paxos_ray.wire.signing import NO_SECRET
 
 
 class Carrier:
@@ -31,7 +31,7 @@ class Carrier:
     def remote(self, *_: object) -> Carrier:
         return self
 
-    credentials = OPEN
+    credentials = NO_SECRET
 
     def future(self) -> Future[int]:
         future: Future[int] = Future()
@@ -62,7 +62,7 @@ class Scene:
     @property
     def relay(self) -> Any:
         found = self.lookout.relay
-        return found.actor if isinstance(found, SignedHandle) else found
+        return found.actor if isinstance(found, Peer) else found
 
     def lose_the_coordinator(self) -> None:
         self.coordinator.there = False
@@ -174,7 +174,7 @@ def test_the_deputy_is_not_looked_for_without_ray(
 
 
 def test_a_relay_is_not_called_without_ray(scene: Scene, monkeypatch: pytest.MonkeyPatch) -> None:
-    scene.lookout.coordinator = SignedHandle(scene.coordinator, OPEN)
+    scene.lookout.coordinator = Peer(scene.coordinator, NO_SECRET)
     monkeypatch.setattr(lookout.ray, "is_initialized", lambda: False)
     assert not scene.look(SILENCE_S)
     assert not scene.coordinator.asked
@@ -188,4 +188,4 @@ def test_the_automatic_start_of_ray_is_bypassed(monkeypatch: pytest.MonkeyPatch)
     there = [True, False]
     monkeypatch.setattr(ray, "is_initialized", lambda: there.pop(0))
     with pytest.raises(RayNotInitialised):
-        connection.ask_ray(dict.__getitem__, {}, "what there is no more")
+        connection.call_ray(dict.__getitem__, {}, "what there is no more")

@@ -11,7 +11,7 @@ import pytest
 
 from paxos_ray import SecretNeeded, WrongSecret
 from paxos_ray.lines.line import connect
-from paxos_ray.lines.server import Answer, LineServer
+from paxos_ray.lines.server import LineServer, Respond
 from paxos_ray.transport.line_rpc import (
     awaited_by_line,
     call_by,
@@ -19,7 +19,7 @@ from paxos_ray.transport.line_rpc import (
     in_thread_of,
     passed_by_line,
 )
-from paxos_ray.wire.signing import OPEN, Credentials
+from paxos_ray.wire.signing import NO_SECRET, Credentials
 
 SOON_S = 30.0
 SECRET = Credentials(b"k" * 32, "rome")
@@ -38,7 +38,7 @@ async def double(number: int) -> int:
     return 2 * number
 
 
-def write(body: bytes, answer: Answer) -> None:
+def write(body: bytes, answer: Respond) -> None:
     answer(body * 2, None)
 
 
@@ -65,13 +65,13 @@ async def results(caller: Credentials, served: Credentials) -> list[Any]:
     return [result if error is None else type(error) for result, error in said]
 
 
-@pytest.mark.parametrize("credentials", [OPEN, SECRET])
+@pytest.mark.parametrize("credentials", [NO_SECRET, SECRET])
 def test_results_arrive(credentials: Credentials) -> None:
     assert asyncio.run(results(credentials, credentials)) == [5, b"bodybody", "own_0", 8]
 
 
 def test_a_caller_without_the_secret_is_refused() -> None:
-    assert asyncio.run(results(OPEN, SECRET)) == [SecretNeeded] * 4
-    assert asyncio.run(results(SECRET, OPEN)) == [WrongSecret] * 4
+    assert asyncio.run(results(NO_SECRET, SECRET)) == [SecretNeeded] * 4
+    assert asyncio.run(results(SECRET, NO_SECRET)) == [WrongSecret] * 4
     other = Credentials(b"o" * 32, "rome")
     assert asyncio.run(results(other, SECRET)) == [WrongSecret] * 4

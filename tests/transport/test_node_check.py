@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from paxos_ray.transport import node_check
-from paxos_ray.transport.node_check import LEAST_S, Port, cut_off, measure
+from paxos_ray.transport.node_check import LEAST_S, Port, measure_port, silent_ports
 from paxos_ray.transport.relay_nodes import RelayNodes
 
 
@@ -31,19 +31,19 @@ def test_a_process_that_is_busy_or_has_ended_is_not_cut_off() -> None:
     with port() as busy, port(silent=True) as far:
         with port() as ended:
             pass
-        assert asyncio.run(cut_off([busy, far, ended])) == [far]
+        assert asyncio.run(silent_ports([busy, far, ended])) == [far]
 
 
 def test_no_node_is_blamed_if_none_answers() -> None:
     with port(silent=True) as one, port(silent=True) as other:
-        assert asyncio.run(cut_off([one, other])) == []
+        assert asyncio.run(silent_ports([one, other])) == []
 
 
 def test_a_port_behind_a_firewall_is_not_used(monkeypatch: pytest.MonkeyPatch) -> None:
     with port() as near, port(silent=True) as far:
-        assert asyncio.run(measure(near.address)).limit_s >= LEAST_S
+        assert asyncio.run(measure_port(near.address)).limit_s >= LEAST_S
         monkeypatch.setattr(node_check, "FIRST_S", 0.01)
-        assert asyncio.run(measure(far.address)) is None
+        assert asyncio.run(measure_port(far.address)) is None
 
 
 class Quiet:

@@ -25,15 +25,15 @@ import paxos_ray
 from paxos_ray import Counter
 from paxos_ray.coordinator.membership.placement import living_nodes
 from paxos_ray.transport.ray_calls import actor_id
-from paxos_ray.transport.rpc import SignedHandle, signed_methods
-from paxos_ray.wire.signing import OPEN
+from paxos_ray.transport.rpc import Peer, signed_methods
+from paxos_ray.wire.signing import NO_SECRET
 
 LIMIT_S = 60.0
 
 
 class Work:
     def __init__(self) -> None:
-        self._credentials = OPEN
+        self._credentials = NO_SECRET
         self._released = threading.Event()
 
     def hold(self) -> bool:
@@ -65,7 +65,7 @@ class Awaited:
 def test_a_method_s_concurrency_group_is_kept_in_its_dict() -> None:
     """`signed_methods` copies it: a released `hold` shows that `release` did not wait for it."""
     actor = ray.remote(concurrency_groups={"quick": 1})(Door).options(num_cpus=0).remote()
-    door = SignedHandle(actor, OPEN)
+    door = Peer(actor, NO_SECRET)
     held = door.hold.remote()
     door.release.remote().get(LIMIT_S)
     assert held.get(LIMIT_S) is True

@@ -9,22 +9,22 @@ from typing import Any
 import pytest
 
 from paxos_ray.lines.line import connect
-from paxos_ray.lines.server import Answer, LineServer
+from paxos_ray.lines.server import LineServer, Respond
 from paxos_ray.transport import link as links
 from paxos_ray.transport.line_rpc import ECHO
 from paxos_ray.transport.link import RayLink
-from paxos_ray.transport.rpc import SignedHandle
+from paxos_ray.transport.rpc import Peer
 from paxos_ray.wire.reports import DeputyReport, LineAddress
-from paxos_ray.wire.signing import OPEN
+from paxos_ray.wire.signing import NO_SECRET
 
 SOON_S = 30.0
 
 
-class Relay(SignedHandle):
+class Relay(Peer):
     """A relay that tells by Ray that it accepts lines at the address `tells`."""
 
     def __init__(self, id: str) -> None:
-        super().__init__(SimpleNamespace(_actor_id=id.encode()), OPEN)
+        super().__init__(SimpleNamespace(_actor_id=id.encode()), NO_SECRET)
         self.tells: LineAddress | None = None
         self.asked: list[str] = []
 
@@ -42,7 +42,7 @@ def _soon(monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.mark.parametrize("to", ["coordinator", "deputy"])
 @pytest.mark.parametrize("fault", ["none", "silent", "elsewhere"])
 def test_a_line_is_closed_if_it_is_silent_or_leads_to_another_process(to: str, fault: str) -> None:
-    def echo(argument: bytes, answer: Answer) -> None:
+    def echo(argument: bytes, answer: Respond) -> None:
         if fault != "silent":
             answer(argument, None)
 

@@ -11,10 +11,12 @@ from paxos_ray.core.messages import Denied
 from paxos_ray.core.position import Ballot
 from paxos_ray.wire.codec import VERSION, seal, unseal
 from paxos_ray.wire.errors import WrongSecret
-from paxos_ray.wire.messages import Answer, Bundle, Call, Result, Turn
+from paxos_ray.wire.messages import Bundle, CallResult, ClientAnswer, RelayedCall, TurnResult
 from tests.released.test_messages import BALLOT, ENTRY, GOVERNMENT, HEAD, MINIMUM, REPORT, TOP
 
-TURN = Turn((Result(1, "done", b"answer"),), 7, None, 250, False, None, TOP, None, "republic")
+TURN = TurnResult(
+    (CallResult(1, "done", b"answer"),), 7, None, 250, False, None, TOP, None, "republic"
+)
 COMPACT: list[Any] = [
     messages.Write(*HEAD, (ENTRY, Entry(Position(7, 2), TOP, 1000, b""))),
     messages.Synchronize(*(*HEAD[:8], (ENTRY,), None, BALLOT, False)),
@@ -22,8 +24,8 @@ COMPACT: list[Any] = [
     messages.Received(TOP, messages.Report(7, MINIMUM, (), (), ())),
     TURN,
     TURN._replace(top=None, results=(), bundle=Bundle("key", (("b", b"request"), ("c", b"")))),
-    Answer(TOP, b"replies", 4),
-    [Call(1, "write", b"body", VERSION), Call(2, "emigrate", "b")],
+    ClientAnswer(TOP, b"replies", 4),
+    [RelayedCall(1, "write", b"body", VERSION), RelayedCall(2, "emigrate", "b")],
     b"bytes",
     ("owner", 7, None, True, 2**70, {"b": b"reply", "c": None}),
 ]
@@ -33,8 +35,8 @@ OTHERS: list[Any] = [
     messages.Refused(Ballot(9, "c"), TOP, REPORT),
     TURN._replace(government=GOVERNMENT),
     TURN._replace(disk_full=True),
-    TURN._replace(results=(Result(1, "refused", WrongSecret("no")),)),
-    [Call(1, "embark", GOVERNMENT.citizens["a"])],
+    TURN._replace(results=(CallResult(1, "refused", WrongSecret("no")),)),
+    [RelayedCall(1, "embark", GOVERNMENT.citizens["a"])],
     [1],
     (TOP, 7),
     ({"b": TOP},),

@@ -10,7 +10,7 @@ from typing import Any
 import numpy as np
 import pytest
 
-from paxos_ray.wire.large_values import APART_BYTES, Content, Packed, digest_of, unpacked
+from paxos_ray.wire.large_values import APART_BYTES, Content, PackedValue, digest_of, unpack_value
 
 VALUES: dict[str, Any] = {
     "nothing": None,
@@ -28,22 +28,22 @@ VALUES: dict[str, Any] = {
 @pytest.mark.parametrize("piece_bytes", [1 << 20, 1_000])
 def test_a_value_comes_back(name: str, piece_bytes: int) -> None:
     value = VALUES[name]
-    packed = Packed(value, piece_bytes)
+    packed = PackedValue(value, piece_bytes)
     pieces, content = list(packed.pieces()), packed.content
     assert {len(piece) for piece in pieces[:-1]} <= {piece_bytes}
     assert (len(pieces), sum(map(len, pieces))) == (content.pieces, content.size)
     assert digest_of(pieces) == content.id
-    found = unpacked(bytearray().join(pieces))
+    found = unpack_value(bytearray().join(pieces))
     assert type(found) is type(value)
     np.testing.assert_equal(found, value)
 
 
 def test_large_arrays_are_not_copied() -> None:
     weights = np.ones(APART_BYTES)
-    packed = Packed({"weights": weights, "small": np.ones(2)})
+    packed = PackedValue({"weights": weights, "small": np.ones(2)})
     assert len(packed.pickle) < APART_BYTES
     content = bytearray().join(packed.pieces())
-    found = unpacked(content)["weights"]
+    found = unpack_value(content)["weights"]
     assert found.flags.aligned
     found[0] = 5  # like any other array
     assert sys.getrefcount(content) > 2, "the array is a part of it"
@@ -51,18 +51,18 @@ def test_large_arrays_are_not_copied() -> None:
 
 def test_equal_values_have_one_content() -> None:
     one, other = ({"weights": np.arange(100_000), "name": "v7"} for _ in range(2))
-    assert Packed(one).content == Packed(other).content
+    assert PackedValue(one).content == PackedValue(other).content
     other["weights"][7] = 0
-    assert Packed(one).content != Packed(other).content
+    assert PackedValue(one).content != PackedValue(other).content
 
 
 def test_what_cannot_be_pickled_is_refused() -> None:
     with pytest.raises(TypeError, match="generator"):
-        Packed(each for each in "abc")
+        PackedValue(each for each in "abc")
 
 
 def test_a_mention_stands_for_a_content() -> None:
-    content = Packed(b"x").content
+    content = PackedValue(b"x").content
     assert Content.mentioned(content.mention) == content
     assert Content.mentioned(pickle.loads(pickle.dumps(content.mention))) == content
     assert Content.mentioned([2, *content]) is None, "of a later release"

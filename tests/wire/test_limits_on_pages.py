@@ -7,7 +7,7 @@ from dataclasses import fields
 from pathlib import Path
 
 from paxos_ray import Limits
-from paxos_ray.machines.values.limits import BYTES, DEPTH, PARTS
+from paxos_ray.machines.values.limits import MAX_BYTES, MAX_DEPTH, MAX_PARTS
 
 DOCS = Path(__file__).resolve().parents[2] / "docs"
 
@@ -23,5 +23,5 @@ def test_each_limit_has_the_default_that_the_table_states() -> None:
 
 def test_values_can_be_as_large_as_the_page_states() -> None:
     text = " ".join((DOCS / "objects.md").read_text().split())
-    assert f"nested {DEPTH} levels deep" in text
-    assert f"{PARTS:,} parts with {BYTES >> 20} MiB of text and bytes" in text
+    assert f"nested {MAX_DEPTH} levels deep" in text
+    assert f"{MAX_PARTS:,} parts with {MAX_BYTES >> 20} MiB of text and bytes" in text

@@ -22,7 +22,7 @@ from pydantic import BaseModel
 from paxos_ray import Position, launch
 from paxos_ray.citizen import citizen
 from paxos_ray.coordinator.coordinator import Coordinator
-from paxos_ray.coordinator.deputy import Standby
+from paxos_ray.coordinator.deputy import Deputy
 from paxos_ray.coordinator.relaying.members import launch as launch_citizen
 from paxos_ray.core import Entry, messages
 from paxos_ray.core.government import Citizen, Government
@@ -32,19 +32,26 @@ from paxos_ray.wire import codec, fields
 from paxos_ray.wire import messages as wire
 from paxos_ray.wire.codec import MARK, VERSION, seal, unseal, write_version
 from paxos_ray.wire.errors import WrongVersion
-from paxos_ray.wire.fields import RELEASED
-from paxos_ray.wire.messages import EventRequest, LogExtract, Opening, Record, Result, Turn
-from paxos_ray.wire.reports import Identity, Inheritance, IslandReport
+from paxos_ray.wire.fields import BASELINE_VERSION
+from paxos_ray.wire.messages import (
+    CallResult,
+    EventRequest,
+    LogExtract,
+    Record,
+    SessionOpened,
+    TurnResult,
+)
+from paxos_ray.wire.reports import Identity, InitialState, IslandReport
 from paxos_ray.wire.settings import Settings, TargetSize
-from paxos_ray.wire.signing import OPEN
+from paxos_ray.wire.signing import NO_SECRET
 from paxos_ray.wire.tags import TAGS, class_of
 from tests.support import fake_cluster
-from tests.support.fake_cluster import Theatre, until, write
+from tests.support.fake_cluster import FakeCluster, until, write
 
 SOON_S = 60.0
 MORE = "a field more"
 
-Play = Callable[[Theatre], Any]
+Play = Callable[[FakeCluster], Any]
 
 
 def is_of_growing(reduce: Any) -> bool:
@@ -114,11 +121,13 @@ class Ahead:
 
 
 MESSAGES = [
-    Turn((Result(0, "retry", ""),), 9, None, 5, True, "z", Position(9, 9), None, "republic"),
+    TurnResult(
+        (CallResult(0, "retry", ""),), 9, None, 5, True, "z", Position(9, 9), None, "republic"
+    ),
     Lacks(None, None),
-    Opening(Position(9, 9), 60_000),
+    SessionOpened(Position(9, 9), 60_000),
     Register(Ballot(9, "b"), ()),
-    Inheritance([], (), 9),
+    InitialState([], (), 9),
     Record(Position(9, 9), 5, b"body", 1, None),
     Settings(record="/dir"),
     TargetSize(3, 4),
@@ -131,7 +140,7 @@ MESSAGES = [
 ]
 
 
-@pytest.mark.parametrize("version", [RELEASED, VERSION])
+@pytest.mark.parametrize("version", [BASELINE_VERSION, VERSION])
 @pytest.mark.parametrize("message", MESSAGES, ids=lambda message: type(message).__name__)
 def test_an_unknown_field_is_ignored(message: Any, version: int) -> None:
     with speaking(VERSION + 1):
@@ -140,7 +149,7 @@ def test_an_unknown_field_is_ignored(message: Any, version: int) -> None:
     assert unseal(said) == message
 
 
-ACTORS = (citizen.Citizen, Coordinator, Standby)
+ACTORS = (citizen.Citizen, Coordinator, Deputy)
 REQUESTS = [
     each for each in vars(messages).values() if messages.Request in getattr(each, "__bases__", ())
 ]
@@ -181,10 +190,10 @@ def test_all_messages_can_get_more_fields() -> None:
                 for hint in get_type_hints(method).values():
                     travelling(hint, found)
     assert found > {
-        Turn,
+        TurnResult,
         Register,
-        Inheritance,
-        Opening,
+        InitialState,
+        SessionOpened,
         Record,
         TargetSize,
         IslandReport,
@@ -250,15 +259,15 @@ def test_invalid_messages_are_denied(junk: bytes) -> None:
 
 @pytest.fixture
 def perform(monkeypatch: pytest.MonkeyPatch) -> Callable[[Play], None]:
-    """Return a function that runs a coroutine with an empty `Theatre`."""
+    """Return a function that runs a coroutine with an empty `FakeCluster`."""
 
     def run(play: Play) -> None:
         async def whole() -> None:
-            stage = Theatre()
+            stage = FakeCluster()
             await play(stage)
             stage.close()
 
-        with fake_cluster.clockwork(monkeypatch) as loop:
+        with fake_cluster.simulated_loop(monkeypatch) as loop:
             loop.run_until_complete(whole())
 
     return run
@@ -270,7 +279,7 @@ def test_citizens_one_version_apart_form_an_island(
 ) -> None:
     """`a` leads, and the others install its snapshot."""
 
-    async def play(stage: Theatre) -> None:
+    async def play(stage: FakeCluster) -> None:
         for id in "abc":
             stage._add(id)
             if id in ahead:
@@ -278,16 +287,16 @@ def test_citizens_one_version_apart_form_an_island(
                 actor.citizen = Ahead(actor.citizen, VERSION + 1)  # type: ignore[assignment]
         arriving = ("b", "c")
         newcomers = {id: stage.actors.pop(id) for id in arriving}
-        engine = await stage.enter()
+        router = await stage.enter()
         for id in arriving:
             stage.actors[id] = newcomers[id]
-            stage.introduce(engine, id)
-            await engine.ask(wire.EMBARK, Citizen(id=id, cookie=f"{id}'s"))
-            await until(engine, lambda government, id=id: id in government.acclimated)
-        await until(engine, lambda government: len(government.parliament) == 3)
+            stage.introduce(router, id)
+            await router.ask(wire.EMBARK, Citizen(id=id, cookie=f"{id}'s"))
+            await until(router, lambda government, id=id: id in government.acclimated)
+        await until(router, lambda government: len(government.parliament) == 3)
         for _ in range(20):
-            await write(engine)
-        assert engine.death_notices.refused == {}
+            await write(router)
+        assert router.failure_handler.refused == {}
 
     perform(play)
 
@@ -295,19 +304,19 @@ def test_citizens_one_version_apart_form_an_island(
 def test_a_citizen_two_versions_ahead_is_reported_and_the_others_continue(
     perform: Callable[[Play], None],
 ) -> None:
-    async def play(stage: Theatre) -> None:
+    async def play(stage: FakeCluster) -> None:
         await stage.open()
-        engine = await stage.enter()
-        await write(engine)
+        router = await stage.enter()
+        await write(router)
         actor = stage.actors["c"]
         actor.citizen = Ahead(actor.citizen, VERSION + 2)  # type: ignore[assignment]
         for _ in range(20):
-            await write(engine)
+            await write(router)
         await asyncio.sleep(1.0)
-        assert set(engine.death_notices.refused) == {"c"}
-        assert f"version {VERSION + 2}" in engine.death_notices.refused["c"]
-        assert f"version {VERSION}" in engine.death_notices.refused["c"]
-        await write(engine)
+        assert set(router.failure_handler.refused) == {"c"}
+        assert f"version {VERSION + 2}" in router.failure_handler.refused["c"]
+        assert f"version {VERSION}" in router.failure_handler.refused["c"]
+        await write(router)
 
     perform(play)
 
@@ -320,7 +329,7 @@ def launched(name: str, version: int) -> tuple[Any, str]:
     status = island.status(timeout_s=SOON_S)
     id, settings = uuid.uuid4().hex[:8], replace(Settings(), limits=status.limits)
     identity = Identity(id, status.republic, uuid.uuid4().hex, founder=False)
-    launch_citizen(name, identity, settings, TargetSize(1, 3), None, None, OPEN, version)
+    launch_citizen(name, identity, settings, TargetSize(1, 3), None, None, NO_SECRET, version)
     os.kill(status.coordinator_pid, signal.SIGKILL)
     return island, id
 

@@ -9,8 +9,8 @@ from collections.abc import Callable
 from contextlib import AbstractContextManager
 from typing import Any
 
-from paxos_ray.citizen.object_process.proxy import RemoteObject
-from paxos_ray.machines.classes.deployed_object import Hosted
+from paxos_ray.citizen.object_process.proxy import ProcessProxy
+from paxos_ray.machines.classes.deployed_object import DeployedObject
 from paxos_ray.machines.paging.deferred_free import release
 
 _STEP = 500
@@ -26,7 +26,7 @@ _TAKE: dict[type, Callable[[Any], Any]] = {
 """How to take a part out of a large value. Others are taken apart at once."""
 
 
-def moving(hosted: Hosted, lock: AbstractContextManager[None]) -> Callable[[], None]:
+def moving(hosted: DeployedObject, lock: AbstractContextManager[None]) -> Callable[[], None]:
     """Prepare to move the object. Returns a function that does it, in a thread of its own, and
     raises whatever makes that impossible.
 
@@ -35,7 +35,7 @@ def moving(hosted: Hosted, lock: AbstractContextManager[None]) -> Callable[[], N
     snapshot, journal = hosted.snapshot(), hosted.journal
 
     def move() -> None:
-        apart = RemoteObject(hosted.name, snapshot)
+        apart = ProcessProxy(hosted.name, snapshot)
         known = _catch_up(apart, journal, len(snapshot["journal"]))
         with lock:
             if hosted.journal is journal and hosted.outgrown:
@@ -46,7 +46,7 @@ def moving(hosted: Hosted, lock: AbstractContextManager[None]) -> Callable[[], N
     return move
 
 
-def _catch_up(apart: RemoteObject, journal: list[Any], known: int) -> int:
+def _catch_up(apart: ProcessProxy, journal: list[Any], known: int) -> int:
     """Repeat the later calls in the new process, then those that came meanwhile, and so on, while
     their number still halves each time. `known` is how many calls of the journal the new process
     has at the beginning; returns how many it has at the end. The caller repeats the rest with the

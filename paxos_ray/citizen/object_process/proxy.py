@@ -21,12 +21,12 @@ import weakref
 from collections.abc import Callable, Generator, Sequence
 from typing import Any
 
-from paxos_ray.citizen.fork import Result
+from paxos_ray.citizen.fork import ForkResult
 from paxos_ray.citizen.object_process.channel import Channel
-from paxos_ray.machines.classes.call_records import Deed, Outcome
+from paxos_ray.machines.classes.call_records import CallOutcome, CallRecord
 from paxos_ray.machines.context import Reading
 from paxos_ray.machines.errors import CannotSnapshot, OperationFailed, describe
-from paxos_ray.machines.replica.long_answers import Long, too_large
+from paxos_ray.machines.replica.long_answers import LongAnswer, too_large
 from paxos_ray.machines.replies import ERROR, Reply, Status
 from paxos_ray.system import anonymous_file
 
@@ -40,13 +40,13 @@ _MORE = 4_096
 """An encoded reply has fewer extra bytes than this, in addition to its value."""
 
 
-class Later(Reply, Long):
-    """A reply that a copy of an object's process is still making. Its value is the `Result`."""
+class Later(Reply, LongAnswer):
+    """A reply that a copy of an object's process is still making. Its value is the `ForkResult`."""
 
     __slots__ = ()
 
     def encode(self, most: int) -> Generator[None, None, Reply]:
-        """See `Long.encode`."""
+        """See `LongAnswer.encode`."""
         yield
         if self.value.size() > most + _MORE:
             return too_large(most)
@@ -57,7 +57,7 @@ class Later(Reply, Long):
             return Reply(ERROR, describe(OperationFailed(str(error))))
 
 
-class RemoteObject:
+class ProcessProxy:
     """An object in a separate process; see `Elsewhere`. The process ends when this handle is
     deleted.
 
@@ -91,9 +91,9 @@ class RemoteObject:
 
     # -- calls --------------------------------------------------------------------------------
 
-    def do(self, deed: Deed) -> Outcome:
+    def do(self, deed: CallRecord) -> CallOutcome:
         """See `Elsewhere`."""
-        outcome: Outcome = self._request("do", deed)
+        outcome: CallOutcome = self._request("do", deed)
         return outcome
 
     def ask(self, method: str, payload: bytes, reading: Reading) -> Reply:
@@ -104,13 +104,13 @@ class RemoteObject:
             return said
         if not files:
             return Reply(ERROR, describe(OperationFailed(_NO_FILES)))
-        return Later(Status.RESULT, Result(said, *files))
+        return Later(Status.RESULT, ForkResult(said, *files))
 
-    def again(self, deeds: Sequence[Deed]) -> None:
+    def again(self, deeds: Sequence[CallRecord]) -> None:
         """Repeat calls that have succeeded in the citizen's process."""
         self.due = self._request("again", deeds)
 
-    def upgrade(self, successor: tuple[Any, ...], deed: Deed) -> tuple[Outcome, bytes]:
+    def upgrade(self, successor: tuple[Any, ...], deed: CallRecord) -> tuple[CallOutcome, bytes]:
         """See `Elsewhere`."""
         outcome, checkpoint = self._request("upgrade", successor, deed)
         if checkpoint:
@@ -124,7 +124,7 @@ class RemoteObject:
             raise CannotSnapshot(f"the process of {self._name!r} cannot be forked: {said}")
         if not files:
             raise CannotSnapshot(_NO_FILES)
-        return Result(said, *files).read
+        return ForkResult(said, *files).read
 
     def _request(self, *message: Any, files: Sequence[int] = ()) -> Any:
         return self._exchange(message, files)[0]
@@ -139,10 +139,10 @@ class RemoteObject:
                 raise ConnectionError(f"the process of {self._name!r} has ended") from error
 
 
-def load_remote(name: str, snapshot: dict[str, Any]) -> RemoteObject | None:
+def load_remote(name: str, snapshot: dict[str, Any]) -> ProcessProxy | None:
     """See `Hosted.load_apart`. Returns None if the process cannot be started."""
     try:
-        apart = RemoteObject(name, snapshot)
+        apart = ProcessProxy(name, snapshot)
     except CannotSnapshot:
         raise
     except Exception as error:  # noqa: BLE001 - the system may lack anything that this needs
@@ -167,7 +167,7 @@ class _Fate:
             os._exit(1)
 
 
-def _start(name: str, fate: _Fate, owner: RemoteObject) -> Channel:
+def _start(name: str, fate: _Fate, owner: ProcessProxy) -> Channel:
     """Start the process, and return the connection to it. It ends when `owner` is deleted."""
     ours, theirs = socket.socketpair()
     try:

@@ -14,7 +14,7 @@ import os
 import pickle
 from typing import Any, NamedTuple
 
-from paxos_ray.machines.classes.call_records import Deed
+from paxos_ray.machines.classes.call_records import CallRecord
 from paxos_ray.machines.classes.deployed_object import Failure
 
 LONG_S = 0.05
@@ -32,8 +32,8 @@ class Left(NamedTuple):
     - `failures`: how that call has failed at each attempt.
     """
 
-    since: list[Deed]
-    deed: Deed | None
+    since: list[CallRecord]
+    deed: CallRecord | None
     failures: tuple[Failure, ...]
 
 
@@ -41,12 +41,12 @@ class Savepoints:
     """The last savepoint of this process, and the calls since then."""
 
     def __init__(self) -> None:
-        self.since: list[Deed] = []
+        self.since: list[CallRecord] = []
         self._to_last: int | None = None  # the pipe that wakes the savepoint
         self._spent_s = 0.0
         self._limit_s = 0.0
 
-    def did(self, deed: Deed, took_s: float) -> None:
+    def did(self, deed: CallRecord, took_s: float) -> None:
         """Note a successful call, which took `took_s` seconds."""
         self.since.append(deed)
         self._spent_s += took_s

@@ -23,11 +23,11 @@ from paxos_ray.citizen.fork import fork
 from paxos_ray.citizen.object_process.channel import Channel
 from paxos_ray.citizen.object_process.worker_object import ServedObject
 from paxos_ray.core.position import Position
-from paxos_ray.machines.classes.deployed_class import Blueprint
-from paxos_ray.machines.classes.results import unlikened
+from paxos_ray.machines.classes.deployed_class import DeployedClass
+from paxos_ray.machines.classes.results import without_digests
 from paxos_ray.machines.classes.upgrade import Successor
 from paxos_ray.machines.context import Reading
-from paxos_ray.machines.errors import words
+from paxos_ray.machines.errors import format_error
 from paxos_ray.machines.replies import Reply, Status
 from paxos_ray.system import adopt_orphans, use_huge_pages, wait_readable
 
@@ -97,13 +97,13 @@ class _Server:
         request, (checkpoint, self._turns) = self._channel.receive()
         name, fingerprint, packed, journal, guarded, sys.path[:] = request
         try:
-            blueprint = Blueprint(fingerprint, packed)
+            blueprint = DeployedClass(fingerprint, packed)
             served = ServedObject(name, blueprint, self._channel.send, self._later)
             with mmap.mmap(checkpoint, 0, prot=mmap.PROT_READ) as mapped:
                 served.load(mapped, journal, guarded)
                 weight = len(mapped)
         except BaseException as error:  # noqa: BLE001 - a user's class may raise anything
-            self._channel.send((None, words(error)))
+            self._channel.send((None, format_error(error)))
             return None
         os.close(checkpoint)
         if weight > MANY_PAGES:
@@ -120,7 +120,7 @@ class _Server:
             case "ask":
                 method, payload, position, stamp = given
                 reading = Reading(Position(*position), stamp)
-                with unlikened():
+                with without_digests():
                     reply = self._ask(served, method, payload, reading)
                 if isinstance(reply, _Later):
                     self._hand_over(*reply.value)

@@ -10,10 +10,10 @@ from time import process_time
 from typing import Any
 
 from paxos_ray.citizen.object_process.savepoints import Left, Savepoints
-from paxos_ray.machines.classes.call_records import Deed, Outcome, context_of
-from paxos_ray.machines.classes.deployed_class import Blueprint
-from paxos_ray.machines.classes.deployed_object import Failure, Hosted
-from paxos_ray.machines.classes.recursion import roomy, with_room
+from paxos_ray.machines.classes.call_records import CallOutcome, CallRecord, context_of
+from paxos_ray.machines.classes.deployed_class import DeployedClass
+from paxos_ray.machines.classes.deployed_object import DeployedObject, Failure
+from paxos_ray.machines.classes.recursion import on_larger_stack, retry_on_recursion_error
 from paxos_ray.machines.classes.results import Refused, returned
 from paxos_ray.machines.classes.timers import Order
 from paxos_ray.machines.classes.upgrade import Successor
@@ -33,7 +33,7 @@ def _returned(value: Any) -> Reply:
         return Reply(ERROR, describe(refused.why))
 
 
-class ServedObject(Hosted):
+class ServedObject(DeployedObject):
     """The object, with the same code as in a citizen's process. The citizen keeps its checkpoint
     and its journal. To undo a failed call, this process returns to a savepoint instead.
 
@@ -43,8 +43,8 @@ class ServedObject(Hosted):
     def __init__(
         self,
         name: str,
-        blueprint: Blueprint,
-        answer: Callable[[Outcome], None] = lambda _: None,
+        blueprint: DeployedClass,
+        answer: Callable[[CallOutcome], None] = lambda _: None,
         later: Callable[[Callable[[], Reply]], Reply] = lambda make: make(),
     ) -> None:
         super().__init__(name, blueprint)
@@ -52,7 +52,7 @@ class ServedObject(Hosted):
         self.points = Savepoints()
         self._large = True
         self._answer = answer
-        self._deed: Deed = ()
+        self._deed: CallRecord = ()
         self._kept = False
         self._ordered: Sequence[Order] = ()  # for timers, by the last call
         self._failures: tuple[Failure, ...] = ()
@@ -60,7 +60,7 @@ class ServedObject(Hosted):
 
     # -- requests of the citizen --------------------------------------------------------------
 
-    def load(self, checkpoint: Any, journal: Sequence[Deed], guarded: bool) -> None:
+    def load(self, checkpoint: Any, journal: Sequence[CallRecord], guarded: bool) -> None:
         """Load the object from its checkpoint, and repeat the calls in `journal`. Raises the errors
         of the user's class."""
         if self.blueprint.constants is not None:
@@ -71,10 +71,10 @@ class ServedObject(Hosted):
             self._repeat_all(journal)
 
         gc.disable()  # loading creates no garbage
-        roomy(load)
+        retry_on_recursion_error(load)
         gc.enable()
 
-    def do(self, deed: Deed) -> Outcome:
+    def do(self, deed: CallRecord) -> CallOutcome:
         """See `Elsewhere.do`. After a failed call, this may not return: another process
         continues."""
         began = process_time()
@@ -89,51 +89,51 @@ class ServedObject(Hosted):
             reply = self._attempt(partial(self._tell, verb, data), context, deed)
         self._failures = ()
         if not self._kept:
-            return Outcome(reply)
+            return CallOutcome(reply)
         due, took_s = self.due(), process_time() - began
         self.points.did(deed, took_s)
         told = [(each.key, each.value) for each in events]
-        return Outcome(reply, told, due, took_s, self._ordered)
+        return CallOutcome(reply, told, due, took_s, self._ordered)
 
-    def again(self, deeds: Sequence[Deed]) -> None:
+    def again(self, deeds: Sequence[CallRecord]) -> None:
         """Repeat calls that have succeeded in the citizen's process."""
         began = process_time()
-        with_room(partial(self._repeat_all, deeds))
+        on_larger_stack(partial(self._repeat_all, deeds))
         for deed in deeds:
             self.points.did(deed, (process_time() - began) / len(deeds))
 
     def replaced(
-        self, successor: Successor, deed: Deed
-    ) -> tuple[ServedObject, tuple[Outcome, bytes]]:
+        self, successor: Successor, deed: CallRecord
+    ) -> tuple[ServedObject, tuple[CallOutcome, bytes]]:
         """See `Elsewhere.upgrade`. Also returns the object that is to answer from now on."""
-        blueprint = Blueprint(successor.fingerprint, successor.packed)
+        blueprint = DeployedClass(successor.fingerprint, successor.packed)
         new = ServedObject(self.name, blueprint, self._answer, self._later)
         events: list[Event] = []
         gc.disable()  # as in `load`
         reply = new.inherit(self, successor, context_of(deed, self.name, events))
         gc.enable()
         if reply.status is not OK:
-            return self, (Outcome(reply), b"")
+            return self, (CallOutcome(reply), b"")
         self.points.end()
         checkpoint, new._checkpoint = new._checkpoint, b""
         told = [(each.key, each.value) for each in events]
-        return new, (Outcome(reply, told, new.due(), orders=new._ordered), checkpoint)
+        return new, (CallOutcome(reply, told, new.due(), orders=new._ordered), checkpoint)
 
     def present_state(self) -> bytes:
-        """See `Hosted.present_state`."""
-        return roomy(self._packed)
+        """See `DeployedObject.present_state`."""
+        return retry_on_recursion_error(self._packed)
 
     def order(self, orders: Sequence[Order]) -> None:
-        """See `Hosted.order`. The citizen has the timers."""
+        """See `DeployedObject.order`. The citizen has the timers."""
         self._ordered = orders
 
     def pack_alone(self) -> bytes:
         """Make a checkpoint, in a copy of the process. To save memory, it deletes the object before
         it checks whether the checkpoint can be loaded. Raises `CannotSnapshot`."""
         try:
-            packed = roomy(self._packed)
+            packed = retry_on_recursion_error(self._packed)
             self._object = None
-            roomy(lambda: self._check(packed))
+            retry_on_recursion_error(lambda: self._check(packed))
         except Refused as refused:
             raise refused.why from None
         return packed
@@ -144,7 +144,7 @@ class ServedObject(Hosted):
         """Continue from a savepoint: repeat the calls that are `left`."""
         began = process_time()
         if left.since:
-            with_room(partial(self._repeat_all, left.since))
+            on_larger_stack(partial(self._repeat_all, left.since))
         self.points.since = left.since
         self.points.went_back(process_time() - began)
         if left.deed is not None:
@@ -162,17 +162,17 @@ class ServedObject(Hosted):
     def _undo(self, failure: Failure, context: Context) -> None:
         answered = not (self._failures or failure.ran_out or failure.constant)
         if answered:
-            self._answer(Outcome(failure.reply))
+            self._answer(CallOutcome(failure.reply))
         deed = None if answered else self._deed
         self.points.go_back(Left(self.points.since, deed, (*self._failures, failure)))
 
     def _part(self) -> None:
         with suppress(Refused):
-            self._object = self._loaded(roomy(self._new_checkpoint))
+            self._object = self._loaded(retry_on_recursion_error(self._new_checkpoint))
 
-    def _note(self, deed: Deed, took_s: float) -> None:
+    def _note(self, deed: CallRecord, took_s: float) -> None:
         self._kept = True
 
-    def _repeat_all(self, deeds: Sequence[Deed]) -> None:
+    def _repeat_all(self, deeds: Sequence[CallRecord]) -> None:
         for deed in deeds:
             self._repeat(deed)

@@ -20,7 +20,7 @@ from typing import Any
 import ray
 
 from paxos_ray.core import Entry
-from paxos_ray.serving.pauses import Pauses
+from paxos_ray.serving.pauses import Pacer
 from paxos_ray.wire.codec import seal, unseal
 from paxos_ray.wire.errors import InvalidArgument
 from paxos_ray.wire.signing import Credentials
@@ -34,7 +34,7 @@ PIECE = "piece of a snapshot"
 SIZE = 4 << 20
 """The size of a piece in bytes."""
 
-SMALL = 1 << 20
+SMALL_BYTES = 1 << 20
 """A snapshot of at most so many bytes can be sent by lines. Its pieces stay bytes until references
 are needed, see `in_store`."""
 
@@ -44,7 +44,7 @@ ARRIVES_S = 60.0
 _LABEL = struct.Struct("<16sQ")
 
 
-class Writer:
+class SnapshotWriter:
     """A file object into which a state is pickled, with pauses after parts of about 64 kB. Unless
     the snapshot is `in_pieces`, it is one object in Ray's store, as citizens of old releases need
     it.
@@ -57,7 +57,7 @@ class Writer:
         self.written = 0
         """The number of bytes so far."""
         self._credentials = credentials
-        self._pause = Pauses()
+        self._pause = Pacer()
         # An unsigned piece begins with this id. It must not look like a signed one, which begins
         # with a mark.
         self._state = b"\0" + os.urandom(15)
@@ -100,7 +100,7 @@ class Writer:
             return ray.put(self._credentials.sign(SNAPSHOT, *parts))  # type: ignore[arg-type]
         label = _LABEL.pack(self._state, number)
         piece = self._credentials.sign(PIECE, label, *parts)  # type: ignore[arg-type]
-        return piece if max(self.written, len(piece)) <= SMALL else ray.put(piece)
+        return piece if max(self.written, len(piece)) <= SMALL_BYTES else ray.put(piece)
 
 
 def in_store(pieces: Sequence[Any]) -> list[Any]:
@@ -156,7 +156,7 @@ class PieceReader:
             yield self.next()
 
 
-class Reader(PieceReader):
+class SnapshotReader(PieceReader):
     """Reads a snapshot of either form from Ray's store. `copy` is called with each piece. Reading
     raises `NotAdmitted`, `InvalidArgument` and errors of Ray."""
 

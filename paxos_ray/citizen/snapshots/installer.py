@@ -15,7 +15,7 @@ from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager
 from typing import Any
 
-from paxos_ray.citizen.snapshots.chunks import Reader
+from paxos_ray.citizen.snapshots.chunks import SnapshotReader
 from paxos_ray.core import Entry, Position
 from paxos_ray.machines import Replica
 from paxos_ray.serving.applied_log import AppliedLog
@@ -32,7 +32,7 @@ PATIENT_ROUNDS = 50
 """If the log grows as fast as it is applied, `BRIEF_S` is doubled after this many rounds."""
 
 
-class SnapshotInstall:
+class SnapshotInstaller:
     """Installs snapshots at one citizen, one at a time.
 
     - `lock`: the lock of the citizen. It is held for calls of `following` and `take_over`.
@@ -64,7 +64,7 @@ class SnapshotInstall:
         self._take_over = take_over
         self._begin_copy = begin_copy
         self._doing = ""
-        self._reader: Reader | None = None
+        self._reader: SnapshotReader | None = None
         self._failures = 0
         self._why = ""
 
@@ -106,7 +106,7 @@ class SnapshotInstall:
     def _read(self, references: list[Any]) -> tuple[Replica, Sequence[Entry]]:
         copy = self._begin_copy()
         write = None if copy is None else copy.write
-        replica, reader = Replica(), Reader(references, self._credentials, write)
+        replica, reader = Replica(), SnapshotReader(references, self._credentials, write)
         references.clear()
         self._reader = reader
         replica.restore(reader.next())

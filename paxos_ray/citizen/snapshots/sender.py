@@ -9,11 +9,11 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
-from paxos_ray.citizen.snapshots.chunks import SMALL, Writer, in_store
+from paxos_ray.citizen.snapshots.chunks import SMALL_BYTES, SnapshotWriter, in_store
 from paxos_ray.core import Entry, Position
 from paxos_ray.core.log import NOTHING
 from paxos_ray.wire.codec import seal_into
-from paxos_ray.wire.signing import OPEN, Credentials
+from paxos_ray.wire.signing import NO_SECRET, Credentials
 
 log = logging.getLogger("paxos_ray")
 
@@ -34,7 +34,7 @@ class _Snapshot:
     `wanted_at` is when that was, or when it was last requested."""
 
     applied: Position
-    writer: Writer
+    writer: SnapshotWriter
     wanted_at: float
     done: threading.Event = field(default_factory=threading.Event)
     whole: bool = False
@@ -50,7 +50,7 @@ class _Asked:
     at: float = 0.0
 
 
-class Snapshots:
+class SnapshotSender:
     """The snapshots that are requested of a citizen. They are in Ray's store until they are
     fetched.
 
@@ -60,7 +60,7 @@ class Snapshots:
 
     def __init__(
         self,
-        credentials: Credentials = OPEN,
+        credentials: Credentials = NO_SECRET,
         since: Callable[[Position], Sequence[Entry] | None] = lambda _: None,
     ) -> None:
         self._credentials = credentials
@@ -82,7 +82,9 @@ class Snapshots:
         """Make a snapshot of `copy`, a copy of the state at the position `applied`, in a new
         thread. Returns the number to `fetch` it by. With `in_pieces`, later requests can share
         it."""
-        snapshot = _Snapshot(applied, Writer(self._credentials, in_pieces), time.monotonic())
+        snapshot = _Snapshot(
+            applied, SnapshotWriter(self._credentials, in_pieces), time.monotonic()
+        )
         if in_pieces:
             self._last = snapshot
         copies = [copy]
@@ -108,7 +110,7 @@ class Snapshots:
         asked = self._made[number]
         pieces, written = asked.references, asked.snapshot.writer.written
         if pieces is None:
-            return written if written <= SMALL else None
+            return written if written <= SMALL_BYTES else None
         if not all(type(piece) is bytes for piece in pieces):
             return None
         del self._made[number]

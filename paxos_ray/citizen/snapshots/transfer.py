@@ -5,19 +5,19 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from paxos_ray.citizen.clock import Clock
+from paxos_ray.citizen.clock import TimeoutClock
 from paxos_ray.citizen.large_values import mentions_in
-from paxos_ray.citizen.maintenance import Upkeep
+from paxos_ray.citizen.maintenance import Maintenance
 from paxos_ray.citizen.pending_calls import sealed
 from paxos_ray.citizen.recorder import RecordingLock
-from paxos_ray.citizen.snapshots.installer import SnapshotInstall
-from paxos_ray.citizen.snapshots.sender import Snapshots
+from paxos_ray.citizen.snapshots.installer import SnapshotInstaller
+from paxos_ray.citizen.snapshots.sender import SnapshotSender
 from paxos_ray.core import Entry, Legislator, Position
 from paxos_ray.machines import Replica
 from paxos_ray.machines.paging.paged_map import Pages
 from paxos_ray.released_names import keep_names
 from paxos_ray.serving.applied_log import AppliedLog
-from paxos_ray.wire.messages import Bundle, Turn
+from paxos_ray.wire.messages import Bundle, TurnResult
 from paxos_ray.wire.reports import InstallProgress
 
 
@@ -25,19 +25,19 @@ class Copying:
     """The methods of a citizen that send its state, and install that of another one."""
 
     _lock: RecordingLock
-    _clock: Clock
+    _clock: TimeoutClock
     _now: int
     _followed: Position | None
     _chronicle: AppliedLog
     _legislator: Legislator
-    _keeping: Upkeep
-    _snapshots: Snapshots
-    _loading: SnapshotInstall
+    _keeping: Maintenance
+    _snapshots: SnapshotSender
+    _loading: SnapshotInstaller
     _apply: Callable[[], None]
     _stateful: Callable[[], bool]
     _keep_snapshot: Callable[[], None]
     _mentioned: Callable[[], Pages[str, Any] | None]
-    _conclude: Callable[[str, int, Callable[[], Bundle | None]], Turn]
+    _conclude: Callable[[str, int, Callable[[], Bundle | None]], TurnResult]
     _next: Callable[[str], Bundle | None]
 
     def freeze(
@@ -63,8 +63,8 @@ class Copying:
         return self._snapshots.fetch(number)
 
     def restore(self, owner: str, known: int, references: list[Any]) -> bytes:
-        """Begin to install another citizen's snapshot. Returns a `Turn`, which asks for no other
-        snapshot in the meantime."""
+        """Begin to install another citizen's snapshot. Returns a `TurnResult`, which asks for no
+        other snapshot in the meantime."""
         with self._lock:
             stateful = self._stateful()
         if not stateful:
@@ -79,10 +79,10 @@ class Copying:
         with self._lock:
             return self._chronicle.since(position)
 
-    # -- for `SnapshotInstall` ----------------------------------------------------------------
+    # -- for `SnapshotInstaller` ----------------------------------------------------------------
 
     def _upon(self, replica: Replica) -> AppliedLog:
-        return self._chronicle.upon(replica)
+        return self._chronicle.for_installed_state(replica)
 
     def _following(self, applied: Position) -> Sequence[Entry] | None:
         legislator = self._legislator

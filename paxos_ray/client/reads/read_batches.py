@@ -7,7 +7,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass, field
 from typing import Any, Literal, NamedTuple, get_args
 
-from paxos_ray.client.reads.replicas import Replica
+from paxos_ray.client.reads.replicas import ReadReplica
 from paxos_ray.client.response import Response
 from paxos_ray.client.session import BATCH
 from paxos_ray.machines import ERROR, Operation, Reply, UnknownObject
@@ -37,7 +37,7 @@ class Read:
 
 
 @dataclass(slots=True, eq=False)
-class Batch:
+class ReadBatch:
     """Reads that are sent together. `tried` are the citizens that could not answer them."""
 
     reads: list[Read]
@@ -57,7 +57,7 @@ class ReadQueue:
 
     name: str
     waiting: deque[Read] = field(default_factory=deque)
-    again: deque[Batch] = field(default_factory=deque)
+    again: deque[ReadBatch] = field(default_factory=deque)
     pace: int = BATCH
 
 
@@ -66,9 +66,9 @@ class BatchCall(NamedTuple):
     of its answer."""
 
     number: int
-    replica: Replica
+    replica: ReadReplica
     queue: ReadQueue
-    batch: Batch
+    batch: ReadBatch
     reads: list[Read]  # the batch's, as they were sent
     deadline: float
 

@@ -23,15 +23,15 @@ from typing import Any, NamedTuple
 from paxos_ray.client.event_loop import Waker
 from paxos_ray.client.interfaces import ProcessEnded, ProcessLost
 from paxos_ray.client.reads.read_batches import (
-    Batch,
     BatchCall,
     Consistency,
     Read,
+    ReadBatch,
     ReadQueue,
     is_unknown,
     tell,
 )
-from paxos_ray.client.reads.replicas import Ask, Replica, Replicas
+from paxos_ray.client.reads.replicas import Ask, ReadReplica, Replicas
 from paxos_ray.client.response import Response
 from paxos_ray.client.session import BATCH, deliver
 from paxos_ray.core.log import NOTHING
@@ -41,7 +41,7 @@ from paxos_ray.machines.replica.long_queries import may_be_long
 from paxos_ray.wire.codec import seal, unseal
 from paxos_ray.wire.errors import NoQuorum
 from paxos_ray.wire.fields import from_fields
-from paxos_ray.wire.messages import Answer, QueryAnswer, Roster
+from paxos_ray.wire.messages import ClientAnswer, QueryAnswer, ReplicaRoster
 
 log = logging.getLogger("paxos_ray")
 
@@ -74,9 +74,9 @@ class Access(NamedTuple):
     - `leave` is told the total weight and number of the reads that were answered.
     """
 
-    learn: Callable[[], Awaitable[Roster | None]]
+    learn: Callable[[], Awaitable[ReplicaRoster | None]]
     find: Callable[[str], Awaitable[Ask | None]]
-    ask_leader: Callable[[bytes, Callable[[Answer], None], Callable[[Exception], None]], None]
+    ask_leader: Callable[[bytes, Callable[[ClientAnswer], None], Callable[[Exception], None]], None]
     leave: Callable[[int, int], None]
 
 
@@ -99,7 +99,7 @@ class ReplicaReads:
         self._finding: dict[int, asyncio.Task[None]] = {}
         self._calls: dict[int, BatchCall] = {}
         self._count = 0
-        self._at_leader: Batch | None = None
+        self._at_leader: ReadBatch | None = None
         self._timer: asyncio.TimerHandle | None = None
         self._closed: Exception | None = None
         self._wake = Waker(loop, self._work)
@@ -129,7 +129,7 @@ class ReplicaReads:
             batches += queue.again
             queue.again.clear()
             while queue.waiting:  # other threads may append meanwhile
-                batches.append(Batch([queue.waiting.popleft()]))
+                batches.append(ReadBatch([queue.waiting.popleft()]))
         for batch in batches:
             for read in batch.reads:
                 if not read.answered:
@@ -169,7 +169,7 @@ class ReplicaReads:
             replica, has_more = self._replicas.choose(queue.name, (), self._since(queue), now)
             if replica is None and (has_more or queue.again):
                 return
-            self._ask(queue, Batch(self._take(queue, share), began=now), now)
+            self._ask(queue, ReadBatch(self._take(queue, share), began=now), now)
 
     def _take(self, queue: ReadQueue, most: int) -> list[Read]:
         """The next reads to send together. A query that may take long is sent alone."""
@@ -181,7 +181,7 @@ class ReplicaReads:
                 taken.append(queue.waiting.popleft())
         return taken
 
-    def _ask(self, queue: ReadQueue, batch: Batch, now: float) -> None:
+    def _ask(self, queue: ReadQueue, batch: ReadBatch, now: float) -> None:
         """Send this batch, or put it into the queue again if it must wait."""
         if batch.not_before <= now:
             since = self._since(queue)
@@ -201,7 +201,7 @@ class ReplicaReads:
         return self.seen if queue.name == "session" else NOTHING
 
     def _call(
-        self, queue: ReadQueue, batch: Batch, replica: Replica, since: Position, now: float
+        self, queue: ReadQueue, batch: ReadBatch, replica: ReadReplica, since: Position, now: float
     ) -> None:
         self._count += 1
         limit_s = SILENCE_S * 2 ** len(batch.tried)
@@ -230,10 +230,10 @@ class ReplicaReads:
         else:
             replica.ask(request, done)
 
-    def _ask_leader(self, queue: ReadQueue, batch: Batch) -> None:
+    def _ask_leader(self, queue: ReadQueue, batch: ReadBatch) -> None:
         reads = batch.reads
 
-        def done(answer: Answer) -> None:
+        def done(answer: ClientAnswer) -> None:
             heard = list(zip(reads, decode_replies(answer.replies), strict=True))
             self._at_leader = None
             self._deliver(tell(heard))
@@ -247,7 +247,7 @@ class ReplicaReads:
 
         self._access.ask_leader(seal([read.query for read in reads]), done, failed)
 
-    def _postpone(self, batch: Batch, now: float) -> None:
+    def _postpone(self, batch: ReadBatch, now: float) -> None:
         """All citizens were tried: start again after a pause, longer each time."""
         batch.tried = []
         batch.not_before = now + min(_PAUSE_S * 2**batch.rounds, _PAUSE_MOST_S)
@@ -300,7 +300,7 @@ class ReplicaReads:
         call.batch.reads = left
         call.queue.again.appendleft(call.batch)
 
-    def _on_failure(self, replica: Replica, error: Exception, now: float) -> None:
+    def _on_failure(self, replica: ReadReplica, error: Exception, now: float) -> None:
         if isinstance(error, ProcessEnded):
             replica.ask = None  # a citizen of a stored island may start again
             self._replicas.avoid(replica, now, silent=True)

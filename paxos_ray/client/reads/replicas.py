@@ -8,7 +8,7 @@ from typing import Any
 
 from paxos_ray.core.log import NOTHING
 from paxos_ray.core.position import Position
-from paxos_ray.wire.messages import Roster
+from paxos_ray.wire.messages import ReplicaRoster
 
 TRIES = 2
 """How many citizens that are behind are tried before the leader."""
@@ -25,7 +25,7 @@ or the error."""
 
 
 @dataclass(slots=True, eq=False)
-class Replica:
+class ReadReplica:
     """One citizen. `rank` is its place in the roster; the leader has 0. `ask` is None until it was
     called."""
 
@@ -45,18 +45,18 @@ class Replicas:
     def __init__(self) -> None:
         self.number = 0
         """The number of the government that the list is from."""
-        self._known: dict[str, Replica] = {}
+        self._known: dict[str, ReadReplica] = {}
 
-    def update(self, roster: Roster) -> None:
+    def update(self, roster: ReplicaRoster) -> None:
         """Replace the list by this roster."""
-        self._known = {id: self._known.get(id) or Replica(id) for id in roster.citizens}
+        self._known = {id: self._known.get(id) or ReadReplica(id) for id in roster.citizens}
         for rank, replica in enumerate(self._known.values()):
             replica.rank = rank
         self.number = roster.number
 
     def choose(
         self, queue: str, tried: Collection[str], since: Position, now: float
-    ) -> tuple[Replica | None, bool]:
+    ) -> tuple[ReadReplica | None, bool]:
         """The citizen to send a read to that must reflect `since`; and, if there is none, whether
         one will be free later. Prefers citizens that have that state already, then those that get
         it soonest; among them, the one unused for longest. The leader is last, as it has the most
@@ -68,7 +68,7 @@ class Replicas:
         if not free:
             return None, bool(able)
 
-        def cost(each: Replica) -> tuple[bool, bool, int, int]:
+        def cost(each: ReadReplica) -> tuple[bool, bool, int, int]:
             behind = each.at < since
             return behind, each.rank == 0, each.rank if behind else 0, each.used
 
@@ -82,7 +82,7 @@ class Replicas:
         """Whether any citizen can be called now."""
         return any(n.avoided_until <= now for n in self._known.values())
 
-    def answers(self, replica: Replica, at: Position | None, now: float) -> None:
+    def answers(self, replica: ReadReplica, at: Position | None, now: float) -> None:
         """The citizen has answered from its state at position `at`; None: it has no state."""
         replica.silent, replica.avoided_until = 0, 0.0
         if at is None:
@@ -90,7 +90,7 @@ class Replicas:
         elif at > replica.at:
             replica.at = at
 
-    def avoid(self, replica: Replica, now: float, silent: bool) -> None:
+    def avoid(self, replica: ReadReplica, now: float, silent: bool) -> None:
         """The citizen could not be reached, or was silent: do not call it for a while."""
         replica.silent += silent
         pause_s = min(AVOIDED_S * 2**replica.silent, AVOIDED_MOST_S)

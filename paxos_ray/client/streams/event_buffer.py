@@ -8,12 +8,12 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Any
 
-from paxos_ray.client.citizen_directory import Search
-from paxos_ray.client.live_iterator import Listeners
+from paxos_ray.client.citizen_directory import TrimSearch
+from paxos_ray.client.live_iterator import Notifier
 from paxos_ray.core.log import NOTHING
 from paxos_ray.core.position import Position
 from paxos_ray.core.renamed import formerly_promise
-from paxos_ray.machines.replica.event_buffer import Keys, Prefix, weight_of
+from paxos_ray.machines.replica.event_buffer import Keys, Prefix, event_size
 from paxos_ray.procession import EMPTY, END, Absent
 from paxos_ray.released_names import keep_names
 from paxos_ray.wire.errors import InvalidArgument, IslandShutDown
@@ -46,7 +46,7 @@ class EventBuffer:
     def __init__(
         self, object: str, keys: Keys | None, position: Position | None, limit: int
     ) -> None:
-        self.calls = Listeners()
+        self.calls = Notifier()
         self.object = object
         self.keys = keys
         self.reached = position
@@ -55,7 +55,7 @@ class EventBuffer:
         self.trusted = position is None
         """Whether that position is known to be in the log."""
         self.citizen: str | None = None
-        self.search = Search()  # for a citizen that has the next events
+        self.search = TrimSearch()  # for a citizen that has the next events
         self._wanted = NOTHING  # see `want`
         # Reentrant: the garbage collector may close the watch at any moment.
         self._lock = threading.RLock()
@@ -120,7 +120,7 @@ class EventBuffer:
             for position, index, key, event in events:
                 if position > reached and (prefix is None or key in prefix):
                     self._changes.append(Change(position, index, self.object, key, event))
-                    self._weight += weight_of(key, event)
+                    self._weight += event_size(key, event)
             self.reached = upto
             self._full = self._weight >= self._limit
             new = bool(self._changes) or since < self._wanted <= upto
@@ -154,7 +154,7 @@ class EventBuffer:
                     raise self._error
                 return END if self._over else EMPTY
             change = self._changes.popleft()
-            self._weight -= weight_of(change.key, change.event)
+            self._weight -= event_size(change.key, change.event)
             if 2 * self._weight <= self._limit:
                 self._full = False
             if not self._changes:

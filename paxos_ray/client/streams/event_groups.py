@@ -9,11 +9,11 @@ from typing import Any
 from paxos_ray.client.streams.event_buffer import EventBuffer
 from paxos_ray.core.log import NOTHING
 from paxos_ray.core.position import Position
-from paxos_ray.machines.replica.event_buffer import Found, Prefix, minds
+from paxos_ray.machines.replica.event_buffer import FoundEvents, Prefix, matches
 from paxos_ray.wire.messages import EventRequest
 
 
-class Group:
+class WatchGroup:
     """Buffers that need events of the same object after the same position. If there are several,
     either each has a set of keys or each needs all events."""
 
@@ -31,7 +31,7 @@ class Group:
             keys = keys.union(*(each.keys for each in self.buffers))  # type: ignore[arg-type]
         return EventRequest(self.since, buffer.object, keys, room)
 
-    def put(self, found: Found) -> None:
+    def put(self, found: FoundEvents) -> None:
         """Give each buffer its part of these events, and tell all how far they go."""
         if len(self.buffers) == 1:
             self.buffers[0].put(self.since, found.events, found.upto)
@@ -56,16 +56,16 @@ class Group:
                 buffers = by_key.get(event[2], ())
             except TypeError:  # the key is not hashable, but may equal one that is
                 buffers = [
-                    b for b in self.buffers if b.keys is not None and minds(b.keys, event[2])
+                    b for b in self.buffers if b.keys is not None and matches(b.keys, event[2])
                 ]
             for buffer in buffers:
                 found.setdefault(buffer, []).append(event)
         return found
 
 
-def together(buffers: Iterable[EventBuffer]) -> list[Group]:
+def together(buffers: Iterable[EventBuffer]) -> list[WatchGroup]:
     """The buffers in as few groups as possible, in the order of the first buffer of each."""
-    groups: dict[object, Group] = {}
+    groups: dict[object, WatchGroup] = {}
     for buffer in buffers:
         place: object = buffer  # it shares its group with no other
         if isinstance(buffer.keys, frozenset | None):
@@ -73,5 +73,5 @@ def together(buffers: Iterable[EventBuffer]) -> list[Group]:
         if place in groups:
             groups[place].buffers.append(buffer)
         else:
-            groups[place] = Group(buffer)
+            groups[place] = WatchGroup(buffer)
     return list(groups.values())

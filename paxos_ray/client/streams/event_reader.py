@@ -21,11 +21,11 @@ from paxos_ray.client.interfaces import Link, ProcessEnded
 from paxos_ray.client.streams.event_buffer import EventBuffer
 from paxos_ray.client.streams.event_groups import together
 from paxos_ray.core.position import Position
-from paxos_ray.machines.replica.event_buffer import ABSENT, GONE, HELD, Found
+from paxos_ray.machines.replica.event_buffer import ABSENT, GONE, HELD, FoundEvents
 from paxos_ray.wire.codec import seal, unseal
-from paxos_ray.wire.errors import EventsGone, NotAdmitted, ended
+from paxos_ray.wire.errors import EventsGone, NotAdmitted, shut_down_error
 from paxos_ray.wire.fields import from_fields
-from paxos_ray.wire.messages import Answer
+from paxos_ray.wire.messages import ClientAnswer
 
 WAIT_S = 2.0
 """How long a citizen waits for new events before it answers, in seconds."""
@@ -49,7 +49,9 @@ class Source(Protocol):
     def follow(self) -> bool:
         """See `Client.follow`."""
 
-    def locate(self, done: Callable[[Answer], None], failed: Callable[[Exception], None]) -> None:
+    def locate(
+        self, done: Callable[[ClientAnswer], None], failed: Callable[[Exception], None]
+    ) -> None:
         """See `Client.locate`."""
 
 
@@ -68,14 +70,14 @@ class Poll:
 
 
 class EventReader:
-    """One for each client. `add` and `nudge` can be called from any thread; all else runs in the
+    """One for each client. `add` and `wake` can be called from any thread; all else runs in the
     clients' event loop."""
 
     def __init__(self, client: Source) -> None:
         self._client = client
         self._id = uuid.uuid4().hex
         self._loop = shared_loop()
-        self.nudge = Waker(self._loop, self._work)
+        self.wake = Waker(self._loop, self._work)
         """Call this when the state of a buffer has changed: all of them are checked soon."""
         self._buffers: list[EventBuffer] = []
         self._timer: asyncio.TimerHandle | None = None
@@ -180,11 +182,11 @@ class EventReader:
         if counts:
             del self._polls[id]
         if result is not None:
-            self._answered(id, poll, [from_fields(Found, each) for each in unseal(result)])
+            self._answered(id, poll, [from_fields(FoundEvents, each) for each in unseal(result)])
         elif counts:
             self._avoid(id)
 
-    def _answered(self, id: str, poll: Poll, found: Sequence[Found]) -> None:
+    def _answered(self, id: str, poll: Poll, found: Sequence[FoundEvents]) -> None:
         idle, doubted = True, []
         for group, each in zip(poll.groups, found, strict=True):
             if each.verdict == HELD:
@@ -230,7 +232,7 @@ class EventReader:
             return await result_of(link.coordinator, method, *arguments, limit_s=_LATE_S)
         except ProcessEnded:
             if not await in_thread(self._client.follow):
-                raise ended(link.island) from None
+                raise shut_down_error(link.island) from None
         except Exception as error:
             if isinstance(error, NotAdmitted):
                 raise
@@ -239,16 +241,16 @@ class EventReader:
     def _locate(
         self, buffers: list[EventBuffer], then: Callable[[EventBuffer, Position], None]
     ) -> None:
-        def done(answer: Answer) -> None:
+        def done(answer: ClientAnswer) -> None:
             self._locating = False
             for buffer in buffers:
                 then(buffer, answer.position)
-            self.nudge()
+            self.wake()
 
         def failed(_: Exception) -> None:
             self._locating = False
             self._pause()
-            self.nudge()
+            self.wake()
 
         self._locating = True
         self._client.locate(done, failed)

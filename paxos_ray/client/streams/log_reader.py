@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import random
 
-from paxos_ray.client.citizen_directory import CitizenDirectory, Pause, Search, result_of
+from paxos_ray.client.citizen_directory import CitizenDirectory, Pause, TrimSearch, result_of
 from paxos_ray.client.interfaces import CallFailed, Link, ProcessEnded
 from paxos_ray.core.position import Position
 from paxos_ray.machines.replica.event_buffer import ABSENT, GONE
@@ -20,10 +20,10 @@ from paxos_ray.wire.errors import (
     InvalidArgument,
     NotAdmitted,
     RayNotInitialised,
-    ended,
+    shut_down_error,
 )
 from paxos_ray.wire.fields import from_fields
-from paxos_ray.wire.messages import UNKNOWN, Answer, LogExtract, Record
+from paxos_ray.wire.messages import UNKNOWN, ClientAnswer, LogExtract, Record
 
 ENTRIES = 1_000
 BYTES = 1 << 20
@@ -44,7 +44,7 @@ class LogReader:
         self._link = link
         self._citizens = CitizenDirectory(link)
         self._citizen: str | None = None  # the id of the citizen to read from
-        self.search = Search()
+        self.search = TrimSearch()
         """Whether a citizen has trimmed the next entries, and which were asked for them."""
         self._looked = False  # whether `_look` was called since the last entry
         self._pause = Pause()
@@ -52,7 +52,7 @@ class LogReader:
     async def begin(self) -> None:
         """Find out where the log ends, and start there unless a position was given. Raises
         `InvalidArgument` for a position after the end; `IslandShutDown`, `RayNotInitialised`."""
-        answer: Answer | None = None
+        answer: ClientAnswer | None = None
         while answer is None:
             try:
                 asked = result_of(self._link.coordinator, "read", seal([]), limit_s=5 * WAIT_S)
@@ -153,7 +153,7 @@ class LogReader:
         if isinstance(error, NotAdmitted):
             raise error
         if isinstance(error, ProcessEnded):
-            raise ended(self._link.island) from None
+            raise shut_down_error(self._link.island) from None
         await self._rest()
 
     async def _rest(self) -> None:

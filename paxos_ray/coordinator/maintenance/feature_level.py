@@ -9,12 +9,12 @@ from __future__ import annotations
 import asyncio
 import logging
 
-from paxos_ray.coordinator.relaying.router import Engine
+from paxos_ray.coordinator.relaying.router import Router
 from paxos_ray.core.government import Government
 from paxos_ray.machines import FIRST, encode_raise
 from paxos_ray.wire import messages
 from paxos_ray.wire.codec import seal, unseal
-from paxos_ray.wire.messages import Answer
+from paxos_ray.wire.messages import ClientAnswer
 
 log = logging.getLogger("paxos_ray")
 
@@ -22,34 +22,34 @@ _LOOK_S = 1.0
 _AGAIN_S = 2.0
 
 
-async def keep_level(engine: Engine) -> None:
+async def keep_level(router: Router) -> None:
     """Run for ever: raise the level whenever all citizens have reported that they support it."""
     heard = -1
-    await _learn(engine, messages.READ, seal([]))  # the level may have been raised before
+    await _learn(router, messages.READ, seal([]))  # the level may have been raised before
     while True:
-        government = engine.government
-        common = FIRST if government is None else _common(engine, government)
-        if government is None or common <= engine.level:
-            heard = await engine.changed.heard(heard, _LOOK_S)
+        government = router.government
+        common = FIRST if government is None else _common(router, government)
+        if government is None or common <= router.level:
+            heard = await router.changed.heard(heard, _LOOK_S)
             continue
-        await _learn(engine, messages.WRITE, encode_raise(common, sorted(government.citizens)))
-        if engine.level < common:  # a citizen has joined meanwhile
+        await _learn(router, messages.WRITE, encode_raise(common, sorted(government.citizens)))
+        if router.level < common:  # a citizen has joined meanwhile
             await asyncio.sleep(_AGAIN_S)
 
 
-def _common(engine: Engine, government: Government) -> int:
+def _common(router: Router, government: Government) -> int:
     """The highest level that all citizens support; `FIRST` while one has not reported its own."""
-    members = [engine.members.get(id) for id in government.citizens]
+    members = [router.members.get(id) for id in government.citizens]
     introductions = [None if member is None else member.introduction for member in members]
     return min(FIRST if each is None else each.level for each in introductions)
 
 
-async def _learn(engine: Engine, kind: str, matter: bytes) -> None:
+async def _learn(router: Router, kind: str, payload: bytes) -> None:
     """Make a call to the leader, and note the island's level, which is in each answer."""
     try:
-        answer: Answer = unseal(await engine.ask(kind, matter))
+        answer: ClientAnswer = unseal(await router.ask(kind, payload))
     except Exception as error:  # noqa: BLE001 - it is tried again
-        log.warning("island %s: its feature level is not known: %s", engine.island, error)
+        log.warning("island %s: its feature level is not known: %s", router.island, error)
         await asyncio.sleep(_AGAIN_S)
     else:
-        engine.level = max(engine.level, answer.level)
+        router.level = max(router.level, answer.level)

@@ -17,7 +17,7 @@ from itertools import chain, zip_longest
 from ray.exceptions import RayTaskError
 
 from paxos_ray.coordinator.relaying.members import Member
-from paxos_ray.coordinator.relaying.router import Engine
+from paxos_ray.coordinator.relaying.router import Router
 from paxos_ray.machines.level import LARGE_VALUES
 from paxos_ray.transport.rpc import PendingCall
 from paxos_ray.wire.errors import StorageError
@@ -50,10 +50,10 @@ Lacking = dict[Content, Sequence[str]]
 class LargeValuesUpkeep:
     """Copies large values between the citizens of one island."""
 
-    def __init__(self, engine: Engine) -> None:
+    def __init__(self, router: Router) -> None:
         self.copying: dict[str, int] = {}
         """How many values each voter is to get."""
-        self._engine = engine
+        self._router = router
         self._present: bool | None = None  # whether there are any values
         self._whole_since = -1  # the number of the last government whose voters had all of them
         self._lost: Lacking = {}  # nobody has them
@@ -68,7 +68,7 @@ class LargeValuesUpkeep:
         have all large values that are not lost, or there are none."""
         if self._present is False:
             return True
-        return not others and self._whole_since == self._engine.known
+        return not others and self._whole_since == self._router.known
 
     def describe(self) -> list[str]:
         """Lines for the status of the island."""
@@ -83,16 +83,16 @@ class LargeValuesUpkeep:
             try:
                 done = await self._look()
             except Exception:
-                log.exception("island %s: copying large values failed", self._engine.island)
+                log.exception("island %s: copying large values failed", self._router.island)
                 done = True
             await asyncio.sleep(AGAIN_S)
             if done:
-                heard = await self._engine.changed.heard(heard, LOOK_S)
+                heard = await self._router.changed.heard(heard, LOOK_S)
 
     async def _look(self) -> bool:
         """Compare what the citizens have. Returns whether no voter lacks anything."""
-        engine, government = self._engine, self._engine.government
-        members = [m for m in engine.members.values() if m.able and engine.has(m)]
+        router, government = self._router, self._router.government
+        members = [m for m in router.members.values() if m.able and router.has(m)]
         if government is None or not all(m.introduction for m in members):
             return False
         members = [m for m in members if m.introduction and m.introduction.level >= LARGE_VALUES]
@@ -104,7 +104,7 @@ class LargeValuesUpkeep:
         if members and not told:
             return False
         self._present = any(count for count, _ in told.values())
-        if government.number != self._number or len(government.citizens) == 1 < len(engine.members):
+        if government.number != self._number or len(government.citizens) == 1 < len(router.members):
             self._number, self._report_at = government.number, time.monotonic() + REPORT_DELAY_S
         sources = [*voters, *(member for member in told if member not in voters)]
         await self._find_lost([told[voter][1] for voter in voters], sources)
@@ -121,7 +121,7 @@ class LargeValuesUpkeep:
     async def _lacking(self, member: Member, most: int) -> tuple[int, Lacking] | None:
         """How many large values there are, and at most `most` of those that a citizen lacks."""
         asked = member.citizen.lacking_values.remote(most)
-        answer = await self._engine.citizens.attempt(member, asked, _ANSWER_S)
+        answer = await self._router.citizens.attempt(member, asked, _ANSWER_S)
         if answer is None:
             return None
         pairs = zip_longest(answer[1], answer[2] if len(answer) > 2 else (), fillvalue=())
@@ -144,7 +144,7 @@ class LargeValuesUpkeep:
     def _report_lost(self) -> None:
         new = {each: keys for each, keys in self._lost.items() if each not in self._reported}
         if new and time.monotonic() >= self._report_at:
-            log.error("island %s: %s", self._engine.island, _format_lost(new, _MOST))
+            log.error("island %s: %s", self._router.island, _format_lost(new, _MOST))
             new = {}
         self._reported = {each: keys for each, keys in self._lost.items() if each not in new}
 
@@ -158,7 +158,7 @@ class LargeValuesUpkeep:
         """Whether this citizen has the value; None if it does not answer."""
         asked = member.citizen.has_value.remote(tuple(content))
         limit_s = _ANSWER_S + content.verify_s
-        has: bool | None = await self._engine.citizens.attempt(member, asked, limit_s)
+        has: bool | None = await self._router.citizens.attempt(member, asked, limit_s)
         return has
 
     async def _fill(self, member: Member, lacking: list[Content], sources: list[Member]) -> bool:
@@ -180,7 +180,7 @@ class LargeValuesUpkeep:
                     return True
         except StorageError as error:
             if member.id not in self._full:
-                island = self._engine.island
+                island = self._router.island
                 log.warning("island %s: %s cannot take a large value: %s", island, member.id, error)
             self._full[member.id] = str(error)
         return False
@@ -206,7 +206,7 @@ class LargeValuesUpkeep:
                     return False
                 kept = taken(member.keep_piece(plain, number, source.read_piece(plain, number)))
                 limit_s = _PIECE_S + content.verify_s
-                return bool(await self._engine.citizens.attempt(member, kept, limit_s))
+                return bool(await self._router.citizens.attempt(member, kept, limit_s))
 
         copied = any(await asyncio.gather(*map(copy, range(content.pieces))))
         if refusals and not copied:

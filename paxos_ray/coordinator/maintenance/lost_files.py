@@ -10,8 +10,8 @@ from ray.exceptions import RayError
 
 from paxos_ray.coordinator.maintenance.large_values import LargeValuesUpkeep
 from paxos_ray.coordinator.membership.membership import Membership
-from paxos_ray.coordinator.membership.stored_files import TASK_LIMIT_S, on_node
-from paxos_ray.coordinator.relaying.router import Engine
+from paxos_ray.coordinator.membership.stored_files import TASK_LIMIT_S, run_on_node
+from paxos_ray.coordinator.relaying.router import Router
 from paxos_ray.storage.directory import Citizens, sweep
 from paxos_ray.wire.reports import Node
 
@@ -22,35 +22,35 @@ INTERVAL_S = 1.0
 
 
 async def delete_lost_files(
-    engine: Engine, membership: Membership, values: LargeValuesUpkeep, is_new: Callable[[], bool]
+    router: Router, membership: Membership, values: LargeValuesUpkeep, is_new: Callable[[], bool]
 ) -> None:
     """Run for ever: sweep the directory on all nodes whenever citizens or nodes have changed, and
     the island is complete again. While a large value is lost, all copies of values are kept.
     `is_new` says whether this process has founded the island, so that nothing is left of others."""
-    storage, news = engine.settings.storage, -1
+    storage, news = router.settings.storage, -1
     seen: set[str] = set()
     swept: object = None
     while storage is not None:
-        news = await engine.changed.heard(news, INTERVAL_S)
-        government = engine.government
+        news = await router.changed.heard(news, INTERVAL_S)
+        government = router.government
         if government is None:
             continue
         seen.update(government.citizens)
         if not membership.shaped or not values.can_spare(False):
             continue
-        present, whole = {*government.citizens, *engine.members}, not values.describe()
+        present, whole = {*government.citizens, *router.members}, not values.describe()
         former = seen - present
         now = former, whole, {node.id for node in membership.sites.all}
         if now != swept and (former or not is_new()):
             swept = now
-            citizens = Citizens(engine.republic, government.number, present, former)
+            citizens = Citizens(router.republic, government.number, present, former)
             nodes = membership.sites.all
             await asyncio.gather(*(_sweep(node, storage, citizens, whole) for node in nodes))
 
 
 async def _sweep(node: Node, storage: str, citizens: Citizens, values: bool) -> None:
     try:
-        task = await asyncio.to_thread(on_node, node.id, sweep, storage, citizens, values)
+        task = await asyncio.to_thread(run_on_node, node.id, sweep, storage, citizens, values)
         await asyncio.wait_for(task, TASK_LIMIT_S)
     except (RayError, TimeoutError) as error:
         log.warning("unused files in %s on %s were not deleted: %s", storage, node.address, error)

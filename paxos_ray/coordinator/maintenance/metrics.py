@@ -15,7 +15,7 @@ from typing import NamedTuple
 
 from ray.util.metrics import Gauge
 
-from paxos_ray.coordinator.relaying.router import Engine
+from paxos_ray.coordinator.relaying.router import Router
 from paxos_ray.wire import messages
 from paxos_ray.wire.reports import Divergence, IslandReport
 
@@ -97,18 +97,18 @@ class Exporter:
         self._metrics[name].set(value, told)
 
 
-async def keep_metrics(engine: Engine, survey: Callable[[], Awaitable[IslandReport]]) -> None:
+async def keep_metrics(router: Router, survey: Callable[[], Awaitable[IslandReport]]) -> None:
     """Run for ever: export the metrics regularly."""
     if os.environ.get(VARIABLE) == "0":
         return
-    exporter, totals = Exporter(engine.island), Totals()
+    exporter, totals = Exporter(router.island), Totals()
     while True:
         await asyncio.sleep(PERIOD_S)
         try:
             report = await survey()
-            exporter.export(samples(report, engine, totals))
+            exporter.export(samples(report, router, totals))
         except Exception:
-            log.exception("island %s: its metrics could not be exported", engine.island)
+            log.exception("island %s: its metrics could not be exported", router.island)
 
 
 class Totals:
@@ -125,23 +125,23 @@ class Totals:
 
     def add(self, report: IslandReport) -> None:
         """Add what has happened since the last report."""
-        for reign in report.reigns:
+        for reign in report.leader_history:
             if self._leader is None or reign[0] > self._leader[0]:
                 self.leader_changes += self._leader is not None and reign[1] != self._leader[1]
                 self._leader = reign
         self.divergences += len(set(report.divergences) - set(self._divergences))
         self._divergences = report.divergences
-        for each in report.portraits:
+        for each in report.citizen_reports:
             count = each.reads or 0
             self.reads += max(0, count - self._reads.get(each.id, 0))
             self._reads[each.id] = count
 
 
-def samples(report: IslandReport, engine: Engine, totals: Totals) -> Iterator[Sample]:
+def samples(report: IslandReport, router: Router, totals: Totals) -> Iterator[Sample]:
     """The present value of each metric that the island has."""
     totals.add(report)
-    government, queue = report.progress.government, engine.queue
-    reports = {each.id: each for each in report.portraits}
+    government, queue = report.progress.government, router.queue
+    reports = {each.id: each for each in report.citizen_reports}
     leader = None if government is None else reports.get(government.leader)
     yield "shaped", (), float(report.progress.shaped)
     yield "citizens", (), len(reports)

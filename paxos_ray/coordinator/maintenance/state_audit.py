@@ -19,7 +19,7 @@ import ray
 from ray.exceptions import RayError
 
 from paxos_ray.coordinator.relaying.members import Lost, Member
-from paxos_ray.coordinator.relaying.router import Engine
+from paxos_ray.coordinator.relaying.router import Router
 from paxos_ray.core.government import Government
 from paxos_ray.core.position import Position
 from paxos_ray.machines import FIRST, encode_pass
@@ -69,9 +69,9 @@ class StateAudit:
     """Runs the audits of one island, every `every_s` seconds. `found` has the latest
     differences."""
 
-    def __init__(self, engine: Engine, every_s: float) -> None:
+    def __init__(self, router: Router, every_s: float) -> None:
         self.found: list[Divergence] = []
-        self._engine = engine
+        self._router = router
         self._every_s = every_s
         self._last: Position | None = None
 
@@ -82,33 +82,33 @@ class StateAudit:
             await asyncio.sleep(pause_s)
             took_s = 0.0
             try:
-                leader = self._engine.leader
+                leader = self._router.leader
                 if leader is not None and leader.told not in (None, self._last):
                     took_s = await self._look()
             except Exception:
-                log.exception("island %s: an audit failed", self._engine.island)
+                log.exception("island %s: an audit failed", self._router.island)
             pause_s = max(self._every_s, SHARE * took_s)
 
     async def _look(self) -> float:
         """Run one audit. Returns how many seconds of CPU time the slowest citizen needed."""
-        engine = self._engine
+        router = self._router
         body = encode_pass(audit=True)
-        answer: messages.Answer = unseal(await engine.ask(messages.WRITE, body))
+        answer: messages.ClientAnswer = unseal(await router.ask(messages.WRITE, body))
         position = self._last = answer.position
-        leader = "" if engine.government is None else engine.government.leader
-        members = [member for member in engine.members.values() if member.able and member.listed]
+        leader = "" if router.government is None else router.government.leader
+        members = [member for member in router.members.values() if member.able and member.listed]
         made = await asyncio.gather(*(self._digests(member, position) for member in members))
         said = {m.id: digests for m, digests in zip(members, made, strict=True) if digests}
         found = compare(position, {id: each.parts for id, each in said.items()}, leader)
         for divergence in found:
-            log.error("island %s: %s", engine.island, divergence)
+            log.error("island %s: %s", router.island, divergence)
             self.found[:] = [*self.found, divergence][-_KEPT:]
         await self._repair([member for member in members if member.id in said], found)
         return max((each.took_s for each in said.values()), default=0.0)
 
     async def _repair(self, compared: list[Member], found: list[Divergence]) -> None:
         """Replace one of the citizens whose copy has lost, so that the others can continue."""
-        engine = self._engine
+        router = self._router
         diverged = {id for each in found if each.decided for id in each.citizens}
         for member in compared:
             member.diverged = member.id in diverged
@@ -119,11 +119,11 @@ class StateAudit:
             level = FIRST if member.introduction is None else member.introduction.level
             if not member.diverged and level >= _CHECKPOINTS_ON_REQUEST:
                 asked = member.citizen.checkpoint_objects.remote(names)
-                await engine.citizens.attempt(member, asked)
+                await router.citizens.attempt(member, asked)
         answering = {member.id for member in compared if member.able}
-        if engine.government is not None:
-            id = next_to_replace(diverged & answering, answering, engine.government)
-            await self._stop(None if id is None else engine.members.get(id))
+        if router.government is not None:
+            id = next_to_replace(diverged & answering, answering, router.government)
+            await self._stop(None if id is None else router.members.get(id))
 
     async def _digests(self, member: Member, position: Position) -> Digests | None:
         """The digests of a citizen; None if it is gone, or has installed a later state."""
@@ -132,7 +132,7 @@ class StateAudit:
         while loop.time() < deadline:
             try:
                 asked = member.citizen.audited.remote(position)
-                digests: Digests | None = await self._engine.citizens.call(member, asked)
+                digests: Digests | None = await self._router.citizens.call(member, asked)
             except Lost:
                 return None
             if digests is not None:
@@ -146,4 +146,4 @@ class StateAudit:
             return
         await asyncio.to_thread(ray.kill, member.handle)
         with contextlib.suppress(Lost, RayError):
-            await self._engine.citizens.call(member, member.citizen.introduce.remote())
+            await self._router.citizens.call(member, member.citizen.introduce.remote())

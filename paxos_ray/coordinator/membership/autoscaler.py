@@ -9,7 +9,7 @@ from collections import deque
 from collections.abc import Mapping
 
 from paxos_ray.coordinator.membership.membership import Membership
-from paxos_ray.coordinator.relaying.router import Engine
+from paxos_ray.coordinator.relaying.router import Router
 from paxos_ray.wire.settings import Autoscale
 
 log = logging.getLogger("paxos_ray")
@@ -29,45 +29,45 @@ class Autoscaler:
     """Scales one island. The rules are part of the target size, which the citizens store. The
     measured rate is lost when the coordinator restarts."""
 
-    def __init__(self, engine: Engine, population: Membership) -> None:
+    def __init__(self, router: Router, population: Membership) -> None:
         self.reads_per_s: float | None = None  # None without rules
-        self._engine = engine
+        self._router = router
         self._population = population
         self._decisions: ScalingRules | None = None
         self._meter = Meter()
 
     async def keep(self) -> None:
         """Run for ever: measure and scale while there are rules, and otherwise wait for them."""
-        engine, heard = self._engine, -1
+        router, heard = self._router, -1
         while True:
             rules = self._population.target.autoscale
             if rules is None:
                 self._decisions = self.reads_per_s = None
-                heard = await engine.changed.heard(heard, LOOK_S)
+                heard = await router.changed.heard(heard, LOOK_S)
                 continue
             try:
                 await self._look(rules)
             except Exception:
-                log.exception("island %s: scaling failed", engine.island)
+                log.exception("island %s: scaling failed", router.island)
             await asyncio.sleep(min(LOOK_S, rules.window_s / 4))
 
     async def _look(self, rules: Autoscale) -> None:
         population, now = self._population, asyncio.get_running_loop().time()
         if self._decisions is None or self._decisions.autoscale != rules:
             self._decisions, self._meter = ScalingRules(rules, now), Meter()
-        members = [m for m in self._engine.members.values() if m.able and m.listed]
-        asked = [self._engine.citizens.attempt(m, m.citizen.answered.remote()) for m in members]
+        members = [m for m in self._router.members.values() if m.able and m.listed]
+        asked = [self._router.citizens.attempt(m, m.citizen.answered.remote()) for m in members]
         counts = await asyncio.gather(*asked)
         answered = {m.id: n for m, n in zip(members, counts, strict=True) if n is not None}
         now = asyncio.get_running_loop().time()
         self.reads_per_s = rate = self._meter.take(now, answered, rules.window_s)
-        target, government = population.target, self._engine.government
+        target, government = population.target, self._router.government
         if target.autoscale != rules or government is None or not population.shaped:
             self._decisions.unsettled(now)
             return
         citizens = self._decisions.decide(now, rate, target.citizens, len(government.parliament))
         if citizens is not None:
-            told = (self._engine.island, target.citizens, citizens, rate)
+            told = (self._router.island, target.citizens, citizens, rate)
             log.info("island %s: from %d to %d citizens, for %.0f reads a second", *told)
             await population.want(target.next(citizens, rules))
 

@@ -14,11 +14,11 @@ from ray.exceptions import RayError
 from paxos_ray.coordinator.membership import placement
 from paxos_ray.coordinator.membership.placement import Nodes
 from paxos_ray.coordinator.relaying.members import Member, launch
-from paxos_ray.coordinator.relaying.router import Engine
+from paxos_ray.coordinator.relaying.router import Router
 from paxos_ray.core.government import Citizen
 from paxos_ray.transport.rpc import refusal
 from paxos_ray.wire import messages
-from paxos_ray.wire.errors import NotAdmitted, line_of
+from paxos_ray.wire.errors import NotAdmitted, error_line
 from paxos_ray.wire.reports import Identity, InstallProgress, Introduction
 from paxos_ray.wire.settings import TargetSize
 
@@ -48,11 +48,11 @@ class Joining:
     """The joining citizens of one island, and recent errors. `target` returns the latest target
     size, which each citizen is told."""
 
-    def __init__(self, engine: Engine, target: Callable[[], TargetSize], sites: Nodes) -> None:
+    def __init__(self, router: Router, target: Callable[[], TargetSize], sites: Nodes) -> None:
         self.coming: dict[str, str] = {}  # id -> its progress
         self.troubles: list[str] = []  # the latest errors
         self.quiet_until = 0.0  # no citizen is launched before this time
-        self._engine = engine
+        self._router = router
         self._target = target
         self._sites = sites
 
@@ -64,7 +64,7 @@ class Joining:
     @property
     def founding(self) -> bool:
         """Whether the process of a new island's first citizen is starting."""
-        return FOUNDER in self.coming and FOUNDER in self._engine.members
+        return FOUNDER in self.coming and FOUNDER in self._router.members
 
     def found(self) -> None:
         """Start the first citizen of a new island. Another call does nothing."""
@@ -76,7 +76,7 @@ class Joining:
         Returns False if Ray refuses to launch it; `troubles` then has the reason."""
         id = uuid.uuid4().hex[:8]
         self.coming[id] = _STARTING
-        identity = Identity(id, self._engine.republic, uuid.uuid4().hex, founder=False)
+        identity = Identity(id, self._router.republic, uuid.uuid4().hex, founder=False)
         member = await self._start(identity, node)
         if member is None:
             del self.coming[id]
@@ -94,7 +94,7 @@ class Joining:
 
     def trouble(self, what: str) -> None:
         """Note an error. No citizen is launched for a moment after it."""
-        log.warning("island %s: %s", self._engine.island, what)
+        log.warning("island %s: %s", self._router.island, what)
         self.troubles[:] = [*self.troubles, what][-3:]
         self.quiet_until = asyncio.get_running_loop().time() + _AFTER_FAILURE_S
 
@@ -105,66 +105,66 @@ class Joining:
 
         def has_come(_: object) -> None:
             self.coming.pop(id, None)
-            self._engine.changed.ring()
+            self._router.changed.ring()
 
         self.coming[id] = state
-        self._engine.spawn(work).add_done_callback(has_come)
+        self._router.spawn(work).add_done_callback(has_come)
 
     async def _found(self) -> None:
-        republic = self._engine.republic
+        republic = self._router.republic
         identity = Identity(FOUNDER, republic, republic, founder=True)
         if not self._sites.nodes:
             await self._sites.refresh()
         member = await self._start(identity, self._sites.choose([]))
-        self._engine.changed.ring()  # the processes of the others can start, too
+        self._router.changed.ring()  # the processes of the others can start, too
         if member is not None and await self._await_launch(member) is not None:
-            self._engine.schedule(member, 0.0)
+            self._router.schedule(member, 0.0)
 
     async def _start(self, identity: Identity, node: str | None) -> Member | None:
         """Launch the actor of a citizen, in a thread, since Ray may take long to accept it. Returns
         None if Ray does not; `troubles` then has the reason."""
-        engine, id = self._engine, identity.id
+        router, id = self._router, identity.id
         strategy = placement.strategy(node)
-        arguments = (engine.island, identity, engine.settings, self._target(), strategy, None)
+        arguments = (router.island, identity, router.settings, self._target(), strategy, None)
         try:
-            member = await asyncio.to_thread(launch, *arguments, engine.credentials)
+            member = await asyncio.to_thread(launch, *arguments, router.credentials)
         except (RayError, ValueError, OSError, RuntimeError) as error:
-            engine.discovery.look_for(id)  # Ray may have launched it in spite of the error
+            router.discovery.look_for(id)  # Ray may have launched it in spite of the error
             self.trouble(f"{id} could not be launched: {error}{self._advice()}")
             return None
         member.node = node or ""
-        engine.members[id] = member
+        router.members[id] = member
         return member
 
     async def _welcome(self, member: Member) -> None:
         """Wait for the actor, add it to the government, and wait until it has installed the
         state."""
-        engine, id = self._engine, member.id
+        router, id = self._router, member.id
         try:
             introduction = await self._await_launch(member)
             if introduction is None:
                 return
-            if introduction.level < engine.level:
+            if introduction.level < router.level:
                 self.trouble(
                     f"{id} runs an older paxos_ray than the island needs: install the newer one on "
                     f"node {introduction.node}"
                 )
-                await engine.stop(member)
+                await router.stop(member)
                 return
             self.coming[id] = _WAITS
-            engine.changed.ring()
+            router.changed.ring()
             if introduction.target < self._target():
-                await engine.citizens.attempt(
+                await router.citizens.attempt(
                     member, member.citizen.introduce.remote(self._target())
                 )
-            address = "" if introduction.door is None else introduction.door[0]
+            address = "" if introduction.ray_address is None else introduction.ray_address[0]
             properties = {"node": introduction.node, "pid": introduction.pid, "address": address}
             citizen = Citizen(id=id, properties=properties, cookie=introduction.identity.cookie)
-            embarked = asyncio.ensure_future(engine.ask(messages.EMBARK, citizen))
-            embarked.add_done_callback(lambda _: engine.changed.ring())
-            heard = engine.changed.rung
+            embarked = asyncio.ensure_future(router.ask(messages.EMBARK, citizen))
+            embarked.add_done_callback(lambda _: router.changed.ring())
+            heard = router.changed.rung
             while not embarked.done():  # stop waiting if the new citizen dies
-                heard = await engine.changed.heard(heard, _LOOK_S)
+                heard = await router.changed.heard(heard, _LOOK_S)
                 if member.dead:
                     embarked.cancel()
                     return
@@ -172,21 +172,21 @@ class Joining:
             await self._await_state(member)
         except ValueError as refused:
             self.trouble(f"{id} was refused: {refused}")
-            await engine.stop(member)
+            await router.stop(member)
 
     async def _await_state(self, member: Member) -> None:
         """Wait until the citizen has installed the state, without a time limit. It is stopped if it
         fails `LOADS` times."""
-        engine, id = self._engine, member.id
+        router, id = self._router, member.id
         self.coming[id] = _LOADS
-        engine.changed.ring()
-        heard = engine.changed.rung
-        while not member.dead and engine.lacks_state(member):
-            heard = await engine.changed.heard(heard, _LOOK_S)
+        router.changed.ring()
+        heard = router.changed.rung
+        while not member.dead and router.lacks_state(member):
+            heard = await router.changed.heard(heard, _LOOK_S)
             stage = await self._stage(member)
             if stage.failures >= LOADS:
                 self.trouble(f"{id} could not install the state: {stage.why}")
-                await engine.stop(member)
+                await router.stop(member)
                 return
             if stage.doing:
                 self.coming[id] = stage.doing
@@ -199,7 +199,7 @@ class Joining:
         """The progress of the installation; empty for older releases and for busy citizens."""
         stage = None
         if member.in_pieces and member.able:
-            stage = await self._engine.citizens.attempt(member, member.citizen.loading.remote())
+            stage = await self._router.citizens.attempt(member, member.citizen.loading.remote())
         return InstallProgress("", 0, "") if stage is None else stage
 
     async def _await_launch(self, member: Member) -> Introduction | None:
@@ -215,17 +215,17 @@ class Joining:
         try:
             if asked.done():
                 introduction: Introduction = asked.result()
-                self._engine.introduced(member, introduction)
+                self._router.introduced(member, introduction)
                 return introduction
             asked.cancel()
         except (RayError, NotAdmitted) as error:
-            why = refusal(error) or line_of(error, -1)
+            why = refusal(error) or error_line(error, -1)
             self.trouble(f"{id} could not be started: {why}{self._advice()}")
-        await self._engine.stop(member)
+        await self._router.stop(member)
         return None
 
     def _advice(self) -> str:
-        cpus = self._engine.settings.num_cpus
+        cpus = self._router.settings.num_cpus
         needs = f"{cpus:g} free CPUs and memory" if cpus else "free memory"
         return (
             f"; each citizen needs {needs}, and `ray status` shows what is free: add nodes, end "

@@ -17,12 +17,12 @@ from paxos_ray.citizen.snapshots.sender import KEPT
 from paxos_ray.coordinator.membership import placement
 from paxos_ray.coordinator.membership.joining import Joining
 from paxos_ray.coordinator.membership.placement import Nodes, Pace
-from paxos_ray.coordinator.membership.stored_files import start_again, survey
+from paxos_ray.coordinator.membership.stored_files import list_files, start_again
 from paxos_ray.coordinator.relaying.members import Member
 from paxos_ray.coordinator.relaying.quorum import missing_voters
-from paxos_ray.coordinator.relaying.router import Engine
+from paxos_ray.coordinator.relaying.router import Router
 from paxos_ray.core.government import Government
-from paxos_ray.storage.inventory import plan
+from paxos_ray.storage.inventory import plan_restart
 from paxos_ray.transport.worker_process import was_restarted
 from paxos_ray.wire import messages
 from paxos_ray.wire.codec import seal
@@ -43,16 +43,16 @@ _INTERVAL_S = 5.0  # after that, one citizen is launched per interval
 class Membership:
     """Decides which citizens join and leave one island."""
 
-    def __init__(self, engine: Engine, target: TargetSize) -> None:
+    def __init__(self, router: Router, target: TargetSize) -> None:
         self.target = target
-        self._engine = engine
+        self._router = router
         self._going: dict[str, str] = {}  # id -> why it leaves
         self._renewed: dict[str, None] = {}  # the citizens to replace, one after the other
         self._moving: str | None = None  # it leaves when another citizen has joined in its place
         self._alive: list[str] = []
         clock = asyncio.get_running_loop().time
-        self.sites = Nodes(engine.island, engine.settings.num_cpus, clock)
-        self.joining = Joining(engine, lambda: self.target, self.sites)
+        self.sites = Nodes(router.island, router.settings.num_cpus, clock)
+        self.joining = Joining(router, lambda: self.target, self.sites)
         self._granted_for = TargetSize(-1, 0)  # the target for which `_pace` was last refilled
         self._pace = Pace(_INTERVAL_S, clock)
         self.can_spare: Callable[[bool], bool] = lambda others: True
@@ -67,30 +67,30 @@ class Membership:
         """Set the target size. All citizens that can be reached store it, in case this process is
         lost."""
         self.target = max(self.target, target)
-        members = [m for m in self._engine.members.values() if m.able and m.introduction]
+        members = [m for m in self._router.members.values() if m.able and m.introduction]
         await asyncio.gather(*(self.introduce(member) for member in members))
-        self._engine.changed.ring()
+        self._router.changed.ring()
 
     async def introduce(self, member: Member) -> Introduction | None:
         """Tell a citizen the target size, and return what it says about itself; None if it does not
         answer, or belongs to another cluster id."""
-        engine = self._engine
+        router = self._router
         asked = member.citizen.introduce.remote(self.target)
-        introduction: Introduction | None = await engine.citizens.attempt(member, asked)
-        if introduction is None or engine.estranged(member, introduction.identity.republic):
+        introduction: Introduction | None = await router.citizens.attempt(member, asked)
+        if introduction is None or router.estranged(member, introduction.identity.republic):
             return None
-        engine.introduced(member, introduction)
+        router.introduced(member, introduction)
         return introduction
 
     def renew(self, ids: Iterable[str]) -> None:
         """Replace these citizens, one at a time, the leader last. Each leaves after a new one has
         joined."""
         asked = [*self._renewed, *ids]
-        government = self._engine.government
+        government = self._router.government
         if government is not None:  # forget those that have left
             asked = [id for id in asked if id in government.citizens]
         self._renewed = dict.fromkeys(asked)
-        self._engine.changed.ring()
+        self._router.changed.ring()
 
     @property
     def shaped(self) -> bool:
@@ -100,56 +100,56 @@ class Membership:
 
     def _left_to_renew(self) -> list[str]:
         """The citizens that are still to be replaced, in the order in which they leave."""
-        government = self._engine.government
+        government = self._router.government
         if government is None or not self._renewed:
             return []
         return [id for id in reversed(_seniority(government)) if id in self._renewed]
 
     def _is_whole(self) -> bool:
-        government = self._engine.government
+        government = self._router.government
         if government is None or self.joining.coming or self._going:
             return False
-        members = [self._engine.members.get(id) for id in government.citizens]
+        members = [self._router.members.get(id) for id in government.citizens]
         return (
             all(member is not None and not member.dead for member in members)
-            and not missing_voters(government, self._engine.members)
+            and not missing_voters(government, self._router.members)
             and len(members) == self.target.citizens
             and len(government.acclimated) == len(members)
-            and len(government.parliament) == self._engine.settings.seats(len(members))
+            and len(government.parliament) == self._router.settings.seats(len(members))
         )
 
     def describe(self) -> list[str]:
         """Lines for the status: which voters are silent, which citizens join or leave, what each
         waits for, and errors."""
-        government = self._engine.government
-        missing = [] if government is None else missing_voters(government, self._engine.members)
+        government = self._router.government
+        missing = [] if government is None else missing_voters(government, self._router.members)
         silent = [f"{id} does not answer" for id in missing]
         coming = [f"{id} {state}" for id, state in self.joining.coming.items()]
         going = [f"{id} {state}" for id, state in self._going.items()]
-        ignored = self._engine.death_notices.refused.items()
+        ignored = self._router.failure_handler.refused.items()
         refused = [f"{id} is ignored: {why}" for id, why in ignored]
         troubles, left = self.joining.troubles, self._left_to_renew()
         if left:
             going.append(f"to be replaced, one at a time: {', '.join(left)}")
-        return [*silent, *coming, *going, *self._engine.queue.notes(), *refused, *troubles]
+        return [*silent, *coming, *going, *self._router.queue.notes(), *refused, *troubles]
 
     # -- reaching it --------------------------------------------------------------------------
 
     async def keep(self) -> None:
         """Run for ever: compare the island with its target after each change, and regularly."""
-        engine, heard = self._engine, -1
+        router, heard = self._router, -1
         while True:
-            heard = await engine.changed.heard(heard, _LOOK_S)
+            heard = await router.changed.heard(heard, _LOOK_S)
             try:
                 await self._look()
             except Exception:
-                log.exception("island %s: adding or removing citizens failed", engine.island)
+                log.exception("island %s: adding or removing citizens failed", router.island)
 
     async def _look(self) -> None:
-        engine, joining = self._engine, self.joining
-        unknown = [m for m in engine.members.values() if m.able and self._is_unknown(m)]
+        router, joining = self._router, self.joining
+        unknown = [m for m in router.members.values() if m.able and self._is_unknown(m)]
         await asyncio.gather(*(self.introduce(member) for member in unknown))
-        government = engine.government
+        government = router.government
         if government is None:
             await self._bring_back(None)
             if joining.founding:  # the others join when it leads; their processes can start now
@@ -157,14 +157,14 @@ class Membership:
             return
         self._sort_out(government)
         now = asyncio.get_running_loop().time()
-        missing = missing_voters(government, engine.members)
+        missing = missing_voters(government, router.members)
         has_majority = 2 * len(missing) < len(government.parliament)
         if has_majority:
             self._seek_s = _SEEK_SOON_S
         else:
             self._lacked_at = now
             await self._bring_back(government)
-        alive = [id for id in _seniority(government) if id in engine.members]
+        alive = [id for id in _seniority(government) if id in router.members]
         alive = [id for id in alive if id not in self._going and self._is_alive(id)]
         self._note_losses(alive, now)
         arriving = [id for id in joining.coming if id not in government.citizens]
@@ -186,9 +186,9 @@ class Membership:
         """There is no majority, or nobody that knows the government. If the island is stored, start
         the voters again whose processes have ended for good, where their files are. Ray may have
         tried that elsewhere: after a restart of the whole cluster, nodes have new ids."""
-        engine, now = self._engine, asyncio.get_running_loop().time()
-        storage = engine.settings.storage
-        living = [member.id for member in engine.members.values() if not member.dead]
+        router, now = self._router, asyncio.get_running_loop().time()
+        storage = router.settings.storage
+        living = [member.id for member in router.members.values() if not member.dead]
         if storage is None or now < self._seek_at:
             return
         if government is None:
@@ -198,24 +198,24 @@ class Membership:
             return
         self._seek_at = now + self._seek_s
         self._seek_s = min(_SEEK_S, 2 * self._seek_s)
-        _, files = await asyncio.to_thread(survey, storage, living=living)
+        _, files = await asyncio.to_thread(list_files, storage, living=living)
         if government is None:
-            found = plan(engine.island, files)
+            found = plan_restart(router.island, files)
             files = list(found.returning) if found is not None and found.enough else []
         for file in files:
             known = government is None or government.lists(file.id, file.cookie)
             if known and not file.problem and file.id not in living:
-                log.warning("island %s: %s starts again from its file", engine.island, file.id)
-                arguments = engine.island, file, engine.settings, self.target, engine.credentials
-                engine.returned(await asyncio.to_thread(start_again, *arguments))
+                log.warning("island %s: %s starts again from its file", router.island, file.id)
+                arguments = router.island, file, router.settings, self.target, router.credentials
+                router.returned(await asyncio.to_thread(start_again, *arguments))
 
     def _end_predecessors(self) -> None:
         """Stop the retired citizens of the island from which this one was recovered."""
-        engine = self._engine
-        for member, republic in list(engine.foreign.values()):
-            del engine.foreign[member.id]
-            if precedes(republic, engine.republic):
-                engine.spawn(engine.stop(member))
+        router = self._router
+        for member, republic in list(router.foreign.values()):
+            del router.foreign[member.id]
+            if precedes(republic, router.republic):
+                router.spawn(router.stop(member))
 
     def _note_losses(self, alive: list[str], now: float) -> None:
         """Note the nodes of citizens that were lost since the last call, to avoid them for a
@@ -225,8 +225,8 @@ class Membership:
             joining = self.joining
             joining.quiet_until = max(joining.quiet_until, now + _AFTER_DEATH_S)
         for id in lost:
-            if id in self._engine.members:
-                self.sites.died(self._engine.members[id].node)
+            if id in self._router.members:
+                self.sites.died(self._router.members[id].node)
         self._alive = list(alive)
 
     def _granted(self, missing: int) -> int:
@@ -247,22 +247,22 @@ class Membership:
             await self.sites.refresh()
         for _ in range(self._granted(min(missing, _STARTS - joining.starting))):
             leaving = {*self._going, self._moving}
-            staying = [m for m in self._engine.members.values() if m.able and m.id not in leaving]
+            staying = [m for m in self._router.members.values() if m.able and m.id not in leaving]
             node = self.sites.choose([member.node for member in staying])
             if not await joining.launch(node):
                 return
 
     def _leave(self, id: str, why: str) -> None:
         self._going[id] = why
-        self._engine.spawn(self._remove(self._engine.members[id]))
+        self._router.spawn(self._remove(self._router.members[id]))
 
     def homes(self) -> list[str]:
         """The node of each citizen that can be expected to answer."""
-        return [member.node for member in self._engine.members.values() if member.able]
+        return [member.node for member in self._router.members.values() if member.able]
 
     def _homes(self, ids: Iterable[str]) -> dict[str, str]:
         """The node of each of these citizens; "" if it is not known."""
-        return {id: self._engine.members[id].node for id in ids}
+        return {id: self._router.members[id].node for id in ids}
 
     def _move(self, alive: list[str]) -> None:
         """Replace citizens that are on a bad node or to be renewed, one at a time. Each leaves
@@ -288,7 +288,7 @@ class Membership:
 
     def _can_leave(self, id: str | None) -> bool:
         """Whether another citizen can take its seat. An only voter has nobody to hand it to."""
-        government = self._engine.government
+        government = self._router.government
         seats = () if government is None else government.parliament
         return id not in seats or len(seats) > 2
 
@@ -297,32 +297,32 @@ class Membership:
         being launched: it does so by itself then, and an early call would time out."""
         if member.id in self.joining.coming or member.id in self._going:
             return False
-        return member.introduction is None or not self._engine.has(member)
+        return member.introduction is None or not self._router.has(member)
 
     def _is_alive(self, id: str) -> bool:
         """Whether the citizen is neither dead nor has hung for so long that it should be replaced.
         After a time without a majority, all get the full time again to come back."""
-        engine, member = self._engine, self._engine.members[id]
+        router, member = self._router, self._router.members[id]
         if member.dead or member.hung_at is None:
             return not member.dead
-        silent_s = engine.times.since(max(member.hung_at, self._lacked_at))
-        return silent_s <= 2 * engine.settings.timeout_ms / 1000
+        silent_s = router.times.since(max(member.hung_at, self._lacked_at))
+        return silent_s <= 2 * router.settings.timeout_ms / 1000
 
     def _sort_out(self, government: Government) -> None:
         """Handle actors that are not in the government: stop those that have left, and add those
         that are still to join. Also watch citizens that lack the state."""
-        engine, joining = self._engine, self.joining
-        for member in list(engine.members.values()):
+        router, joining = self._router, self.joining
+        for member in list(router.members.values()):
             id = member.id
             if id in joining.coming or id in self._going:
                 continue
             if id in government.citizens:
-                if engine.lacks_state(member) and member.introduction and member.able:
+                if router.lacks_state(member) and member.introduction and member.able:
                     joining.see_load(member)
                 continue
             introduction = member.introduction
             if member.dead or member.stopped:
-                engine.forget(member)
+                router.forget(member)
             elif introduction is not None and introduction.number <= government.number:
                 if introduction.arrived or member.listed:
                     self._leave(id, "has left the government")
@@ -334,21 +334,21 @@ class Membership:
     async def _remove(self, member: Member) -> None:
         """Remove a citizen from the government, and stop its actor after that is committed. If it
         is not in the government, the leader has to confirm first that this is still in force."""
-        engine = self._engine
+        router = self._router
         try:
-            if engine.has(member):
-                await engine.ask(messages.EMIGRATE, member.id)
+            if router.has(member):
+                await router.ask(messages.EMIGRATE, member.id)
                 self._going[member.id] = "has left and is being stopped"
-                await engine.stop(member)
+                await router.stop(member)
             else:
-                await engine.ask(messages.READ, seal([]))
-                if not engine.has(member):
-                    await engine.stop(member)
+                await router.ask(messages.READ, seal([]))
+                if not router.has(member):
+                    await router.stop(member)
         except ValueError as refused:
             self.joining.trouble(f"{member.id} cannot leave: {refused}")
         finally:
             self._going.pop(member.id, None)
-            engine.changed.ring()
+            router.changed.ring()
 
 
 def _seniority(government: Government) -> list[str]:

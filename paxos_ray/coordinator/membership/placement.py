@@ -24,7 +24,7 @@ from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 from paxos_ray.transport import ray_client
 from paxos_ray.wire.errors import ClusterTooSmall
 from paxos_ray.wire.reports import Node
-from paxos_ray.wire.settings import SHARE
+from paxos_ray.wire.settings import DEFAULT_CPUS
 
 log = logging.getLogger("paxos_ray")
 
@@ -65,14 +65,15 @@ def living_nodes() -> list[Node]:
     return sorted(nodes)
 
 
-def able_nodes(num_cpus: float) -> list[Node]:
+def nodes_with_cpus(num_cpus: float) -> list[Node]:
     """The living nodes that have at least `num_cpus` CPUs, used or free."""
     return [node for node in living_nodes() if node.holds(num_cpus)]
 
 
 def default_share() -> float:
-    """The CPUs that a citizen reserves by default: 0 on a cluster of one node, else `SHARE`."""
-    return SHARE if len(living_nodes()) > 1 else 0.0
+    """The CPUs that a citizen reserves by default: 0 on a cluster of one node, else
+    `DEFAULT_CPUS`."""
+    return DEFAULT_CPUS if len(living_nodes()) > 1 else 0.0
 
 
 def check_size(citizens: int, num_cpus: float) -> None:
@@ -132,7 +133,7 @@ def relay_node(nodes: Sequence[Node], occupied: Iterable[str], other: str | None
     return min(reversed(nodes), key=lambda node: (node.id == other, load[node.id])).id
 
 
-def bears_a_lost_node(citizens: int, nodes: int) -> bool:
+def survives_node_loss(citizens: int, nodes: int) -> bool:
     """Whether the voters on the other nodes are still a majority after the loss of any one node.
     `citizens` is the number of voters, spread evenly over `nodes` nodes."""
     return citizens + -citizens // nodes > citizens // 2
@@ -141,7 +142,7 @@ def bears_a_lost_node(citizens: int, nodes: int) -> bool:
 def for_coordinator(island: str, num_cpus: float) -> str | None:
     """The node for the coordinator of a new island: with room for a citizen beside it, if there is
     such a node."""
-    nodes = able_nodes(num_cpus + min(num_cpus, SHARE)) or able_nodes(num_cpus)
+    nodes = nodes_with_cpus(num_cpus + min(num_cpus, DEFAULT_CPUS)) or nodes_with_cpus(num_cpus)
     return relay_node(order(nodes, island), (), None)
 
 
@@ -255,7 +256,7 @@ class Nodes:
         self._seen_at = self._clock()
         self._since = {node.id: self._since.get(node.id, now) for node in nodes}
         self.all = nodes
-        beside = min(self._num_cpus, SHARE)  # for the coordinator
+        beside = min(self._num_cpus, DEFAULT_CPUS)  # for the coordinator
         staying = [node for node in nodes if not node.draining]
         able = [n for n in staying if n.holds(self._num_cpus + beside * (n.id == self.here))]
         self.nodes = order(able, self._island)

@@ -12,8 +12,13 @@ from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 
 from paxos_ray.coordinator.membership import placement
 from paxos_ray.coordinator.relaying.members import Member, launch
-from paxos_ray.storage.file import citizen_in
-from paxos_ray.storage.inventory import Place, StoredCitizen, distinct, look
+from paxos_ray.storage.file import citizen_id_of
+from paxos_ray.storage.inventory import (
+    NodeDirectory,
+    StoredCitizen,
+    distinct_files,
+    inspect_directory,
+)
 from paxos_ray.transport.ray_calls import as_remote
 from paxos_ray.wire.errors import StorageError
 from paxos_ray.wire.reports import Identity, Node
@@ -26,37 +31,42 @@ TASK_LIMIT_S = 60.0
 ENDING_S = 10.0
 """How long a process may use its file after its island was shut down, in seconds."""
 
-AGAIN_S = 0.2
+FILES_POLL_INTERVAL_S = 0.2
 """How long to wait before the files are looked at again, in seconds."""
 
 
-def survey(
+def list_files(
     directory: str, create_for: float | None = None, living: Sequence[str] = ()
-) -> tuple[dict[Node, Place], list[StoredCitizen]]:
-    """What each node has in this directory, see `look`; and all files, each once. If processes that
-    are ending still use some of them, waits for that, but not for the files of citizens that are
-    `living`. With `create_for`, the CPUs of a citizen, the directory is made on the nodes that can
-    hold one. Other nodes need not have it, but may have files of an earlier launch. Raises
-    `StorageError`."""
+) -> tuple[dict[Node, NodeDirectory], list[StoredCitizen]]:
+    """What each node has in this directory, see `inspect_directory`; and all files, each once. If
+    processes that are ending still use some of them, waits for that, but not for the files of
+    citizens that are `living`. With `create_for`, the CPUs of a citizen, the directory is made on
+    the nodes that can hold one. Other nodes need not have it, but may have files of an earlier
+    launch. Raises `StorageError`."""
     deadline = time.monotonic() + ENDING_S
     while True:
         nodes = placement.living_nodes()
         able = [node for node in nodes if create_for is not None and node.holds(create_for)]
-        places = _gather({node: on_node(node.id, look, directory, node in able) for node in nodes})
-        files = distinct(
+        places = _gather(
+            {
+                node: run_on_node(node.id, inspect_directory, directory, node in able)
+                for node in nodes
+            }
+        )
+        files = distinct_files(
             file._replace(node=node.id) for node, place in places.items() for file in place.citizens
         )
-        ending = [file for file in files if file.used and citizen_in(file.path) not in living]
+        ending = [file for file in files if file.used and citizen_id_of(file.path) not in living]
         if not ending or time.monotonic() > deadline:
             return places, files
-        time.sleep(AGAIN_S)
+        time.sleep(FILES_POLL_INTERVAL_S)
 
 
-def on_nodes(function: Any, *arguments: Any, num_cpus: float = 0.0) -> dict[Node, Any]:
+def run_on_nodes(function: Any, *arguments: Any, num_cpus: float = 0.0) -> dict[Node, Any]:
     """What the function returns on each node that has at least `num_cpus`. Raises
     `StorageError`."""
-    nodes = placement.able_nodes(num_cpus)
-    return _gather({node: on_node(node.id, function, *arguments) for node in nodes})
+    nodes = placement.nodes_with_cpus(num_cpus)
+    return _gather({node: run_on_node(node.id, function, *arguments) for node in nodes})
 
 
 def _gather(tasks: Mapping[Node, Any]) -> dict[Node, Any]:
@@ -74,7 +84,7 @@ def _gather(tasks: Mapping[Node, Any]) -> dict[Node, Any]:
     return results
 
 
-def on_node(node: str, function: Any, *arguments: Any) -> Any:
+def run_on_node(node: str, function: Any, *arguments: Any) -> Any:
     """Run a function on this node. Returns the reference to its result."""
     there = NodeAffinitySchedulingStrategy(node, soft=False)
     options = {"num_cpus": 0, "max_retries": 0, "scheduling_strategy": there}

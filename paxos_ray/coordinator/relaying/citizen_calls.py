@@ -8,7 +8,7 @@ from typing import Any
 
 from paxos_ray.coordinator.relaying.discovery import Discovery
 from paxos_ray.coordinator.relaying.members import LOST, Done, Expected, Failures, Lost, Member
-from paxos_ray.transport.rpc import tell
+from paxos_ray.transport.rpc import forward_outcome
 
 IMPATIENT_S = 0.1
 """The limit for calls to a citizen that did not answer in time before, in seconds."""
@@ -93,7 +93,7 @@ class CitizenCalls:
 
         now = self._loop.time()
         expected = Expected(member, done, self._failures, now, limit_s or self._limit_s, owed)
-        self._spawn(tell(asked, expected.answered))
+        self._spawn(forward_outcome(asked, expected.answered))
         try:
             result = await future
         finally:

@@ -27,7 +27,7 @@ from typing import Any
 from ray.exceptions import ActorUnavailableError, RayError
 
 from paxos_ray.coordinator.relaying.members import Member
-from paxos_ray.transport.port_check import answers
+from paxos_ray.transport.port_check import process_answers
 from paxos_ray.wire.errors import NotAdmitted
 
 QUIET_S = 0.25
@@ -215,8 +215,8 @@ class FailureDetector:
         return knock.done() and knock.result()
 
     async def _knock(self, member: Member) -> bool:
-        door = None if member.introduction is None else member.introduction.door
-        return door is not None and await answers(door, PROBE_LIMIT_S)
+        ray_address = None if member.introduction is None else member.introduction.ray_address
+        return ray_address is not None and await process_answers(ray_address, PROBE_LIMIT_S)
 
     def _is_held(self, member: Member, since: float, now: float) -> None:
         """The citizen is held, and has kept a call waiting since the time `since`. Calls to it get
@@ -262,7 +262,7 @@ async def _said(reference: Any) -> Said:
         return error
 
 
-async def settle(reference: Any) -> Exception | None:
+async def error_of(reference: Any) -> Exception | None:
     """Wait until a call has ended. Returns None if it was answered, else the error."""
     said = await _said(reference)
     return said if isinstance(said, Exception) else None

@@ -11,10 +11,10 @@ from typing import Any
 from ray.exceptions import ActorUnavailableError
 
 from paxos_ray.wire import messages
-from paxos_ray.wire.codec import agreed, seal
+from paxos_ray.wire.codec import reply_version, seal
 from paxos_ray.wire.errors import NotAdmitted, Overloaded, TimedOut
-from paxos_ray.wire.fields import RELEASED
-from paxos_ray.wire.messages import Call, Result
+from paxos_ray.wire.fields import BASELINE_VERSION
+from paxos_ray.wire.messages import CallResult, RelayedCall
 from paxos_ray.wire.settings import Limits
 
 CALLS_A_ROUND = 256
@@ -34,7 +34,7 @@ FULL_S = 0.03
 _OF_CLIENTS = (messages.WRITE, messages.READ)
 
 
-class Reply:
+class ResultCallback:
     """Passes the result of a call, or its error, to `then` at once. A future would do so only after
     the present callback of the event loop."""
 
@@ -59,7 +59,7 @@ class Reply:
         self._then(None, error)
 
 
-Outcome = asyncio.Future[Any] | Reply
+ResultSink = asyncio.Future[Any] | ResultCallback
 """Takes the result of a call."""
 
 
@@ -69,8 +69,8 @@ class Pending:
 
     number: int
     kind: str
-    matter: Any
-    future: Outcome
+    payload: Any
+    future: ResultSink
     asked_at: float
     weight: int  # its memory, in bytes; 0 if it is no client's
     version: int  # of messages, for the answer to a client
@@ -107,7 +107,7 @@ class LeaderQueue:
         """How long the latest writes took, in seconds. Readers empty it."""
         self._left = False
 
-    def add(self, kind: str, matter: Any, future: Outcome) -> None:
+    def add(self, kind: str, payload: Any, future: ResultSink) -> None:
         """Add a call, whose result is set in `future`. Raises `Overloaded`, and
         `ActorUnavailableError` after `leave`."""
         now = self._loop.time()
@@ -120,9 +120,9 @@ class LeaderQueue:
                 self.refused += 1
                 raise Overloaded(f"{self.weight} bytes wait for the leader, {self._limit} may")
         self._numbers += 1
-        weight = CALL_BYTES + len(matter) if of_client else 0
+        weight = CALL_BYTES + len(payload) if of_client else 0
         self.weight += weight
-        pending = Pending(self._numbers, kind, matter, future, now, weight, agreed())
+        pending = Pending(self._numbers, kind, payload, future, now, weight, reply_version())
         (self._writes if kind == messages.WRITE else self._others).append(pending)
 
     @property
@@ -141,11 +141,11 @@ class LeaderQueue:
         """Whether the leader has calls of clients."""
         return any(pending.kind in _OF_CLIENTS for pending in self._open.values())
 
-    def take(self, leader: str, version: int = RELEASED) -> bytes | None:
+    def take(self, leader: str, version: int = BASELINE_VERSION) -> bytes | None:
         """Take the waiting calls for this round of `leader`, sealed in `version` of messages. None
         if there are none."""
         now = self._loop.time()
-        calls: list[Call] = []
+        calls: list[RelayedCall] = []
         self._room = 1 if self.full else BYTES_A_ROUND
         while len(calls) < CALLS_A_ROUND and (pending := self._next(now)) is not None:
             if pending.future.done():
@@ -153,7 +153,9 @@ class LeaderQueue:
                 continue
             pending.given_to, pending.given_at, pending.note = leader, now, ""
             self._open[pending.number] = pending
-            calls.append(Call(pending.number, pending.kind, pending.matter, pending.version))
+            calls.append(
+                RelayedCall(pending.number, pending.kind, pending.payload, pending.version)
+            )
         return seal(calls, False, version) if calls else None
 
     def _next(self, now: float) -> Pending | None:
@@ -182,7 +184,7 @@ class LeaderQueue:
         self._writes = deque(sorted(self._writes, key=_number))
         self._others = deque(sorted(self._others, key=_number))
 
-    def settle(self, results: Iterable[Result], leader: str) -> bool:
+    def settle(self, results: Iterable[CallResult], leader: str) -> bool:
         """Process results from `leader`. Returns False if it says that it leads no more."""
         leads = True
         full: list[Pending] = []
@@ -227,8 +229,8 @@ class LeaderQueue:
         Clients that still wait call again."""
         now = self._loop.time()
         for pending in [*self._writes, *self._others, *self._open.values()]:
-            making = why is None and pending.note == messages.MAKING
-            limit_s = age_s + (messages.MAKING_S if making else 0.0)
+            making = why is None and pending.note == messages.ANSWER_PENDING
+            limit_s = age_s + (messages.PENDING_ANSWER_TIMEOUT_S if making else 0.0)
             late = pending.kind in _OF_CLIENTS and now - pending.asked_at > limit_s
             if late and not pending.future.done():
                 pending.future.set_exception(why or TimedOut("the leader has not answered"))

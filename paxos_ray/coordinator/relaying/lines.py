@@ -16,12 +16,12 @@ from collections.abc import Callable
 import ray
 from ray.exceptions import RayError
 
-from paxos_ray.coordinator.relaying.failure_detector import settle
-from paxos_ray.coordinator.relaying.failure_handler import DeathNotices
-from paxos_ray.coordinator.relaying.leader_queue import Outcome, Reply
+from paxos_ray.coordinator.relaying.failure_detector import error_of
+from paxos_ray.coordinator.relaying.failure_handler import FailureHandler
+from paxos_ray.coordinator.relaying.leader_queue import ResultCallback, ResultSink
 from paxos_ray.coordinator.relaying.members import Member
 from paxos_ray.lines.line import connect
-from paxos_ray.lines.server import Answer, LineServer, Method
+from paxos_ray.lines.server import LineMethod, LineServer, Respond
 from paxos_ray.transport.line_rpc import ECHO, passed_by_line
 from paxos_ray.wire import messages
 from paxos_ray.wire.errors import NotAdmitted
@@ -42,7 +42,7 @@ AGAIN_MOST_S = 30.0
 """The pause after a failed attempt, in seconds. It doubles each time, up to this."""
 
 
-async def keep_line(member: Member, address: LineAddress, notices: DeathNotices) -> None:
+async def keep_line(member: Member, address: LineAddress, notices: FailureHandler) -> None:
     """Keep a line open to this citizen until it is dead or stopped. If its port refuses another
     one, it is suspected."""
     pause_s, was_open = AGAIN_S, False
@@ -65,7 +65,7 @@ async def keep_line(member: Member, address: LineAddress, notices: DeathNotices)
 
 async def _probe_later(member: Member) -> Exception | None:
     await asyncio.sleep(ELECTION_S)
-    return await settle(member.handle.probe.remote())
+    return await error_of(member.handle.probe.remote())
 
 
 async def _moved_to(member: Member) -> LineAddress | None:
@@ -82,10 +82,10 @@ async def _moved_to(member: Member) -> LineAddress | None:
 
 
 async def accept_lines(
-    submit: Callable[[str, bytes, Outcome], None],
+    submit: Callable[[str, bytes, ResultSink], None],
     settings: Settings,
     credentials: Credentials,
-    **others: Method,
+    **others: LineMethod,
 ) -> LineAddress | None:
     """Accept lines of clients, and give their writes and reads to `submit`, see `Engine.submit`.
     `others` are further methods. Returns the address for clients; None if there are to be no lines,
@@ -93,9 +93,9 @@ async def accept_lines(
     if not settings.lines:
         return None
 
-    def passed(method: str, kind: str) -> Method:
-        def call(matter: bytes, answer: Answer) -> None:
-            submit(kind, matter, Reply(answer))
+    def passed(method: str, kind: str) -> LineMethod:
+        def call(payload: bytes, answer: Respond) -> None:
+            submit(kind, payload, ResultCallback(answer))
 
         return passed_by_line(credentials, method, call)
 

@@ -17,8 +17,8 @@ from paxos_ray.citizen.actor import CitizenActor
 from paxos_ray.citizen.large_values import KEEPERS, VALUES
 from paxos_ray.citizen.status import PROBES
 from paxos_ray.core.position import Position
-from paxos_ray.serving.event_feed import THREADS, WATCHES
-from paxos_ray.serving.queries import LOOKERS, LOOKS
+from paxos_ray.serving.event_feed import WATCH_GROUP, WATCH_THREADS
+from paxos_ray.serving.queries import QUERY_GROUP, QUERY_THREADS
 from paxos_ray.transport.ray_calls import (
     actor_id,
     actors_of,
@@ -27,14 +27,19 @@ from paxos_ray.transport.ray_calls import (
     find_named,
     normal_priority,
 )
-from paxos_ray.transport.rpc import PendingCall, SignedHandle, pack
+from paxos_ray.transport.rpc import Peer, PendingCall, pack
 from paxos_ray.wire.codec import VERSION
 from paxos_ray.wire.errors import NotAdmitted
-from paxos_ray.wire.reports import Identity, Inheritance, Introduction
+from paxos_ray.wire.reports import Identity, InitialState, Introduction
 from paxos_ray.wire.settings import CITIZEN, Settings, TargetSize, namespace
-from paxos_ray.wire.signing import OPEN, Credentials
+from paxos_ray.wire.signing import NO_SECRET, Credentials
 
-_GROUPS = ((PROBES, 1), (WATCHES, THREADS), (LOOKS, LOOKERS), (VALUES, KEEPERS))
+CONCURRENCY_GROUPS = (
+    (PROBES, 1),
+    (WATCH_GROUP, WATCH_THREADS),
+    (QUERY_GROUP, QUERY_THREADS),
+    (VALUES, KEEPERS),
+)
 """The number of threads that a citizen has for each kind of call that must not wait for pulses."""
 
 
@@ -133,7 +138,7 @@ class Member:
 
     id: str
     handle: Any
-    credentials: Credentials = OPEN
+    credentials: Credentials = NO_SECRET
     introduction: Introduction | None = None
     dead: bool = False  # according to Ray
     listed: bool = False  # it is or was in a government
@@ -157,11 +162,11 @@ class Member:
     disk_full: bool = False  # as of its last turn
     diverged: bool = False  # its copy of an object has lost in the last audit
     actor_id: str = field(init=False)
-    citizen: SignedHandle = field(init=False)  # signs the calls
+    citizen: Peer = field(init=False)  # signs the calls
 
     def __post_init__(self) -> None:
         self.actor_id = actor_id(self.handle)
-        self.citizen = SignedHandle(self.handle, self.credentials)
+        self.citizen = Peer(self.handle, self.credentials)
 
     def fetch(self, number: int) -> Any:
         """See `Citizen.fetch`. The result is a reference of Ray, without a signature; the object
@@ -234,13 +239,13 @@ def launch(
     settings: Settings,
     target: TargetSize,
     strategy: Any,
-    inherited: Inheritance | None = None,
-    credentials: Credentials = OPEN,
+    inherited: InitialState | None = None,
+    credentials: Credentials = NO_SECRET,
     version: int = VERSION,
 ) -> Member:
     """Launch the actor of a citizen. Does not wait until it runs: for that, call `introduce`. For
     the first citizen of a recovered island, `inherited` is what it starts with."""
-    configured = as_remote(CitizenActor, _GROUPS).options(
+    configured = as_remote(CitizenActor, CONCURRENCY_GROUPS).options(
         name=CITIZEN + identity.id,
         namespace=namespace(island),
         lifetime="detached",

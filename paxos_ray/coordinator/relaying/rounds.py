@@ -20,10 +20,10 @@ class Round:
     """One round. It ends when the citizen has no more pulses, or a call to it has no result; then
     `ended` is called, with whether it has answered."""
 
-    __slots__ = ("_ended", "_engine", "_key", "_left", "_member", "_replies", "_top")
+    __slots__ = ("_ended", "_key", "_left", "_member", "_replies", "_router", "_top")
 
-    def __init__(self, engine: EngineView, member: Member, ended: Callable[[bool], None]) -> None:
-        self._engine = engine
+    def __init__(self, router: EngineView, member: Member, ended: Callable[[bool], None]) -> None:
+        self._router = router
         self._member = member
         self._ended = ended
         self._key = ""  # of the present pulse
@@ -33,19 +33,19 @@ class Round:
 
     def ask(self, method: str, *arguments: Any) -> None:
         """Call a method of the citizen that returns a `Turn`, and go on with that."""
-        self._engine.citizens.send(self._member, method, arguments, self.go_on)
+        self._router.citizens.send(self._member, method, arguments, self.go_on)
 
     def go_on(self, answer: Any) -> None:
         """The citizen has answered with a `Turn`, or its answer is `LOST`."""
         turn = None
         try:
             if answer is not LOST:
-                turn = self._engine.hear(self._member, answer)
+                turn = self._router.hear(self._member, answer)
             if turn is not None and turn.bundle is not None:
                 self._relay(turn.bundle, turn.top)
                 return
         except Exception:
-            log.exception("island %s: a round has failed", self._engine.island)
+            log.exception("island %s: a round has failed", self._router.island)
             turn = None
         self._ended(turn is not None)
 
@@ -56,7 +56,7 @@ class Round:
         self._replies = {}
         self._left = len(envelopes)
         for id, request in envelopes:
-            self._engine.citizens.deliver(id, request, partial(self._replied, id))
+            self._router.citizens.deliver(id, request, partial(self._replied, id))
         if not envelopes:
             self._return()
 
@@ -68,14 +68,14 @@ class Round:
 
     def _return(self) -> None:
         """Give the citizen the replies."""
-        engine = self._engine
-        self.ask("sent", engine.owner, self._key, engine.known, self._replies)
-        engine.brought(self._replies, self._top)
+        router = self._router
+        self.ask("sent", router.owner, self._key, router.known, self._replies)
+        router.brought(self._replies, self._top)
 
 
-async def complete(engine: EngineView, member: Member, begin: Callable[[Round], None]) -> bool:
+async def complete(router: EngineView, member: Member, begin: Callable[[Round], None]) -> bool:
     """Run a round, which `begin` gets to make the first call. Returns whether the citizen has
     answered."""
     ended: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
-    begin(Round(engine, member, ended.set_result))
+    begin(Round(router, member, ended.set_result))
     return await ended

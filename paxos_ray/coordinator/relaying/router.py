@@ -16,8 +16,8 @@ from typing import Any
 from paxos_ray.coordinator.relaying.citizen_calls import CitizenCalls
 from paxos_ray.coordinator.relaying.discovery import Discovery, Solitude
 from paxos_ray.coordinator.relaying.failure_detector import MORE_S, FailureDetector
-from paxos_ray.coordinator.relaying.failure_handler import DeathNotices
-from paxos_ray.coordinator.relaying.leader_queue import FULL_S, LeaderQueue, Outcome
+from paxos_ray.coordinator.relaying.failure_handler import FailureHandler
+from paxos_ray.coordinator.relaying.leader_queue import FULL_S, LeaderQueue, ResultSink
 from paxos_ray.coordinator.relaying.lines import keep_line
 from paxos_ray.coordinator.relaying.members import Member, stop
 from paxos_ray.coordinator.relaying.quorum import PATIENCE_S, RESTART_S, Quorum, lack_of_room
@@ -29,11 +29,11 @@ from paxos_ray.core.position import Position
 from paxos_ray.core.replication_tree import ReplicationTree
 from paxos_ray.machines import FIRST
 from paxos_ray.wire.codec import VERSION, unseal
-from paxos_ray.wire.fields import RELEASED
-from paxos_ray.wire.messages import Turn
+from paxos_ray.wire.fields import BASELINE_VERSION
+from paxos_ray.wire.messages import TurnResult
 from paxos_ray.wire.reports import Introduction
 from paxos_ray.wire.settings import Settings
-from paxos_ray.wire.signing import OPEN, Credentials
+from paxos_ray.wire.signing import NO_SECRET, Credentials
 
 log = logging.getLogger("paxos_ray")
 
@@ -54,7 +54,7 @@ REIGNS = 1_000  # how many governments are remembered
 FINISH_S = 0.05  # between looks whether all rounds are over
 
 
-class Engine:
+class Router:
     """Relays pulses for one island, in the event loop in which it was made."""
 
     def __init__(
@@ -62,7 +62,7 @@ class Engine:
         island: str,
         settings: Settings,
         republic: str = "",
-        credentials: Credentials = OPEN,
+        credentials: Credentials = NO_SECRET,
         longest_s: float = float("inf"),
     ) -> None:
         """For `longest_s` see `AnswerTimes`."""
@@ -74,7 +74,7 @@ class Engine:
         self.members: dict[str, Member] = {}
         self.government: Government | None = None
         # Number and leader of the latest governments.
-        self.reigns: deque[tuple[int, str]] = deque(maxlen=REIGNS)
+        self.leader_history: deque[tuple[int, str]] = deque(maxlen=REIGNS)
         # Counts changes of the government and of the living citizens.
         self.changed = ChangeCounter()
         self.told = ChangeCounter()  # counts reports of a longer log
@@ -91,7 +91,7 @@ class Engine:
         self._recipients: dict[str, tuple[str, ...]] = {}  # expected recipients, by sender
         self._solitude = Solitude(settings.timeout_ms / 1000)
         self._quorum = Quorum(PATIENCE_S if settings.storage is None else RESTART_S)
-        notices = self.death_notices = DeathNotices(self)
+        notices = self.failure_handler = FailureHandler(self)
         self.discovery = Discovery(island, credentials, self._met, self._missed)
         limit_s = settings.timeout_ms * 0.8 / 1000
         self.citizens = CitizenCalls(self.members, self.discovery, notices, limit_s, self.spawn)
@@ -100,17 +100,17 @@ class Engine:
 
     # -- calls to the leader ------------------------------------------------------------------
 
-    async def ask(self, kind: str, matter: Any) -> Any:
+    async def ask(self, kind: str, payload: Any) -> Any:
         """Give the leader a call, see `messages.Call`, and return its result. The call is given to
         each new leader until there is one. Raises `ValueError`, with the reason, if the leader
         refuses it. After a cancellation the outcome is unknown."""
         future: asyncio.Future[Any] = self._loop.create_future()
-        self.submit(kind, matter, future)
+        self.submit(kind, payload, future)
         return await future
 
-    def submit(self, kind: str, matter: Any, future: Outcome) -> None:
+    def submit(self, kind: str, payload: Any, future: ResultSink) -> None:
         """The same, but the result or error is set in `future`. Raises `Overloaded`."""
-        self.queue.add(kind, matter, future)
+        self.queue.add(kind, payload, future)
         leader = self.leader
         if leader is not None and self._ready and not leader.busy and leader.able:
             self._lead(leader)
@@ -217,10 +217,10 @@ class Engine:
         """The highest version of messages that the expected recipients of a citizen's pulse
         know."""
         ids = self._recipients.get(member.id, ())
-        version = VERSION if ids else RELEASED
+        version = VERSION if ids else BASELINE_VERSION
         for id in ids:
             other = self.members.get(id)
-            version = min(version, RELEASED if other is None else other.citizen.version)
+            version = min(version, BASELINE_VERSION if other is None else other.citizen.version)
         return version
 
     # -- citizens -----------------------------------------------------------------------------
@@ -230,7 +230,7 @@ class Engine:
         known, member.introduction = member.introduction, introduction
         member.node = introduction.node
         if introduction.line is not None and (known is None or known.line is None):
-            self.spawn(keep_line(member, introduction.line, self.death_notices))
+            self.spawn(keep_line(member, introduction.line, self.failure_handler))
 
     def holders(self, since: Position) -> tuple[str, ...]:
         """The citizens that have entries after `since` and can be asked, the leader last."""
@@ -243,10 +243,10 @@ class Engine:
 
     # -- answers of citizens ------------------------------------------------------------------
 
-    def hear(self, member: Member, answer: Turn | bytes) -> Turn | None:
+    def hear(self, member: Member, answer: TurnResult | bytes) -> TurnResult | None:
         """Process the answer of a citizen, which by Ray comes sealed. Returns it; None if the
         citizen belongs to another cluster id."""
-        turn: Turn = unseal(answer) if isinstance(answer, bytes) else answer
+        turn: TurnResult = unseal(answer) if isinstance(answer, bytes) else answer
         if turn.republic != self.republic and self.estranged(member, turn.republic):
             return None
         if member.told != turn.top:
@@ -330,7 +330,7 @@ class Engine:
         """There is a newer government."""
         before, self.government = self.government, government
         self.known = government.number
-        self.reigns.append((government.number, government.leader))
+        self.leader_history.append((government.number, government.leader))
         tree = ReplicationTree(government)
         self._recipients = {
             id: government.majority[1:] if id == government.leader else tree.constituency[id]
@@ -346,7 +346,7 @@ class Engine:
                     self.schedule(member, self._pause_s(member), sooner=True)
         if before is None or before.leader != government.leader:
             self.queue.again()
-        self.death_notices.tell_of(government)
+        self.failure_handler.tell_of(government)
         self.changed.ring()
 
     def _has_to_do(self, id: str, government: Government) -> bool:
@@ -372,7 +372,7 @@ class Engine:
         """Ray has no actor of this citizen. If it leads, another one should: it is dead, or Ray has
         given up its node, and this process cannot call it."""
         if self.government is not None and id == self.government.leader:
-            self.death_notices.tell_candidates(id)
+            self.failure_handler.tell_candidates(id)
 
     def brought(self, ids: Iterable[str], top: Position | None) -> None:
         """These citizens have the log up to `top`, and replicate it further."""
@@ -443,4 +443,4 @@ class Engine:
         self.times.cancel(member)
         member.give_up()
         self.members.pop(member.id, None)
-        self.death_notices.refused.pop(member.id, None)
+        self.failure_handler.refused.pop(member.id, None)

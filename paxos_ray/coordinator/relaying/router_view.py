@@ -11,7 +11,7 @@ from paxos_ray.coordinator.relaying.members import Member
 from paxos_ray.coordinator.relaying.scheduling import ChangeCounter, Schedule
 from paxos_ray.core.government import Government
 from paxos_ray.core.position import Position
-from paxos_ray.wire.messages import Turn
+from paxos_ray.wire.messages import TurnResult
 
 
 class EngineView(Protocol):
@@ -31,7 +31,7 @@ class EngineView(Protocol):
     def leader(self) -> Member | None:
         """The leader, as far as this process knows."""
 
-    def hear(self, member: Member, answer: Turn | bytes) -> Turn | None:
+    def hear(self, member: Member, answer: TurnResult | bytes) -> TurnResult | None:
         """See `Engine.hear`."""
 
     def brought(self, ids: Iterable[str], top: Position | None) -> None:

@@ -11,7 +11,7 @@ from inspect import Parameter, signature
 from typing import Any
 
 from paxos_ray.machines.classes.decorators import methods_of
-from paxos_ray.machines.pickling.structural_digest import SIZE, Reader, read_with
+from paxos_ray.machines.pickling.structural_digest import SIZE, StructureReader, read_with
 from paxos_ray.machines.values.scalar_types import ATOMS
 
 Parameters = tuple[list[str], dict[str, Any]]
@@ -61,7 +61,7 @@ def _unnamed(index: int) -> str:
     return f"#{index}"
 
 
-class _UnorderedReader(Reader):
+class _UnorderedReader(StructureReader):
     """Ignores the order of dicts and of subclasses of sets, and where classes are defined: the
     `__main__` of one program may be an imported module in another."""
 

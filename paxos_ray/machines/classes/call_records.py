@@ -17,12 +17,12 @@ A_DEED = 1 << 10
 """Added to the size of a call's arguments, in bytes: repeating a call takes as long as unpickling
 about this much."""
 
-Deed = tuple[Any, ...]
+CallRecord = tuple[Any, ...]
 """The kind of call, its data, and the position, stamp, session, index, level (above 1), clock
 (if it is set) and `keyed` (if it is true) of its context."""
 
 
-def deed_of(verb: str, data: Any, context: Context) -> Deed:
+def call_record(verb: str, data: Any, context: Context) -> CallRecord:
     """The record of a `call`, whose data are the method and the packed arguments, or of a hook,
     whose data are its arguments."""
     (government, entry), (of, at) = context.position, context.session
@@ -34,7 +34,7 @@ def deed_of(verb: str, data: Any, context: Context) -> Deed:
     return deed if context.level == FIRST else (*deed, context.level)
 
 
-def context_of(deed: Deed, object: str, events: list[Event] | None = None) -> Context:
+def context_of(deed: CallRecord, object: str, events: list[Event] | None = None) -> Context:
     """A context that looks the same to a method as the one that the call was made in."""
     _, _, position, stamp, session, index, *higher = deed
     where = Position(*position), stamp, Position(*session)
@@ -45,18 +45,18 @@ def context_of(deed: Deed, object: str, events: list[Event] | None = None) -> Co
     return context
 
 
-def method_of(deed: Deed) -> str:
+def method_of(deed: CallRecord) -> str:
     """The name of the method or hook that was called."""
     name: str = deed[1][0] if deed[0] == "call" else deed[0]
     return name
 
 
-def weight_of(deed: Deed) -> int:
+def weight_of(deed: CallRecord) -> int:
     """The cost of repeating the call, in bytes."""
     return A_DEED + (len(deed[1][1]) if deed[0] == "call" else 0)
 
 
-class Outcome(NamedTuple):
+class CallOutcome(NamedTuple):
     """The result of a call: the reply (None for a hook, unless it failed), key and value of each
     event, when the object's hook `tick` is due next, how many seconds of work it took, and the
     timers that it has ordered."""
@@ -76,14 +76,14 @@ class Outcome(NamedTuple):
                 context.publish(value, key)
 
 
-class Elsewhere(Protocol):
+class ObjectProcess(Protocol):
     """An object that lives in another process. Its methods wait for the result. If that process has
     died, this one must end, too, as it cannot stay equal to the other replicas."""
 
     due: int | None
     """When the object was due after it was loaded."""
 
-    def do(self, deed: Deed) -> Outcome:
+    def do(self, deed: CallRecord) -> CallOutcome:
         """Call the method or the hook."""
         ...
 
@@ -91,7 +91,7 @@ class Elsewhere(Protocol):
         """Call a query."""
         ...
 
-    def upgrade(self, successor: tuple[Any, ...], deed: Deed) -> tuple[Outcome, bytes]:
+    def upgrade(self, successor: tuple[Any, ...], deed: CallRecord) -> tuple[CallOutcome, bytes]:
         """Let an object of another class take over the state: a `Successor`. `deed` has the place
         in the log. Returns its checkpoint, too. If that fails, the old object continues."""
         ...

@@ -21,22 +21,22 @@ from typing import Any, ClassVar, Self
 
 from paxos_ray.core.position import Position
 from paxos_ray.machines.classes.call_records import (
-    Deed,
-    Elsewhere,
+    CallRecord,
+    ObjectProcess,
     context_of,
     method_of,
     weight_of,
 )
-from paxos_ray.machines.classes.deployed_class import Blueprint
+from paxos_ray.machines.classes.deployed_class import DeployedClass
 from paxos_ray.machines.classes.object_state import Stateful
-from paxos_ray.machines.classes.recursion import roomy
+from paxos_ray.machines.classes.recursion import retry_on_recursion_error
 from paxos_ray.machines.classes.results import Refused
 from paxos_ray.machines.classes.running_method import RunningMethod
 from paxos_ray.machines.classes.timers import Orders, Timers
 from paxos_ray.machines.context import within
-from paxos_ray.machines.errors import CannotSnapshot, InvalidSnapshot, words
+from paxos_ray.machines.errors import CannotSnapshot, InvalidSnapshot, format_error
 from paxos_ray.machines.level import LEVEL
-from paxos_ray.machines.pickling.structural_digest import likeness
+from paxos_ray.machines.pickling.structural_digest import structural_digest
 
 log = logging.getLogger("paxos_ray")
 
@@ -55,14 +55,14 @@ in that time."""
 class Checkpointed(Stateful):
     """The state of one object. `Hosted` calls its methods."""
 
-    load_apart: ClassVar[Callable[[str, dict[str, Any]], Elsewhere | None] | None] = None
+    load_apart: ClassVar[Callable[[str, dict[str, Any]], ObjectProcess | None] | None] = None
     """Loads an object that another process is to serve, given its name and snapshot. If this is
     None, or returns None, the object is loaded here."""
 
-    def __init__(self, name: str, blueprint: Blueprint) -> None:
+    def __init__(self, name: str, blueprint: DeployedClass) -> None:
         super().__init__(name, blueprint)
         self._checkpoint = b""
-        self.journal: list[Deed] = []
+        self.journal: list[CallRecord] = []
         """The calls since the checkpoint. Each new checkpoint begins a new list."""
         self._weight = 0
         self._large = blueprint.terms.checks_first
@@ -71,7 +71,7 @@ class Checkpointed(Stateful):
         self._muted = False  # whether the object's timer is off, see `Hosted.tick`
         self._broken = False
         self._stays = False
-        self.elsewhere: Elsewhere | None = None
+        self.elsewhere: ObjectProcess | None = None
         """The process that serves the object; None if this one does."""
         self._due: int | None = None  # when another process serves the object
         self.timers = Timers()
@@ -91,7 +91,7 @@ class Checkpointed(Stateful):
         """The length of the journal."""
         return len(self.journal)
 
-    def _note(self, deed: Deed, took_s: float) -> None:
+    def _note(self, deed: CallRecord, took_s: float) -> None:
         """Add the call to the journal."""
         self.journal.append(deed)
         self._weight += weight_of(deed) + int(took_s * A_SECOND)
@@ -122,7 +122,7 @@ class Checkpointed(Stateful):
         try:
             if self.elsewhere is not None:
                 return self.elsewhere.aside("checkpoint")()
-            return roomy(self._new_checkpoint)
+            return retry_on_recursion_error(self._new_checkpoint)
         except Refused as refused:
             raise refused.why from None
 
@@ -152,7 +152,7 @@ class Checkpointed(Stateful):
         """Restore the state from the checkpoint and the journal. If that fails, the object is
         broken."""
         try:
-            roomy(self._do_again)
+            retry_on_recursion_error(self._do_again)
         except BaseException:
             log.exception("%r is broken: its state could not be restored", self.name)
             self._broken, self._object, self.known_likeness = True, None, None
@@ -163,7 +163,7 @@ class Checkpointed(Stateful):
         for deed in self.journal:
             self._repeat(deed)
 
-    def _repeat(self, deed: Deed) -> None:
+    def _repeat(self, deed: CallRecord) -> None:
         """Repeat a call that succeeded before."""
         verb, data = deed[:2]
         context = context_of(deed, self.name)
@@ -207,7 +207,7 @@ class Checkpointed(Stateful):
         """Serve the object here, however large it is, as no other process can."""
         self._stays = True
 
-    def settle(self, elsewhere: Elsewhere) -> Any:
+    def settle(self, elsewhere: ObjectProcess) -> Any:
         """Let `elsewhere` serve the object from now on, after it has loaded the same state. Returns
         the old object; freeing that at once could take long."""
         useless, self._object = self._object, None
@@ -227,14 +227,14 @@ class Checkpointed(Stateful):
         if self.elsewhere is not None:
             return self.elsewhere.aside("likeness")()
         try:
-            return roomy(lambda: likeness(self.state()))
+            return retry_on_recursion_error(lambda: structural_digest(self.state()))
         except Exception:  # noqa: BLE001 - it cannot be pickled either, which was logged before
             return b""
 
     def likeness_of(self) -> Callable[[bytes], bytes]:
-        """A function that returns the present `likeness` for the digest of the state."""
+        """A function that returns the present `structural_digest` for the digest of the state."""
         fingerprint, muted = self.blueprint.fingerprint, self._muted
-        return lambda state: likeness((fingerprint, muted, state))
+        return lambda state: structural_digest((fingerprint, muted, state))
 
     def assume(self, state: bytes) -> None:
         """Use `state` as the digest of the state until it changes."""
@@ -261,7 +261,7 @@ class Checkpointed(Stateful):
     def restored(cls, name: str, snapshot: Any) -> Self:
         """The object of a snapshot. Raises `InvalidSnapshot`."""
         try:
-            blueprint = Blueprint(snapshot["fingerprint"], snapshot["class"])
+            blueprint = DeployedClass(snapshot["fingerprint"], snapshot["class"])
             hosted = cls(name, blueprint)
             hosted._checkpoint = bytes(snapshot["checkpoint"])
             hosted.journal = list(snapshot["journal"])
@@ -275,11 +275,11 @@ class Checkpointed(Stateful):
             if apart is not None:
                 hosted.settle(apart)
             elif not hosted._broken:
-                roomy(hosted._do_again)
+                retry_on_recursion_error(hosted._do_again)
         except (MemoryError, KeyboardInterrupt):
             raise
         except BaseException as error:
-            why = f"the object {name!r} cannot be restored: {words(error)}"
+            why = f"the object {name!r} cannot be restored: {format_error(error)}"
             raise InvalidSnapshot(why) from error
         hosted._weigh()
         return hosted

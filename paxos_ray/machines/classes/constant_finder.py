@@ -15,9 +15,9 @@ from types import FunctionType, MemberDescriptorType, ModuleType
 from typing import Any, NamedTuple
 
 from paxos_ray.machines.pickling.by_value import counted, pack, unpack
-from paxos_ray.machines.pickling.bytecode import Stores, codes, global_names, stores
-from paxos_ray.machines.pickling.structural_digest import ABSENT, content, likeness
-from paxos_ray.machines.pickling.user_modules import of_user
+from paxos_ray.machines.pickling.bytecode import Stores, global_names, nested_code, stores
+from paxos_ray.machines.pickling.structural_digest import ABSENT, cell_content, structural_digest
+from paxos_ray.machines.pickling.user_modules import is_user_module
 
 MOST = 20_000
 """After each call, at most as many parts are compared as there are in lists with this many numbers,
@@ -93,7 +93,7 @@ class _Survey:
         elif isinstance(value, FunctionType):
             self._function(value)
         elif isinstance(value, ModuleType):
-            if of_user(value.__name__):
+            if is_user_module(value.__name__):
                 self._modules[value.__name__] = value
         elif isinstance(value, staticmethod | classmethod):
             self.at(value.__func__, name, None)
@@ -120,7 +120,7 @@ class _Survey:
             self.at(each, name, None)
 
     def _class(self, cls: type) -> None:
-        if not of_user(cls.__module__):
+        if not is_user_module(cls.__module__):
             return
         self._classes.append(cls)
         for name, value in vars(cls).items():
@@ -129,13 +129,15 @@ class _Survey:
         self._all((*cls.__bases__, type(cls)), cls.__qualname__)
 
     def _function(self, function: FunctionType) -> None:
-        if not of_user(function.__module__):
+        if not is_user_module(function.__module__):
             return
         code, variables = function.__code__, cells(function)
-        if not of_user(function.__globals__.get("__name__")):
+        if not is_user_module(function.__globals__.get("__name__")):
             # The function is a wrapper of an installed decorator, which refers to the user's
             # function.
-            self._all((each for each in map(content, variables.values()) if callable(each)), "")
+            self._all(
+                (each for each in map(cell_content, variables.values()) if callable(each)), ""
+            )
             return
         self._functions.append(function)
         self._stores.append(stores(code))
@@ -146,7 +148,7 @@ class _Survey:
             self.at(value, f"the default of `{name}` in {what}", None)
         for name, cell in variables.items():
             put = partial(setattr, cell, _CONTENT)
-            self.at(content(cell), f"`{name}`, a variable around {what},", put)
+            self.at(cell_content(cell), f"`{name}`, a variable around {what},", put)
         for name in global_names(code):
             if name in function.__globals__:
                 self._global(function.__globals__, name, function.__module__)
@@ -183,7 +185,7 @@ class _Survey:
                 self._all(value, name)
         else:
             return False
-        if of_user(type(value).__module__):
+        if is_user_module(type(value).__module__):
             self._attributes(value, name)
         return True
 
@@ -209,7 +211,7 @@ class _Survey:
         cls = type(value)
         if isinstance(value, Enum):
             self.at(cls, name, None)
-        elif of_user(cls.__module__):
+        elif is_user_module(cls.__module__):
             self.at(cls, name, None)
             self._attributes(value, name)
         elif put is not None and cls is count:
@@ -234,7 +236,7 @@ class _Survey:
                 self._dict(attributes, name, frozenset(lazy))
         for owner in cls.__mro__:
             for slot, member in list(vars(owner).items()):
-                if isinstance(member, MemberDescriptorType) and of_user(owner.__module__):
+                if isinstance(member, MemberDescriptorType) and is_user_module(owner.__module__):
                     read = partial(getattr, value, slot, ABSENT)
                     self.at(read(), name, partial(object.__setattr__, value, slot))
                     if not frozen:
@@ -277,7 +279,7 @@ class _Survey:
         """Examine what functions refer to as `module.name`."""
         looked: set[tuple[str, str]] = set()
         while True:
-            every = (code for each in self._functions for code in codes(each.__code__))
+            every = (code for each in self._functions for code in nested_code(each.__code__))
             names = {name for code in every for name in code.co_names}
             found = {
                 (module, name)
@@ -300,7 +302,7 @@ class _Survey:
         for name, cell in cells(function).items():
             if name in stored.around:
                 what = f"`{name}`, a variable around `{function.__qualname__}`,"
-                self._bound(what, partial(content, cell), partial(setattr, cell, _CONTENT))
+                self._bound(what, partial(cell_content, cell), partial(setattr, cell, _CONTENT))
 
     def _bound_in(self, owner: Any, name: str, label: str) -> None:
         read = partial(vars(owner).get, name, ABSENT)
@@ -399,6 +401,6 @@ def refill(container: Any, saved: Any) -> None:
 def alike(one: Any, other: Any) -> bool:
     """Whether two values are equal in all parts."""
     try:
-        return one is other or likeness(one) == likeness(other)
+        return one is other or structural_digest(one) == structural_digest(other)
     except Exception:  # noqa: BLE001 - a value that cannot be pickled cannot be compared
         return False

@@ -41,7 +41,7 @@ _MARK = "__paxos_replicated__"
 _QUERY = "__paxos_query__"
 
 
-class Terms(NamedTuple):
+class ClassOptions(NamedTuple):
     """The arguments of `replicated` for a class."""
 
     argument_bytes: int
@@ -78,7 +78,7 @@ def replicated(
             f"argument_bytes must be a whole number from 1 to {MOST_ARGUMENT_BYTES}, "
             f"not {argument_bytes!r}"
         )
-    terms = Terms(argument_bytes, bool(checks_first))
+    terms = ClassOptions(argument_bytes, bool(checks_first))
 
     def mark(cls: type[T]) -> type[T]:
         check_class(cls)
@@ -96,11 +96,11 @@ def query(method: F) -> F:
     return method
 
 
-def terms_of(cls: object) -> Terms:
+def options_of(cls: object) -> ClassOptions:
     """The arguments that the class was marked with. Raises `InvalidClass` if it was not marked."""
     marked = vars(cls).get(_MARK) if isinstance(cls, type) else None
     if marked is not None:
-        return Terms(*marked)
+        return ClassOptions(*marked)
     what = "is not a class marked with @paxos_ray.replicated"
     if not isinstance(cls, type):
         if hasattr(type(cls), _MARK):

@@ -19,18 +19,18 @@ from paxos_ray.machines.classes.decorators import (
     check_class,
     hooks_of,
     methods_of,
+    options_of,
     parameters_of,
-    terms_of,
     unknown_method,
 )
-from paxos_ray.machines.classes.recursion import roomy
+from paxos_ray.machines.classes.recursion import retry_on_recursion_error
 from paxos_ray.machines.errors import (
     InvalidArguments,
     InvalidClass,
     TooLarge,
     UnknownMethod,
     WrongKind,
-    words,
+    format_error,
 )
 from paxos_ray.machines.level import LEVEL
 from paxos_ray.machines.pickling.by_value import (
@@ -46,8 +46,8 @@ from paxos_ray.machines.pickling.by_value import (
 )
 from paxos_ray.machines.pickling.changed_classes import unpack_arguments
 from paxos_ray.machines.pickling.fingerprint import fingerprint
-from paxos_ray.machines.pickling.structural_digest import examine
-from paxos_ray.machines.pickling.user_modules import including, of_user
+from paxos_ray.machines.pickling.structural_digest import examine_class
+from paxos_ray.machines.pickling.user_modules import including_package_of, is_user_module
 
 log = logging.getLogger("paxos_ray")
 
@@ -55,17 +55,18 @@ PYTHON = "{}.{}".format(*sys.version_info)
 """The version of this Python, as far as it matters for compiled code."""
 
 
-class Blueprint:
-    """A class and what a citizen needs to know of it, made from what `blueprint_of` returns."""
+class DeployedClass:
+    """A class and what a citizen needs to know of it, made from what `pack_for_deployment`
+    returns."""
 
     def __init__(self, fingerprint: str, packed: bytes) -> None:
         """Raises `InvalidClass`."""
         try:
-            cls: Any = roomy(lambda: load_class(packed))
+            cls: Any = retry_on_recursion_error(lambda: load_class(packed))
         except BaseException as error:  # noqa: BLE001 - what is unpickled may raise anything
-            why = f"the class cannot be read: {words(error)}"
+            why = f"the class cannot be read: {format_error(error)}"
             raise InvalidClass(why) from None
-        self.terms = terms_of(cls)
+        self.terms = options_of(cls)
         check_class(cls)
         self.fingerprint = fingerprint
         self.packed = packed
@@ -79,14 +80,14 @@ class Blueprint:
         }
         self.hooks = hooks_of(cls)
         self.catalogue = Catalogue()
-        with including(cls) if was_sent(cls) else nullcontext():
-            for each in examine(cls)[1]:
+        with including_package_of(cls) if was_sent(cls) else nullcontext():
+            for each in examine_class(cls)[1]:
                 self.catalogue.own(each)
             self.constants = _constants(cls, self.functions)
             """None if its methods cannot change any constants, as with most classes."""
         # Callers name the classes of installed packages. If the class was sent with the code of its
         # package, they mean those that were sent with it.
-        installed = any(not of_user(module) for module, _ in self.catalogue.names())
+        installed = any(not is_user_module(module) for module, _ in self.catalogue.names())
         self._find = self._sent_as if installed else None
 
     def _sent_as(self, module: str, name: str) -> type | None:
@@ -127,7 +128,7 @@ class Blueprint:
         try:
             positional, named = unpack_arguments(payload, catalogue, self._find, level)
         except BaseException as error:  # noqa: BLE001 - what is unpickled may raise anything
-            what = f"the arguments cannot be read: {words(error)}"
+            what = f"the arguments cannot be read: {format_error(error)}"
             raise InvalidArguments(what) from None
         finally:  # `Catalogue.sharing` would slow down each call
             catalogue.shares = before
@@ -182,20 +183,20 @@ def pack_arguments(what: str, args: tuple[Any, ...], kwargs: dict[str, Any], lim
     try:
         payload = pack((args, kwargs))
     except Exception as error:
-        why = f"the arguments of {what} cannot be pickled: {words(error)}"
+        why = f"the arguments of {what} cannot be pickled: {format_error(error)}"
         raise InvalidArguments(why) from error
     check_size(what, len(payload), limit)
     return payload
 
 
-def blueprint_of(cls: type) -> tuple[str, bytes]:
+def pack_for_deployment(cls: type) -> tuple[str, bytes]:
     """The fingerprint and the pickle of a class that is to be deployed. Raises `InvalidClass`."""
-    terms_of(cls)
+    options_of(cls)
     check_class(cls)
     try:
         return fingerprint(cls), pack_class(cls, BytesIO())
     except Exception as error:
-        why = f"{cls.__qualname__} cannot be pickled: {words(error)}"
+        why = f"{cls.__qualname__} cannot be pickled: {format_error(error)}"
         with suppress(Exception):  # compares values of users' classes
             culprit = unpicklable(cls)
             if culprit is not None:
@@ -206,7 +207,7 @@ def blueprint_of(cls: type) -> tuple[str, bytes]:
 def fingerprints_of(cls: type) -> tuple[str, str]:
     """The fingerprint of the class, and the one that it has if it is sent with the code of its
     package. They differ only for installed classes."""
-    with including(cls):
+    with including_package_of(cls):
         whole = fingerprint(cls)
     return fingerprint(cls), whole
 
@@ -214,10 +215,10 @@ def fingerprints_of(cls: type) -> tuple[str, str]:
 def companions_of(cls: type) -> tuple[tuple[str, str, bytes], ...]:
     """The user's other classes that the module of `cls` names, each as module, name and pickle.
     Instances of them may be in the state of an object, though `cls` does not refer to them."""
-    known = examine(cls)[1]
+    known = examine_class(cls)[1]
     found = []
     for each in list(vars(sys.modules.get(cls.__module__, object)).values()):
-        if isinstance(each, type) and each not in known and of_user(each.__module__):
+        if isinstance(each, type) and each not in known and is_user_module(each.__module__):
             with suppress(Exception):  # many classes have nothing to do with the object
                 found.append((*key_of(each), pack_class(each, Limited(ARGUMENT_BYTES))))
     return tuple(found)

@@ -16,11 +16,16 @@ from hashlib import blake2b
 from typing import Any, ClassVar, NamedTuple
 
 from paxos_ray.core.position import Position
-from paxos_ray.machines.classes.call_records import Deed, Elsewhere, deed_of, method_of
+from paxos_ray.machines.classes.call_records import (
+    CallRecord,
+    ObjectProcess,
+    call_record,
+    method_of,
+)
 from paxos_ray.machines.classes.checkpoints import Checkpointed
-from paxos_ray.machines.classes.deployed_class import Blueprint
+from paxos_ray.machines.classes.deployed_class import DeployedClass
 from paxos_ray.machines.classes.recorded_failures import Failures, R
-from paxos_ray.machines.classes.recursion import ran_out, roomy, with_room
+from paxos_ray.machines.classes.recursion import on_larger_stack, ran_out, retry_on_recursion_error
 from paxos_ray.machines.classes.results import Refused, failure_of, raised, returned
 from paxos_ray.machines.classes.running_method import RunningMethod
 from paxos_ray.machines.classes.state_migration import Transfer, transfer_timers
@@ -33,7 +38,7 @@ from paxos_ray.machines.errors import (
     InvalidClass,
     MachineError,
     describe,
-    words,
+    format_error,
 )
 from paxos_ray.machines.pickling.by_value import SHARED_CLASSES, unpack
 from paxos_ray.machines.replies import ERROR, OK, RESULT, Reply
@@ -45,12 +50,12 @@ A_WHILE_S = 0.2
 in a copy of the process."""
 
 
-unheard: ContextVar[list[str] | None] = ContextVar("unheard", default=None)
+unreported_errors: ContextVar[list[str] | None] = ContextVar("unreported_errors", default=None)
 """A list for the errors of timers and hooks, which no caller gets. By default they are logged."""
 
 
 def _note(what: str) -> None:
-    errors = unheard.get()
+    errors = unreported_errors.get()
     if errors is None:
         log.warning(what)
     else:
@@ -66,7 +71,7 @@ class Failure(NamedTuple):
     constant: bool
 
 
-class Hosted(Checkpointed):
+class DeployedObject(Checkpointed):
     """One object. `hooks` names those parts of the machine's interface that its class defines."""
 
     in_copy: ClassVar[Callable[[Callable[[], bytes]], bytes] | None] = None
@@ -76,7 +81,7 @@ class Hosted(Checkpointed):
     clock: ClassVar[Callable[[], float]] = lambda: 0.0
     """Seconds of work. The time of a call only decides when and where a checkpoint is made."""
 
-    def __init__(self, name: str, blueprint: Blueprint) -> None:
+    def __init__(self, name: str, blueprint: DeployedClass) -> None:
         super().__init__(name, blueprint)
         self._refused_at: Position | None = None  # the entry of the last call that was undone
         self._clean: bytes | None = None  # a hash of the pickled state before the present call
@@ -87,8 +92,8 @@ class Hosted(Checkpointed):
 
     @classmethod
     def deploy(
-        cls, name: str, blueprint: Blueprint, arguments: bytes, context: Context
-    ) -> tuple[Hosted | None, Reply]:
+        cls, name: str, blueprint: DeployedClass, arguments: bytes, context: Context
+    ) -> tuple[DeployedObject | None, Reply]:
         """Create the object called `name`. Returns None instead of the object if that fails, and
         the reply."""
         hosted = cls(name, blueprint)
@@ -104,10 +109,12 @@ class Hosted(Checkpointed):
             refused = hosted._attempt(found, context, None, undo=False, method="__init__")
         return (hosted, Reply(OK, True)) if refused is None else (None, refused)
 
-    def upgraded(self, successor: Successor, context: Context) -> tuple[Hosted | None, Reply]:
+    def upgraded(
+        self, successor: Successor, context: Context
+    ) -> tuple[DeployedObject | None, Reply]:
         """Create an object of another class with the state of this one, which remains as it is.
         Returns None instead of the object if that fails, and the reply. Raises `InvalidClass`."""
-        new = Hosted(self.name, Blueprint(successor.fingerprint, successor.packed))
+        new = DeployedObject(self.name, DeployedClass(successor.fingerprint, successor.packed))
         classes = new.blueprint, self.blueprint, successor.others
         new.timers.follow(transfer_timers(self.name, self.timers, *classes, context.level))
         if self.elsewhere is None:
@@ -119,7 +126,7 @@ class Hosted(Checkpointed):
         self.tell_missed(new, context)
         return new, reply
 
-    def inherit(self, old: Hosted, successor: Successor, context: Context) -> Reply:
+    def inherit(self, old: DeployedObject, successor: Successor, context: Context) -> Reply:
         """Take over the state of `old`, an object of another class in this process."""
         cls, catalogue = self.blueprint.cls, self.blueprint.catalogue
 
@@ -154,12 +161,12 @@ class Hosted(Checkpointed):
         )
 
     def inherit_elsewhere(
-        self, elsewhere: Elsewhere, successor: Successor, context: Context
+        self, elsewhere: ObjectProcess, successor: Successor, context: Context
     ) -> Reply:
         """Take over the state of an object that another process serves, which then serves this
         one."""
         with context.about(self.name), self._running("migrate"):
-            outcome, checkpoint = elsewhere.upgrade(successor, deed_of("upgrade", (), context))
+            outcome, checkpoint = elsewhere.upgrade(successor, call_record("upgrade", (), context))
             assert outcome.reply is not None
             if outcome.reply.status is OK:
                 outcome.publish(context)
@@ -177,9 +184,9 @@ class Hosted(Checkpointed):
             return self._checkpoint
         if self._broken:
             raise Refused(self._is_broken())
-        return roomy(self._packed)
+        return retry_on_recursion_error(self._packed)
 
-    def tell_missed(self, successor: Hosted, context: Context) -> None:
+    def tell_missed(self, successor: DeployedObject, context: Context) -> None:
         """Call the hooks of the successor that this object would have missed: none."""
 
     def apply(self, method: str, arguments: tuple[Any, ...], context: Context) -> Reply:
@@ -210,12 +217,14 @@ class Hosted(Checkpointed):
 
     def _called(self, method: str, payload: bytes, context: Context) -> Reply:
         try:
-            deed = deed_of("call", (method, payload), context)
+            deed = call_record("call", (method, payload), context)
             if self.elsewhere is not None:
                 answer = self._do_elsewhere(self.elsewhere, deed, context)
                 assert answer is not None
                 return answer
-            positional, named = roomy(lambda: self.blueprint.arguments(payload, context.level))
+            positional, named = retry_on_recursion_error(
+                lambda: self.blueprint.arguments(payload, context.level)
+            )
         except MachineError as error:
             return Reply(ERROR, describe(error))
         function = self.blueprint.functions[method]
@@ -321,7 +330,7 @@ class Hosted(Checkpointed):
             return self._due
         try:
             with self._running("due"):
-                due = roomy(self._object.due)
+                due = retry_on_recursion_error(self._object.due)
             self.blueprint.mend_constants()
             if due is None or type(due) is int:
                 return due
@@ -329,13 +338,13 @@ class Hosted(Checkpointed):
                 f"due() must return a whole number of ms, or None, not {type(due).__name__}"
             )
         except BaseException as error:  # noqa: BLE001 - a user's class may raise anything
-            _note(f"{self.blueprint.name}.due() of {self.name!r}: {words(error)}")
+            _note(f"{self.blueprint.name}.due() of {self.name!r}: {format_error(error)}")
             return None
 
     def _hook(self, hook: str, told: tuple[Any, ...], context: Context) -> bool:
         if self._broken:
             return False
-        deed = deed_of(hook, told, context)
+        deed = call_record(hook, told, context)
         if self.elsewhere is not None:
             call = partial(self._do_elsewhere, self.elsewhere, deed, context)
         else:
@@ -351,7 +360,7 @@ class Hosted(Checkpointed):
         self,
         work: Callable[[], Any],
         context: Context,
-        deed: Deed | None,
+        deed: CallRecord | None,
         undo: bool = True,
         method: str = "",
     ) -> Any:
@@ -374,14 +383,16 @@ class Hosted(Checkpointed):
             self._part()
             outcome, failure = self._tried(work, context, deed, undo, running)
         if failure is not None and failure.ran_out and not self._broken:
-            outcome, failure = with_room(lambda: self._tried(work, context, deed, undo, running))
+            outcome, failure = on_larger_stack(
+                lambda: self._tried(work, context, deed, undo, running)
+            )
         return outcome if failure is None else failure.reply
 
     def _tried(
         self,
         work: Callable[[], Any],
         context: Context,
-        deed: Deed | None,
+        deed: CallRecord | None,
         undo: bool,
         running: RunningMethod,
     ) -> tuple[Any, Failure | None]:
@@ -389,13 +400,13 @@ class Hosted(Checkpointed):
         if self._past:
             return None, self._past.pop(0)
         try:
-            began = Hosted.clock()
+            began = DeployedObject.clock()
             orders = context.orders = Orders(self.blueprint)
             with running:
                 with within(context):
                     outcome = work()
                 if deed is not None:
-                    self._keep(deed, Hosted.clock() - began)
+                    self._keep(deed, DeployedObject.clock() - began)
             self.order(orders.made)
         except BaseException as error:  # noqa: BLE001 - the caller gets it, whatever it is
             context.withdraw()
@@ -434,7 +445,7 @@ class Hosted(Checkpointed):
             self.renew()
             self._go_back()
 
-    def _keep(self, deed: Deed, took_s: float) -> None:
+    def _keep(self, deed: CallRecord, took_s: float) -> None:
         self.known_likeness = self._clean = None
         muted, self._muted = self._muted, False
         if self._large:
@@ -442,7 +453,7 @@ class Hosted(Checkpointed):
             return
         try:
             # after a long call, the object may be large
-            aside = Hosted.in_copy if took_s > A_WHILE_S else None
+            aside = DeployedObject.in_copy if took_s > A_WHILE_S else None
             make = self._new_checkpoint
             self._set_checkpoint(make() if aside is None else aside(make))
         except Refused:
@@ -451,7 +462,9 @@ class Hosted(Checkpointed):
         if self.outgrown and self.on_stale is not None:
             self.on_stale(self)
 
-    def _do_elsewhere(self, elsewhere: Elsewhere, deed: Deed, context: Context) -> Reply | None:
+    def _do_elsewhere(
+        self, elsewhere: ObjectProcess, deed: CallRecord, context: Context
+    ) -> Reply | None:
         with self._running(method_of(deed)):
             outcome = elsewhere.do(deed)
         if outcome.reply is not None and outcome.reply.status is not RESULT:

@@ -8,18 +8,18 @@ from __future__ import annotations
 from typing import Any, NoReturn
 
 from paxos_ray.core.position import Position
-from paxos_ray.machines.classes.decorators import ARGUMENT_BYTES, Terms
-from paxos_ray.machines.classes.deployed_class import PYTHON, Blueprint
-from paxos_ray.machines.classes.deployed_object import Hosted
+from paxos_ray.machines.classes.decorators import ARGUMENT_BYTES, ClassOptions
+from paxos_ray.machines.classes.deployed_class import PYTHON, DeployedClass
+from paxos_ray.machines.classes.deployed_object import DeployedObject
 from paxos_ray.machines.classes.results import Refused
 from paxos_ray.machines.classes.timers import Timers
 from paxos_ray.machines.context import Context
 from paxos_ray.machines.errors import CannotSnapshot, ClassNeeded
 from paxos_ray.machines.pickling.by_value import Catalogue
-from paxos_ray.machines.pickling.structural_digest import likeness
+from paxos_ray.machines.pickling.structural_digest import structural_digest
 
 
-class Absent(Blueprint):
+class MissingClass(DeployedClass):
     """What a snapshot says of a class that cannot be loaded."""
 
     def __init__(self, snapshot: dict[str, Any]) -> None:
@@ -29,16 +29,16 @@ class Absent(Blueprint):
         self.about = dict(snapshot["about"])
         self.cls, self.name = object, self.about["class"]
         self.methods, self.functions = self.about["methods"], {}
-        self.terms = Terms(ARGUMENT_BYTES, checks_first=False)
+        self.terms = ClassOptions(ARGUMENT_BYTES, checks_first=False)
         self.catalogue, self.constants = Catalogue(), None
 
 
-class Waiting(Hosted):
+class ObjectWithoutClass(DeployedObject):
     """An object without its class. `missed` are the hooks that would have been called, with their
     arguments: it is told later."""
 
     def __init__(self, name: str, snapshot: dict[str, Any]) -> None:
-        super().__init__(name, Absent(snapshot))
+        super().__init__(name, MissingClass(snapshot))
         self._snapshot = snapshot
         self._missed: list[tuple[str, tuple[Any, ...]]] = list(snapshot.get("missed", ()))
         self.timers = Timers(snapshot.get("timers", ()))
@@ -58,7 +58,7 @@ class Waiting(Hosted):
         )
 
     def present_state(self) -> bytes:
-        """See `Hosted.present_state`."""
+        """See `DeployedObject.present_state`."""
         calls = len(self._snapshot["journal"])
         if calls:
             raise Refused(
@@ -69,8 +69,8 @@ class Waiting(Hosted):
             )
         return bytes(self._snapshot["checkpoint"])
 
-    def tell_missed(self, successor: Hosted, context: Context) -> None:
-        """See `Hosted.tell_missed`."""
+    def tell_missed(self, successor: DeployedObject, context: Context) -> None:
+        """See `DeployedObject.tell_missed`."""
         for hook, told in self._missed:
             if hook != "session_ended":
                 successor.governed(hook, told, context)
@@ -91,17 +91,18 @@ class Waiting(Hosted):
         return False
 
     def likeness(self) -> bytes:
-        """See `Checkpointed.likeness`. The state itself cannot be compared without its classes."""
-        return likeness((self.blueprint.fingerprint, "waits", self._missed))
+        """See `Checkpointed.structural_digest`. The state itself cannot be compared without its
+        classes."""
+        return structural_digest((self.blueprint.fingerprint, "waits", self._missed))
 
     def snapshot(self) -> dict[str, Any]:
         """See `Machine.snapshot`."""
         return {**self._snapshot, "missed": self._missed.copy()}
 
 
-def restored(name: str, snapshot: Any) -> Hosted:
+def restored(name: str, snapshot: Any) -> DeployedObject:
     """The object of a snapshot, which waits if its code cannot run here. Raises
     `InvalidSnapshot`."""
     if type(snapshot) is dict and snapshot.get("python", PYTHON) != PYTHON:
-        return Waiting(name, snapshot)
-    return Hosted.restored(name, snapshot)
+        return ObjectWithoutClass(name, snapshot)
+    return DeployedObject.restored(name, snapshot)

@@ -6,17 +6,17 @@ from collections import defaultdict
 from contextlib import suppress
 from typing import Any
 
-from paxos_ray.machines.classes.deployed_class import Blueprint
+from paxos_ray.machines.classes.deployed_class import DeployedClass
 from paxos_ray.machines.classes.results import Refused
-from paxos_ray.machines.errors import CannotSnapshot, QueryWrites, words
+from paxos_ray.machines.errors import CannotSnapshot, QueryWrites, format_error
 from paxos_ray.machines.pickling.by_value import pack, unpack
-from paxos_ray.machines.pickling.structural_digest import likeness
+from paxos_ray.machines.pickling.structural_digest import structural_digest
 
 
 class Stateful:
     """An object of a user's class."""
 
-    def __init__(self, name: str, blueprint: Blueprint) -> None:
+    def __init__(self, name: str, blueprint: DeployedClass) -> None:
         self.name = name
         """The name under which it is deployed."""
         self.blueprint = blueprint
@@ -39,7 +39,7 @@ class Stateful:
             catalogue = self.blueprint.catalogue
             return pack(catalogue.with_arrived(state), catalogue)
         except BaseException as error:  # noqa: BLE001 - pickling can raise nearly anything
-            why = f"the state of {self.name!r} could not be pickled: {words(error)}"
+            why = f"the state of {self.name!r} could not be pickled: {format_error(error)}"
             raise Refused(CannotSnapshot(why + self._advice(state))) from None
 
     def _new_checkpoint(self) -> bytes:
@@ -54,7 +54,10 @@ class Stateful:
         try:
             self._loaded(packed)
         except BaseException as error:  # noqa: BLE001 - and so can unpickling
-            why = f"the state of {self.name!r} could be pickled, but not unpickled: {words(error)}"
+            why = (
+                f"the state of {self.name!r} could be pickled, but not unpickled: "
+                f"{format_error(error)}"
+            )
             raise Refused(CannotSnapshot(why)) from None
 
     def _loaded(self, packed: bytes) -> Any:
@@ -97,7 +100,11 @@ class Stateful:
         what = f"{name}.{method} is marked as a query and changes the object"
         with suppress(Exception):  # compares values of users' classes
             old, now = vars(self._loaded(before)), vars(self._object)
-            names = [each for each in now if likeness(now[each]) != likeness(old.get(each))]
+            names = [
+                each
+                for each in now
+                if structural_digest(now[each]) != structural_digest(old.get(each))
+            ]
             what += f", in `self.{names[0]}`"
             if isinstance(now[names[0]], defaultdict):
                 what += ": reading a missing key of a defaultdict adds it"
@@ -107,10 +114,10 @@ class Stateful:
         try:
             if self._packed() == before:
                 return False
-            now = likeness(self._state_of(self._object))
+            now = structural_digest(self._state_of(self._object))
         except Exception:  # noqa: BLE001 - it could be pickled before the query
             return True
-        return likeness(self._state_of(self._loaded(before))) != now
+        return structural_digest(self._state_of(self._loaded(before))) != now
 
     def _advice(self, state: Any) -> str:
         """Names the attribute that cannot be pickled, and says what to do; empty if none is

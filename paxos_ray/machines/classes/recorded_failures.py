@@ -17,10 +17,10 @@ Key = tuple[int, str, str]
 """A call within an entry: its index, which is negative for timers and hooks, the object and the
 method."""
 
-Failed = dict[Key, tuple[int, Any]]
+FailedCalls = dict[Key, tuple[int, Any]]
 """The failed calls of an entry, each with the status and the value of its reply."""
 
-Outcomes = dict[tuple[Position, int], Failed]
+FailuresByEntry = dict[tuple[Position, int], FailedCalls]
 """The failed calls of all entries for which they are known, by position and stamp."""
 
 _MISSING_MODULE = ("ImportError", "ModuleNotFoundError")
@@ -36,8 +36,8 @@ class Failures:
     __slots__ = ("before", "now")
 
     def __init__(self) -> None:
-        self.now: Failed = {}
-        self.before: Failed = {}
+        self.now: FailedCalls = {}
+        self.before: FailedCalls = {}
 
     def run(self, key: Key, call: Callable[[], R], undone: bool = True) -> R | Reply:
         """The reply of `call`, or that of its earlier failure. If an exception is not `undone`, the
@@ -53,7 +53,9 @@ class Failures:
         return reply
 
 
-def difference(position: Position, before: Failed | None, now: Failed) -> str | None:
+def replay_difference(
+    position: Position, before: FailedCalls | None, now: FailedCalls
+) -> str | None:
     """How the replay of the entry at `position` differs from the first time; None if it does not.
 
     If the earlier failures are not known (None), only a missing module counts."""

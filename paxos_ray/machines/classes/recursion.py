@@ -33,7 +33,7 @@ def ran_out(error: BaseException) -> bool:
     return False
 
 
-def with_room(work: Callable[[], _T]) -> _T:
+def on_larger_stack(work: Callable[[], _T]) -> _T:
     """Return what `work` returns on a new stack. Nested calls get still more room."""
     limit = sys.getrecursionlimit()
     sys.setrecursionlimit(limit + _MORE)
@@ -44,7 +44,7 @@ def with_room(work: Callable[[], _T]) -> _T:
         sys.setrecursionlimit(limit)
 
 
-def roomy(work: Callable[[], _T]) -> _T:
+def retry_on_recursion_error(work: Callable[[], _T]) -> _T:
     """Return what `work` returns on this stack, or, if that runs out, on a new one. It may run
     twice."""
     try:
@@ -52,4 +52,4 @@ def roomy(work: Callable[[], _T]) -> _T:
     except BaseException as error:
         if not ran_out(error):
             raise
-    return with_room(work)
+    return on_larger_stack(work)

@@ -17,14 +17,14 @@ from paxos_ray.machines.errors import (
     OperationFailed,
     RemoteTraceback,
     TooLarge,
+    format_error,
     from_reply,
-    words,
 )
 from paxos_ray.machines.pickling.by_value import pack
 from paxos_ray.machines.pickling.changed_classes import unpack_result
 from paxos_ray.machines.pickling.exceptions import pack_raised, raised_here, reduction, text_of
 from paxos_ray.machines.pickling.result_size import result_size
-from paxos_ray.machines.pickling.structural_digest import likeness
+from paxos_ray.machines.pickling.structural_digest import structural_digest
 from paxos_ray.machines.replica.event_buffer import heft_of
 from paxos_ray.machines.replies import ERROR, RAISED, RESULT, Reply
 from paxos_ray.machines.values.scalar_types import ATOMS
@@ -63,7 +63,7 @@ _unlikened: ContextVar[bool] = ContextVar("paxos_ray unlikened", default=False)
 
 
 @contextmanager
-def unlikened() -> Iterator[None]:
+def without_digests() -> Iterator[None]:
     """Within this, the results of queries get no digest. Making it takes ten times as long as
     pickling, and only a comparison of several citizens' answers needs it."""
     token = _unlikened.set(True)
@@ -87,13 +87,13 @@ def returned(value: Any) -> Reply:
     except TooLarge as error:
         raise Refused(error) from None
     if type(value) in ATOMS and not keyed:
-        return Reply(RESULT, (likeness(value), pickle.dumps(value, protocol=5)))
+        return Reply(RESULT, (structural_digest(value), pickle.dumps(value, protocol=5)))
     try:
-        alike = b"" if _unlikened.get() else likeness(value)
+        alike = b"" if _unlikened.get() else structural_digest(value)
         result = alike, pack(value, reduce=reduction)
         return Reply(RESULT, (*result, result_size(value)) if keyed else result)
     except BaseException as error:  # noqa: BLE001 - pickling can raise nearly anything
-        why = f"the result could not be pickled: {words(error)}"
+        why = f"the result could not be pickled: {format_error(error)}"
         if isinstance(value, Iterator | KeysView | ValuesView | ItemsView):
             why += "; return a list of it"
         raise Refused(OperationFailed(why)) from None
@@ -105,7 +105,7 @@ def raised(error: BaseException) -> Reply:
     name, packed = type(error).__qualname__, pack_raised(error)
     lines = traceback.format_exception(type(error), error, _inner(error.__traceback__))
     told = "".join(lines)[-_MOST_TEXT:]
-    return Reply(RAISED, (likeness(name), name, text_of(error)[:_MOST_TEXT], told, packed))
+    return Reply(RAISED, (structural_digest(name), name, text_of(error)[:_MOST_TEXT], told, packed))
 
 
 def value_of(reply: Reply) -> Any:
@@ -122,7 +122,8 @@ def value_of(reply: Reply) -> Any:
         return unpack_result(value[1])
     except BaseException as error:  # unpickling can raise anything, also while its text is made
         why = (
-            f"the call has succeeded, but its result cannot be read here: {words(error)}. Perhaps "
+            f"the call has succeeded, but its result cannot be read here: "
+            f"{format_error(error)}. Perhaps "
             "this program has older classes than the object"
         )
         raise OperationFailed(why) from error

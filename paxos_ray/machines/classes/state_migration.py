@@ -12,10 +12,10 @@ from contextlib import contextmanager
 from inspect import signature
 from typing import Any
 
-from paxos_ray.machines.classes.deployed_class import PYTHON, Blueprint
+from paxos_ray.machines.classes.deployed_class import PYTHON, DeployedClass
 from paxos_ray.machines.classes.results import Refused
 from paxos_ray.machines.classes.timers import Order, Timers
-from paxos_ray.machines.errors import ClassNeeded, InvalidClass, words
+from paxos_ray.machines.errors import ClassNeeded, InvalidClass, format_error
 from paxos_ray.machines.pickling.by_value import (
     SHARED_CLASSES,
     Classes,
@@ -26,7 +26,7 @@ from paxos_ray.machines.pickling.by_value import (
 )
 from paxos_ray.machines.pickling.changed_classes import BY_NAME, ByName, Mismatch
 from paxos_ray.machines.pickling.layouts import layouts_in
-from paxos_ray.machines.pickling.user_modules import of_user
+from paxos_ray.machines.pickling.user_modules import is_user_module
 
 _REPLACE = "give the new version of the class another name, and let migrate replace the instances"
 
@@ -36,7 +36,7 @@ class Transfer:
     instances of the latter, and those of other classes get the newest code of these: that of `new`
     or of `others`. `level` is the island's feature level."""
 
-    def __init__(self, new: Blueprint, old: Blueprint, others: Classes, level: int) -> None:
+    def __init__(self, new: DeployedClass, old: DeployedClass, others: Classes, level: int) -> None:
         self._new, self._old, self._by_name = new, old, level >= BY_NAME
         self._shares = level >= SHARED_CLASSES
         self._sent = {(module, name): packed for module, name, packed in others}
@@ -118,7 +118,7 @@ class Transfer:
             old = None
         cls = old or catalogue.get(key) or catalogue.load(packed)
         # A class that has only come with calls may be one that this program does not import.
-        if of_user(key[0]) and (not packed or self._namesakes(key)):
+        if is_user_module(key[0]) and (not packed or self._namesakes(key)):
             self._orphans[cls] = key
         return cls
 
@@ -221,7 +221,7 @@ def _alike(key: Key, names: Iterable[Key]) -> Key | None:
 
 
 def transfer_timers(
-    object: str, timers: Timers, new: Blueprint, old: Blueprint, others: Classes, level: int
+    object: str, timers: Timers, new: DeployedClass, old: DeployedClass, others: Classes, level: int
 ) -> list[Order]:
     """The timers of the object called `object`, for its new class. Raises `InvalidClass`."""
     orders: list[Order] = []
@@ -236,7 +236,7 @@ def transfer_timers(
             arguments = Transfer(new, old, others, level).load_arguments(timer.payload)
             payload = pack(arguments, new.catalogue)
         except BaseException as error:
-            why = f"the arguments of {what} cannot be taken over: {words(error)}"
+            why = f"the arguments of {what} cannot be taken over: {format_error(error)}"
             raise InvalidClass(why) from error
         if level >= BY_NAME and (why := _unfit(new, old, timer.method, arguments[0])):
             raise InvalidClass(
@@ -247,7 +247,7 @@ def transfer_timers(
     return orders
 
 
-def _unfit(new: Blueprint, old: Blueprint, method: str, args: tuple[Any, ...]) -> str:
+def _unfit(new: DeployedClass, old: DeployedClass, method: str, args: tuple[Any, ...]) -> str:
     """Says why the new version of a method cannot be called with `args`; empty if it can."""
     try:
         signature(new.functions[method]).bind(None, *args)

@@ -11,8 +11,8 @@ from inspect import signature
 from typing import Any, NamedTuple
 
 from paxos_ray.machines.classes.decorators import unknown_method
-from paxos_ray.machines.classes.deployed_class import Blueprint
-from paxos_ray.machines.errors import InvalidArguments, UnknownMethod, words
+from paxos_ray.machines.classes.deployed_class import DeployedClass
+from paxos_ray.machines.errors import InvalidArguments, UnknownMethod, format_error
 from paxos_ray.machines.paging.paged_map import Pages
 from paxos_ray.machines.pickling.by_value import pack
 from paxos_ray.machines.replica.event_buffer import heft_of
@@ -41,7 +41,7 @@ class Orders:
 
     __slots__ = ("_blueprint", "made")
 
-    def __init__(self, blueprint: Blueprint) -> None:
+    def __init__(self, blueprint: DeployedClass) -> None:
         self._blueprint = blueprint
         self.made: list[Order] = []
 
@@ -71,7 +71,8 @@ class Orders:
             payload = pack((arguments, {}), blueprint.catalogue)
         except Exception as error:  # noqa: BLE001 - pickling can raise nearly anything
             raise InvalidArguments(
-                f"the arguments of {blueprint.name}.{method} cannot be pickled: {words(error)}"
+                f"the arguments of {blueprint.name}.{method} cannot be pickled: "
+                f"{format_error(error)}"
             ) from None
         self.made.append((name, (stamp, every, method, payload)))
 

@@ -8,8 +8,13 @@ from contextlib import nullcontext, suppress
 from io import BytesIO
 from typing import Any, Final, Literal, NamedTuple
 
-from paxos_ray.machines.classes.deployed_class import PYTHON, Blueprint, blueprint_of, companions_of
-from paxos_ray.machines.errors import AlreadyDeployed, InvalidArguments, InvalidClass, words
+from paxos_ray.machines.classes.deployed_class import (
+    PYTHON,
+    DeployedClass,
+    companions_of,
+    pack_for_deployment,
+)
+from paxos_ray.machines.errors import AlreadyDeployed, InvalidArguments, InvalidClass, format_error
 from paxos_ray.machines.pickling.by_value import (
     Classes,
     Key,
@@ -21,8 +26,8 @@ from paxos_ray.machines.pickling.by_value import (
 )
 from paxos_ray.machines.pickling.fingerprint import fingerprint as fingerprint_of
 from paxos_ray.machines.pickling.layouts import layouts_in
-from paxos_ray.machines.pickling.structural_digest import differences, examine
-from paxos_ray.machines.pickling.user_modules import including
+from paxos_ray.machines.pickling.structural_digest import differences, examine_class
+from paxos_ray.machines.pickling.user_modules import including_package_of
 
 UPGRADES: Final = 4
 """From this feature level on (see `level`), an object can get another class."""
@@ -32,8 +37,8 @@ Comparison = Literal["same", "moved", "different"]
 
 
 class Successor(NamedTuple):
-    """What a program sends to upgrade an object: the new class, as from `blueprint_of`; a pickled
-    function that adapts the state, or nothing; and further classes of the program."""
+    """What a program sends to upgrade an object: the new class, as from `pack_for_deployment`; a
+    pickled function that adapts the state, or nothing; and further classes of the program."""
 
     fingerprint: str
     packed: bytes
@@ -59,14 +64,14 @@ def successor_of(cls: type, migrate: object = None) -> Successor:
     that is installed, as the nodes may not have the same version of it. Raises `InvalidClass` and
     `InvalidArguments`."""
     try:
-        with including(cls):
+        with including_package_of(cls):
             return _successor_of(cls, migrate)
     except InvalidClass:  # some installed code can only be used by its name
         return _successor_of(cls, migrate)
 
 
 def _successor_of(cls: type, migrate: object) -> Successor:
-    fingerprint, packed = blueprint_of(cls)
+    fingerprint, packed = pack_for_deployment(cls)
     change = b""
     if migrate is not None:
         if not callable(migrate):
@@ -74,7 +79,7 @@ def _successor_of(cls: type, migrate: object) -> Successor:
         try:
             change = pack_function(migrate)
         except Exception as error:
-            raise InvalidArguments(f"migrate cannot be pickled: {words(error)}") from error
+            raise InvalidArguments(f"migrate cannot be pickled: {format_error(error)}") from error
     companions = companions_of(cls)
     return Successor(fingerprint, packed, change, companions + _aliases(cls, companions))
 
@@ -86,14 +91,14 @@ def _aliases(cls: type, companions: Classes) -> Classes:
     named = list(vars(sys.modules.get(cls.__module__, object)).values())
     classes = [each for each in named if isinstance(each, type) and key_of(each) in packed]
     found = []
-    for each in dict.fromkeys(examine(cls)[1][1:] + classes):
+    for each in dict.fromkeys(examine_class(cls)[1][1:] + classes):
         for name, value in list(vars(sys.modules.get(each.__module__, object)).items()):
             if value is each and name != each.__name__:
                 found.append((each.__module__, name, pack_class(each, BytesIO())))
     return tuple(found)
 
 
-def other_code(name: str, present: Blueprint, packed: bytes) -> AlreadyDeployed:
+def other_code(name: str, present: DeployedClass, packed: bytes) -> AlreadyDeployed:
     """The error for deploying a class under the name of an object with another one."""
     changed = "it is not the class that was deployed"
     with suppress(Exception):  # whatever is wrong with the new class, all releases reply alike
@@ -104,7 +109,7 @@ def other_code(name: str, present: Blueprint, packed: bytes) -> AlreadyDeployed:
     )
 
 
-def compare(present: Blueprint, fingerprint: str, packed: bytes) -> Comparison:
+def compare(present: DeployedClass, fingerprint: str, packed: bytes) -> Comparison:
     """Compare a class with the deployed one.
 
     The stored fingerprint alone cannot show a difference: release 0.3 gave some classes another one
@@ -124,11 +129,11 @@ def compare(present: Blueprint, fingerprint: str, packed: bytes) -> Comparison:
 
 def _loaded_fingerprint(packed: bytes) -> str:
     cls = load_class(packed)
-    with including(cls) if was_sent(cls) else nullcontext():
+    with including_package_of(cls) if was_sent(cls) else nullcontext():
         return fingerprint_of(cls)
 
 
-def moved_classes(present: Blueprint, packed: bytes) -> set[Key]:
+def moved_classes(present: DeployedClass, packed: bytes) -> set[Key]:
     """The classes in a pickle that the deployed class knows in other modules."""
     try:
         old, new = layouts_in(present.packed).keys(), layouts_in(packed).keys()

@@ -26,7 +26,7 @@ def release(large: Large) -> None:
         _take(large)
 
 
-def release_to(take: Callable[[Any], None] | None) -> None:
+def set_release_handler(take: Callable[[Any], None] | None) -> None:
     """From now on pass all released objects of this process to `take`, which should call `let_go`
     of each from time to time in a thread of its own. None: free them at once."""
     global _take

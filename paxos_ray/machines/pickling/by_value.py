@@ -36,7 +36,7 @@ from paxos_ray.machines.pickling.class_loader import key_of as key_of
 from paxos_ray.machines.pickling.class_loader import load_class as load_class
 from paxos_ray.machines.pickling.class_loader import was_sent as was_sent
 from paxos_ray.machines.pickling.fingerprint import fingerprint
-from paxos_ray.machines.pickling.user_modules import of_user
+from paxos_ray.machines.pickling.user_modules import is_user_module
 from paxos_ray.released_names import keep_names
 
 Classes = tuple[tuple[str, str, bytes], ...]
@@ -323,7 +323,7 @@ def _packer_of(pickling: Any) -> Any:
                 if self._known_classes is None:
                     _foreign[key_of(value)] = value  # values that come back are of this class
                 # Release 0.2 does not know an object's own classes if their package is installed.
-                by_name = known and of_user(value.__module__)
+                by_name = known and is_user_module(value.__module__)
                 return resolve, (*key_of(value), b"" if by_name else pack_class(value))
             return super().reducer_override(value)
 
@@ -345,7 +345,7 @@ def _class_packer_of(pickling: Any) -> Any:
                 make, given = self.dispatch_table[CodeType](value)
                 if _NO_FILE in given:  # tracebacks need it
                     return make, tuple(value.co_filename if e == _NO_FILE else e for e in given)
-            if isinstance(value, _CACHED) and of_user(value.__module__):
+            if isinstance(value, _CACHED) and is_user_module(value.__module__):
                 given = value.cache_parameters()
                 information: Any = functools._CacheInfo  # noqa: SLF001
                 made = (value.__wrapped__, given["maxsize"], given["typed"], information)
@@ -381,7 +381,7 @@ def resolve(module: str, name: str, packed: bytes) -> type:
     if catalogue is not None:
         return catalogue.find(key, packed)
     here: Any = sys.modules.get(module)
-    if here is None and not of_user(module):
+    if here is None and not is_user_module(module):
         with suppress(ImportError):  # it is installed, and its class may be needed later
             here = import_module(module)
     for part in name.split("."):
@@ -416,7 +416,7 @@ def _same_class(came: type) -> type:
 
 
 def _travels(cls: type) -> bool:
-    return cls.__module__ not in sys.modules or of_user(cls.__module__) or was_sent(cls)
+    return cls.__module__ not in sys.modules or is_user_module(cls.__module__) or was_sent(cls)
 
 
 @contextmanager
@@ -431,7 +431,7 @@ def _by_value() -> Iterator[None]:
             for name, module in list(sys.modules.items())
             if name not in before
             and name != "__main__"
-            and of_user(name)
+            and is_user_module(name)
             and getattr(module, "__name__", "") == name
         ]
         for module in mine:

@@ -25,18 +25,18 @@ class Stores(NamedTuple):
     any: bool
 
 
-def codes(code: CodeType) -> Iterator[CodeType]:
+def nested_code(code: CodeType) -> Iterator[CodeType]:
     """This code, and that of its inner functions."""
     yield code
     for constant in code.co_consts:
         if isinstance(constant, CodeType):
-            yield from codes(constant)
+            yield from nested_code(constant)
 
 
 @lru_cache(maxsize=4096)
 def global_names(code: CodeType) -> tuple[str, ...]:
     """The global names that this code and its inner functions use, sorted."""
-    used = (each for inner in codes(code) for each in dis.get_instructions(inner))
+    used = (each for inner in nested_code(code) for each in dis.get_instructions(inner))
     return tuple(sorted({each.argval for each in used if each.opname in _GLOBAL}))
 
 
@@ -44,7 +44,7 @@ def global_names(code: CodeType) -> tuple[str, ...]:
 def stores(code: CodeType) -> Stores:
     """What this code and its inner functions assign to."""
     globals, around, attributes, of_locals = set[str](), set[str](), set[str](), set[str]()
-    for inner in codes(code):
+    for inner in nested_code(code):
         instructions = list(dis.get_instructions(inner))
         for place, each in enumerate(instructions):
             if each.opname in ("STORE_GLOBAL", "DELETE_GLOBAL"):
@@ -59,7 +59,7 @@ def stores(code: CodeType) -> Stores:
                 else:
                     of_locals.add(each.argval)
     names = frozenset(globals), frozenset(around), frozenset(attributes), frozenset(of_locals)
-    return Stores(*names, any(not _SETTERS.isdisjoint(each.co_names) for each in codes(code)))
+    return Stores(*names, any(not _SETTERS.isdisjoint(each.co_names) for each in nested_code(code)))
 
 
 def _owner(instructions: list[dis.Instruction], place: int) -> str | None:

@@ -14,9 +14,9 @@ from functools import lru_cache
 from types import GetSetDescriptorType, MemberDescriptorType, new_class
 from typing import Any, Self
 
-from paxos_ray.machines.errors import OperationFailed, words
+from paxos_ray.machines.errors import OperationFailed, format_error
 from paxos_ray.machines.pickling.by_value import pack, unpack
-from paxos_ray.machines.pickling.structural_digest import likeness
+from paxos_ray.machines.pickling.structural_digest import structural_digest
 from paxos_ray.released_names import keep_names
 
 _TEXT = "__paxos_text__"
@@ -106,7 +106,7 @@ def _faithful(error: BaseException) -> bool:
     if again is None or any("__reduce__" in names or "__reduce_ex__" in names for names in made):
         return again is not None
     try:
-        return likeness(_own_state(error)) == likeness(_own_state(again))
+        return structural_digest(_own_state(error)) == structural_digest(_own_state(again))
     except Exception:  # noqa: BLE001 - it can be pickled, but not compared
         return True
 
@@ -185,7 +185,7 @@ def text_of(error: BaseException) -> str:
     try:
         return str(error)
     except BaseException:  # noqa: BLE001 - a user's class
-        return words(error)
+        return format_error(error)
 
 
 def _remade(

@@ -1,8 +1,8 @@
 """The fingerprint of a class: a digest of its code that is the same in every process.
 
 Libraries add things to classes that are not code: addresses, salted hashes, and caches that fill as
-a class is used. These are left out here. A class without any of them has the digest that `examine`
-gives it, which is the fingerprint that release 0.3 stored.
+a class is used. These are left out here. A class without any of them has the digest that
+`examine_class` gives it, which is the fingerprint that release 0.3 stored.
 """
 
 from __future__ import annotations
@@ -14,7 +14,11 @@ from enum import Flag
 from types import CodeType
 from typing import Any
 
-from paxos_ray.machines.pickling.structural_digest import Reader, examine, likeness
+from paxos_ray.machines.pickling.structural_digest import (
+    StructureReader,
+    examine_class,
+    structural_digest,
+)
 
 _SCHEMA = "__pydantic_core_schema__"
 
@@ -35,10 +39,10 @@ def fingerprint(cls: type) -> str:
     """The digest, in hex, of a class: the code of its methods and of all of the user's own code
     that they use, constants, defaults, bases, attributes. Installed code counts by its name
     only."""
-    return examine(cls, _CodeReader(cyclic=True, deep=True))[0]
+    return examine_class(cls, _CodeReader(cyclic=True, deep=True))[0]
 
 
-class _CodeReader(Reader):
+class _CodeReader(StructureReader):
     def _members(self, members: Iterable[Any]) -> Iterable[Any]:
         # Objects are numbered as they are read, so the order must not depend on their hashes.
         return sorted(members, key=_sort_key)
@@ -75,7 +79,7 @@ class _CodeReader(Reader):
 
 def _sort_key(value: Any) -> bytes:
     with suppress(Exception):  # not every constant can be reduced
-        return likeness(value)
+        return structural_digest(value)
     return b""
 
 

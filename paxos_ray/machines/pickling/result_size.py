@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
-from paxos_ray.machines.pickling.structural_digest import Reader, read_with
-from paxos_ray.machines.pickling.user_modules import of_user
+from paxos_ray.machines.pickling.structural_digest import StructureReader, read_with
+from paxos_ray.machines.pickling.user_modules import is_user_module
 
 CLASS_BYTES = 4 << 10
 """The size of a user's class, whose code is in the pickle of a result once."""
@@ -20,7 +20,7 @@ def result_size(value: Any) -> int:
     return reader.size + CLASS_BYTES * len(reader.class_names)
 
 
-class _SizeReader(Reader):
+class _SizeReader(StructureReader):
     def __init__(self, *, cyclic: bool, deep: bool) -> None:
         super().__init__(cyclic=cyclic, deep=deep)
         self.size = 0
@@ -28,7 +28,7 @@ class _SizeReader(Reader):
         self._sizes: dict[bytes, int] = {}  # by encoding, for values that are not read again
 
     def of(self, value: Any) -> bytes:
-        """See `Reader.of`. Adds the value's size to `size`."""
+        """See `StructureReader.of`. Adds the value's size to `size`."""
         before, kind = self.size, type(value)
         encoded = super().of(value)
         if kind is str:
@@ -42,6 +42,6 @@ class _SizeReader(Reader):
         return encoded
 
     def _class(self, cls: type) -> bytes:
-        if of_user(cls.__module__):
+        if is_user_module(cls.__module__):
             self.class_names.add(cls.__name__)
         return super()._class(cls)

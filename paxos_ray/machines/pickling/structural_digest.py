@@ -32,10 +32,10 @@ from types import (
 from typing import Any, TypeVar
 
 from paxos_ray.machines.pickling.bytecode import global_names
-from paxos_ray.machines.pickling.user_modules import of_user
+from paxos_ray.machines.pickling.user_modules import is_user_module
 from paxos_ray.released_names import keep_names
 
-R = TypeVar("R", bound="Reader")
+R = TypeVar("R", bound="StructureReader")
 
 SIZE = 16
 """Bytes of a digest."""
@@ -48,15 +48,15 @@ time would double with each object of a chain in which each refers twice to the 
 smaller ones, too, would cost more memory than it saves time."""
 
 
-def likeness(value: Any) -> bytes:
+def structural_digest(value: Any) -> bytes:
     """The digest of a value. Raises `TypeError` and other errors for a value that cannot be
     reduced."""
-    return _summed(read_with(Reader, value)[1])
+    return _summed(read_with(StructureReader, value)[1])
 
 
 def read_with(kind: type[R], value: Any) -> tuple[R, bytes]:
     """Read a value with a new reader of this kind. Returns the reader and the encoding. Raises as
-    `likeness` does."""
+    `structural_digest` does."""
     reader = kind(cyclic=False, deep=False)
     try:
         return reader, reader.of(value)
@@ -65,12 +65,12 @@ def read_with(kind: type[R], value: Any) -> tuple[R, bytes]:
         return reader, reader.of(value)
 
 
-def examine(cls: type, reader: Reader | None = None) -> tuple[str, list[type]]:
+def examine_class(cls: type, reader: StructureReader | None = None) -> tuple[str, list[type]]:
     """The digest of a class in hex, and the user's classes that it covers, beginning with `cls`.
 
     Stored states refer to these classes by name alone, so the default reader must find the same
     ones in every release. Its digest may differ between processes: see `fingerprint`."""
-    reader = reader or Reader(cyclic=True, deep=True)
+    reader = reader or StructureReader(cyclic=True, deep=True)
     return _summed(reader.of(cls)).hex(), reader.classes
 
 
@@ -94,11 +94,11 @@ def _attributes(cls: type) -> dict[str, bytes]:
     function, what it calls does not count."""
     found: dict[str, bytes] = {}
     for each in reversed(cls.__mro__):
-        if of_user(each.__module__):
+        if is_user_module(each.__module__):
             for name, value in vars(each).items():
                 if name not in _ACCIDENTAL:
                     what = value.__code__ if type(value) is FunctionType else value
-                    found[name] = _summed(Reader(cyclic=True, deep=True).of(what))
+                    found[name] = _summed(StructureReader(cyclic=True, deep=True).of(what))
     return found
 
 
@@ -110,7 +110,7 @@ class _Cycle(Exception):
     pass
 
 
-class Reader:
+class StructureReader:
     """Encodes values: numbers and texts as they are, all else as a digest of its parts."""
 
     def __init__(self, *, cyclic: bool, deep: bool) -> None:
@@ -235,7 +235,7 @@ class Reader:
 
     def _class(self, cls: type) -> bytes:
         name = cls.__qualname__
-        if not of_user(cls.__module__):
+        if not is_user_module(cls.__module__):
             return b"c" + _text(f"{cls.__module__}.{name}")
         if not self._deep:
             return b"c" + _text(name)
@@ -248,7 +248,7 @@ class Reader:
         return _hashed(b"C", parts)
 
     def _function(self, function: FunctionType) -> bytes:
-        if not of_user(function.__module__):
+        if not is_user_module(function.__module__):
             return b"f" + _text(f"{function.__module__}.{function.__qualname__}")
         around = function.__globals__
         names = [name for name in global_names(function.__code__) if name in around]
@@ -257,7 +257,7 @@ class Reader:
             self.of(function.__defaults__),
             self._state(function.__kwdefaults__),
             self._state(dict(vars(function))),
-            *(self.of(content(cell)) for cell in function.__closure__ or ()),
+            *(self.of(cell_content(cell)) for cell in function.__closure__ or ()),
             *(_text(name) + self.of(around[name]) for name in names),
         ]
         return _hashed(b"F", parts)
@@ -290,7 +290,7 @@ ABSENT: Any = _Empty
 """The value of a variable that does not exist."""
 
 
-def content(cell: Any) -> Any:
+def cell_content(cell: Any) -> Any:
     """The value of a variable around a function."""
     try:
         return cell.cell_contents
@@ -317,10 +317,10 @@ def _text(text: str) -> bytes:
     return _framed(b"s", text.encode("utf-8", "surrogatepass"))
 
 
-def _framed(tag: bytes, content: bytes) -> bytes:
-    if len(content) > _LONG:
-        return b"%c#" % tag + _summed(content)
-    return b"%c%d:%b" % (tag, len(content), content)
+def _framed(tag: bytes, cell_content: bytes) -> bytes:
+    if len(cell_content) > _LONG:
+        return b"%c#" % tag + _summed(cell_content)
+    return b"%c%d:%b" % (tag, len(cell_content), cell_content)
 
 
 def _hashed(tag: bytes, parts: Iterable[bytes]) -> bytes:
@@ -330,8 +330,8 @@ def _hashed(tag: bytes, parts: Iterable[bytes]) -> bytes:
     return b"#" + summing.digest()
 
 
-def _summed(content: bytes) -> bytes:
-    return blake2b(content, digest_size=SIZE).digest()
+def _summed(cell_content: bytes) -> bytes:
+    return blake2b(cell_content, digest_size=SIZE).digest()
 
 
 _ATOMS: dict[type, Callable[[Any], bytes]] = {

@@ -15,7 +15,7 @@ from pathlib import Path
 _OURS = ("paxos_ray", "ray", "cloudpickle")
 
 
-def of_user(module: str | None) -> bool:
+def is_user_module(module: str | None) -> bool:
     """Whether a module is the user's own: neither part of Python, nor installed into site-packages,
     nor this package. The main program is the user's own, and so is a module that is not a file
     here."""
@@ -29,7 +29,7 @@ _included: ContextVar[str] = ContextVar("paxos_ray included", default="")
 
 
 @contextmanager
-def including(cls: type) -> Iterator[None]:
+def including_package_of(cls: type) -> Iterator[None]:
     """Within this, the package of a class counts as the user's own, even if it is installed."""
     top = cls.__module__.partition(".")[0]
     token = _included.set("" if top in _OURS or top in sys.stdlib_module_names else top)

@@ -37,8 +37,8 @@ _NESTED = frozenset((tuple, list, set, frozenset))
 
 
 class Prefix:
-    """All text keys that begin with `text`. It can be passed to `minds` instead of a collection of
-    keys."""
+    """All text keys that begin with `text`. It can be passed to `matches` instead of a collection
+    of keys."""
 
     __slots__ = ("text",)
 
@@ -53,7 +53,7 @@ Keys = Collection[Any] | Prefix
 """The keys whose events are wanted."""
 
 
-class Found(NamedTuple):
+class FoundEvents(NamedTuple):
     """The events of an object after a position, if the verdict is `HELD`: all up to and with the
     entry `upto`, each as `(position, index, key, event)`, with `weight` bytes in total.
 
@@ -67,7 +67,7 @@ class Found(NamedTuple):
     weight: int = 0
 
 
-class Group(NamedTuple):
+class EventBatch(NamedTuple):
     """The events of one object in one entry, with `weight` bytes. It is a `gap` if there were more
     than the ring holds."""
 
@@ -87,41 +87,41 @@ class Losses(NamedTuple):
     by_object: dict[str, Position]
 
 
-class Sight(NamedTuple):
+class RingView(NamedTuple):
     """What a ring, whose last entry was `top`, had of an object after `since`."""
 
     verdict: str
     since: Position
     earliest: Position
     top: Position
-    groups: Sequence[Group]
+    groups: Sequence[EventBatch]
 
-    def pick(self, keys: Keys | None, size: int) -> Found:
+    def pick(self, keys: Keys | None, size: int) -> FoundEvents:
         """The events with one of `keys` (None: any): those of whole entries, until they have `size`
         bytes or more, or there is a gap. None are returned if `size` is 0."""
         since, earliest = self.since, self.earliest
         if self.verdict != HELD:
-            return Found(self.verdict, (), since, earliest)
+            return FoundEvents(self.verdict, (), since, earliest)
         events: list[tuple[Position, int, Any, Any]] = []
         weight, upto = 0, since
         for group in self.groups:
             if group.gap and upto == since:
-                return Found(GONE, (), since, group.position)
+                return FoundEvents(GONE, (), since, group.position)
             if group.gap or weight >= size:
-                return Found(HELD, tuple(events), upto, earliest, weight)
+                return FoundEvents(HELD, tuple(events), upto, earliest, weight)
             upto = group.position
             if keys is None:
                 events += [(upto, event.index, event.key, event.value) for event in group.events]
                 weight += group.weight
                 continue
             for event in group.events:
-                if minds(keys, event.key):
+                if matches(keys, event.key):
                     events.append((upto, event.index, event.key, event.value))
-                    weight += weight_of(event.key, event.value)
-        return Found(HELD, tuple(events), self.top, earliest, weight)
+                    weight += event_size(event.key, event.value)
+        return FoundEvents(HELD, tuple(events), self.top, earliest, weight)
 
 
-class Ring:
+class EventRing:
     """The latest events, of at most `limit` bytes in total."""
 
     def __init__(self, limit: int) -> None:
@@ -136,8 +136,8 @@ class Ring:
         self._begin(NOTHING)
 
     def _begin(self, earliest: Position) -> None:
-        self._groups: deque[Group] = deque()
-        self._shelves: dict[str, deque[Group]] = {}  # the same groups, by object
+        self._groups: deque[EventBatch] = deque()
+        self._shelves: dict[str, deque[EventBatch]] = {}  # the same groups, by object
         # Up to where the events of each object were dropped, latest last; and those of all others.
         self._lost: dict[str, Position] = {}
         self._others_lost = earliest
@@ -159,17 +159,17 @@ class Ring:
             for name, each in by_object.items():
                 weight = self._weigh(each)
                 if weight is None:
-                    self._add(Group(position, name, (), AN_EVENT, gap=True))
+                    self._add(EventBatch(position, name, (), AN_EVENT, gap=True))
                 else:
-                    self._add(Group(position, name, tuple(each), weight))
+                    self._add(EventBatch(position, name, tuple(each), weight))
         self.top = position
         self._there = True
 
-    def sight(self, since: Position, object: str) -> Sight:
+    def sight(self, since: Position, object: str) -> RingView:
         """What the ring has of an object after `since`. It can be searched later, and in any
         thread."""
         earliest = self._lost.get(object, self._others_lost)
-        groups: list[Group] = []
+        groups: list[EventBatch] = []
         verdict = HELD
         if not self._there:
             verdict = ABSENT
@@ -183,9 +183,9 @@ class Ring:
                     break
                 groups.append(group)
             groups.reverse()
-        return Sight(verdict, since, earliest, self.top, groups)
+        return RingView(verdict, since, earliest, self.top, groups)
 
-    def groups(self) -> tuple[Group, ...]:
+    def groups(self) -> tuple[EventBatch, ...]:
         """All that is held, in order."""
         return tuple(self._groups)
 
@@ -193,7 +193,7 @@ class Ring:
         """What is not held any more."""
         return Losses(self.earliest, self._others_lost, dict(self._lost))
 
-    def refill(self, losses: Losses, groups: Sequence[Group]) -> None:
+    def refill(self, losses: Losses, groups: Sequence[EventBatch]) -> None:
         """Take the `losses` and `groups` of a ring with the same `top`, as far as there is room."""
         self._begin(losses.others)
         self._lost.update(losses.by_object)
@@ -214,7 +214,7 @@ class Ring:
                 return None
         return weight
 
-    def _add(self, group: Group) -> None:
+    def _add(self, group: EventBatch) -> None:
         self._groups.append(group)
         self._shelves.setdefault(group.object, deque()).append(group)
         self.weight += group.weight
@@ -234,7 +234,7 @@ class Ring:
                 self._others_lost = self._lost.pop(next(iter(self._lost)))
 
 
-def weight_of(key: Any, event: Any) -> int:
+def event_size(key: Any, event: Any) -> int:
     """About how many bytes an event takes."""
     return AN_EVENT + heft_of(key) + heft_of(event)
 
@@ -259,7 +259,7 @@ def heft_of(value: Any, most: float = inf) -> int:
     return weight
 
 
-def minds(keys: Keys, key: Any) -> bool:
+def matches(keys: Keys, key: Any) -> bool:
     """Whether `key` equals one of `keys`, or begins with the prefix."""
     if isinstance(keys, Prefix):
         return key in keys

@@ -6,11 +6,11 @@ from functools import partial
 
 from paxos_ray.core.position import Position
 from paxos_ray.machines.context import ClockSetting, Context, Event
-from paxos_ray.machines.standard.base import AT_ONCE
+from paxos_ray.machines.standard.base import MAX_ENDED_PER_ENTRY
 from paxos_ray.machines.values.paged_snapshot import PAGED
 
 
-class Telling:
+class HookContexts:
     """The contexts, at one entry, of calls that no client has made. Their indices are -1, -2, …;
     for the hooks of a government, whose entry has no operations, `step` is 1, and they are 1, 2,
     …."""
@@ -35,7 +35,7 @@ class Telling:
     @property
     def is_long(self) -> bool:
         """Whether so much was done before this entry that the rest should wait for the next."""
-        return self.level >= PAGED and self.told >= AT_ONCE
+        return self.level >= PAGED and self.told >= MAX_ENDED_PER_ENTRY
 
     def skip(self, count: int) -> None:
         """Leave out `count` indices."""

@@ -24,7 +24,7 @@ from paxos_ray.machines.errors import IdempotencyConflict, InvalidArguments, Too
 from paxos_ray.machines.operations import Operation
 from paxos_ray.machines.paging.paged_map import Pages
 from paxos_ray.machines.replies import ERROR, OK, RESULT, Reply
-from paxos_ray.machines.standard.base import AT_ONCE, natural
+from paxos_ray.machines.standard.base import MAX_ENDED_PER_ENTRY, natural
 from paxos_ray.machines.values.digest import canonical
 from paxos_ray.machines.values.paged_snapshot import Fields, Frozen, thaw
 
@@ -123,8 +123,9 @@ class IdempotencyKeys:
         return reply
 
     def expire(self, stamp: int) -> None:
-        """Remove keys whose time is over at `stamp`: at most `AT_ONCE`, to keep the pause short."""
-        for _ in range(AT_ONCE):
+        """Remove keys whose time is over at `stamp`: at most `MAX_ENDED_PER_ENTRY`, to keep the
+        pause short."""
+        for _ in range(MAX_ENDED_PER_ENTRY):
             if self.next_expiry >= stamp:
                 return
             self._remove(*self._results.first()[0])
@@ -133,7 +134,7 @@ class IdempotencyKeys:
         """Remove the keys of an object."""
         removed = self._calls.cut((name, ""), (name + "\0", ""))
         self._size -= sum(call[3] for _, calls in removed.pages() for call in calls)
-        if len(removed) <= AT_ONCE:
+        if len(removed) <= MAX_ENDED_PER_ENTRY:
             for (_, key), call in removed.items():
                 del self._results[call[0], name, key]
         else:  # filtering all pages is much faster than deleting so many keys one by one

@@ -16,9 +16,9 @@ from paxos_ray.machines.operations import Batch, Open, Operation, decode
 from paxos_ray.machines.pickling.by_value import unpack
 from paxos_ray.machines.replica.idempotency import is_repeated, without_key
 from paxos_ray.machines.replies import RAISED, RESULT, Reply, decode_replies
-from paxos_ray.machines.standard.base import kind_meant
+from paxos_ray.machines.standard.base import kind_in_name
 from paxos_ray.machines.values.checks import native
-from paxos_ray.machines.values.scalar_types import settled, write
+from paxos_ray.machines.values.scalar_types import normalized, write
 from paxos_ray.released_names import keep_names
 
 
@@ -126,7 +126,7 @@ def _operations(batch: Batch, fresh: int, replies: bytes) -> tuple[LogOperation,
 def _readable(call: Operation, reply: Reply) -> Operation:
     """The call with the arguments as its caller gave them."""
     name, method, arguments = call = without_key(call)
-    kind = kind_meant(method)
+    kind = kind_in_name(method)
     if kind is not None:
         return name, method[len(kind) + 1 :], arguments
     if reply.status not in (RESULT, RAISED) or len(arguments) != 1:
@@ -166,7 +166,7 @@ def jsonable(value: Any, depth: int = _DEEPEST) -> Any:
     if depth and isinstance(value, (list, tuple)):
         return [jsonable(each, depth - 1) for each in value]
     try:
-        found = settled(value)
+        found = normalized(value)
     except (TypeError, ValueError):  # a time without a fixed offset, pandas' NaT
         found = NotImplemented
     if found is NotImplemented:

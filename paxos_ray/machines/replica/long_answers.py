@@ -28,9 +28,9 @@ from paxos_ray.machines.replica.long_queries import (
 )
 from paxos_ray.machines.replica.replica import Replica
 from paxos_ray.machines.replies import ERROR, OK, RESULT, Reply
-from paxos_ray.machines.standard.map import Map, after, listed
+from paxos_ray.machines.standard.map import Map, prefix_end, read_range
 from paxos_ray.machines.standard.queue import Queue
-from paxos_ray.machines.standard.queue_items import Item, told
+from paxos_ray.machines.standard.queue_items import Item, public_item
 
 _BY_PARTS = (
     "ask for fewer entries with `limit`, and use the cursor that comes with them for the next "
@@ -47,7 +47,7 @@ class Several(Reply):
     __slots__ = ()
 
 
-class Long:
+class LongAnswer:
     """An answer that is encoded while the object changes."""
 
     __slots__ = ()
@@ -59,7 +59,7 @@ class Long:
 
 
 @dataclass(frozen=True, slots=True)
-class Excerpt(Long):
+class Excerpt(LongAnswer):
     """Entries of a map as it was; see `Map.range` for the arguments."""
 
     rows: Pages[str, Any]
@@ -69,11 +69,11 @@ class Excerpt(Long):
     reverse: bool
 
     def encode(self, most: int) -> Generator[None, None, Reply]:
-        """See `Long.encode`."""
+        """See `LongAnswer.encode`."""
         start, end, made = self.start, self.end, _Joined()
         left = sys.maxsize if self.limit is None else self.limit
         while True:
-            items, cursor = listed(self.rows, start, end, min(left, PIECE), self.reverse)
+            items, cursor = read_range(self.rows, start, end, min(left, PIECE), self.reverse)
             if made.add(items) > most:
                 return too_large(most, _BY_PARTS)
             left -= len(items)
@@ -84,7 +84,7 @@ class Excerpt(Long):
 
 
 @dataclass(frozen=True, slots=True)
-class Ahead(Long):
+class Ahead(LongAnswer):
     """The first `limit` items of a queue, in the order of taking, as it was."""
 
     ready: Pages[tuple[int, int], None]
@@ -92,10 +92,10 @@ class Ahead(Long):
     limit: int
 
     def encode(self, most: int) -> Generator[None, None, Reply]:
-        """See `Long.encode`."""
+        """See `LongAnswer.encode`."""
         left, made = self.limit, _Joined()
         for keys, _ in self.ready.pages():
-            if made.add([told(id, self.items[id]) for _, id in keys[:left]]) > most:
+            if made.add([public_item(id, self.items[id]) for _, id in keys[:left]]) > most:
                 return too_large(most, _FEWER)
             left -= len(keys)
             if left <= 0:
@@ -131,9 +131,9 @@ class _Call:
         return self.made
 
 
-def look_up(replica: Replica, query: Operation) -> Reply | Long:
-    """The reply to a query. If it has more than `PIECE` entries or items, a `Long`, which can be
-    encoded later and in any thread; making it only copies the object's list of pages."""
+def answer_query(replica: Replica, query: Operation) -> Reply | LongAnswer:
+    """The reply to a query. If it has more than `PIECE` entries or items, a `LongAnswer`, which can
+    be encoded later and in any thread; making it only copies the object's list of pages."""
     if not may_be_long(query):
         reply = replica.ask(*query)
         many = query[1] in _SEVERAL and reply.status is OK and len(reply.value) > PIECE
@@ -153,11 +153,11 @@ def look_up(replica: Replica, query: Operation) -> Reply | Long:
         return reply
     if method == PREFIX:
         prefix, limit, cursor = given
-        given = [max(prefix, cursor or ""), after(prefix), limit, False]
+        given = [max(prefix, cursor or ""), prefix_end(prefix), limit, False]
     return Excerpt(store.rows(), *given)
 
 
-def bounded(reply: Reply, most: int) -> Reply:
+def limit_size(reply: Reply, most: int) -> Reply:
     """The same reply; or the reply `TooLarge`, if it has more than `most` bytes. Up to `PIECE`
     values of a standard object are exempt."""
     if reply.status is RESULT and len(reply.value[1]) > most:

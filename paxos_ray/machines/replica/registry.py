@@ -9,9 +9,9 @@ from functools import partial
 from typing import Any
 
 from paxos_ray.core.position import Position
-from paxos_ray.machines.classes.deployed_class import Blueprint
-from paxos_ray.machines.classes.deployed_object import Hosted
-from paxos_ray.machines.classes.missing_class import Waiting, restored
+from paxos_ray.machines.classes.deployed_class import DeployedClass
+from paxos_ray.machines.classes.deployed_object import DeployedObject
+from paxos_ray.machines.classes.missing_class import ObjectWithoutClass, restored
 from paxos_ray.machines.classes.recorded_failures import Failures
 from paxos_ray.machines.classes.upgrade import (
     UPGRADES,
@@ -33,23 +33,23 @@ from paxos_ray.machines.errors import (
 from paxos_ray.machines.machine import Change, Machine
 from paxos_ray.machines.operations import Operation
 from paxos_ray.machines.pickling.changed_classes import BY_NAME
-from paxos_ray.machines.replica.hook_contexts import Telling
+from paxos_ray.machines.replica.hook_contexts import HookContexts
 from paxos_ray.machines.replica.idempotency import IDEMPOTENCY_KEYS, KEYED, IdempotencyKeys
 from paxos_ray.machines.replica.scheduling import Alarms
 from paxos_ray.machines.replies import ERROR, OK, Reply
 from paxos_ray.machines.standard.base import (
-    AT_ONCE,
+    MAX_ENDED_PER_ENTRY,
     REGISTRY,
     Owners,
     Standard,
-    kind_meant,
+    kind_in_name,
     runs_code,
     session_of,
 )
 from paxos_ray.machines.standard.kinds import KINDS, new
 from paxos_ray.machines.values.paged_snapshot import PAGED
 
-HOSTED = "object"
+DEPLOYED = "object"
 """The kind of objects that users have deployed."""
 
 RETIRED = ("retired",)
@@ -67,7 +67,7 @@ ENDING = ""
 be told of. Only from the feature level `PAGED` on."""
 
 
-class Objects:
+class ObjectRegistry:
     """All objects by name, and what each of them has to be told."""
 
     __slots__ = (
@@ -77,7 +77,7 @@ class Objects:
 
     def __init__(self) -> None:
         self._machines: dict[str, Machine] = {}
-        self._hosted: dict[str, Hosted] = {}
+        self._hosted: dict[str, DeployedObject] = {}
         self._kinds: dict[str, str] = {}
         self._listeners: list[str] = []  # names of objects with `session_ended`, sorted
         self._owners: Owners = {}
@@ -87,8 +87,8 @@ class Objects:
         self._alarms = Alarms()
         self.failures = Failures()
         self.keys = IdempotencyKeys()
-        self.on_stale: Callable[[Hosted], None] | None = None
-        """See `Hosted.on_stale`."""
+        self.on_stale: Callable[[DeployedObject], None] | None = None
+        """See `DeployedObject.on_stale`."""
 
     def perform(self, operations: Sequence[Operation], context: Context, to: list[Reply]) -> None:
         """Apply operations, and append the replies to `to`. The context counts them."""
@@ -125,7 +125,7 @@ class Objects:
             apply = partial(self._apply_keyed, context)
             return self.keys.call((name, method, arguments), context.stamp, apply)
         hosted = self._hosted.get(name)
-        if hosted is not None and kind_meant(method) is None:
+        if hosted is not None and kind_in_name(method) is None:
             reply = hosted.apply(method, arguments, context)
             if hosted.timers:
                 self._alarms.due.setdefault(name, None)  # so that `perform` sets its alarm
@@ -146,10 +146,10 @@ class Objects:
     def _apply_to_registry_or_new(
         self, name: str, method: str, arguments: tuple[Any, ...], context: Context
     ) -> Reply:
-        kind = kind_meant(method)
+        kind = kind_in_name(method)
         try:
             if name in self._hosted:
-                raise _wrong_kind(name, HOSTED, kind)
+                raise _wrong_kind(name, DEPLOYED, kind)
             if name == REGISTRY:
                 return self._register(method, arguments, context)
             if runs_code((name, method, arguments)):
@@ -173,7 +173,7 @@ class Objects:
             return self._look_up(method, arguments)
         machine = self._machines.get(name)
         if machine is None:
-            kind = kind_meant(method)
+            kind = kind_in_name(method)
             if kind is None:
                 raise unknown_object(name)
             return new(kind).query(method, arguments)
@@ -187,9 +187,9 @@ class Objects:
         hosted = self._hosted.get(name)
         try:
             if hosted is not None:
-                kind = kind_meant(method)
+                kind = kind_in_name(method)
                 if kind is not None:
-                    raise _wrong_kind(name, HOSTED, kind)
+                    raise _wrong_kind(name, DEPLOYED, kind)
                 return hosted.ask(method, arguments, reading)
             return Reply(OK, self.query(name, method, arguments))
         except Exception as error:  # noqa: BLE001 - queries change nothing, whatever they raise
@@ -198,7 +198,7 @@ class Objects:
     def _precise(self, error: Exception, name: str, method: str) -> Exception:
         """The same error; or `WrongKind`, if the object's kind is not the one in the method's
         name."""
-        kind, present = kind_meant(method), self._kinds[name]
+        kind, present = kind_in_name(method), self._kinds[name]
         if kind is None or kind == present or not isinstance(error, UnknownMethod):
             return error
         return _wrong_kind(name, present, kind)
@@ -235,16 +235,16 @@ class Objects:
     ) -> Reply:
         if name in self._kinds:
             there = self._of_a_class(name)
-            if isinstance(there, Waiting):
+            if isinstance(there, ObjectWithoutClass):
                 raise there.needs_class()
             if there.blueprint.fingerprint == fingerprint:
                 return Reply(OK, False)
             raise other_code(name, there.blueprint, packed)
-        blueprint = Blueprint(fingerprint, packed)
+        blueprint = DeployedClass(fingerprint, packed)
         blueprint.check_size("__init__", len(given))
-        hosted, reply = Hosted.deploy(name, blueprint, given, context)
+        hosted, reply = DeployedObject.deploy(name, blueprint, given, context)
         if hosted is not None:
-            self._add(name, HOSTED, hosted)
+            self._add(name, DEPLOYED, hosted)
         return reply
 
     def _upgrade(self, name: str, present: str, successor: Successor, context: Context) -> Reply:
@@ -252,7 +252,7 @@ class Objects:
         The reply's value is False if it has the new one already."""
         there = self._of_a_class(name)
         fingerprint = there.blueprint.fingerprint
-        if fingerprint == successor.fingerprint and not isinstance(there, Waiting):
+        if fingerprint == successor.fingerprint and not isinstance(there, ObjectWithoutClass):
             if context.level < BY_NAME or not moved_classes(there.blueprint, successor.packed):
                 return Reply(OK, False)
             successor = successor._replace(migrate=b"")  # only the names of modules change
@@ -264,12 +264,12 @@ class Objects:
         upgraded, reply = there.upgraded(successor, context)
         if upgraded is not None:
             self._retire(name)
-            self._add(name, HOSTED, upgraded)
+            self._add(name, DEPLOYED, upgraded)
         return reply
 
-    def _of_a_class(self, name: str) -> Hosted:
+    def _of_a_class(self, name: str) -> DeployedObject:
         """The deployed object of that name. Raises `UnknownObject`, `WrongKind`."""
-        if self._kinds.get(name, HOSTED) != HOSTED:
+        if self._kinds.get(name, DEPLOYED) != DEPLOYED:
             raise WrongKind(f"{name!r} is a {self._kinds[name]}, not an object of a class")
         return self.deployed(name)
 
@@ -290,7 +290,7 @@ class Objects:
         match method, arguments:
             case "objects", ():
                 return [
-                    (name, kind, self._hosted[name].blueprint.name if kind == HOSTED else "")
+                    (name, kind, self._hosted[name].blueprint.name if kind == DEPLOYED else "")
                     for name, kind in self.kinds().items()
                 ]
             case "describe", (str(name),):
@@ -305,7 +305,7 @@ class Objects:
                 raise InvalidArguments(f"the registry's {method} takes other arguments")
         raise UnknownMethod(f"the registry has no method {method!r} that reads it")
 
-    def deployed(self, name: str) -> Hosted:
+    def deployed(self, name: str) -> DeployedObject:
         """The deployed object of that name. Raises `UnknownObject`."""
         hosted = self._hosted.get(name)
         if hosted is None:
@@ -320,9 +320,9 @@ class Objects:
         """The kind of each object, sorted by name."""
         return dict(sorted(self._kinds.items()))
 
-    def _add(self, name: str, kind: str, machine: Machine | Hosted) -> None:
+    def _add(self, name: str, kind: str, machine: Machine | DeployedObject) -> None:
         self._kinds[name] = kind
-        if isinstance(machine, Hosted):
+        if isinstance(machine, DeployedObject):
             machine.on_stale, machine.failures = self.on_stale, self.failures
             self._hosted[name] = machine
         else:
@@ -354,7 +354,7 @@ class Objects:
         at = bisect_left(self._listeners, name)
         return self._listeners[at : at + 1] == [name]
 
-    def session_ended(self, session: Position, telling: Telling) -> None:
+    def session_ended(self, session: Position, telling: HookContexts) -> None:
         """Tell the objects that a session has ended, in the order of their names.
 
         Objects in which nothing belongs to the session are skipped at no cost, but still count for
@@ -382,13 +382,13 @@ class Objects:
                     self._end(session, name, telling)
         telling.skip(len(self._listeners) - passed)
 
-    def _end(self, session: Position, name: str, telling: Telling) -> None:
+    def _end(self, session: Position, name: str, telling: HookContexts) -> None:
         if self._machine(name).session_ended(session, telling.context(name)):
             self._ending.append((session, name))  # the object has more to end
-            telling.told += AT_ONCE
+            telling.told += MAX_ENDED_PER_ENTRY
         self._set_alarm_of(name)
 
-    def governed(self, change: Change, telling: Telling) -> None:
+    def governed(self, change: Change, telling: HookContexts) -> None:
         """Tell the objects of a new government, in the order of their names."""
         for name in sorted(self._hosted):
             hosted = self._hosted[name]
@@ -406,7 +406,7 @@ class Objects:
         """The least stamp at which there is something to do, or None."""
         return 0 if self._ending else self._alarms.next()
 
-    def tick(self, stamp: int, telling: Telling) -> None:
+    def tick(self, stamp: int, telling: HookContexts) -> None:
         """Do all that is due at `stamp`: the earliest first, then by name."""
         while self._ending and not telling.is_long:
             session, name = self._ending.popleft()
@@ -437,7 +437,7 @@ class Objects:
         objects: dict[str, dict[str, Any]] = {}
         for name, kind in self._kinds.items():
             state = self._machine(name).snapshot()
-            if kind == HOSTED and self._alarms.due.get(name) is not None:
+            if kind == DEPLOYED and self._alarms.due.get(name) is not None:
                 state.setdefault("due", self._alarms.due[name])
             objects.setdefault(kind, {})[name] = state
         if self._ending:
@@ -445,14 +445,14 @@ class Objects:
         return objects
 
     def restore(self, snapshot: Any) -> None:
-        """Fill a new `Objects` from a snapshot. Raises `InvalidSnapshot`, and other errors for a
-        malformed one."""
+        """Fill a new `ObjectRegistry` from a snapshot. Raises `InvalidSnapshot`, and other errors
+        for a malformed one."""
         for kind, states in snapshot.items():
             for name, state in states.items():
                 if kind == ENDING:
                     self._ending.extend((Position(*session_of(each)), to) for each, to in state)
                     continue
-                if kind == HOSTED:
+                if kind == DEPLOYED:
                     self._add(name, kind, restored(name, state))
                     continue
                 if kind not in KINDS:
@@ -469,7 +469,7 @@ class Objects:
     def missed_by(self, stamp: int) -> bool:
         """Whether a timer or a `tick` was due at this stamp, of an object whose code cannot run
         here."""
-        waiting = [each for each in self._hosted.values() if isinstance(each, Waiting)]
+        waiting = [each for each in self._hosted.values() if isinstance(each, ObjectWithoutClass)]
         return any(each.was_due is not None and each.was_due <= stamp for each in waiting)
 
     def timers(self) -> dict[str, Any]:
@@ -477,7 +477,7 @@ class Objects:
         timed = sorted(name for name, hosted in self._hosted.items() if hosted.timers)
         return {name: self._hosted[name].timers.likeness() for name in timed}
 
-    def set_on_stale(self, on_stale: Callable[[Hosted], None]) -> None:
+    def set_on_stale(self, on_stale: Callable[[DeployedObject], None]) -> None:
         """From now on call `on_stale` instead of making new checkpoints within calls."""
         self.on_stale = on_stale
         for hosted in self._hosted.values():
@@ -490,5 +490,5 @@ def _has(machine: Any, hook: str) -> bool:
 
 
 def _wrong_kind(name: str, present: str, wanted: str | None) -> WrongKind:
-    is_a = "an object of a class" if present == HOSTED else f"a {present}"
+    is_a = "an object of a class" if present == DEPLOYED else f"a {present}"
     return WrongKind(f"{name!r} is {is_a}, not a {wanted}")

@@ -12,7 +12,7 @@ from paxos_ray.core.log import NOTHING, Entry
 from paxos_ray.core.position import Position
 from paxos_ray.core.renamed import formerly_promise
 from paxos_ray.machines.classes.deployed_class import PYTHON
-from paxos_ray.machines.classes.deployed_object import Hosted
+from paxos_ray.machines.classes.deployed_object import DeployedObject
 from paxos_ray.machines.classes.recorded_failures import Failures
 from paxos_ray.machines.classes.upgrade import UPGRADES
 from paxos_ray.machines.context import TIMERS, ClockSetting, Context, Event, Reading
@@ -32,14 +32,14 @@ from paxos_ray.machines.operations import (
     decode,
     may_deploy,
 )
-from paxos_ray.machines.replica.hook_contexts import Telling
+from paxos_ray.machines.replica.hook_contexts import HookContexts
 from paxos_ray.machines.replica.idempotency import without_key
-from paxos_ray.machines.replica.registry import HOSTED, Objects
+from paxos_ray.machines.replica.registry import DEPLOYED, ObjectRegistry
 from paxos_ray.machines.replica.sessions import Sessions
 from paxos_ray.machines.replies import ERROR, EXPIRED, Reply
 from paxos_ray.machines.standard.base import natural, runs_code
-from paxos_ray.machines.values.digest import digest, digesting, finished
-from paxos_ray.machines.values.paged_snapshot import stored_at
+from paxos_ray.machines.values.digest import digest, digesting, run_steps
+from paxos_ray.machines.values.paged_snapshot import snapshot_level
 
 _VERSIONS = {1: 2, 2: 3}
 """The version of a snapshot at each feature level; from level 3 on it is `_VERSION`. A release that
@@ -85,7 +85,7 @@ class Replica:
     )
 
     def __init__(self) -> None:
-        self._objects = Objects()
+        self._objects = ObjectRegistry()
         self._sessions = Sessions()
         self._citizens: tuple[str, ...] = ()  # those of the last government
         self._acclimated: tuple[str, ...] = ()
@@ -122,7 +122,7 @@ class Replica:
             decoded = error
         if type(decoded) is SetClock:  # first, so that timers that are due get the new time
             self.clock = (decoded.offset_ms, decoded.seed)
-        telling: Telling | None = None
+        telling: HookContexts | None = None
         if ended or self._objects.alarmed:
             telling = self._telling(events)
             for session in ended:
@@ -154,8 +154,8 @@ class Replica:
             self._raise(decoded.level)
         return Applied(position, [], 0, events)
 
-    def _telling(self, events: list[Event], step: int = -1) -> Telling:
-        return Telling(self.applied, self.last_stamp, events, self.level, self.clock, step)
+    def _telling(self, events: list[Event], step: int = -1) -> HookContexts:
+        return HookContexts(self.applied, self.last_stamp, events, self.level, self.clock, step)
 
     def needs_clock(self, body: object = None) -> bool:
         """Whether a user's method may run in the next entry, which has this body, and read the wall
@@ -193,7 +193,7 @@ class Replica:
         """Make new checkpoints of all deployed objects, so that another Python can read the next
         snapshot."""
         for name, kind in self.objects().items():
-            if kind == HOSTED and self.deployed(name).deeds:
+            if kind == DEPLOYED and self.deployed(name).deeds:
                 self.deployed(name).renew()
 
     def query(self, object: str, method: str, arguments: tuple[Any, ...] = ()) -> Any:
@@ -231,11 +231,11 @@ class Replica:
             return alarm
         return deadline + 1 if alarm is None else min(alarm, deadline + 1)
 
-    def deployed(self, name: str) -> Hosted:
+    def deployed(self, name: str) -> DeployedObject:
         """The deployed object called `name`. Raises `UnknownObject`."""
         return self._objects.deployed(name)
 
-    def renew_aside(self, on_stale: Callable[[Hosted], None]) -> None:
+    def renew_aside(self, on_stale: Callable[[DeployedObject], None]) -> None:
         """From now on call `on_stale` for each deployed object that should get a new checkpoint, at
         each of its calls until it has one, instead of making it within the call."""
         self._objects.set_on_stale(on_stale)
@@ -243,7 +243,7 @@ class Replica:
     def snapshot(self) -> object:
         """A copy of the whole state, made quickly: large mappings are `Frozen` copies in it. It can
         be pickled in another thread meanwhile; unpickled, it has plain values."""
-        with stored_at(self.level):
+        with snapshot_level(self.level):
             objects = self._objects.snapshot()
             keys = {"keys": self._objects.keys.snapshot()} if self._objects.keys else {}
         return {
@@ -306,13 +306,13 @@ class Replica:
 
     def digests(self) -> dict[str, str]:
         """The digest of each object by its name, and, as `""`, that of all other state."""
-        return finished(self._digesting(list(self._objects.kinds())))
+        return run_steps(self._digesting(list(self._objects.kinds())))
 
     def digesting(self) -> Generator[None, None, dict[str, str]]:
         """As `digests`, in short steps, of the present state: the replica can change meanwhile, and
         another thread can do the steps. Objects that are `apart` are left out."""
         kinds = self._objects.kinds()
-        here = [n for n in kinds if kinds[n] != HOSTED or not self._objects.deployed(n).apart]
+        here = [n for n in kinds if kinds[n] != DEPLOYED or not self._objects.deployed(n).apart]
         return self._digesting(here)
 
     def _digesting(self, names: Sequence[str]) -> Generator[None, None, dict[str, str]]:
@@ -345,7 +345,7 @@ class Replica:
             raise RuntimeError(_too_high(level))
         self.level = max(self.level, level)
 
-    def _govern(self, government: Government, telling: Telling) -> None:
+    def _govern(self, government: Government, telling: HookContexts) -> None:
         before, acclimated = self._citizens, self._acclimated
         self._citizens = tuple(sorted(government.citizens))
         self._acclimated = tuple(sorted(government.acclimated))

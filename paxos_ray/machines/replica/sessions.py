@@ -19,11 +19,11 @@ from typing import Any
 from paxos_ray.core.position import Position
 from paxos_ray.machines.errors import InvalidSnapshot
 from paxos_ray.machines.paging.paged_map import Pages
-from paxos_ray.machines.replies import ACKNOWLEDGED, GAP, Reply, Status, likeness
+from paxos_ray.machines.replies import ACKNOWLEDGED, GAP, Reply, Status, deterministic_part
 from paxos_ray.machines.values.paged_snapshot import Fields, Frozen, batches, thaw
 
 
-class Session:
+class SessionState:
     """One session. `replies` has those to the operations `acknowledged + 1` … `applied`.
 
     Once a snapshot has it, its `owner` is no longer that of the `Sessions`, and it must not change.
@@ -44,16 +44,16 @@ class Session:
         """The last stamp, in ms, at which the session is still open."""
         return self.used + self.lifetime_ms
 
-    def copy(self, owner: object) -> Session:
+    def copy(self, owner: object) -> SessionState:
         """A copy that `owner` may change."""
-        made = Session(self.lifetime_ms, self.used, owner)
+        made = SessionState(self.lifetime_ms, self.used, owner)
         made.applied, made.acknowledged = self.applied, self.acknowledged
         made.replies = self.replies.copy()
         return made
 
     def fields(self, alike: bool) -> tuple[Any, ...]:
         """The fields for a snapshot; with `alike` only what is the same on every citizen."""
-        replies = [likeness(reply) for reply in self.replies] if alike else self.replies
+        replies = [deterministic_part(reply) for reply in self.replies] if alike else self.replies
         return (
             self.lifetime_ms,
             self.used,
@@ -104,7 +104,7 @@ class Sessions:
 
     def __init__(self) -> None:
         self._owner: object = None
-        self._open: dict[Position, Session] = {}
+        self._open: dict[Position, SessionState] = {}
         self._due: Pages[tuple[int, Position], None] = Pages()
         self._next: float = inf  # no deadline in `_due` is below this
 
@@ -152,7 +152,7 @@ class Sessions:
 
     def open(self, name: Position, lifetime_ms: int, stamp: int) -> None:
         """Open a session. Its name is the position of the entry that opens it."""
-        session = Session(lifetime_ms, stamp, self._owner)
+        session = SessionState(lifetime_ms, stamp, self._owner)
         self._open[name] = session
         self._due[session.deadline, name] = None
         self._next = min(self._next, session.deadline)
@@ -161,7 +161,7 @@ class Sessions:
         """End a session now. Returns False if it was not open."""
         return self._open.pop(name, None) is not None
 
-    def use(self, name: Position, stamp: int) -> Session | None:
+    def use(self, name: Position, stamp: int) -> SessionState | None:
         """The session, renewed at `stamp`; None if it is not open."""
         session = self._open.get(name)
         if session is not None:
@@ -178,7 +178,7 @@ class Sessions:
 
     def restore(self, snapshot: Any) -> None:
         """Take the sessions of `snapshot`, or raise `InvalidSnapshot` and change nothing."""
-        restored: dict[Position, Session] = {}
+        restored: dict[Position, SessionState] = {}
         try:
             for names, columns in thaw(snapshot, _FIELDS):
                 for name, fields in zip(names, zip(*columns, strict=True), strict=True):
@@ -200,7 +200,7 @@ class _Copy(Pages[tuple[int, int], Fields]):
 
     __slots__ = ("_alike", "_sessions")
 
-    def __init__(self, sessions: dict[Position, Session], alike: bool) -> None:
+    def __init__(self, sessions: dict[Position, SessionState], alike: bool) -> None:
         super().__init__()
         self._size = len(sessions)
         self._sessions = sessions
@@ -231,10 +231,10 @@ _FIELDS = 6
 
 def _restored(
     lifetime_ms: int, used: int, applied: int, acknowledged: int, statuses: bytes, values: list[Any]
-) -> Session:
+) -> SessionState:
     if any(type(number) is not int for number in (lifetime_ms, used, applied, acknowledged)):
         raise TypeError
-    session = Session(lifetime_ms, used)
+    session = SessionState(lifetime_ms, used)
     session.applied, session.acknowledged = applied, acknowledged
     session.replies = [
         Reply(Status(status), value) for status, value in zip(statuses, values, strict=True)

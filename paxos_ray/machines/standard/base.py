@@ -25,14 +25,14 @@ from paxos_ray.machines.operations import Operation
 from paxos_ray.machines.paging.deferred_free import release
 from paxos_ray.machines.values.checks import Duration, in_milliseconds, native
 from paxos_ray.machines.values.convert import converted
-from paxos_ray.machines.values.limits import Kind, is_plain
+from paxos_ray.machines.values.limits import ArgumentKind, is_plain
 from paxos_ray.machines.values.paged_snapshot import PAGED
 from paxos_ray.machines.values.scalar_types import ATOMS
 
 REGISTRY = ""
 """The name by which the registry of objects is called."""
 
-AT_ONCE = 1_000
+MAX_ENDED_PER_ENTRY = 1_000
 """From the feature level `PAGED` on, at most this many leases or belongings of a session end in an
 object before one entry. The rest follows before the next ones."""
 
@@ -41,7 +41,7 @@ T = TypeVar("T")
 Function = TypeVar("Function", bound=Callable[..., Any])
 
 
-class Method:
+class MethodSpec:
     """One method: its name, parameters and function.
 
     `parameters` maps the names of the arguments, in order, to their kinds. At least `least` and at
@@ -51,7 +51,7 @@ class Method:
     __slots__ = ("_checks", "function", "least", "most", "name", "parameters", "signature", "since")
 
     def __init__(
-        self, function: Callable[..., Any], kinds: dict[str, Kind], skip: int, since: int
+        self, function: Callable[..., Any], kinds: dict[str, ArgumentKind], skip: int, since: int
     ) -> None:
         signature = inspect.signature(function)
         given = list(signature.parameters.values())[skip:]
@@ -136,7 +136,7 @@ def qualified(kind: str, method: str) -> str:
     return f"{kind}.{method}"
 
 
-def kind_meant(method: str) -> str | None:
+def kind_in_name(method: str) -> str | None:
     """The kind that is part of a method's name, or None."""
     kind, dot, _ = method.partition(".")
     return kind if dot else None
@@ -148,15 +148,15 @@ def runs_code(operation: Operation) -> bool:
     if name == REGISTRY:
         return method in ("deploy", "upgrade")
     packed = len(arguments) == 1 and type(arguments[0]) is bytes
-    return packed and kind_meant(method) is None
+    return packed and kind_in_name(method) is None
 
 
-def change(**kinds: Kind) -> Callable[[Function], Function]:
+def change(**kinds: ArgumentKind) -> Callable[[Function], Function]:
     """Mark a method that changes the state; `kinds` are the kinds of its arguments, by name."""
     return _marked(_CHANGE, kinds)
 
 
-def query(**kinds: Kind) -> Callable[[Function], Function]:
+def query(**kinds: ArgumentKind) -> Callable[[Function], Function]:
     """Mark a method that only reads; `kinds` are the kinds of its arguments, by name."""
     return _marked(_QUERY, kinds)
 
@@ -171,7 +171,7 @@ def since(level: int) -> Callable[[Function], Function]:
     return marked
 
 
-def _marked(mark: str, kinds: dict[str, Kind]) -> Callable[[Function], Function]:
+def _marked(mark: str, kinds: dict[str, ArgumentKind]) -> Callable[[Function], Function]:
     def marked(function: Function) -> Function:
         setattr(function, mark, kinds)
         return function
@@ -188,12 +188,12 @@ class Standard:
     """The name of the kind."""
     since: ClassVar[int] = FIRST
     """The feature level from which on there is the kind."""
-    changes: ClassVar[dict[str, Method]] = {}
+    changes: ClassVar[dict[str, MethodSpec]] = {}
     """The methods that go through the log, by name."""
-    queries: ClassVar[dict[str, Method]] = {}
+    queries: ClassVar[dict[str, MethodSpec]] = {}
     """The methods that only read, by name."""
-    _changes: ClassVar[dict[str, Method]] = {}  # also by their names with the kind
-    _queries: ClassVar[dict[str, Method]] = {}
+    _changes: ClassVar[dict[str, MethodSpec]] = {}  # also by their names with the kind
+    _queries: ClassVar[dict[str, MethodSpec]] = {}
 
     @property
     def owned(self) -> BySession | None:
@@ -206,9 +206,9 @@ class Standard:
         cls.changes, cls.queries = dict(cls.changes), dict(cls.queries)
         for name, function in vars(cls).items():
             if hasattr(function, _CHANGE):
-                cls.changes[name] = Method(function, getattr(function, _CHANGE), 2, cls.since)
+                cls.changes[name] = MethodSpec(function, getattr(function, _CHANGE), 2, cls.since)
             elif hasattr(function, _QUERY):
-                cls.queries[name] = Method(function, getattr(function, _QUERY), 1, cls.since)
+                cls.queries[name] = MethodSpec(function, getattr(function, _QUERY), 1, cls.since)
         if not hasattr(cls, "kind"):
             return  # a base of several kinds
         cls._changes, cls._queries = (
@@ -292,8 +292,8 @@ class BySession:
             del self._owned[session]
 
     def ending(self, session: tuple[int, ...], context: Context) -> list[Any]:
-        """What to end now of all that belongs to the session, in order; at most `AT_ONCE`. Keys
-        must have been added in order."""
+        """What to end now of all that belongs to the session, in order; at most
+        `MAX_ENDED_PER_ENTRY`. Keys must have been added in order."""
         return sorted(islice(self._owned.get(session, ()), at_once(context)))
 
     def __contains__(self, session: tuple[int, ...]) -> bool:
@@ -315,7 +315,7 @@ Owners = dict[tuple[int, ...], dict[str, None]]
 
 def whole_ms(duration: Duration | None) -> int | None:
     """A duration among the arguments of a method. The annotation `Duration` is for callers: the
-    method itself only gets the integer that `Method.accept` has made of it."""
+    method itself only gets the integer that `MethodSpec.accept` has made of it."""
     return cast("int | None", duration)
 
 
@@ -327,7 +327,7 @@ def stamp_after(context: Context, duration: Duration | None) -> int | None:
 
 def at_once(context: Context) -> int | None:
     """How much may end in an object before one entry; None: everything."""
-    return AT_ONCE if context.level >= PAGED else None
+    return MAX_ENDED_PER_ENTRY if context.level >= PAGED else None
 
 
 def first(items: Iterable[T], most: int | None) -> Iterator[T]:

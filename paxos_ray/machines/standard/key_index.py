@@ -16,10 +16,10 @@ PART = 1_024
 _FEW = PART // 4
 
 Pair = tuple[Any, str]
-"""A mark and its key. All marks of one `Marks` can be compared with each other."""
+"""A mark and its key. All marks of one `KeyIndex` can be compared with each other."""
 
 
-class Marks:
+class KeyIndex:
     """Maps keys to marks, at most one each.
 
     The keys with the least marks are found at once, and the marks of a whole range of keys are
@@ -84,11 +84,11 @@ class Marks:
         due = takewhile(lambda pair: pair[0] <= mark, merge(*parts))
         return [key for _, key in islice(due, most)]
 
-    def cut(self, start: str, end: str | None) -> Marks:
+    def cut(self, start: str, end: str | None) -> KeyIndex:
         """Remove and return the marks of all keys from `start` on and below `end` (None: to the
         last)."""
         low, high = self._between(start, end)
-        gone = Marks()
+        gone = KeyIndex()
         gone._lows, gone._parts = self._lows[low:high], self._parts[low:high]
         del self._lows[low:high], self._parts[low:high]
         if not self._parts:
@@ -97,7 +97,7 @@ class Marks:
         self._firsts = self._look()
         return gone
 
-    def paste(self, start: str, end: str | None, gone: Marks) -> None:
+    def paste(self, start: str, end: str | None, gone: KeyIndex) -> None:
         """Put back what `cut` returned for that range. No key in the range may have a mark."""
         low, high = self._between(start, end)
         self._lows[low:high], self._parts[low:high] = gone._lows, gone._parts
@@ -149,7 +149,7 @@ class Marks:
                 return
 
 
-class Owned(Marks):
+class SessionKeyIndex(KeyIndex):
     """Maps keys to the sessions that they belong to."""
 
     __slots__ = ("_name", "_owners", "_spans")
@@ -166,7 +166,7 @@ class Owned(Marks):
                 self._widen(mark, key)
 
     def add(self, mark: Any, key: str) -> None:
-        """See `Marks.add`."""
+        """See `KeyIndex.add`."""
         super().add(mark, key)
         self._widen(mark, key)
         self._owners.setdefault(mark, {})[self._name] = None

@@ -20,7 +20,7 @@ ENDS_FIRST = 5
 its requests have ended: otherwise some of them could get it."""
 
 
-class Numbered(Standard):
+class LeasedObject(Standard):
     """The base of objects that give out numbers. A number belongs to a session, and may have a
     lease."""
 

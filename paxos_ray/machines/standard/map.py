@@ -20,7 +20,7 @@ from paxos_ray.machines.standard.base import (
     stamp_after,
 )
 from paxos_ray.machines.standard.compares import Row, check_compare, holds
-from paxos_ray.machines.standard.key_index import Marks, Owned
+from paxos_ray.machines.standard.key_index import KeyIndex, SessionKeyIndex
 from paxos_ray.machines.standard.map_entries import Cut, Entries, Step, checked_rows, forget
 from paxos_ray.machines.standard.page_limit import (
     BYTE_PAGES,
@@ -30,14 +30,14 @@ from paxos_ray.machines.standard.page_limit import (
 )
 from paxos_ray.machines.values.checks import Duration
 from paxos_ray.machines.values.limits import (
-    DEPTH,
     FLAG,
     INTEGER,
+    MAX_DEPTH,
     NATURAL,
     PLAIN,
     POSITIVE,
     TEXT,
-    Kind,
+    ArgumentKind,
     V,
     is_plain,
     maybe,
@@ -45,7 +45,9 @@ from paxos_ray.machines.values.limits import (
 )
 from paxos_ray.machines.values.paged_snapshot import Frozen, thaw
 
-_LISTED = Kind("a list or a tuple", lambda value: type(value) in (list, tuple), DEPTH + 2)
+_LISTED = ArgumentKind(
+    "a list or a tuple", lambda value: type(value) in (list, tuple), MAX_DEPTH + 2
+)
 
 
 class Map(Entries, Generic[V]):
@@ -180,7 +182,7 @@ class Map(Entries, Generic[V]):
     @change(prefix=TEXT)
     def delete_prefix(self, context: Context, prefix: str) -> int:
         """Delete all keys that begin with `prefix`. Returns how many."""
-        return self.delete_range(context, prefix, after(prefix))
+        return self.delete_range(context, prefix, prefix_end(prefix))
 
     @change(key=TEXT, ttl_ms=maybe(POSITIVE))
     def touch(self, context: Context, key: str, ttl_ms: Duration | None = None) -> bool:
@@ -243,7 +245,7 @@ class Map(Entries, Generic[V]):
         """Both branches of a transaction: the function of each call, whether it can change
         anything, and its arguments. Raises `InvalidArguments` for malformed ones, whatever the map
         contains."""
-        if not is_plain((compares, then, otherwise), DEPTH + 3):
+        if not is_plain((compares, then, otherwise), MAX_DEPTH + 3):
             raise InvalidArguments(
                 "transaction: its arguments, taken together, are not a plain value, or too large"
             )
@@ -296,7 +298,7 @@ class Map(Entries, Generic[V]):
         """`(key, value, version)` of the keys from `start` on and below `end`, at most `limit`, and
         a cursor. If that is None, there are no more; else pass it as `start` (with `reverse` as
         `end`) to get the next ones."""
-        return listed(self._rows, start, end, limit, reverse)
+        return read_range(self._rows, start, end, limit, reverse)
 
     @query(prefix=TEXT, limit=maybe(POSITIVE), cursor=maybe(TEXT))
     def prefix(
@@ -305,7 +307,7 @@ class Map(Entries, Generic[V]):
         """As `range`, for the keys that begin with `prefix`; `cursor` is that of the last
         answer."""
         start = prefix if cursor is None else max(prefix, cursor)
-        return self.range(start, after(prefix), limit)
+        return self.range(start, prefix_end(prefix), limit)
 
     @since(BYTE_PAGES)
     @query(prefix=TEXT, cursor=maybe(TEXT), limit_bytes=POSITIVE)
@@ -321,7 +323,7 @@ class Map(Entries, Generic[V]):
     @query(prefix=TEXT)
     def count(self, prefix: str = "") -> int:
         """How many keys begin with `prefix`."""
-        return self._rows.count(prefix, after(prefix))
+        return self._rows.count(prefix, prefix_end(prefix))
 
     @query()
     def revision(self) -> int:
@@ -346,8 +348,10 @@ class Map(Entries, Generic[V]):
             marked = marked or any(column.count(None) < len(keys) for column in columns[3:])
         if marked:
             rows = self._rows
-            self._due = Marks((row[3], key) for key, row in rows.items() if row[3] is not None)
-            self._owned = Owned((row[4], key) for key, row in rows.items() if row[4] is not None)
+            self._due = KeyIndex((row[3], key) for key, row in rows.items() if row[3] is not None)
+            self._owned = SessionKeyIndex(
+                (row[4], key) for key, row in rows.items() if row[4] is not None
+            )
 
     def _revise(self, context: Context, key: str, row: Row, value: Any) -> None:
         """Change the value, and keep all other fields of the entry."""
@@ -386,7 +390,7 @@ def _checked(call: Any) -> tuple[Callable[..., Any], bool, tuple[Any, ...]]:
     return method.function, name in Map.changes, arguments
 
 
-def listed(
+def read_range(
     rows: Pages[str, Row], start: str, end: str | None, limit: int | None, reverse: bool
 ) -> tuple[list[tuple[str, Any, int]], str | None]:
     """See `Map.range`."""
@@ -398,7 +402,7 @@ def listed(
     return items, items[-1][0] if reverse else following[0]
 
 
-def after(prefix: str) -> str | None:
+def prefix_end(prefix: str) -> str | None:
     """The least text above all that begin with `prefix`; None if there is none."""
     kept = prefix.rstrip("\U0010ffff")
     return kept[:-1] + chr(ord(kept[-1]) + 1) if kept else None

@@ -9,7 +9,7 @@ from paxos_ray.machines.paging.deferred_free import release
 from paxos_ray.machines.paging.paged_map import Pages
 from paxos_ray.machines.standard.base import Standard, natural, session_of
 from paxos_ray.machines.standard.compares import Row
-from paxos_ray.machines.standard.key_index import Marks, Owned
+from paxos_ray.machines.standard.key_index import KeyIndex, SessionKeyIndex
 from paxos_ray.machines.values.limits import is_plain
 from paxos_ray.machines.values.scalar_types import ATOMS
 
@@ -26,8 +26,8 @@ class Cut(NamedTuple):
     start: str
     end: str | None
     rows: Pages[str, Row]
-    due: Marks | None
-    owned: Marks | None
+    due: KeyIndex | None
+    owned: KeyIndex | None
 
 
 Step = tuple[str, Row | None] | Cut
@@ -42,8 +42,8 @@ class Entries(Standard):
 
     def __init__(self) -> None:
         self._rows: Pages[str, Row] = Pages()
-        self._due = Marks()  # the stamp at which a key expires
-        self._owned = Owned()  # the session with which a key is deleted
+        self._due = KeyIndex()  # the stamp at which a key expires
+        self._owned = SessionKeyIndex()  # the session with which a key is deleted
         self._undo: list[Step] | None = None  # only set within a transaction
 
     def _version(self, key: str) -> int:

@@ -26,7 +26,7 @@ from paxos_ray.machines.standard.base import (
     stamp_after,
     whole_ms,
 )
-from paxos_ray.machines.standard.leases import GONE, WAITING, Numbered
+from paxos_ray.machines.standard.leases import GONE, WAITING, LeasedObject
 from paxos_ray.machines.values.checks import Duration
 from paxos_ray.machines.values.limits import NATURAL, POSITIVE, is_plain, maybe, shown
 
@@ -49,7 +49,7 @@ class Waiter(NamedTuple):
     label: Any
 
 
-class Grants(Numbered):
+class Grants(LeasedObject):
     """The base of objects with `limit` permits, grants of them, and a line of requests.
 
     Publishes `(what, number, label)`, with the number as key. `what` is `granted` if a request had

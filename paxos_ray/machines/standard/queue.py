@@ -20,9 +20,9 @@ from paxos_ray.machines.standard.queue_jobs import DEAD, JOBS, Jobs, ready_at
 from paxos_ray.machines.values.checks import Duration
 from paxos_ray.machines.values.limits import (
     DELAY,
-    DEPTH,
     FLAG,
     INTEGER,
+    MAX_DEPTH,
     NATURAL,
     PLAIN,
     POSITIVE,
@@ -269,7 +269,7 @@ class Queue(Jobs[V]):
 
 def _bytes(result: Any) -> int:
     """About how much memory a result needs; the same number on every citizen."""
-    size = size_of((result,), DEPTH + 1)  # in a tuple, as a single text is not measured
+    size = size_of((result,), MAX_DEPTH + 1)  # in a tuple, as a single text is not measured
     if size is None:
         return KEPT_BYTES
     parts, text_bytes, *_ = size

@@ -20,7 +20,7 @@ from paxos_ray.machines.standard.base import (
     stamp_after,
     whole_ms,
 )
-from paxos_ray.machines.standard.leases import GONE, WAITING, Numbered
+from paxos_ray.machines.standard.leases import GONE, WAITING, LeasedObject
 from paxos_ray.machines.values.checks import Duration
 from paxos_ray.machines.values.limits import (
     FLAG,
@@ -52,7 +52,7 @@ Waiter = tuple[tuple[int, ...], int | None]
 """`(session, lease_ms)` of a request that waits for an item."""
 
 
-class Items(Numbered, Generic[V]):
+class Items(LeasedObject, Generic[V]):
     """The base of the queue.
 
     Each `take` gets a number, higher than all before: the ticket while it waits, and the *delivery*
@@ -213,7 +213,7 @@ class Items(Numbered, Generic[V]):
     @query(most=POSITIVE)
     def peek(self, most: int = 1) -> list[tuple[int, V, int, int]]:
         """The next `most` items, in the order of taking."""
-        return [told(id, self._items[id]) for _, id in first(self._ready, most)]
+        return [public_item(id, self._items[id]) for _, id in first(self._ready, most)]
 
     @query(id=NATURAL)
     def item(self, id: int) -> tuple[V, int, int, int | None] | None:
@@ -242,7 +242,7 @@ class Items(Numbered, Generic[V]):
         """`("taken", item)`, `("waiting", how many are before it)` or `("gone", None)`."""
         taken = self.held.get(number)
         if taken is not None:
-            return TAKEN, told(taken[1], self._given[taken[1]])
+            return TAKEN, public_item(taken[1], self._given[taken[1]])
         if number in self.waiting:
             return WAITING, self.waiting.position(number)
         return GONE, None
@@ -427,7 +427,7 @@ class Items(Numbered, Generic[V]):
             context.publish(("empty",), "empty")
 
 
-def told(id: int, item: Item) -> tuple[int, Any, int, int]:
+def public_item(id: int, item: Item) -> tuple[int, Any, int, int]:
     """An item as it is returned to callers."""
     value, priority, attempts, _ = item
     return id, value, priority, attempts

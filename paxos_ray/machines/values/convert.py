@@ -15,8 +15,8 @@ from typing import Any
 
 from paxos_ray.machines.errors import InvalidArguments
 from paxos_ray.machines.values.checks import native
-from paxos_ray.machines.values.limits import BYTES, DEPTH, PARTS, shown, size_of
-from paxos_ray.machines.values.scalar_types import ATOMS, settled
+from paxos_ray.machines.values.limits import MAX_BYTES, MAX_DEPTH, MAX_PARTS, shown, size_of
+from paxos_ray.machines.values.scalar_types import ATOMS, normalized
 
 _SHORT = 40
 """How many characters of a key an error shows."""
@@ -32,7 +32,7 @@ _VALUES = (
 )
 
 
-def converted(value: Any, name: str, depth: int = DEPTH) -> tuple[Any, bool]:
+def converted(value: Any, name: str, depth: int = MAX_DEPTH) -> tuple[Any, bool]:
     """Return a plain copy of `value`, and whether it contains any of the `extended` types.
 
     `name` is what errors call the value, and `depth` how deep it may be nested. Raises
@@ -52,8 +52,8 @@ def converted(value: Any, name: str, depth: int = DEPTH) -> tuple[Any, bool]:
         size = size_of(made, depth)
     if size is None:
         raise InvalidArguments(
-            f"{name} is too large: it may be nested {depth} deep, and have {PARTS:,} parts and "
-            f"{BYTES >> 20} MiB"
+            f"{name} is too large: it may be nested {depth} deep, and have {MAX_PARTS:,} parts and "
+            f"{MAX_BYTES >> 20} MiB"
         )
     return made, size[3]
 
@@ -81,7 +81,7 @@ class _Conversion:
     def convert(self, value: Any, depth: int) -> Any:
         """The plain value for `value`. Raises `_Refused`, `_TooMuch`."""
         self._parts += 1
-        if self._parts > PARTS:
+        if self._parts > MAX_PARTS:
             raise _TooMuch
         plain = native(value)
         if type(plain) in ATOMS:
@@ -122,7 +122,7 @@ class _Conversion:
 def _settled(value: Any) -> Any:
     """A date or another of the `extended` types. Raises `_Refused`."""
     try:
-        found = settled(value)
+        found = normalized(value)
     except ValueError as error:
         raise _Refused(f"cannot be stored: {error}") from None
     except TypeError:  # one by inheritance that has no fields: pandas' NaT

@@ -42,7 +42,7 @@ def digesting(value: Any, level: int) -> Generator[None, None, str]:
     return whole.hexdigest()
 
 
-def finished(steps: Generator[None, None, T]) -> T:
+def run_steps(steps: Generator[None, None, T]) -> T:
     """Do all steps, and return their result."""
     while True:
         try:

@@ -7,7 +7,7 @@ from decimal import Decimal
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from paxos_ray.machines.values.digest import canonical
-from paxos_ray.machines.values.scalar_types import EXTENDED, is_settled, write
+from paxos_ray.machines.values.scalar_types import EXTENDED, is_normalized, write
 
 if TYPE_CHECKING:
     from typing_extensions import TypeVar
@@ -20,14 +20,14 @@ else:  # a default needs Python 3.13, and only type checkers use it
 
     V = TypeVar("V")
 
-DEPTH = 50
+MAX_DEPTH = 50
 """How deep a value may be nested, so that comparing it does not reach Python's recursion limit."""
 
-PARTS = 1_000_000
+MAX_PARTS = 1_000_000
 """How many parts a value may have. A part counts each time that it occurs: bodies share equal
 parts, so a small body can describe a huge value, even an endless one."""
 
-BYTES = 64 << 20
+MAX_BYTES = 64 << 20
 """How many bytes the texts, bytes and large integers in a value may have, also counted each time. A
 single text or bytes that is the whole value may have any size."""
 
@@ -42,7 +42,7 @@ Size = tuple[int, int, int, bool]
 another of the `extended` types."""
 
 
-class Kind(NamedTuple):
+class ArgumentKind(NamedTuple):
     """A kind of argument: its name in errors, the check, and how deep its values may be nested (0
     for numbers, texts and flags)."""
 
@@ -51,18 +51,18 @@ class Kind(NamedTuple):
     depth: int = 0
 
 
-def is_plain(value: Any, depth: int = DEPTH) -> bool:
+def is_plain(value: Any, depth: int = MAX_DEPTH) -> bool:
     """Whether it is a plain value (see `Machine`) within the limits."""
     return type(value) in _ATOMS or size_of(value, depth) is not None
 
 
-def size_of(value: Any, depth: int = DEPTH) -> Size | None:
+def size_of(value: Any, depth: int = MAX_DEPTH) -> Size | None:
     """The size of a plain value; None if it is not plain, nested deeper than `depth`, or too
     large."""
     if type(value) in _ATOMS:
         return 1, 0, 0, False  # a single text may have any size
     if type(value) in EXTENDED:
-        return (1, 0, 0, True) if is_settled(value) else None
+        return (1, 0, 0, True) if is_normalized(value) else None
     return _size(value, depth, {})
 
 
@@ -89,29 +89,30 @@ def shown(number: int | None) -> str:
     return f"an integer of {number.bit_length()} bits"
 
 
-def maybe(kind: Kind) -> Kind:
+def maybe(kind: ArgumentKind) -> ArgumentKind:
     """The same kind, or None."""
     fits = kind.fits
-    return Kind(f"{kind.says} or None", lambda value: value is None or fits(value))
+    return ArgumentKind(f"{kind.says} or None", lambda value: value is None or fits(value))
 
 
-TEXT = Kind("text", lambda value: type(value) is str)
-INTEGER = Kind("an integer", lambda value: type(value) is int)
-POSITIVE = Kind("a positive integer", lambda value: type(value) is int and value > 0)
-NATURAL = Kind("an integer, not below 0", lambda value: type(value) is int and value >= 0)
-DELAY = Kind(
+TEXT = ArgumentKind("text", lambda value: type(value) is str)
+INTEGER = ArgumentKind("an integer", lambda value: type(value) is int)
+POSITIVE = ArgumentKind("a positive integer", lambda value: type(value) is int and value > 0)
+NATURAL = ArgumentKind("an integer, not below 0", lambda value: type(value) is int and value >= 0)
+DELAY = ArgumentKind(
     "a whole number of milliseconds, not below 0", lambda value: type(value) is int and value >= 0
 )
-FLAG = Kind("True or False", lambda value: type(value) is bool)
-PLAIN = Kind(
-    f"a plain value, nested at most {DEPTH} deep, of at most {PARTS:,} parts and {BYTES >> 20} MiB",
+FLAG = ArgumentKind("True or False", lambda value: type(value) is bool)
+PLAIN = ArgumentKind(
+    f"a plain value, nested at most {MAX_DEPTH} deep, of at most {MAX_PARTS:,} parts and "
+    f"{MAX_BYTES >> 20} MiB",
     is_plain,
-    DEPTH,
+    MAX_DEPTH,
 )
-SEVERAL = Kind(
+SEVERAL = ArgumentKind(
     f"a list of plain values, {PLAIN.says.partition(', ')[2]}",
     lambda value: type(value) in (list, tuple) and is_plain(value),
-    DEPTH,
+    MAX_DEPTH,
 )
 
 
@@ -161,7 +162,7 @@ def _size(value: Any, depth: int, known: dict[int, Size]) -> Size | None:
         elif kind in _ATOMS:
             parts += 1
         elif kind in EXTENDED:
-            if not is_settled(each):
+            if not is_normalized(each):
                 return None
             parts += 1
             extended = True
@@ -180,7 +181,7 @@ def _size(value: Any, depth: int, known: dict[int, Size]) -> Size | None:
             if found[2] > deepest:
                 deepest = found[2]
             extended = extended or found[3]
-        if parts > PARTS or size > BYTES:
+        if parts > MAX_PARTS or size > MAX_BYTES:
             return None
     known[id(value)] = unfolded = (parts, size, deepest + 1, extended)
     return unfolded

@@ -1,7 +1,7 @@
 """Large mappings in snapshots: copied at once, then pickled and read page by page.
 
 An object with its state in `Pages` puts `Frozen(pages)` into its snapshot, and reads it with
-`thaw`. The form of the pickle depends on the island's feature level, see `stored_at`.
+`thaw`. The form of the pickle depends on the island's feature level, see `snapshot_level`.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ _level: ContextVar[int] = ContextVar("paxos_ray snapshot level", default=FIRST)
 
 
 @contextmanager
-def stored_at(level: int) -> Iterator[None]:
+def snapshot_level(level: int) -> Iterator[None]:
     """Within this, `Frozen` mappings are pickled in the form for citizens of that feature level:
     below `PAGED` a dict, else a list with one `bytes` per page."""
     token = _level.set(level)

@@ -20,7 +20,7 @@ ATOMS = frozenset((bool, int, float, str, bytes, type(None)))
 """The types of all other plain values that have no parts."""
 
 EXTENDED = frozenset((date, time, datetime, timedelta, Decimal, UUID))
-"""These types. Instances of subclasses are converted first, see `settled`."""
+"""These types. Instances of subclasses are converted first, see `normalized`."""
 
 _MICROSECOND = timedelta(microseconds=1)
 _DAY = 86_400_000_000
@@ -42,7 +42,7 @@ class Form(NamedTuple):
     equal_text: Callable[[Any], str]
 
 
-def settled(value: Any) -> Any:
+def normalized(value: Any) -> Any:
     """Convert an instance of one of the types, or of a subclass, to exactly that type, with a fixed
     UTC offset. Returns `NotImplemented` for other values. Raises `ValueError` if something would be
     lost; the message says what."""
@@ -64,8 +64,8 @@ def settled(value: Any) -> Any:
     return UUID(int=value.int) if isinstance(value, UUID) else NotImplemented
 
 
-def is_settled(value: Any) -> bool:
-    """Whether an instance of one of the types can be stored without `settled`."""
+def is_normalized(value: Any) -> bool:
+    """Whether an instance of one of the types can be stored without `normalized`."""
     kind = type(value)
     if kind is datetime or kind is time:
         return value.tzinfo is None or type(value.tzinfo) is timezone

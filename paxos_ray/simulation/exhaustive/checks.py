@@ -8,7 +8,7 @@ from paxos_ray.core.messages import Outcome
 from paxos_ray.simulation.scenario.scripted_world import Stage
 from paxos_ray.simulation.schedules.schedule import invariants
 from paxos_ray.simulation.world.base import apply
-from paxos_ray.simulation.world.citizen import Inhabitant, Ticket
+from paxos_ray.simulation.world.citizen import SimulatedCitizen, Ticket
 from paxos_ray.simulation.world.monitor import Watch
 
 
@@ -22,9 +22,9 @@ class Checks:
     def __init__(self, stage: Stage) -> None:
         self.agenda = stage.agenda
         self._history = stage.history
-        self._inhabitants = stage.inhabitants
+        self._inhabitants = stage.citizens
         self._checkers = invariants(stage.history, stage.settings, stage.agenda, stage.incarnations)
-        for who in stage.inhabitants.values():
+        for who in stage.citizens.values():
             del who.legislator
 
     def check(
@@ -49,7 +49,7 @@ class Checks:
             watch.settled(who, ticket, position)
         del who.legislator
 
-    def _apply(self, who: Inhabitant) -> None:
+    def _apply(self, who: SimulatedCitizen) -> None:
         """Apply what the citizen has committed, or install a snapshot if it has just got one."""
         application, states = who.application, self._history.states
         if not who.stateful:

@@ -108,7 +108,7 @@ class Model:
         self._reduced = reduced
         self._checked: dict[tuple[int, object], int | Violation] = {}
         stage = _found(bounds)
-        self.ids = list(stage.inhabitants)
+        self.ids = list(stage.citizens)
         now = stage.agenda.now
         citizens = tuple(self.citizens.add(who.legislator, now) for who in stage.living())
         self.first = State(citizens, (), (), bounds.amounts, self._remember(Checks(stage)))
@@ -257,7 +257,7 @@ def _found(bounds: Bounds) -> Stage:
     stage = Stage(settings)
     stage.watch = Watch(stage.history, ())  # what a bug does in the founding has no path to tell
     grow(stage, "abcde"[: bounds.citizens])
-    founder = stage.inhabitants["a"]
+    founder = stage.citizens["a"]
     wakeup = founder.legislator.wakeup
     assert wakeup is not None
     run(stage, wakeup - founder.now)  # all have just heard from it

@@ -9,7 +9,7 @@ from typing import Any, NamedTuple, Protocol
 from paxos_ray.core.position import Position
 from paxos_ray.machines.operations import Operation as Call
 
-Place = tuple[Position, int]
+OperationId = tuple[Position, int]
 """A session and a sequence number in it, which together identify an operation."""
 
 REFUSED = object()
@@ -26,12 +26,12 @@ class Attempt:
 
     client: str
     call: Call
-    places: Sequence[Place]
+    places: Sequence[OperationId]
     acknowledged: bool = False
     result: Any = None
 
 
-class Applied(NamedTuple):
+class AppliedOperation(NamedTuple):
     """An operation that was applied according to the log, its correct result, and its position."""
 
     call: Call
@@ -43,19 +43,19 @@ class Told(Protocol):
     """A log that was replayed."""
 
     @property
-    def applied(self) -> dict[Place, Applied]:
+    def applied(self) -> dict[OperationId, AppliedOperation]:
         """The operations that were applied, by place."""
         ...
 
 
-def faults(replay: Told, attempts: Sequence[Attempt]) -> list[str]:
+def find_violations(replay: Told, attempts: Sequence[Attempt]) -> list[str]:
     """Compare the log with what clients know. Returns a sentence for each fault.
 
     Each acknowledged operation must have been applied once, with the result that the client was
     told; each operation with an unknown outcome, at most once; and no other operation at all.
     """
     found: list[str] = []
-    expected: dict[Place, Attempt] = {}
+    expected: dict[OperationId, Attempt] = {}
     for attempt in attempts:
         what = f"{attempt.client}: {attempt.call}"
         there = [replay.applied[place] for place in attempt.places if place in replay.applied]
@@ -83,5 +83,5 @@ def faults(replay: Told, attempts: Sequence[Attempt]) -> list[str]:
     return found
 
 
-def _name(place: Place) -> str:
+def _name(place: OperationId) -> str:
     return f"{place[1]} of session {place[0]}"

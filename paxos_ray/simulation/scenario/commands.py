@@ -72,7 +72,7 @@ def _number(word: str) -> int:
 
 
 class Script:
-    """Runs commands on a `stage` of its own.
+    """Runs commands on a `world` of its own.
 
     If a command refers to something that does not exist, nothing is changed, and `Unknown` is
     raised; a `lenient` script skips the command instead.
@@ -81,7 +81,7 @@ class Script:
     def __init__(
         self, tell: Tell | None = None, lenient: bool = False, make: Make = Legislator
     ) -> None:
-        self.stage = Stage(STORY, make, tell)
+        self.world = Stage(STORY, make, tell)
         self.lenient = lenient
 
     def do(self, line: str) -> None:
@@ -109,29 +109,29 @@ class Script:
     @command
     def settings(self, **options: int) -> None:
         """`settings NAME=NUMBER …`: set the options of all citizens. Must come first."""
-        if self.stage.inhabitants:
+        if self.world.citizens:
             raise Misused("settings must come first")
         if strange := options.keys() - Settings.__slots__:
             raise Misused(f"no setting {min(strange)}; there is {', '.join(Settings.__slots__)}")
-        settings = replace(self.stage.settings, **options)
-        self.stage = Stage(settings, self.stage.make, self.stage.tell)
+        settings = replace(self.world.settings, **options)
+        self.world = Stage(settings, self.world.make, self.world.tell)
 
     @command
     def citizens(self, id: str, *more: str) -> None:
         """`citizens ID …`: found an island, add the other citizens one by one, and run until it is
         at rest."""
-        run_until.grow(self.stage, (id, *more))
+        run_until.grow(self.world, (id, *more))
         self.show(id)
 
     @command
     def anew(self) -> None:
         """`anew`: begin with another island, with the same settings."""
-        self.stage = Stage(self.stage.settings, self.stage.make, self.stage.tell)
+        self.world = Stage(self.world.settings, self.world.make, self.world.tell)
 
     @command
     def found(self, id: str, *, seed: int | None = None, ahead: int | None = None) -> None:
         """`found ID [seed=N] [ahead=MS]`: start the first citizen."""
-        self.stage.found(id, seed, ahead)
+        self.world.found(id, seed, ahead)
 
     @command
     def join(
@@ -145,41 +145,41 @@ class Script:
     ) -> None:
         """`join ID [cookie=TEXT] [republic=TEXT] [seed=N] [ahead=MS]`: start a citizen that waits
         to be added."""
-        self.stage.launch(id, cookie, seed, ahead, republic)
+        self.world.launch(id, cookie, seed, ahead, republic)
 
     @command
     def crash(self, id: str, *more: str) -> None:
         """`crash ID …`: kill citizens."""
         for each in (id, *more):
-            self.stage.stop(self.stage.alive(each))
+            self.world.stop(self.world.alive(each))
 
     @command
     def pause(self, id: str, *more: str) -> None:
         """`pause ID …`: exclude citizens from runs."""
-        self.stage.paused.update(self.stage.alive(each).id for each in (id, *more))
+        self.world.paused.update(self.world.alive(each).id for each in (id, *more))
 
     @command
     def resume(self, id: str, *more: str) -> None:
         """`resume ID …`: include them again."""
-        self.stage.paused.difference_update(self.stage.who(each).id for each in (id, *more))
+        self.world.paused.difference_update(self.world.who(each).id for each in (id, *more))
 
     # -- time --------------------------------------------------------------------------------
 
     @command
     def wait(self, ms: int) -> None:
         """`wait MS`: let time pass. No citizen does anything."""
-        self.stage.agenda.now += _duration(ms)
+        self.world.agenda.now += _duration(ms)
 
     @command
     def at(self, ms: int) -> None:
         """`at MS`: set the time, unless it is later already."""
-        self.stage.agenda.now = max(self.stage.agenda.now, _duration(ms))
+        self.world.agenda.now = max(self.world.agenda.now, _duration(ms))
 
     @command
     def tick(self, id: str, *more: str) -> None:
         """`tick ID …`: have citizens do what is due."""
         for each in (id, *more):
-            self.stage.tick(self.stage.alive(each))
+            self.world.tick(self.world.alive(each))
 
     # -- inputs ------------------------------------------------------------------------------
 
@@ -187,34 +187,34 @@ class Script:
     def enqueue(self, id: str, body: str, *more: str) -> None:
         """`enqueue ID BODY …`: propose entries, one after the other."""
         for each in (body, *more):
-            self.stage.enqueue(self.stage.alive(id), each.encode())
+            self.world.enqueue(self.world.alive(id), each.encode())
 
     @command
     def confirm(self, id: str) -> None:
         """`confirm ID`: read."""
-        self.stage.confirm(self.stage.alive(id), self.stage.history.acknowledged)
+        self.world.confirm(self.world.alive(id), self.world.history.acknowledged)
 
     @command
     def embark(self, id: str, newcomer: str, acclimated: str = "") -> None:
         """`embark ID NEWCOMER [acclimated]`: ask ID to add the newcomer."""
         if acclimated not in ("", "acclimated"):
             raise Misused(f"embark takes the word acclimated or none, not {acclimated}")
-        self.stage.embark(self.stage.alive(id), self.stage.who(newcomer), bool(acclimated))
+        self.world.embark(self.world.alive(id), self.world.who(newcomer), bool(acclimated))
 
     @command
     def emigrate(self, id: str, leaving: str) -> None:
         """`emigrate ID LEAVING`: ask ID to remove a citizen."""
-        self.stage.emigrate(self.stage.alive(id), self.stage.who(leaving))
+        self.world.emigrate(self.world.alive(id), self.world.who(leaving))
 
     @command
     def hand_over(self, id: str, successor: str) -> None:
         """`hand_over ID SUCCESSOR`: hint to the leader ID that SUCCESSOR should lead."""
-        self.stage.hand_over(self.stage.alive(id), self.stage.who(successor))
+        self.world.hand_over(self.world.alive(id), self.world.who(successor))
 
     @command
     def hint(self, id: str, dead: str) -> None:
         """`hint ID DEAD`: report to ID that DEAD is dead."""
-        self.stage.hint(self.stage.alive(id), self.stage.who(dead).id)
+        self.world.hint(self.world.alive(id), self.world.who(dead).id)
 
     # -- messages ----------------------------------------------------------------------------
 
@@ -222,57 +222,57 @@ class Script:
     def deliver(self, pulse: str, id: str, *more: str) -> None:
         """`deliver PULSE ID …`: deliver the requests for these citizens."""
         for each in (id, *more):
-            self.stage.deliver(self.stage.flight(pulse), each)
+            self.world.deliver(self.world.flight(pulse), each)
 
     @command
     def answer(self, pulse: str, *replies: str) -> None:
         """`answer PULSE [REPLY …]`: pass these replies, or all, to the sender."""
-        flight = self.stage.flight(pulse)
+        flight = self.world.flight(pulse)
         if self.lenient and replies:
-            self.stage.answer(flight, [reply for reply in replies if reply in flight.replies])
+            self.world.answer(flight, [reply for reply in replies if reply in flight.replies])
         else:
-            self.stage.answer(flight, replies or None)
+            self.world.answer(flight, replies or None)
 
     @command
     def lose(self, pulse: str) -> None:
         """`lose PULSE`: tell the sender that all replies are lost."""
-        self.stage.answer(self.stage.flight(pulse), ())
+        self.world.answer(self.world.flight(pulse), ())
 
     @command
     def drop(self, pulse: str, *more: str) -> None:
         """`drop PULSE …`: a run does not deliver these pulses, and the sender gets no results."""
         for each in (pulse, *more):
-            self.stage.take_up(self.stage.flight(each))
+            self.world.take_up(self.world.flight(each))
 
     @command
     def carry(self, pulse: str, *ids: str) -> None:
         """`carry PULSE [ID …]`: deliver the requests to all or to these, and the replies to the
         sender."""
-        self.stage.carry(self.stage.flight(pulse), ids or None)
+        self.world.carry(self.world.flight(pulse), ids or None)
 
     # -- snapshots ---------------------------------------------------------------------------
 
     @command
     def snapshot(self, id: str) -> None:
         """`snapshot ID`: make a snapshot of the application; it is named s1, s2, and so on."""
-        self.stage.detail(f"{id} makes the snapshot {self.stage.snapshot(self.stage.alive(id))}")
+        self.world.detail(f"{id} makes the snapshot {self.world.snapshot(self.world.alive(id))}")
 
     @command
     def restore(self, id: str, snapshot: str) -> None:
         """`restore ID SNAPSHOT`: load that snapshot."""
-        if not self.stage.restore(self.stage.alive(id), snapshot):
-            self.stage.say(f"the log of {id} does not continue from {snapshot}")
+        if not self.world.restore(self.world.alive(id), snapshot):
+            self.world.say(f"the log of {id} does not continue from {snapshot}")
 
     @command
     def load(self, id: str, donor: str) -> None:
         """`load ID DONOR`: make a snapshot of the donor's application and load it."""
-        if not run_until.load(self.stage, id, donor):
-            self.stage.say(f"the log of {id} does not continue from the state of {donor}")
+        if not run_until.load(self.world, id, donor):
+            self.world.say(f"the log of {id} does not continue from the state of {donor}")
 
     @command
     def idle(self, id: str, *more: str) -> None:
         """`idle ID …`: do not load snapshots automatically in runs."""
-        self.stage.idle.update((id, *more))
+        self.world.idle.update((id, *more))
 
     # -- the network -------------------------------------------------------------------------
 
@@ -285,15 +285,15 @@ class Script:
         if not left or not right:
             raise Misused("cut takes ids on both sides of | or ->")
         for id in (*left, *right):
-            self.stage.who(id)
-        self.stage.cut.update((one, other) for one in left for other in right)
+            self.world.who(id)
+        self.world.cut.update((one, other) for one in left for other in right)
         if words[at] == "|":
-            self.stage.cut.update((other, one) for one in left for other in right)
+            self.world.cut.update((other, one) for one in left for other in right)
 
     @command
     def heal(self) -> None:
         """`heal`: undo all cuts."""
-        self.stage.cut.clear()
+        self.world.cut.clear()
 
     # -- runs --------------------------------------------------------------------------------
 
@@ -306,36 +306,36 @@ class Script:
         elif words and (words[0] != "only" or len(words) < 2):
             raise Misused("only is followed by ids: run MS only ID …")
         else:
-            run_until.run(self.stage, _duration(_number(ms)), only=words[1:] or None)
+            run_until.run(self.world, _duration(_number(ms)), only=words[1:] or None)
 
     def _run_until(self, id: str = "", what: str = "", *_: str) -> None:
         if what not in run_until.CONDITIONS:
             raise Misused(f"run until ID leads, stands or writes, not {what}")
-        self.stage.alive(id)
-        ms = run_until.PATIENCE * self.stage.settings.timeout
+        self.world.alive(id)
+        ms = run_until.PATIENCE * self.world.settings.timeout
         if not run_until.run(
-            self.stage, ms, until=lambda stage: run_until.CONDITIONS[what](stage, id)
+            self.world, ms, until=lambda world: run_until.CONDITIONS[what](world, id)
         ):
-            self.stage.say(f"not within {ms} ms")
+            self.world.say(f"not within {ms} ms")
 
     @command
     def settle(self) -> None:
         """`settle`: run until nothing changes any more."""
-        run_until.settle(self.stage)
+        run_until.settle(self.world)
 
     # -- output ------------------------------------------------------------------------------
 
     @command
     def show(self, *ids: str) -> None:
         """`show [ID …]`: describe these citizens, or all that live."""
-        for id in ids or [who.id for who in self.stage.living()]:
-            self.stage.say(describe_citizen(self.stage.who(id)))
+        for id in ids or [who.id for who in self.world.living()]:
+            self.world.say(describe_citizen(self.world.who(id)))
 
     @command
     def log(self, id: str) -> None:
         """`log ID`: describe the log of a citizen."""
-        for line in describe_log(self.stage.who(id)):
-            self.stage.say(line)
+        for line in describe_log(self.world.who(id)):
+            self.world.say(line)
 
 
 def _duration(ms: int) -> int:

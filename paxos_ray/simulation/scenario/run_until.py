@@ -9,8 +9,8 @@ from collections.abc import Callable, Iterator, Sequence
 
 from paxos_ray.core.government import Government
 from paxos_ray.core.messages import Prepare, Request, Write
-from paxos_ray.simulation.scenario.scripted_world import Flight, Stage, Unknown
-from paxos_ray.simulation.world.citizen import Inhabitant
+from paxos_ray.simulation.scenario.scripted_world import PulseFlight, Stage, Unknown
+from paxos_ray.simulation.world.citizen import SimulatedCitizen
 from paxos_ray.simulation.world.monitor import Violation
 
 ENOUGH = 10_000
@@ -107,7 +107,7 @@ CONDITIONS: dict[str, Callable[[Stage, str], bool]] = {
 """What a run can wait for: that a citizen leads, asks for promises, or writes a government."""
 
 
-def _has_state(leader: Inhabitant, id: str) -> Condition:
+def _has_state(leader: SimulatedCitizen, id: str) -> Condition:
     def has(_: Stage) -> bool:
         government = leader.legislator.government
         return government is not None and id in government.acclimated
@@ -115,7 +115,7 @@ def _has_state(leader: Inhabitant, id: str) -> Condition:
     return has
 
 
-def _those(stage: Stage, only: Sequence[str] | None) -> list[Inhabitant]:
+def _those(stage: Stage, only: Sequence[str] | None) -> list[SimulatedCitizen]:
     """The citizens that run."""
     return [
         who
@@ -124,7 +124,7 @@ def _those(stage: Stage, only: Sequence[str] | None) -> list[Inhabitant]:
     ]
 
 
-def _due(stage: Stage, who: Inhabitant) -> int | None:
+def _due(stage: Stage, who: SimulatedCitizen) -> int | None:
     """When the next tick of `who` is due, in the stage's time."""
     wakeup = who.legislator.wakeup
     return None if wakeup is None else max(wakeup - who.offset, stage.agenda.now + 1)
@@ -144,18 +144,18 @@ def _carry_all(stage: Stage, only: Sequence[str] | None, until: Condition | None
     raise Violation("pulses end", f"{ENOUGH} were carried at {stage.agenda.now} ms")
 
 
-def _next(stage: Stage, running: Sequence[str]) -> Flight | None:
+def _next(stage: Stage, running: Sequence[str]) -> PulseFlight | None:
     return next((f for f in stage.untouched.values() if f.pulse.sender in running), None)
 
 
 def _load(stage: Stage, running: Sequence[str]) -> bool:
     """Load the snapshot that some citizen needs. Returns whether there was one."""
     for id in running:
-        who = stage.inhabitants[id]
+        who = stage.citizens[id]
         donor = None if who.stateful or id in stage.idle else who.legislator.donor
         if donor is None or donor not in running or not stage.reaches(donor, id):
             continue
-        if stage.inhabitants[donor].stateful and load(stage, id, donor):
+        if stage.citizens[donor].stateful and load(stage, id, donor):
             return True
     return False
 

@@ -17,7 +17,7 @@ from paxos_ray.core.position import Position
 from paxos_ray.simulation.schedules.schedule import invariants
 from paxos_ray.simulation.world.application import Snapshot
 from paxos_ray.simulation.world.base import Make, Settings, World
-from paxos_ray.simulation.world.citizen import Inhabitant, Ticket
+from paxos_ray.simulation.world.citizen import SimulatedCitizen, Ticket
 from paxos_ray.simulation.world.describe import Look, describe_pulse
 from paxos_ray.simulation.world.monitor import History, Watch
 
@@ -31,7 +31,7 @@ class Unknown(Exception):
 
 
 @dataclass(slots=True)
-class Flight:
+class PulseFlight:
     """A pulse that was sent, and the replies to it that have not reached the sender.
 
     If a pulse is sent again, that is another flight. `replies` are named by their sender: `b`, and
@@ -77,8 +77,8 @@ class Stage(World):
         self.history = History()
         checkers = invariants(self.history, settings, self.agenda, self.incarnations)
         self.watch = Watch(self.history, checkers)
-        self.flights: dict[str, Flight] = {}
-        self.untouched: dict[int, Flight] = {}
+        self.flights: dict[str, PulseFlight] = {}
+        self.untouched: dict[int, PulseFlight] = {}
         self.snapshots: dict[str, Snapshot] = {}
         self.cut: set[tuple[str, str]] = set()
         self.paused: set[str] = set()
@@ -95,33 +95,35 @@ class Stage(World):
 
     # -- citizens ----------------------------------------------------------------------------
 
-    def found(self, id: str, seed: int | None = None, ahead_ms: int | None = None) -> Inhabitant:
+    def found(
+        self, id: str, seed: int | None = None, ahead_ms: int | None = None
+    ) -> SimulatedCitizen:
         """See `World.found`. Raises `Unknown`."""
-        if self.inhabitants:
+        if self.citizens:
             raise Unknown(f"{id} cannot found the island: there is one")
         return super().found(id, seed, ahead_ms)
 
-    def _start(self, id: str, cookie: Cookie, seed: int, ahead_ms: int) -> Inhabitant:
+    def _start(self, id: str, cookie: Cookie, seed: int, ahead_ms: int) -> SimulatedCitizen:
         if (id, cookie) in self.incarnations:
             raise Unknown(f"there was a citizen {id} with the cookie {cookie} before")
-        if id in self.inhabitants and self.inhabitants[id].alive:
+        if id in self.citizens and self.citizens[id].alive:
             raise Unknown(f"{id} is alive")
         return super()._start(id, cookie, seed, ahead_ms)
 
-    def who(self, id: str) -> Inhabitant:
+    def who(self, id: str) -> SimulatedCitizen:
         """The current or last citizen with this id. Raises `Unknown`."""
-        if id not in self.inhabitants:
+        if id not in self.citizens:
             raise Unknown(f"there is no citizen {id}")
-        return self.inhabitants[id]
+        return self.citizens[id]
 
-    def alive(self, id: str) -> Inhabitant:
+    def alive(self, id: str) -> SimulatedCitizen:
         """The living citizen with this id. Raises `Unknown`."""
         who = self.who(id)
         if not who.alive:
             raise Unknown(f"{id} is dead")
         return who
 
-    def stop(self, who: Inhabitant) -> None:
+    def stop(self, who: SimulatedCitizen) -> None:
         """See `World.stop`. A run does not deliver what it has sent; commands still can."""
         super().stop(who)
         for key in [key for key, f in self.untouched.items() if f.pulse.sender == who.id]:
@@ -129,7 +131,7 @@ class Stage(World):
 
     # -- messages ----------------------------------------------------------------------------
 
-    def flight(self, name: str) -> Flight:
+    def flight(self, name: str) -> PulseFlight:
         """The flight with that name. `a~0` is the last of a, `a~1` the one before, and so on: such
         names remain valid when earlier commands are removed. Raises `Unknown`."""
         sender, _, back = name.partition("~")
@@ -139,18 +141,18 @@ class Stage(World):
             raise Unknown(f"there is no pulse {name}")
         return self.flights[name]
 
-    def take_up(self, flight: Flight) -> None:
+    def take_up(self, flight: PulseFlight) -> None:
         """Leave the flight to commands: a run does not deliver it any more."""
         self.untouched.pop(flight.key, None)
 
-    def deliver(self, flight: Flight, to: str) -> Reply | None:
+    def deliver(self, flight: PulseFlight, to: str) -> Reply | None:
         """Deliver the request for `to`, perhaps again. Its reply is then in `flight.replies`; it is
         None if `to` is dead. Raises `Unknown`."""
         request = next((e.request for e in flight.pulse.envelopes if e.to == to), None)
         if request is None:
             raise Unknown(f"{flight.name} has no request for {to}")
         self.take_up(flight)
-        who = self.inhabitants.get(to)
+        who = self.citizens.get(to)
         if who is None or not who.alive:
             self.detail(f"{to} is dead")
             return None
@@ -161,7 +163,7 @@ class Stage(World):
         self._after_input(who)
         return reply
 
-    def answer(self, flight: Flight, names: Sequence[str] | None = None) -> None:
+    def answer(self, flight: PulseFlight, names: Sequence[str] | None = None) -> None:
         """Pass the replies with these names to the sender, or else all. If there are several from
         one citizen, the first counts. All others are lost. Raises `Unknown`."""
         self.take_up(flight)
@@ -173,7 +175,7 @@ class Stage(World):
         replies: dict[str, Reply | None] = {}
         for name in names:
             replies.setdefault(name.partition("/")[0], flight.replies[name])
-        who = self.inhabitants[flight.pulse.sender]
+        who = self.citizens[flight.pulse.sender]
         if not who.alive:
             self.detail(f"{who} is dead")
             return
@@ -185,7 +187,7 @@ class Stage(World):
         """Whether a message from `sender` to `to` arrives without an explicit command."""
         return (sender, to) not in self.cut
 
-    def carry(self, flight: Flight, to: Iterable[str] | None = None) -> None:
+    def carry(self, flight: PulseFlight, to: Iterable[str] | None = None) -> None:
         """Deliver the requests to all recipients (or those in `to`) that can be reached, and pass
         the replies that arrive to the sender."""
         self.take_up(flight)
@@ -201,11 +203,11 @@ class Stage(World):
 
     def _send(self, pulse: Pulse) -> None:
         self._flown += 1
-        self.untouched[self._flown] = Flight(pulse, self._flown)
+        self.untouched[self._flown] = PulseFlight(pulse, self._flown)
 
     # -- snapshots ---------------------------------------------------------------------------
 
-    def snapshot(self, donor: Inhabitant) -> str:
+    def snapshot(self, donor: SimulatedCitizen) -> str:
         """Make a snapshot of the donor's application. Returns its name: `s1`, `s2`, and so on."""
         if not donor.stateful:
             raise Unknown(f"{donor} has no state")
@@ -213,7 +215,7 @@ class Stage(World):
         self.snapshots[name] = donor.application.state
         return name
 
-    def restore(self, who: Inhabitant, snapshot: str) -> bool:
+    def restore(self, who: SimulatedCitizen, snapshot: str) -> bool:
         """Have `who` load the snapshot with that name; `s~0` is the last one. Returns False if its
         log does not continue from there. Raises `Unknown`."""
         back = snapshot.removeprefix("s~")
@@ -227,7 +229,7 @@ class Stage(World):
 
     # -- after each input --------------------------------------------------------------------
 
-    def observe(self, who: Inhabitant) -> None:
+    def observe(self, who: SimulatedCitizen) -> None:
         """Run the checkers, and report what is new."""
         before = len(self.history.governments)
         self.watch.observe(who)
@@ -236,11 +238,11 @@ class Stage(World):
             for line in look.news(who, self.history.governments[before:], self.running):
                 self.tell(line)
 
-    def settled(self, who: Inhabitant, ticket: Ticket, position: Position | None) -> None:
+    def settled(self, who: SimulatedCitizen, ticket: Ticket, position: Position | None) -> None:
         """Run the checkers for an outcome."""
         self.watch.settled(who, ticket, position)
 
-    def _after_input(self, who: Inhabitant) -> int | None:
+    def _after_input(self, who: SimulatedCitizen) -> int | None:
         wakeup = super()._after_input(who)
         if not self.running:
             self.name_flights()

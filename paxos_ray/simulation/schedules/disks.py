@@ -25,12 +25,12 @@ from paxos_ray.core.position import Position
 from paxos_ray.simulation.schedules.plan import PLENTY, Plan
 from paxos_ray.simulation.schedules.schedule import Schedule
 from paxos_ray.simulation.world.base import REPUBLIC, Make
-from paxos_ray.simulation.world.citizen import Inhabitant, Ticket
+from paxos_ray.simulation.world.citizen import SimulatedCitizen, Ticket
 from paxos_ray.simulation.world.invariants import Positions, Receipts
 from paxos_ray.simulation.world.monitor import Checker
 from paxos_ray.simulation.world.random_world import Island
-from paxos_ray.storage.contents import Contents
-from paxos_ray.storage.journal import Change, Journal
+from paxos_ray.storage.contents import FileContents
+from paxos_ray.storage.journal import DiskChange, Journal
 
 Action = Callable[[], object]
 
@@ -40,7 +40,7 @@ class Disk:
     `done` changes are on it; `waiting` are actions, each with the change that it waits for."""
 
     def __init__(self) -> None:
-        self.contents = Contents()
+        self.contents = FileContents()
         self.starts = 0
         self.seen = NOTHING  # the end of the log as the checkers saw it before the process ended
         self.begin()
@@ -81,7 +81,7 @@ class _Log:
 class _OnDisk:
     """A Legislator, but with the log that is on the disk."""
 
-    def __init__(self, legislator: Legislator, contents: Contents) -> None:
+    def __init__(self, legislator: Legislator, contents: FileContents) -> None:
         self._legislator, self._contents = legislator, contents
         self.log = _Log(contents.entries)
         self.top, self.register = self.log.top, contents.register
@@ -107,13 +107,13 @@ class IslandWithDisks(Island):
 
     # -- writing -----------------------------------------------------------------------------
 
-    def _disk(self, who: Inhabitant) -> Disk:
+    def _disk(self, who: SimulatedCitizen) -> Disk:
         disk = self.disks.get((who.id, who.cookie))
         if disk is None:
             disk = self.disks[who.id, who.cookie] = Disk()
         return disk
 
-    def _follow(self, who: Inhabitant) -> Journal:
+    def _follow(self, who: SimulatedCitizen) -> Journal:
         """Have everything written that has changed."""
         disk = self._disk(who)
         change = disk.journal.follow(who.legislator)
@@ -121,7 +121,7 @@ class IslandWithDisks(Island):
             self._write(who, disk, partial(self._add, who, disk, change))
         return disk.journal
 
-    def _write(self, who: Inhabitant, disk: Disk, action: Action) -> None:
+    def _write(self, who: SimulatedCitizen, disk: Disk, action: Action) -> None:
         """Have the disk do this, together with all else that comes before the next write begins."""
         disk.pending.append(action)
         now = self.agenda.now
@@ -130,7 +130,7 @@ class IslandWithDisks(Island):
             disk.ends_ms = disk.begins_ms + int(self._luck.random() * (self.write_ms + 1))
         self.agenda.at(disk.ends_ms, self._written, who, disk, action)
 
-    def _written(self, who: Inhabitant, disk: Disk, action: Action) -> None:
+    def _written(self, who: SimulatedCitizen, disk: Disk, action: Action) -> None:
         if who.alive and action in disk.pending:
             while disk.pending.popleft() is not action:
                 raise AssertionError("changes are written in order")
@@ -145,13 +145,13 @@ class IslandWithDisks(Island):
         for action in ready:
             action()
 
-    def _add(self, who: Inhabitant, disk: Disk, change: Change) -> None:
+    def _add(self, who: SimulatedCitizen, disk: Disk, change: DiskChange) -> None:
         disk.contents.write(change)
         disk.done = change.number
         if who.alive:
             who.legislator.stored(who.now, change.top)
 
-    def _when(self, who: Inhabitant, number: int, action: Action) -> None:
+    def _when(self, who: SimulatedCitizen, number: int, action: Action) -> None:
         """Run `action` when the change with this number is on the disk."""
         disk = self._disk(who)
         if number <= disk.done:
@@ -161,20 +161,20 @@ class IslandWithDisks(Island):
 
     # -- what waits for it -------------------------------------------------------------------
 
-    def _after_input(self, who: Inhabitant) -> int | None:
+    def _after_input(self, who: SimulatedCitizen) -> int | None:
         self._follow(who)
         return super()._after_input(who)
 
-    def _observe(self, who: Inhabitant) -> None:
+    def _observe(self, who: SimulatedCitizen) -> None:
         shown = self._as_it_counts(who)
         # Entries before a change of government may have counted before they are on the disk.
         if not isinstance(shown, _OnDisk) or shown.top >= who.top:
             self._show(who, shown, super()._observe)
 
-    def _apply(self, who: Inhabitant) -> None:
+    def _apply(self, who: SimulatedCitizen) -> None:
         self._show(who, self._as_it_counts(who), super()._apply)
 
-    def _as_it_counts(self, who: Inhabitant) -> Legislator | _OnDisk:
+    def _as_it_counts(self, who: SimulatedCitizen) -> Legislator | _OnDisk:
         """The Legislator, but only with the committed entries that count, see `Journal.commits`."""
         disk = self._disk(who)
         if self._follow(who).commits <= disk.done:
@@ -182,7 +182,10 @@ class IslandWithDisks(Island):
         return _OnDisk(who.legislator, disk.contents)
 
     def _show(
-        self, who: Inhabitant, shown: Legislator | _OnDisk, look: Callable[[Inhabitant], None]
+        self,
+        who: SimulatedCitizen,
+        shown: Legislator | _OnDisk,
+        look: Callable[[SimulatedCitizen], None],
     ) -> None:
         """Call `look` with the citizen, which has `shown` in place of its Legislator meanwhile."""
         legislator, who.legislator = who.legislator, shown  # type: ignore[assignment]
@@ -190,15 +193,15 @@ class IslandWithDisks(Island):
         who.legislator = legislator
 
     def _send(self, pulse: Pulse) -> None:
-        who = self.inhabitants[pulse.sender]
+        who = self.citizens[pulse.sender]
         self._when(who, self._follow(who).pulses, partial(super()._send, pulse))
 
-    def _settled(self, who: Inhabitant, ticket: Ticket, position: Position | None) -> None:
+    def _settled(self, who: SimulatedCitizen, ticket: Ticket, position: Position | None) -> None:
         settle = partial(super()._settled, who, ticket, position)
         self._when(who, self._follow(who).commits, settle)
 
     def _deliver(self, envelope: Envelope, answer: Callable[[Reply | None], None]) -> None:
-        who = self.inhabitants.get(envelope.to)
+        who = self.citizens.get(envelope.to)
 
         def replied(reply: Reply | None) -> None:
             if who is None or reply is None:
@@ -209,14 +212,14 @@ class IslandWithDisks(Island):
         super()._deliver(envelope, replied)
 
     def _give_back(self, pulse: Pulse, replies: dict[str, Reply | None]) -> None:
-        who = self.inhabitants[pulse.sender]
+        who = self.citizens[pulse.sender]
         if who.alive:
             take = partial(super()._give_back, pulse, replies)
             self._when(who, self._follow(who).replies, take)
 
     # -- the application's state -------------------------------------------------------------
 
-    def _load(self, who: Inhabitant, snapshot: Any) -> bool:
+    def _load(self, who: SimulatedCitizen, snapshot: Any) -> bool:
         """Load a snapshot. The citizen says that it has the state when that is on its disk."""
         if not who.restore(snapshot):
             return False
@@ -230,7 +233,7 @@ class IslandWithDisks(Island):
         self._save(who, snapshot, who.legislator.minimum, done)
         return True
 
-    def save(self, who: Inhabitant, takes_ms: int) -> None:
+    def save(self, who: SimulatedCitizen, takes_ms: int) -> None:
         """Have a citizen replace its checkpoint, if it has the state and is not doing so already.
         The copy takes so long that the log goes on meanwhile."""
         disk, applied = self._disk(who), who.application.state.applied
@@ -239,13 +242,13 @@ class IslandWithDisks(Island):
             copy, minimum = who.application.snapshot(), who.legislator.minimum
             self.agenda.after(takes_ms, self._saved, who, disk.journal, copy, minimum)
 
-    def _saved(self, who: Inhabitant, journal: Journal, copy: Any, minimum: Position) -> None:
+    def _saved(self, who: SimulatedCitizen, journal: Journal, copy: Any, minimum: Position) -> None:
         disk = self._disk(who)
         if who.alive and disk.journal is journal:
             disk.saving = False
             self._save(who, copy, minimum, lambda: None)
 
-    def _save(self, who: Inhabitant, snapshot: Any, minimum: Position, done: Action) -> None:
+    def _save(self, who: SimulatedCitizen, snapshot: Any, minimum: Position, done: Action) -> None:
         self._follow(who)
         disk = self._disk(who)
 
@@ -258,11 +261,11 @@ class IslandWithDisks(Island):
 
     # -- the end of a process, and its return ------------------------------------------------
 
-    def lasting(self, who: Inhabitant) -> Government | None:
+    def lasting(self, who: SimulatedCitizen) -> Government | None:
         """See `Island.lasting`."""
         return self._disk(who).contents.government
 
-    def stop(self, who: Inhabitant) -> None:
+    def stop(self, who: SimulatedCitizen) -> None:
         """See `World.stop`. Some of the last changes may still reach the disk."""
         super().stop(who)
         disk = self._disk(who)
@@ -272,28 +275,30 @@ class IslandWithDisks(Island):
         disk.begin()
         self._remember(who, disk.contents)
 
-    def _remember(self, who: Inhabitant, contents: Contents) -> None:
+    def _remember(self, who: SimulatedCitizen, contents: FileContents) -> None:
         """For the checkers, a citizen has what is on its disk, also while its process is ended."""
         who.top = contents.entries[-1].position if contents.entries else NOTHING
         who.register, who.promised = contents.register, contents.promised
         who.stateful = contents.stateful
 
-    def _start(self, id: str, cookie: Cookie, seed: int, ahead_ms: int) -> Inhabitant:
+    def _start(self, id: str, cookie: Cookie, seed: int, ahead_ms: int) -> SimulatedCitizen:
         who = super()._start(id, cookie, seed, ahead_ms)
         who.legislator.stored(who.now, NOTHING)
         return who
 
-    def found(self, id: str, seed: int | None = None, ahead_ms: int | None = None) -> Inhabitant:
+    def found(
+        self, id: str, seed: int | None = None, ahead_ms: int | None = None
+    ) -> SimulatedCitizen:
         """See `World.found`. There is an island when its beginning is on the disk."""
         who = super().found(id, seed, ahead_ms)
         for action in tuple(self._disk(who).pending):
             self._written(who, self._disk(who), action)
         return who
 
-    def start_again(self, who: Inhabitant) -> None:
+    def start_again(self, who: SimulatedCitizen) -> None:
         """Start the process of a citizen again."""
         who.returns = False
-        if who.alive or self.inhabitants[who.id] is not who or who.cookie is None:
+        if who.alive or self.citizens[who.id] is not who or who.cookie is None:
             return
         disk = self._disk(who)
         disk.starts += 1
@@ -359,7 +364,7 @@ class ScheduleWithDisks(Schedule):
         self._ending = False
 
     def _heal(self) -> None:
-        for who in list(self.island.inhabitants.values()):
+        for who in list(self.island.citizens.values()):
             if who.returns:
                 self.island.start_again(who)
         self.island.write_ms = min(2, self.island.write_ms)
@@ -393,6 +398,6 @@ class ScheduleWithDisks(Schedule):
             island.agenda.after(1 + int(luck.random() * pause_ms), self._start_again, who)
         self._later(self._end_some)
 
-    def _start_again(self, who: Inhabitant) -> None:
+    def _start_again(self, who: SimulatedCitizen) -> None:
         if who.returns:
             self.island.start_again(who)

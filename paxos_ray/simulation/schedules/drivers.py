@@ -6,7 +6,7 @@ from random import Random
 
 from paxos_ray.core.position import Position
 from paxos_ray.simulation.schedules.plan import Plan
-from paxos_ray.simulation.world.citizen import Inhabitant, Ticket
+from paxos_ray.simulation.world.citizen import SimulatedCitizen, Ticket
 from paxos_ray.simulation.world.monitor import History
 from paxos_ray.simulation.world.random_world import Island
 
@@ -35,14 +35,14 @@ class Clients:
         """Make no new calls."""
         self._open = False
 
-    def write(self, leader: Inhabitant) -> None:
+    def write(self, leader: SimulatedCitizen) -> None:
         """Propose an entry at `leader`. All entries differ, and so do their sizes."""
         self._asked += 1
         body = b"%d %s" % (self._asked, b"." * self._random.choice((0, 0, 10, 40)))
         if self._island.enqueue(leader, body).accepted:
             self.written += 1
 
-    def read_at(self, leader: Inhabitant) -> None:
+    def read_at(self, leader: SimulatedCitizen) -> None:
         """Read at `leader`. The answer must reflect everything that is acknowledged by now."""
         self._island.confirm(leader, self._history.acknowledged)
         self.read += 1
@@ -103,7 +103,7 @@ class Coordinator:
         """Begin."""
         self._round()
 
-    def arrived(self, who: Inhabitant) -> bool:
+    def arrived(self, who: SimulatedCitizen) -> bool:
         """Whether any government has ever included this incarnation."""
         governments = self._history.governments
         for government in governments[self._looked_at :]:
@@ -112,16 +112,16 @@ class Coordinator:
         self._looked_at = len(governments)
         return (who.id, who.cookie) in self._arrived
 
-    def newcomer(self) -> Inhabitant:
+    def newcomer(self) -> SimulatedCitizen:
         """Start a citizen with a new id or, with a probability of one quarter, that of a dead
         one."""
         island = self._island
-        everybody = island.inhabitants.values()
+        everybody = island.citizens.values()
         dead = [who.id for who in everybody if not who.alive and not who.returns]
         if dead and self._random.random() < 0.25:
             return island.launch(self._random.choice(dead))
         self._names += 1
-        return island.launch(f"{chr(ord('a') + len(island.inhabitants) % 26)}{self._names}")
+        return island.launch(f"{chr(ord('a') + len(island.citizens) % 26)}{self._names}")
 
     def settled(self, ticket: Ticket, position: Position | None) -> None:
         """Stop a citizen that has been removed."""
@@ -135,7 +135,7 @@ class Coordinator:
         ping = self._plan.settings.ping
         self._island.agenda.after(1 + int(self._random.random() * ping), self._round)
 
-    def _maintain(self, leader: Inhabitant) -> None:
+    def _maintain(self, leader: SimulatedCitizen) -> None:
         government = leader.legislator.government
         assert government is not None
         present = 0
@@ -157,5 +157,5 @@ class Coordinator:
             self.newcomer()
 
 
-def _open(leader: Inhabitant, kind: str, subject: Inhabitant) -> bool:
+def _open(leader: SimulatedCitizen, kind: str, subject: SimulatedCitizen) -> bool:
     return any(t.kind == kind and t.subject is subject for t in leader.tickets.values())

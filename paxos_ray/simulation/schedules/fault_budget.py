@@ -7,11 +7,11 @@ from collections.abc import Iterable, Iterator, Mapping
 from paxos_ray.core.government import Government
 from paxos_ray.core.log import Entry
 from paxos_ray.core.messages import Accept, Promised, Write
-from paxos_ray.simulation.world.citizen import Inhabitant
+from paxos_ray.simulation.world.citizen import SimulatedCitizen
 from paxos_ray.simulation.world.random_world import Island
 
 
-def views(who: Inhabitant) -> Iterator[Government]:
+def known_governments(who: SimulatedCitizen) -> Iterator[Government]:
     """The governments that concern `who`: the committed one, and those that it has accepted."""
     government = who.legislator.government
     if government is not None:
@@ -25,7 +25,7 @@ def _governments(entries: Iterable[Entry]) -> Iterator[Government]:
     return (entry.body for entry in entries if entry.position.entry == 0)
 
 
-def may_stop(island: Island, victim: Inhabitant) -> bool:
+def may_stop(island: Island, victim: SimulatedCitizen) -> bool:
     """Whether the island can go on without `victim`.
 
     The living citizens must have a majority in each parliament that is committed, accepted by a
@@ -40,13 +40,13 @@ def may_stop(island: Island, victim: Inhabitant) -> bool:
     return bool(living)
 
 
-def _binding(island: Island, victim: Inhabitant) -> Iterator[Government]:
+def _binding(island: Island, victim: SimulatedCitizen) -> Iterator[Government]:
     known = [who.legislator.government for who in island.living()]
     yield from _newest(known)
     yield from _newest(island.lasting(who) for who in island.living() if who is not victim)
     for who in island.living():
         if who is not victim:
-            bound = list(views(who))
+            bound = list(known_governments(who))
             if any(who.id in view.parliament for view in bound):
                 yield from bound
     for message in island.network.under_way():
@@ -63,7 +63,7 @@ def _newest(governments: Iterable[Government | None]) -> list[Government]:
 
 
 def _survives(
-    government: Government, living: Mapping[str, object], victim: Inhabitant, island: Island
+    government: Government, living: Mapping[str, object], victim: SimulatedCitizen, island: Island
 ) -> bool:
     if not government.lists(victim.id, victim.cookie):
         return True
@@ -78,6 +78,6 @@ def _survives(
         return False
     if seats > island.settings.odd_floor:  # a living member that is removed may take its seat along
         unnoticed += sum(
-            id in alive and island.inhabitants[id].leaving for id in government.parliament
+            id in alive and island.citizens[id].leaving for id in government.parliament
         )
     return seated - min(1, unnoticed) >= government.quorum

@@ -6,7 +6,7 @@ from paxos_ray.core.describe import describe_government
 from paxos_ray.core.government import Government
 from paxos_ray.simulation.schedules.drivers import Clients, Coordinator
 from paxos_ray.simulation.schedules.plan import Plan
-from paxos_ray.simulation.world.citizen import Inhabitant, Ticket
+from paxos_ray.simulation.world.citizen import SimulatedCitizen, Ticket
 from paxos_ray.simulation.world.monitor import Violation
 from paxos_ray.simulation.world.random_world import Island, Settings
 
@@ -19,7 +19,7 @@ def patience_ms(settings: Settings) -> int:
     return HEALING_PINGS * settings.ping + 20 * settings.timeout
 
 
-class Progress:
+class LivenessChecker:
     """The checker of liveness; all others check safety. `rested_ms` is the time until the island
     was at rest."""
 
@@ -85,7 +85,9 @@ class Progress:
                 return f"{who} {why}, under {describe_government(government)}"
         return self._unfinished(government)
 
-    def _unsettled(self, who: Inhabitant, leader: Inhabitant, government: Government) -> str | None:
+    def _unsettled(
+        self, who: SimulatedCitizen, leader: SimulatedCitizen, government: Government
+    ) -> str | None:
         if not government.lists(who.id, who.cookie):
             # A dead citizen with the same id may have a seat that nobody can take.
             waits = who.id in government.citizens or self._coordinator.arrived(who)
@@ -104,7 +106,7 @@ class Progress:
             return f"has open tickets: {[str(ticket) for ticket in unsettled]}"
         return None
 
-    def _may_leave(self, who: Inhabitant, government: Government) -> bool:
+    def _may_leave(self, who: SimulatedCitizen, government: Government) -> bool:
         """Whether `who` can be removed. It cannot if that takes a seat that nobody else can
         take."""
         seats = len(government.parliament)

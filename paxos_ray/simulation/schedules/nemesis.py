@@ -12,9 +12,9 @@ from random import Random
 from paxos_ray.core.government import Government
 from paxos_ray.core.replication_tree import ReplicationTree
 from paxos_ray.simulation.schedules.drivers import Clients, Coordinator
-from paxos_ray.simulation.schedules.fault_budget import may_stop, views
+from paxos_ray.simulation.schedules.fault_budget import known_governments, may_stop
 from paxos_ray.simulation.schedules.plan import Plan, slow, stormy
-from paxos_ray.simulation.world.citizen import Inhabitant
+from paxos_ray.simulation.world.citizen import SimulatedCitizen
 from paxos_ray.simulation.world.network import Weather
 from paxos_ray.simulation.world.random_world import Island
 
@@ -69,19 +69,19 @@ class Nemesis:
 
     # -- what the island tells it --------------------------------------------------------
 
-    def committed(self, who: Inhabitant, before: Government, after: Government) -> None:
+    def committed(self, who: SimulatedCitizen, before: Government, after: Government) -> None:
         """`who` is the first citizen that has committed the government `after`."""
         if self._active and self._random.random() < self._plan.ambush:
             self._island.agenda.after(0, self._ambush, who, before, after)
 
-    def wrote(self, who: Inhabitant) -> None:
+    def wrote(self, who: SimulatedCitizen) -> None:
         """`who` is the first citizen that has committed some entries. No other knows yet that they
         are committed."""
         if self._active and self._random.random() < self._plan.ambush / 10:
             self._did("ambush on entries", who.id)
             self._island.agenda.after(0, self.crash, who)
 
-    def recorded(self, who: Inhabitant) -> None:
+    def recorded(self, who: SimulatedCitizen) -> None:
         """`who` has accepted a government that is not committed."""
         if self._active and self._random.random() < self._plan.collapse:
             self._soon(self._plan.settings.ping, self._spurious)
@@ -115,7 +115,7 @@ class Nemesis:
         """Call `action(*arguments)` at a random moment within `ms`."""
         self._island.agenda.after(int(self._random.random() * ms), action, *arguments)
 
-    def _random_citizen(self) -> Inhabitant | None:
+    def _random_citizen(self) -> SimulatedCitizen | None:
         living = list(self._island.living())
         return self._random.choice(living) if living else None
 
@@ -124,7 +124,7 @@ class Nemesis:
         if victim is not None:
             self.crash(victim)
 
-    def crash(self, victim: Inhabitant) -> bool:
+    def crash(self, victim: SimulatedCitizen) -> bool:
         """Kill `victim`, if the island can survive that. Returns whether it has."""
         if not victim.alive or not may_stop(self._island, victim):
             return False
@@ -138,8 +138,8 @@ class Nemesis:
                 self._soon(self._plan.settings.ping, self._obituary, who, victim)
         return True
 
-    def _obituary(self, who: Inhabitant, victim: Inhabitant) -> None:
-        if self._island.inhabitants[victim.id] is victim:
+    def _obituary(self, who: SimulatedCitizen, victim: SimulatedCitizen) -> None:
+        if self._island.citizens[victim.id] is victim:
             self._island.hint(who, victim.id)
 
     def _cut(self) -> None:
@@ -160,19 +160,19 @@ class Nemesis:
         key = network.cut(pairs)
         self._island.agenda.after(self._while(), network.mend, key)
 
-    def _halves(self, living: Sequence[Inhabitant]) -> Sides:
+    def _halves(self, living: Sequence[SimulatedCitizen]) -> Sides:
         side = [who.id for who in living if self._random.random() < 0.5]
         return side, [who.id for who in living if who.id not in side]
 
-    def _alone(self, living: Sequence[Inhabitant]) -> Sides:
+    def _alone(self, living: Sequence[SimulatedCitizen]) -> Sides:
         one = self._random.choice(living).id
         return [one], [who.id for who in living if who.id != one]
 
-    def _from_some(self, living: Sequence[Inhabitant]) -> Sides:
+    def _from_some(self, living: Sequence[SimulatedCitizen]) -> Sides:
         one, others = self._alone(living)
         return one, [id for id in others if self._random.random() < 0.5]
 
-    def _leader_from_one(self, living: Sequence[Inhabitant]) -> Sides:
+    def _leader_from_one(self, living: Sequence[SimulatedCitizen]) -> Sides:
         leaders = self._island.leaders()
         leader = self._random.choice(leaders or living).id
         one = self._random.choice([who.id for who in living if who.id != leader])
@@ -190,7 +190,7 @@ class Nemesis:
         self._island.pause(who)
         self._island.agenda.after(self._while(), self._resume, who)
 
-    def _resume(self, who: Inhabitant) -> None:
+    def _resume(self, who: SimulatedCitizen) -> None:
         if who.paused:
             self._did("go on", who.id)
             self._island.go_on(who)
@@ -248,8 +248,8 @@ class Nemesis:
         self._did("spurious", f"{member}: {leader}")
         self._island.hint(member, leader)
 
-    def _leader_above(self, who: Inhabitant) -> str | None:
-        for government in reversed(list(views(who))):
+    def _leader_above(self, who: SimulatedCitizen) -> str | None:
+        for government in reversed(list(known_governments(who))):
             if who.id in government.majority[1:]:
                 return government.leader
         return None
@@ -258,7 +258,7 @@ class Nemesis:
         """Have the others elect a new leader while the old one is partitioned: it still considers
         itself leader."""
         leaders = self._island.leaders()
-        if not leaders or len(next(views(leaders[-1])).parliament) < 3:
+        if not leaders or len(next(known_governments(leaders[-1])).parliament) < 3:
             return
         leader = leaders[-1]
         others = [who for who in self._island.living() if who is not leader and who.listed]
@@ -281,7 +281,7 @@ class Nemesis:
         if not leaders or not self._active:
             return
         leader, random = leaders[-1], self._random
-        constituency = ReplicationTree(next(views(leader))).constituency
+        constituency = ReplicationTree(next(known_governments(leader))).constituency
         one = random.choice(list(constituency))
         lost = list(constituency[one])
         for id in lost:  # and those below them, to whom it would send the log directly
@@ -298,7 +298,7 @@ class Nemesis:
             self._soon(self._plan.settings.timeout, self._island.tick, leader)
 
     def _hint_at(self, id: str, dead: str) -> None:
-        who = self._island.inhabitants.get(id)
+        who = self._island.citizens.get(id)
         if who is not None and self._active:
             self._island.hint(who, dead)
 
@@ -308,7 +308,7 @@ class Nemesis:
 
     # -- the ambush ----------------------------------------------------------------------
 
-    def _ambush(self, who: Inhabitant, before: Government, after: Government) -> None:
+    def _ambush(self, who: SimulatedCitizen, before: Government, after: Government) -> None:
         """Only `who` has committed the new government. Kill it, or separate the old parliament from
         the new one and let both sides run for election."""
         if not self._active or not who.alive:
@@ -332,7 +332,7 @@ class Nemesis:
                     self._soon(self._plan.settings.timeout, self._stand, id)
 
     def _stand(self, id: str) -> None:
-        who = self._island.inhabitants.get(id)
+        who = self._island.citizens.get(id)
         if who is None or not who.alive or not self._active:
             return
         leader = self._leader_above(who)

@@ -11,12 +11,12 @@ from typing import Any
 
 from paxos_ray.core.position import Position
 from paxos_ray.simulation.schedules.drivers import Clients, Coordinator
-from paxos_ray.simulation.schedules.liveness import Progress
+from paxos_ray.simulation.schedules.liveness import LivenessChecker
 from paxos_ray.simulation.schedules.nemesis import Nemesis
 from paxos_ray.simulation.schedules.plan import Plan, calm, draw
 from paxos_ray.simulation.world import invariants as checkers
 from paxos_ray.simulation.world.application import Application
-from paxos_ray.simulation.world.citizen import Inhabitant, Ticket
+from paxos_ray.simulation.world.citizen import SimulatedCitizen, Ticket
 from paxos_ray.simulation.world.clock import Agenda
 from paxos_ray.simulation.world.monitor import Checker, History, Violation, Watch
 from paxos_ray.simulation.world.random_world import Island, Make, Settings
@@ -50,7 +50,7 @@ def invariants(
     history: History,
     settings: Settings,
     agenda: Agenda,
-    incarnations: Mapping[tuple[str, Any], Inhabitant],
+    incarnations: Mapping[tuple[str, Any], SimulatedCitizen],
 ) -> list[Checker]:
     """All checkers of safety, for citizens with these settings. `incarnations` has all that ever
     lived, by id and incarnation id."""
@@ -108,7 +108,7 @@ class Schedule:
         self.clients = self._clients(self._child())
         self.coordinator = Coordinator(island, history, plan, self._child())
         self.nemesis = Nemesis(island, self.coordinator, self.clients, plan, self._child())
-        self.progress = Progress(island, self.coordinator, self.clients, plan)
+        self.progress = LivenessChecker(island, self.coordinator, self.clients, plan)
 
     def _draw(self, seed: int) -> Plan:
         return draw(seed)
@@ -125,7 +125,7 @@ class Schedule:
 
     # -- the island's observer -----------------------------------------------------------
 
-    def observe(self, who: Inhabitant) -> None:
+    def observe(self, who: SimulatedCitizen) -> None:
         """Run the checkers, and inform the nemesis of new governments and entries."""
         governments, chain = self.history.governments, self.history.chain
         known, length, register = len(governments), len(chain), who.register
@@ -140,7 +140,7 @@ class Schedule:
             if any(entry.position.entry == 0 for entry in recorded.entries):
                 self.nemesis.recorded(who)
 
-    def settled(self, who: Inhabitant, ticket: Ticket, position: Position | None) -> None:
+    def settled(self, who: SimulatedCitizen, ticket: Ticket, position: Position | None) -> None:
         """Run the checkers for an outcome, and inform clients and coordinator."""
         self.watch.settled(who, ticket, position)
         self.clients.settled(ticket, position)

@@ -9,11 +9,11 @@ from functools import cache
 from typing import Any
 
 from paxos_ray.machines import ERROR, RAISED, RESULT, Operation, Reply, value_of
-from paxos_ray.machines.classes.deployed_class import blueprint_of
+from paxos_ray.machines.classes.deployed_class import pack_for_deployment
 from paxos_ray.machines.pickling.by_value import pack, pack_function, unpack
 from paxos_ray.machines.standard.base import REGISTRY
 from paxos_ray.simulation.workloads.bank import CLASSES, MIGRATIONS
-from paxos_ray.simulation.workloads.models import BANK, Refused
+from paxos_ray.simulation.workloads.models import BANK, Refusal
 from paxos_ray.simulation.workloads.models.bank import hashable
 
 Call = Operation
@@ -58,11 +58,11 @@ def unpacked(operation: Operation) -> Call:
 
 
 def told(reply: Reply) -> Any:
-    """The result in a reply, as a hashable value; a `Refused` if the call has raised."""
+    """The result in a reply, as a hashable value; a `Refusal` if the call has raised."""
     if reply.status is ERROR:
-        return Refused(reply.value[0])
+        return Refusal(reply.value[0])
     if reply.status is RAISED:
-        return Refused(reply.value[1])
+        return Refusal(reply.value[1])
     return hashable(value_of(reply)) if reply.status is RESULT else reply.value
 
 
@@ -79,4 +79,4 @@ def _migration(name: str) -> bytes:
 
 @cache
 def _blueprint(cls: str) -> tuple[str, bytes]:
-    return blueprint_of(CLASSES[cls])
+    return pack_for_deployment(CLASSES[cls])

@@ -9,10 +9,10 @@ from typing import Any
 
 from paxos_ray.core.position import Position
 from paxos_ray.simulation.schedules.plan import Plan
-from paxos_ray.simulation.world.citizen import Inhabitant, Ticket
+from paxos_ray.simulation.world.citizen import SimulatedCitizen, Ticket
 from paxos_ray.simulation.world.random_world import Island
 
-Heard = Callable[[Inhabitant, Position | None], None]
+Heard = Callable[[SimulatedCitizen, Position | None], None]
 """Called with the outcome of a ticket, and the citizen that has reported it."""
 
 
@@ -70,17 +70,17 @@ class Post:
             most = habits.delay_ms * (40 if late else 1)
             self._island.agenda.after(1 + int(self._random.random() * most), action, *arguments)
 
-    def write(self, who: Inhabitant, body: bytes, heard: Heard) -> None:
+    def write(self, who: SimulatedCitizen, body: bytes, heard: Heard) -> None:
         """Propose an entry at `who`, if it is running."""
         if who.alive and not who.paused:
             self._await(who, self._island.enqueue(who, body).ticket, heard)
 
-    def read(self, who: Inhabitant, floor: Position, heard: Heard) -> None:
+    def read(self, who: SimulatedCitizen, floor: Position, heard: Heard) -> None:
         """Have `who` confirm that it leads, if it is running."""
         if who.alive and not who.paused:
             self._await(who, self._island.confirm(who, floor).ticket, heard)
 
-    def _await(self, who: Inhabitant, ticket: int | None, heard: Heard) -> None:
+    def _await(self, who: SimulatedCitizen, ticket: int | None, heard: Heard) -> None:
         if ticket is None:
             heard(who, None)
             return
@@ -90,7 +90,7 @@ class Post:
         else:
             self._heard[key] = heard
 
-    def settled(self, who: Inhabitant, ticket: Ticket, position: Position | None) -> None:
+    def settled(self, who: SimulatedCitizen, ticket: Ticket, position: Position | None) -> None:
         """`who` has reported the outcome of a ticket."""
         key = (who.ordinal, ticket.number)
         heard = self._heard.pop(key, None)

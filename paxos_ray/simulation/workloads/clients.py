@@ -25,14 +25,14 @@ from paxos_ray.machines import (
     encode_batch,
     encode_open,
 )
-from paxos_ray.simulation.histories.exactly_once import Attempt, Place
+from paxos_ray.simulation.histories.exactly_once import Attempt, OperationId
 from paxos_ray.simulation.histories.history import HistoryRecorder, OpenCall
 from paxos_ray.simulation.schedules.drivers import Clients
 from paxos_ray.simulation.schedules.plan import Plan
 from paxos_ray.simulation.workloads.bank_calls import packed, told
 from paxos_ray.simulation.workloads.client_network import Post, habits
 from paxos_ray.simulation.workloads.replica_application import Counters
-from paxos_ray.simulation.world.citizen import Inhabitant
+from paxos_ray.simulation.world.citizen import SimulatedCitizen
 from paxos_ray.simulation.world.monitor import History, Violation
 from paxos_ray.simulation.world.random_world import Island
 
@@ -40,10 +40,10 @@ MOST_UNANSWERED = 6
 
 
 @dataclass(slots=True, eq=False, kw_only=True)
-class Wish(Attempt):
+class PendingWrite(Attempt):
     """An operation that a customer wants to be applied once, and its call in the history."""
 
-    places: list[Place] = field(default_factory=list)
+    places: list[OperationId] = field(default_factory=list)
     open: OpenCall
     asked_ms: int = 0
 
@@ -53,15 +53,15 @@ class Customer:
 
     def __init__(self, name: str, customers: Customers, random: Random) -> None:
         self.name = name
-        self.wishes: list[Wish] = []
+        self.wishes: list[PendingWrite] = []
         self.session: Position | None = None
         self._had: set[Position] = set()  # sessions, which a duplicate answer must not open again
         self._customers = customers
         self._random = random
-        self._waiting: list[Wish] = []  # not sent yet
+        self._waiting: list[PendingWrite] = []  # not sent yet
         # By sequence number, from the first unanswered one. Later ones may be answered already, but
         # are sent again with it: a batch has no gaps.
-        self._unanswered: dict[int, Wish] = {}
+        self._unanswered: dict[int, PendingWrite] = {}
         self._next = 1
         self._sent_ms = 0
         self._attempt = 0  # how often all unanswered operations were sent again
@@ -74,17 +74,17 @@ class Customer:
 
     # -- calls -------------------------------------------------------------------------------
 
-    def want(self, leader: Inhabitant) -> None:
+    def want(self, leader: SimulatedCitizen) -> None:
         """Make one or more calls that write."""
         if len(self._waiting) + len(self._unanswered) < MOST_UNANSWERED:
             for _ in range(self._random.choice((1, 1, 1, 2, 3))):
                 self._waiting.append(self._wish(self._choose()))
         self.flush(leader)
 
-    def _wish(self, call: Operation) -> Wish:
+    def _wish(self, call: Operation) -> PendingWrite:
         name, method, arguments = call
         open = self._customers.recorder.begin(self.name, name, method, *arguments)
-        self.wishes.append(Wish(self.name, call, open=open, asked_ms=self._customers.now))
+        self.wishes.append(PendingWrite(self.name, call, open=open, asked_ms=self._customers.now))
         return self.wishes[-1]
 
     def _choose(self) -> Operation:
@@ -99,17 +99,17 @@ class Customer:
         """A random call that reads."""
         return self._customers.counter(self._random), "value", ()
 
-    def look(self, leader: Inhabitant) -> None:
+    def look(self, leader: SimulatedCitizen) -> None:
         """Make a call that reads."""
         name, method, arguments = call = self._choose_query()
         open = self._customers.recorder.begin(self.name, name, method, *arguments)
         self._customers.reads.append(open)
         self._read(leader, call, open, 3)
 
-    def _read(self, who: Inhabitant, call: Operation, open: OpenCall, attempts: int) -> None:
+    def _read(self, who: SimulatedCitizen, call: Operation, open: OpenCall, attempts: int) -> None:
         customers = self._customers
 
-        def heard(at: Inhabitant, position: Position | None) -> None:
+        def heard(at: SimulatedCitizen, position: Position | None) -> None:
             if position is not None and at.stateful:
                 assert isinstance(at.application, Counters)
                 customers.post.send(answered, self._query(at.application, call))
@@ -129,7 +129,7 @@ class Customer:
 
     # -- sending -----------------------------------------------------------------------------
 
-    def flush(self, leader: Inhabitant) -> None:
+    def flush(self, leader: SimulatedCitizen) -> None:
         """Send what was not sent yet. Without a session, open one first."""
         if self.session is None:
             self._open_session(leader)
@@ -155,7 +155,7 @@ class Customer:
             first = min(self._unanswered)
             self._send(leader, first, [self._unanswered[n] for n in sorted(self._unanswered)])
 
-    def _send(self, leader: Inhabitant, first: int, wishes: list[Wish]) -> None:
+    def _send(self, leader: SimulatedCitizen, first: int, wishes: list[PendingWrite]) -> None:
         session, attempt = self.session, self._attempt
         assert session is not None
         acknowledged = min(self._unanswered, default=first) - 1
@@ -163,7 +163,7 @@ class Customer:
         post = self._customers.post
         self._sent_ms = self._customers.now
 
-        def heard(at: Inhabitant, position: Position | None) -> None:
+        def heard(at: SimulatedCitizen, position: Position | None) -> None:
             if position is None:
                 post.send(self._told_retry, session, attempt)
                 return
@@ -174,11 +174,11 @@ class Customer:
 
         post.send(post.write, leader, body, heard)
 
-    def _open_session(self, leader: Inhabitant) -> None:
+    def _open_session(self, leader: SimulatedCitizen) -> None:
         self._sent_ms = self._customers.now
         post = self._customers.post
 
-        def heard(at: Inhabitant, position: Position | None) -> None:
+        def heard(at: SimulatedCitizen, position: Position | None) -> None:
             if position is not None:
                 post.send(self._opened, position)
 
@@ -286,7 +286,7 @@ class Customers(Clients):
         """The name of a random counter."""
         return f"counter-{random.randrange(self.habits.counters)}"
 
-    def believed_leader(self, random: Random) -> Inhabitant | None:
+    def believed_leader(self, random: Random) -> SimulatedCitizen | None:
         """The citizen that a customer considers the leader: mostly the newest."""
         leaders = self._island.leaders()
         if not leaders:
@@ -301,7 +301,7 @@ class Customers(Clients):
         open.returned(result)
         return True
 
-    def attempts(self) -> list[Wish]:
+    def attempts(self) -> list[PendingWrite]:
         """All operations that customers want to be applied once."""
         return [wish for customer in self._customers for wish in customer.wishes]
 
@@ -317,12 +317,12 @@ class Customers(Clients):
         super().stop()
         self.post.faulty = False
 
-    def write(self, leader: Inhabitant) -> None:
+    def write(self, leader: SimulatedCitizen) -> None:
         """Have a random customer write."""
         self.written += 1
         self._own.choice(self._customers).want(leader)
 
-    def read_at(self, leader: Inhabitant) -> None:
+    def read_at(self, leader: SimulatedCitizen) -> None:
         """Have a random customer read."""
         self.read += 1
         self._own.choice(self._customers).look(leader)

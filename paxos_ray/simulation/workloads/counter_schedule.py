@@ -9,9 +9,9 @@ from random import Random
 from paxos_ray.core.log import NOTHING
 from paxos_ray.core.position import Position
 from paxos_ray.machines.context import Event
-from paxos_ray.machines.replica.event_buffer import Ring
+from paxos_ray.machines.replica.event_buffer import EventRing
 from paxos_ray.simulation.histories import linearizability
-from paxos_ray.simulation.histories.exactly_once import faults
+from paxos_ray.simulation.histories.exactly_once import find_violations
 from paxos_ray.simulation.histories.history import CounterModel, Model, Operation
 from paxos_ray.simulation.schedules.plan import Plan
 from paxos_ray.simulation.schedules.schedule import Schedule, Summary
@@ -19,7 +19,7 @@ from paxos_ray.simulation.workloads.clients import Customers
 from paxos_ray.simulation.workloads.real_client import ShippedCustomer
 from paxos_ray.simulation.workloads.reference_replay import ObjectReplay
 from paxos_ray.simulation.workloads.replica_application import Counters
-from paxos_ray.simulation.world.citizen import Inhabitant, Ticket
+from paxos_ray.simulation.world.citizen import SimulatedCitizen, Ticket
 from paxos_ray.simulation.world.invariants import NothingTwice
 from paxos_ray.simulation.world.monitor import Checker, Violation
 from paxos_ray.simulation.world.random_world import Make
@@ -59,7 +59,7 @@ class CustomerSchedule(Schedule):
         self.customers = customers
         return customers
 
-    def settled(self, who: Inhabitant, ticket: Ticket, position: Position | None) -> None:
+    def settled(self, who: SimulatedCitizen, ticket: Ticket, position: Position | None) -> None:
         """Also inform the customer that waits for it."""
         super().settled(who, ticket, position)
         if ticket.kind in ("write", "read"):
@@ -72,7 +72,7 @@ class CustomerSchedule(Schedule):
     def _look_back(self) -> None:
         """Compare what the customers were told, the log, and the state of the citizens."""
         replay = ObjectReplay(self.history.entries[position] for position in self.history.chain)
-        found = faults(replay, self.customers.attempts())
+        found = find_violations(replay, self.customers.attempts())
         if found:
             raise Violation("exactly once", "; ".join(found[:3]))
         applications = {
@@ -109,7 +109,7 @@ class CustomerSchedule(Schedule):
                 raise Violation("linearizable", str(window))
 
 
-def _compare_events(rings: dict[str, Ring]) -> None:
+def _compare_events(rings: dict[str, EventRing]) -> None:
     """Citizens must publish the same events for the same entries, wherever their logs begin."""
     since = max((ring.earliest for ring in rings.values()), default=NOTHING)
     told = {id: _told(ring, since) for id, ring in rings.items()}
@@ -120,14 +120,14 @@ def _compare_events(rings: dict[str, Ring]) -> None:
         raise Violation("one telling", what)
 
 
-def _told(ring: Ring, since: Position) -> list[Event]:
+def _told(ring: EventRing, since: Position) -> list[Event]:
     return [e for group in ring.groups() if group.position > since for e in group.events]
 
 
 class _TicketsOnce(NothingTwice):
     """No ticket has two outcomes. An entry may be in the log twice."""
 
-    def first(self, who: Inhabitant, entry: object) -> None:
+    def first(self, who: SimulatedCitizen, entry: object) -> None:
         """Accept any entry."""
 
 

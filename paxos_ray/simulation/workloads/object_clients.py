@@ -16,10 +16,16 @@ from paxos_ray.machines import (
 from paxos_ray.simulation.schedules.plan import Plan
 from paxos_ray.simulation.workloads.bank_calls import packed, told
 from paxos_ray.simulation.workloads.clients import Customer, Customers
-from paxos_ray.simulation.workloads.models import BANK, MODELS, STANDARD, Refused, Where
-from paxos_ray.simulation.workloads.random_calls import Knowledge, choose, look, setup, untimed
+from paxos_ray.simulation.workloads.models import BANK, MODELS, STANDARD, CallContext, Refusal
+from paxos_ray.simulation.workloads.random_calls import (
+    ClientKnowledge,
+    random_query,
+    random_write,
+    setup_calls,
+    untimed,
+)
 from paxos_ray.simulation.workloads.replica_application import Counters
-from paxos_ray.simulation.world.citizen import Inhabitant
+from paxos_ray.simulation.world.citizen import SimulatedCitizen
 from paxos_ray.simulation.world.monitor import History
 from paxos_ray.simulation.world.random_world import Island
 
@@ -36,7 +42,7 @@ PASSING = 0.1
 LATER = ("list", "set")
 """The kinds that there are from the highest feature level on."""
 
-ABSENT = Refused("UnknownObject")
+ABSENT = Refusal("UnknownObject")
 
 
 class ObjectCustomer(Customer):
@@ -45,7 +51,7 @@ class ObjectCustomer(Customer):
     def __init__(self, name: str, customers: ObjectCustomers, random: Random, timeout: int) -> None:
         super().__init__(name, customers, random)
         self._kinds = customers.kinds
-        self.known = {kind: Knowledge(name, timeout, random) for kind in customers.kinds}
+        self.known = {kind: ClientKnowledge(name, timeout, random) for kind in customers.kinds}
 
     @property
     def _present(self) -> list[str]:
@@ -63,18 +69,18 @@ class ObjectCustomer(Customer):
 
     def _choose(self) -> Operation:
         kind = self._random.choice(self._present)
-        return kind, *choose(kind, self.known[kind])
+        return kind, *random_write(kind, self.known[kind])
 
     def _choose_query(self) -> Operation:
         kind = self._random.choice(self._present)
-        return kind, *look(kind, self.known[kind])
+        return kind, *random_query(kind, self.known[kind])
 
     def _query(self, application: Counters, call: Operation) -> Any:
         name, method, arguments = packed(call)
         answer = told(application.replica.ask(name, method, arguments))
         if answer == ABSENT:  # not created yet, or retired
             model = MODELS[call[0]]
-            answer = model.step(model.initial, call[1], (Where((0, 0), None), *call[2]))[1]
+            answer = model.step(model.initial, call[1], (CallContext((0, 0), None), *call[2]))[1]
         return untimed(call[1], answer)
 
     def _opened(self, session: Position) -> None:
@@ -83,7 +89,7 @@ class ObjectCustomer(Customer):
             for kind in self._present:
                 if kind != BANK:
                     first.append(self._wish(("", "create", (kind, kind))))
-                first += [self._wish((kind, *call)) for call in setup(kind)]
+                first += [self._wish((kind, *call)) for call in setup_calls(kind)]
             self._waiting[:0] = first
         super()._opened(session)
 
@@ -93,7 +99,7 @@ class ObjectCustomer(Customer):
             self.known[name].learn(method, arguments, result)
         return untimed(method, result)
 
-    def close_session(self, leader: Inhabitant) -> None:
+    def close_session(self, leader: SimulatedCitizen) -> None:
         """Close the session. The outcome of unanswered operations remains unknown."""
         if self.session is not None:
             post = self._customers.post
@@ -143,13 +149,13 @@ class ObjectCustomers(Customers):
         if leader is not None and self._closing is not None:
             self._close_a_session(leader, self._closing)
 
-    def _close_a_session(self, leader: Inhabitant, random: Random) -> None:
+    def _close_a_session(self, leader: SimulatedCitizen, random: Random) -> None:
         if random.random() >= CLOSING or leader.legislator.government is None:
             return
         if not self._raise_level(leader):
             random.choice(self.objects).close_session(leader)
 
-    def _raise_level(self, leader: Inhabitant) -> bool:
+    def _raise_level(self, leader: SimulatedCitizen) -> bool:
         """Raise the feature level. Returns False if the leader has the highest already."""
         assert isinstance(leader.application, Counters)
         government = leader.legislator.government

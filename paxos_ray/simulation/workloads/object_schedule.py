@@ -17,7 +17,7 @@ from paxos_ray.simulation.workloads.replica_application import Counters
 from paxos_ray.simulation.world.monitor import Violation
 from paxos_ray.simulation.world.random_world import Make
 
-QUESTIONS: dict[str, tuple[tuple[Any, ...], ...]] = {
+STATE_QUERIES: dict[str, tuple[tuple[Any, ...], ...]] = {
     "bank": (("accounts",), ("held",)),
     "barrier": (("held",), ("opened",), ("parties",), ("waiting",), ("inside",)),
     "election": (("leader",), ("candidates",)),
@@ -44,7 +44,7 @@ class ObjectSchedule(CustomerSchedule):
         """See `CustomerSchedule._compare`. Each query must have the answer that the log implies."""
         replica = application.replica
         for name, kind in replay.kinds.items():
-            for method, *arguments in QUESTIONS[kind]:
+            for method, *arguments in STATE_QUERIES[kind]:
                 held = told(replica.ask(*packed((name, method, tuple(arguments)))))
                 right = replay.ask(name, method, *arguments)
                 if held != right:

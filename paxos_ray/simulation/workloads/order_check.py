@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from paxos_ray.simulation.histories.history import Operation
-from paxos_ray.simulation.workloads.models import MODELS, Where
+from paxos_ray.simulation.workloads.models import MODELS, CallContext
 from paxos_ray.simulation.workloads.random_calls import untimed
 from paxos_ray.simulation.workloads.reference_replay import ObjectReplay
 
@@ -43,7 +43,7 @@ def misplaced(calls: Iterable[tuple[Operation, int | None]], replay: ObjectRepla
 
 def _seen(query: Operation, since: int, replay: ObjectReplay) -> int | None:
     """The first moment from `since` on at which the query has its result."""
-    model, arguments = MODELS[query.object], (Where((0, 0), None), *query.arguments)
+    model, arguments = MODELS[query.object], (CallContext((0, 0), None), *query.arguments)
     for moment, state in replay.states_since(query.object, since):
         if untimed(query.method, model.step(state, query.method, arguments)[1]) == query.result:
             return moment

@@ -8,7 +8,7 @@ from random import Random
 from typing import Any
 
 from paxos_ray.simulation.workloads.bank import ACCOUNTS, CLASSES, EACH, PLAIN
-from paxos_ray.simulation.workloads.models import BANK, READS, Refused
+from paxos_ray.simulation.workloads.models import BANK, READS, Refusal
 from paxos_ray.simulation.workloads.models.queue import KEPT_FROM
 
 Call = tuple[str, tuple[Any, ...]]
@@ -41,7 +41,7 @@ _LATE |= {"queue": frozenset(("dead", "outcome")), "lock": frozenset(("holders",
 
 
 @dataclass(slots=True)
-class Knowledge:
+class ClientKnowledge:
     """What the customer `who` knows about an object, which may be outdated."""
 
     who: str
@@ -54,7 +54,7 @@ class Knowledge:
 
     def learn(self, method: str, arguments: tuple[Any, ...], result: Any) -> None:
         """Remember the result of a call."""
-        if isinstance(result, Refused):
+        if isinstance(result, Refusal):
             if result.error == "UnknownObject":
                 self.versions[BANK] = 0
             return
@@ -90,7 +90,7 @@ class Knowledge:
         return self.random.random() < likely
 
 
-def setup(kind: str) -> list[Call]:
+def setup_calls(kind: str) -> list[Call]:
     """The calls that each customer makes before it uses an object."""
     if kind == BANK:
         return [("deploy", (min(CLASSES), ACCOUNTS, EACH))]
@@ -99,13 +99,13 @@ def setup(kind: str) -> list[Call]:
     return [("configure", (LIMIT,))] if kind == "queue" else []
 
 
-def choose(kind: str, known: Knowledge) -> Call:
+def random_write(kind: str, known: ClientKnowledge) -> Call:
     """A random call that may change the object."""
     known.asked += 1
     return _CHOICES[kind](known)
 
 
-def look(kind: str, known: Knowledge) -> Call:
+def random_query(kind: str, known: ClientKnowledge) -> Call:
     """A random query."""
     reads = READS[kind] if known.newest else READS[kind] - _LATE[kind]
     method = known.random.choice(sorted(reads))
@@ -131,7 +131,7 @@ def look(kind: str, known: Knowledge) -> Call:
 
 def untimed(method: str, result: Any) -> Any:
     """The result without times: the model of a history does not know them."""
-    if isinstance(result, Refused) or result is None:
+    if isinstance(result, Refusal) or result is None:
         return result
     without: dict[str, Callable[[Any], Any]] = {
         "renew": lambda _: None,
@@ -145,7 +145,7 @@ def untimed(method: str, result: Any) -> Any:
     return without[method](result) if method in without else result
 
 
-def _bank(known: Knowledge) -> Call:
+def _bank(known: ClientKnowledge) -> Call:
     pick = known.random.choice
     if not known.versions.get(BANK, 1) or known.flag(0.02):
         return "deploy", (pick(sorted(CLASSES) if known.newest else PLAIN), ACCOUNTS, EACH)
@@ -168,7 +168,7 @@ def _bank(known: Knowledge) -> Call:
     )
 
 
-def _line(ask: Call, known: Knowledge, others: tuple[str, ...]) -> Call:
+def _line(ask: Call, known: ClientKnowledge, others: tuple[str, ...]) -> Call:
     """Ask for something new, or use what was given before."""
     if not known.numbers or known.flag(0.3 / len(known.numbers)):
         return ask
@@ -177,14 +177,14 @@ def _line(ask: Call, known: Knowledge, others: tuple[str, ...]) -> Call:
     return method, (number, known.lease()) if method == "renew" else (number,)
 
 
-def _lock(known: Knowledge) -> Call:
+def _lock(known: ClientKnowledge) -> Call:
     ask = "acquire", (known.lease(), known.flag(0.8), known.who)
     if known.newest and known.flag(0.5):
         ask = "share", ask[1]
     return _line(ask, known, ("release", "release", "release", "cancel", "renew", "revoke"))
 
 
-def _semaphore(known: Knowledge) -> Call:
+def _semaphore(known: ClientKnowledge) -> Call:
     if known.flag(0.03):
         return "resize", (known.random.choice((2, PERMITS, PERMITS + 1)),)
     permits = known.random.choice((1, 1, 2))
@@ -192,21 +192,21 @@ def _semaphore(known: Knowledge) -> Call:
     return _line(ask, known, ("release", "release", "release", "cancel", "renew", "revoke"))
 
 
-def _election(known: Knowledge) -> Call:
+def _election(known: ClientKnowledge) -> Call:
     ask = "campaign", (known.who, known.lease())
     if known.numbers and known.flag(0.2):
         return "proclaim", (known.number(), f"{known.who} {known.asked}")
     return _line(ask, known, ("resign", "resign", "cancel", "renew"))
 
 
-def _barrier(known: Knowledge) -> Call:
+def _barrier(known: ClientKnowledge) -> Call:
     if known.flag(0.1):
         return known.random.choice(("hold", "lift")), ()
     parties = PARTIES if known.flag(0.95) else PARTIES + 1
     return _line(("arrive", (parties, known.flag(0.5), known.who)), known, ("leave", "cancel"))
 
 
-def _job(known: Knowledge) -> Call:
+def _job(known: ClientKnowledge) -> Call:
     """A call that only the newest queues know."""
     number, later = known.number(), known.lease()
     what = f"{known.who} {known.asked}"
@@ -228,7 +228,7 @@ def _job(known: Knowledge) -> Call:
     )
 
 
-def _queue(known: Knowledge) -> Call:
+def _queue(known: ClientKnowledge) -> Call:
     if known.newest and known.flag(0.6):
         return _job(known)
     if known.flag(0.45):
@@ -238,13 +238,13 @@ def _queue(known: Knowledge) -> Call:
     return _line(ask, known, acts)
 
 
-def _sequence(known: Knowledge) -> Call:
+def _sequence(known: ClientKnowledge) -> Call:
     if known.flag(0.05):
         return "advance", (known.random.randrange(60),)
     return "reserve", (known.random.choice((1, 1, 2, 10)),)
 
 
-def _list(known: Knowledge) -> Call:
+def _list(known: ClientKnowledge) -> Call:
     pick, what = known.random.choice, f"{known.who} {known.asked}"
     return pick(
         (
@@ -257,7 +257,7 @@ def _list(known: Knowledge) -> Call:
     )
 
 
-def _set(known: Knowledge) -> Call:
+def _set(known: ClientKnowledge) -> Call:
     one, other = known.random.randrange(6), known.random.randrange(6)
     return known.random.choice(
         (
@@ -269,7 +269,7 @@ def _set(known: Knowledge) -> Call:
     )
 
 
-def _map(known: Knowledge) -> Call:
+def _map(known: ClientKnowledge) -> Call:
     pick = known.random.choice
     key, value, other = pick(KEYS), pick((1, 2, 3)), pick(KEYS)
     version = known.versions.get(key, 0)
@@ -297,7 +297,7 @@ def _map(known: Knowledge) -> Call:
     )
 
 
-_CHOICES: dict[str, Callable[[Knowledge], Call]] = {
+_CHOICES: dict[str, Callable[[ClientKnowledge], Call]] = {
     "bank": _bank,
     "barrier": _barrier,
     "election": _election,

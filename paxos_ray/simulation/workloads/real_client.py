@@ -8,16 +8,21 @@ from __future__ import annotations
 from functools import partial
 from random import Random
 
-from paxos_ray.client.leader_calls import OPEN, WRITE, Call, Calls
+from paxos_ray.client.leader_calls import OPEN, WRITE, LeaderCall, LeaderCalls
 from paxos_ray.client.response import Response
 from paxos_ray.core.position import Position
 from paxos_ray.machines import OK, Reply, encode_open, encode_replies
 from paxos_ray.simulation.histories.history import OpenCall
-from paxos_ray.simulation.workloads.clients import MOST_UNANSWERED, Customer, Customers, Wish
+from paxos_ray.simulation.workloads.clients import (
+    MOST_UNANSWERED,
+    Customer,
+    Customers,
+    PendingWrite,
+)
 from paxos_ray.simulation.workloads.replica_application import Counters
-from paxos_ray.simulation.world.citizen import Inhabitant
+from paxos_ray.simulation.world.citizen import SimulatedCitizen
 from paxos_ray.wire.errors import OutcomeUnknown, TimedOut
-from paxos_ray.wire.messages import Answer, Opening
+from paxos_ray.wire.messages import ClientAnswer, SessionOpened
 
 
 class ShippedCustomer(Customer):
@@ -25,15 +30,15 @@ class ShippedCustomer(Customer):
 
     def __init__(self, name: str, customers: Customers, random: Random) -> None:
         super().__init__(name, customers, random)
-        self._calls = Calls()
-        self._made: dict[Response[int], Wish] = {}  # the unanswered operations
+        self._calls = LeaderCalls()
+        self._made: dict[Response[int], PendingWrite] = {}  # the unanswered operations
 
     @property
     def busy(self) -> bool:
         """See `Customer.busy`."""
         return bool(self._made or self._calls.open)
 
-    def want(self, leader: Inhabitant) -> None:
+    def want(self, leader: SimulatedCitizen) -> None:
         """See `Customer.want`."""
         if len(self._made) < MOST_UNANSWERED:
             for _ in range(self._random.choice((1, 1, 1, 2, 3))):
@@ -43,7 +48,7 @@ class ShippedCustomer(Customer):
                 self._calls.waiting.append((wish.call, response))
         self._make_calls()
 
-    def look(self, leader: Inhabitant) -> None:
+    def look(self, leader: SimulatedCitizen) -> None:
         """See `Customer.look`."""
         name, method, arguments = query = self._choose_query()
         open = self._customers.recorder.begin(self.name, name, method, *arguments)
@@ -71,7 +76,7 @@ class ShippedCustomer(Customer):
         while (call := self._calls.next(self._now)) is not None:
             self._post(call)
 
-    def _post(self, call: Call) -> None:
+    def _post(self, call: LeaderCall) -> None:
         customers, post = self._customers, self._customers.post
         leader = customers.believed_leader(self._random)
         if leader is None:
@@ -84,7 +89,7 @@ class ShippedCustomer(Customer):
         else:
             post.read(leader, customers.acknowledged_position, self._to(call))
 
-    def _note_places(self, call: Call) -> None:
+    def _note_places(self, call: LeaderCall) -> None:
         assert call.session is not None and call.batch is not None
         for number, response in enumerate(call.batch.responses, call.batch.first):
             wish, place = self._made.get(response), (call.session.name, number)
@@ -93,10 +98,10 @@ class ShippedCustomer(Customer):
 
     # -- answers -----------------------------------------------------------------------------
 
-    def _to(self, call: Call) -> partial[None]:
+    def _to(self, call: LeaderCall) -> partial[None]:
         return partial(self._heard, call)
 
-    def _heard(self, call: Call, at: Inhabitant, position: Position | None) -> None:
+    def _heard(self, call: LeaderCall, at: SimulatedCitizen, position: Position | None) -> None:
         """The citizen `at` has reported the outcome of a call."""
         post, application = self._customers.post, at.application
         assert isinstance(application, Counters)
@@ -104,24 +109,24 @@ class ShippedCustomer(Customer):
             post.send(self._failed, call)
         elif call.method == OPEN:
             lifetime_ms = self._customers.habits.lifetime_ms
-            post.send(self._take, call, Opening(position, lifetime_ms))
+            post.send(self._take, call, SessionOpened(position, lifetime_ms))
         elif call.method == WRITE:
             replies = application.replies.get(position)
             if replies is not None:  # it has them only if it has applied the entry itself
-                post.send(self._take, call, Answer(position, encode_replies(replies)))
+                post.send(self._take, call, ClientAnswer(position, encode_replies(replies)))
         else:
             values = [Reply(OK, self._query(application, query)) for query, _ in call.queries]
-            post.send(self._take, call, Answer(position, encode_replies(values)))
+            post.send(self._take, call, ClientAnswer(position, encode_replies(values)))
 
-    def _failed(self, call: Call) -> None:
+    def _failed(self, call: LeaderCall) -> None:
         if call in self._calls.open:
             self._calls.failed(call, TimedOut("the leader has changed"), self._now)
             self._make_calls()
 
-    def _take(self, call: Call, answer: Answer | Opening) -> None:
+    def _take(self, call: LeaderCall, answer: ClientAnswer | SessionOpened) -> None:
         if call not in self._calls.open:
             return  # it was given up, or this is a duplicate
-        if isinstance(answer, Opening):
+        if isinstance(answer, SessionOpened):
             self._calls.opened(call, answer.position, answer.lifetime_ms)
         else:
             self._calls.answered(call, answer)

@@ -21,11 +21,11 @@ from paxos_ray.core.position import Position
 from paxos_ray.machines.errors import Malformed
 from paxos_ray.machines.operations import Batch, Close, Open, decode
 from paxos_ray.machines.operations import Operation as Call
-from paxos_ray.machines.standard.base import kind_meant
-from paxos_ray.simulation.histories.exactly_once import Applied, Place
+from paxos_ray.machines.standard.base import kind_in_name
+from paxos_ray.simulation.histories.exactly_once import AppliedOperation, OperationId
 from paxos_ray.simulation.histories.history import CounterModel
 from paxos_ray.simulation.workloads.bank_calls import unpacked
-from paxos_ray.simulation.workloads.models import BANK, MODELS, Where, passed
+from paxos_ray.simulation.workloads.models import BANK, MODELS, CallContext, passed
 
 NOBODY = Position(0, 0)
 
@@ -51,10 +51,10 @@ class ObjectReplay:
     """
 
     def __init__(self, entries: Iterable[Entry]) -> None:
-        self.applied: dict[Place, Applied] = {}
+        self.applied: dict[OperationId, AppliedOperation] = {}
         self.kinds: dict[str, str] = {}
         self.states: dict[str, Any] = {}
-        self.moments: dict[Place, int] = {}
+        self.moments: dict[OperationId, int] = {}
         self.stamp = 0
         self._past: list[tuple[str, Any]] = []  # after each change: the object, and its state
         self._sessions: dict[Position, _Session] = {}
@@ -65,7 +65,7 @@ class ObjectReplay:
 
     def ask(self, name: str, method: str, *arguments: Any) -> Any:
         """The correct answer to a query at the end of the log."""
-        where = Where((0, 0), self.stamp)
+        where = CallContext((0, 0), self.stamp)
         model = MODELS[self.kinds[name]]
         return model.step(self.states[name], method, (where, *arguments))[1]
 
@@ -99,7 +99,7 @@ class ObjectReplay:
     ) -> None:
         """Something of an object ends by itself, before the entry is applied. `method` is
         `session_ended`, or `over` for leases and times to live; these have no session."""
-        where = Where((session.government, session.entry), entry.stamp)
+        where = CallContext((session.government, session.entry), entry.stamp)
         model = MODELS[self.kinds[name]]
         self.states[name], _ = model.step(self.states[name], method, (where, *arguments))
         self._past.append((name, self.states[name]))
@@ -125,8 +125,12 @@ class ObjectReplay:
             if sequence > session.last:
                 session.last = sequence
                 call = self._meant(unpacked(operation))
-                where = Where((name.government, name.entry), entry.stamp, (str(position), index))
-                self.applied[(name, sequence)] = Applied(call, self._perform(call, where), position)
+                where = CallContext(
+                    (name.government, name.entry), entry.stamp, (str(position), index)
+                )
+                self.applied[(name, sequence)] = AppliedOperation(
+                    call, self._perform(call, where), position
+                )
                 self._past.append((call[0], self.states.get(call[0])))
                 self.moments[(name, sequence)] = len(self._past)
 
@@ -134,14 +138,14 @@ class ObjectReplay:
         """The call with the plain name of its method. If the name includes the object's kind, the
         first such call creates the object."""
         name, method, arguments = call
-        kind = kind_meant(method)
+        kind = kind_in_name(method)
         if kind is None:
             return call
         self._create(name, kind)
         assert self.kinds[name] == kind, f"{call} is meant for another object"
         return name, method[len(kind) + 1 :], arguments
 
-    def _perform(self, call: Call, where: Where) -> Any:
+    def _perform(self, call: Call, where: CallContext) -> Any:
         name, method, arguments = call
         if name == BANK and name not in self.kinds:
             self._create(BANK, BANK)

@@ -8,7 +8,7 @@ from typing import Any, NamedTuple
 from paxos_ray.core.log import Entry
 from paxos_ray.core.position import Position
 from paxos_ray.machines import Replica, Reply, UnknownObject
-from paxos_ray.machines.replica.event_buffer import Ring
+from paxos_ray.machines.replica.event_buffer import EventRing
 from paxos_ray.simulation.world.application import Application, Snapshot
 
 EVENT_BYTES = 6_000
@@ -35,7 +35,7 @@ class Counters(Application):
         super().__init__()
         self.replica = Replica()
         self.replies: dict[Position, list[Reply]] = {}
-        self.ring = Ring(EVENT_BYTES)
+        self.ring = EventRing(EVENT_BYTES)
 
     def apply(self, entries: Iterable[Entry]) -> Entry | None:
         """See `Application.apply`."""

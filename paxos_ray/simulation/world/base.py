@@ -16,7 +16,7 @@ from paxos_ray.core.legislator import Legislator
 from paxos_ray.core.messages import Pulse, Receipt
 from paxos_ray.core.position import Position
 from paxos_ray.simulation.world.application import Application
-from paxos_ray.simulation.world.citizen import Inhabitant, Ticket
+from paxos_ray.simulation.world.citizen import SimulatedCitizen, Ticket
 from paxos_ray.simulation.world.clock import Agenda
 from paxos_ray.simulation.world.describe import describe_outcome
 from paxos_ray.simulation.world.monitor import Violation
@@ -53,17 +53,17 @@ class Settings:
 class Observer(Protocol):
     """Is informed of what happens in a world. `Watch`, which runs the checkers, is one."""
 
-    def observe(self, who: Inhabitant) -> None:
+    def observe(self, who: SimulatedCitizen) -> None:
         """`who` has received an input and sent what was due."""
 
-    def settled(self, who: Inhabitant, ticket: Ticket, position: Position | None) -> None:
+    def settled(self, who: SimulatedCitizen, ticket: Ticket, position: Position | None) -> None:
         """`who` has reported the outcome of a ticket: its position, or None for "retry"."""
 
 
 class World:
     """The citizens of a simulated island.
 
-    `inhabitants` has the current or last citizen of each id; `incarnations` all that ever lived, by
+    `citizens` has the current or last citizen of each id; `incarnations` all that ever lived, by
     id and incarnation id. `tell` is called with a line of text for each event, if it is set.
     `application` is the class of the application that citizens run.
     """
@@ -75,8 +75,8 @@ class World:
         self.make = make
         self.application: type[Application] = Application
         self.tell: Callable[[str], None] | None = None
-        self.inhabitants: dict[str, Inhabitant] = {}
-        self.incarnations: dict[tuple[str, object], Inhabitant] = {}
+        self.citizens: dict[str, SimulatedCitizen] = {}
+        self.incarnations: dict[tuple[str, object], SimulatedCitizen] = {}
         self._starts = 0
 
     def log(self, command: str, *arguments: object) -> None:
@@ -89,7 +89,9 @@ class World:
 
     # -- citizens ----------------------------------------------------------------------------
 
-    def found(self, id: str, seed: int | None = None, ahead_ms: int | None = None) -> Inhabitant:
+    def found(
+        self, id: str, seed: int | None = None, ahead_ms: int | None = None
+    ) -> SimulatedCitizen:
         """Start the first citizen, which founds the island. For its seed and clock see `launch`."""
         seed, ahead_ms = self._chosen(seed, ahead_ms)
         self.log("found", id, f"seed={seed}", f"ahead={ahead_ms}")
@@ -105,7 +107,7 @@ class World:
         seed: int | None = None,
         ahead_ms: int | None = None,
         republic: Republic = REPUBLIC,
-    ) -> Inhabitant:
+    ) -> SimulatedCitizen:
         """Start a citizen that waits to be added to the island, under an id that is free.
 
         `cookie` is its incarnation id, `republic` the cluster id that it expects. Its clock is
@@ -121,21 +123,21 @@ class World:
     def _chosen(self, seed: int | None, ahead_ms: int | None) -> tuple[int, int]:
         return 1 + len(self.incarnations) if seed is None else seed, ahead_ms or 0
 
-    def _start(self, id: str, cookie: Cookie, seed: int, ahead_ms: int) -> Inhabitant:
-        assert id not in self.inhabitants or not self.inhabitants[id].alive
+    def _start(self, id: str, cookie: Cookie, seed: int, ahead_ms: int) -> SimulatedCitizen:
+        assert id not in self.citizens or not self.citizens[id].alive
         legislator = self.make(id, seed=seed, **asdict(self.settings))
         ordinal = self._starts
         self._starts += 1
-        who = Inhabitant(id, legislator, self.agenda, ahead_ms, ordinal, self.application())
+        who = SimulatedCitizen(id, legislator, self.agenda, ahead_ms, ordinal, self.application())
         who.cookie = cookie
-        self.inhabitants[id] = self.incarnations[(id, cookie)] = who
+        self.citizens[id] = self.incarnations[(id, cookie)] = who
         return who
 
-    def living(self) -> Iterator[Inhabitant]:
+    def living(self) -> Iterator[SimulatedCitizen]:
         """All citizens that are alive, in the order in which their ids were first used."""
-        return (who for who in self.inhabitants.values() if who.alive)
+        return (who for who in self.citizens.values() if who.alive)
 
-    def stop(self, who: Inhabitant) -> None:
+    def stop(self, who: SimulatedCitizen) -> None:
         """Kill a citizen's process. Its memory is lost; messages that it has sent are not."""
         self.log("crash", who)
         who.alive = False
@@ -143,31 +145,33 @@ class World:
 
     # -- inputs ------------------------------------------------------------------------------
 
-    def tick(self, who: Inhabitant) -> None:
+    def tick(self, who: SimulatedCitizen) -> None:
         """Have `who` do what is due."""
         if who.alive and not who.paused:
             self.log("tick", who)
             who.legislator.tick(who.now)
             self._after_input(who)
 
-    def hint(self, who: Inhabitant, dead: str) -> None:
+    def hint(self, who: SimulatedCitizen, dead: str) -> None:
         """Report to `who` that the citizen with the id `dead` is dead, whether it is or not."""
         if who.alive and not who.paused:
             self.log("hint", who, dead)
             who.legislator.unreachable(who.now, dead)
             self._after_input(who)
 
-    def enqueue(self, who: Inhabitant, body: bytes) -> Receipt:
+    def enqueue(self, who: SimulatedCitizen, body: bytes) -> Receipt:
         """Propose an entry at `who`."""
         self.log("enqueue", who, body)
         return self._asked(who, who.legislator.enqueue(who.now, REPUBLIC, body), "write", body)
 
-    def confirm(self, who: Inhabitant, floor: Position) -> Receipt:
+    def confirm(self, who: SimulatedCitizen, floor: Position) -> Receipt:
         """Read at `who`. The checkers require an answer that reflects the log up to `floor`."""
         self.log("confirm", who)
         return self._asked(who, who.legislator.confirm(who.now), "read", floor)
 
-    def embark(self, who: Inhabitant, newcomer: Inhabitant, acclimated: bool = False) -> Receipt:
+    def embark(
+        self, who: SimulatedCitizen, newcomer: SimulatedCitizen, acclimated: bool = False
+    ) -> Receipt:
         """Ask `who` to add `newcomer` to the island; `acclimated` if it needs no snapshot."""
         self.log("embark", who, newcomer, *(["acclimated"] if acclimated else []))
         if newcomer.citizen is None:
@@ -176,19 +180,21 @@ class World:
         receipt = who.legislator.embark(who.now, REPUBLIC, newcomer.citizen, acclimated)
         return self._asked(who, receipt, "embark", newcomer)
 
-    def emigrate(self, who: Inhabitant, leaving: Inhabitant) -> Receipt:
+    def emigrate(self, who: SimulatedCitizen, leaving: SimulatedCitizen) -> Receipt:
         """Ask `who` to remove `leaving` from the island."""
         self.log("emigrate", who, leaving)
         receipt = who.legislator.emigrate(who.now, leaving.id)
         return self._asked(who, receipt, "emigrate", leaving)
 
-    def hand_over(self, who: Inhabitant, successor: Inhabitant) -> None:
+    def hand_over(self, who: SimulatedCitizen, successor: SimulatedCitizen) -> None:
         """Hint to `who` that `successor` should lead."""
         self.log("hand_over", who, successor)
         who.legislator.hand_over(who.now, successor.id)
         self._after_input(who)
 
-    def _asked(self, who: Inhabitant, receipt: Receipt, kind: str, subject: object) -> Receipt:
+    def _asked(
+        self, who: SimulatedCitizen, receipt: Receipt, kind: str, subject: object
+    ) -> Receipt:
         if receipt.ticket is not None:
             who.tickets[receipt.ticket] = Ticket(kind, subject, receipt.ticket, self.agenda.now)
         if not receipt.accepted:
@@ -199,7 +205,7 @@ class World:
         self._after_input(who)
         return receipt
 
-    def _load(self, who: Inhabitant, snapshot: object) -> bool:
+    def _load(self, who: SimulatedCitizen, snapshot: object) -> bool:
         """Have `who` load a snapshot. Returns False if its log does not continue from there."""
         if not who.restore(snapshot):
             return False
@@ -209,7 +215,7 @@ class World:
 
     # -- after each input --------------------------------------------------------------------
 
-    def _after_input(self, who: Inhabitant) -> int | None:
+    def _after_input(self, who: SimulatedCitizen) -> int | None:
         """See the top of this file. Returns when `who` wants its next tick, by its own clock."""
         legislator, now = who.legislator, who.now
         # Only `wakeup` decides whether there is something to send: if it is wrong, a checker sees.
@@ -232,20 +238,20 @@ class World:
         """A citizen has sent this pulse."""
         raise NotImplementedError
 
-    def _observe(self, who: Inhabitant) -> None:
+    def _observe(self, who: SimulatedCitizen) -> None:
         """Have a citizen checked."""
         self.observer.observe(who)
 
-    def _settled(self, who: Inhabitant, ticket: Ticket, position: Position | None) -> None:
+    def _settled(self, who: SimulatedCitizen, ticket: Ticket, position: Position | None) -> None:
         """A citizen has reported the outcome of a ticket."""
         self.observer.settled(who, ticket, position)
 
-    def _apply(self, who: Inhabitant) -> None:
+    def _apply(self, who: SimulatedCitizen) -> None:
         if who.stateful and who.application.state.applied != who.top:
             apply(who)
 
 
-def apply(who: Inhabitant) -> None:
+def apply(who: SimulatedCitizen) -> None:
     """Apply what `who` has committed. Raises `Violation` if the log lacks some of it."""
     missing = who.application.apply(who.fresh())
     if missing is not None:

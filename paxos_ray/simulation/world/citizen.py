@@ -19,8 +19,8 @@ from paxos_ray.simulation.world.clock import Agenda
 class Ticket(NamedTuple):
     """A call whose outcome is open. `kind` is write, read, embark or emigrate.
 
-    `subject` is the proposed body, the position that a read must reflect, or the `Inhabitant` to
-    add or remove.
+    `subject` is the proposed body, the position that a read must reflect, or the `SimulatedCitizen`
+    to add or remove.
     """
 
     kind: str
@@ -41,7 +41,7 @@ class Ticket(NamedTuple):
 
 
 @dataclass(slots=True, eq=False, repr=False)
-class Inhabitant:
+class SimulatedCitizen:
     """A citizen.
 
     `top`, `promised`, `register`, `minimum` and `stateful` are the Legislator's as of the last

@@ -15,7 +15,7 @@ from paxos_ray.core.log import NOTHING
 from paxos_ray.core.messages import Pulse
 from paxos_ray.core.position import Position
 from paxos_ray.recording.replay import entries_after
-from paxos_ray.simulation.world.citizen import Inhabitant, Ticket
+from paxos_ray.simulation.world.citizen import SimulatedCitizen, Ticket
 
 ROLES = {
     "recorder": "follows",
@@ -38,7 +38,9 @@ class Look:
         self.role = "recorder"
         self.top = NOTHING
 
-    def news(self, who: Inhabitant, founded: Sequence[Government], brief: bool) -> Iterator[str]:
+    def news(
+        self, who: SimulatedCitizen, founded: Sequence[Government], brief: bool
+    ) -> Iterator[str]:
         """Describe new committed entries and a new role. `founded` are the governments that `who`
         was the first to commit. If `brief`, no other entries are described."""
         seen = who.legislator.inspect()
@@ -88,7 +90,7 @@ def describe_outcome(ticket: Ticket, position: Position | None) -> str:
     return f"{subject}: unknown, retry"
 
 
-def describe_citizen(who: Inhabitant) -> str:
+def describe_citizen(who: SimulatedCitizen) -> str:
     """`b follows [7/0: a b | c | ]: top 7/3, min 6/2`: the state of a citizen. What is unusual is
     added: another promised ballot than the government's, accepted entries, a missing application
     state, death."""
@@ -107,7 +109,7 @@ def describe_citizen(who: Inhabitant) -> str:
     return line + dead
 
 
-def describe_log(who: Inhabitant) -> Iterator[str]:
+def describe_log(who: SimulatedCitizen) -> Iterator[str]:
     """The citizen's log: governments, and the bodies of entries."""
     for entry in who.legislator.log:
         if entry.position.entry:

@@ -10,7 +10,7 @@ from paxos_ray.core.government import Government
 from paxos_ray.core.log import NOTHING, Entry
 from paxos_ray.core.messages import Register
 from paxos_ray.core.position import Ballot, Position
-from paxos_ray.simulation.world.citizen import Inhabitant, Ticket
+from paxos_ray.simulation.world.citizen import SimulatedCitizen, Ticket
 from paxos_ray.simulation.world.government_rules import InvalidChange, change_between
 from paxos_ray.simulation.world.monitor import Checker, History
 
@@ -20,7 +20,7 @@ class OneEntry(Checker):
 
     name = "one entry per position"
 
-    def again(self, who: Inhabitant, entry: Entry, known: Entry) -> None:
+    def again(self, who: SimulatedCitizen, entry: Entry, known: Entry) -> None:
         if entry != known:
             self.fail(f"{who} has {_told(entry)}, another citizen has {_told(known)}")
 
@@ -31,12 +31,12 @@ class OneLog(Checker):
 
     name = "one log"
 
-    def first(self, who: Inhabitant, entry: Entry) -> None:
+    def first(self, who: SimulatedCitizen, entry: Entry) -> None:
         tip = self.history.tip
         if entry.previous != tip or entry.position <= tip:
             self.fail(f"{who} has {entry.position} after {entry.previous}, the log ends at {tip}")
 
-    def moved(self, who: Inhabitant, before: Position, top: Position) -> None:
+    def moved(self, who: SimulatedCitizen, before: Position, top: Position) -> None:
         if top < before:
             self.fail(f"the log of {who} went back from {before} to {top}")
 
@@ -50,7 +50,9 @@ class SameBallot(Checker):
         super().__init__(history)
         self._recorded: dict[tuple[Ballot, Position], Entry] = {}
 
-    def registered(self, who: Inhabitant, before: Register | None, register: Register) -> None:
+    def registered(
+        self, who: SimulatedCitizen, before: Register | None, register: Register
+    ) -> None:
         ballot, recorded = register.ballot, self._recorded
         for entry in register.entries:
             known = recorded.setdefault((ballot, entry.position), entry)
@@ -64,12 +66,12 @@ class CitizensChecker(Checker):
     """A checker that compares citizens: `incarnations` has all that ever lived."""
 
     def __init__(
-        self, history: History, incarnations: Mapping[tuple[str, Any], Inhabitant]
+        self, history: History, incarnations: Mapping[tuple[str, Any], SimulatedCitizen]
     ) -> None:
         super().__init__(history)
         self._incarnations = incarnations
 
-    def member(self, government: Government, id: str) -> Inhabitant | None:
+    def member(self, government: Government, id: str) -> SimulatedCitizen | None:
         """The citizen that the government lists under this id, if it was ever started."""
         return self._incarnations.get((id, government.citizens[id].cookie))
 
@@ -80,7 +82,7 @@ class Chosen(CitizensChecker):
 
     name = "committed is recorded by a majority"
 
-    def first(self, who: Inhabitant, entry: Entry) -> None:
+    def first(self, who: SimulatedCitizen, entry: Entry) -> None:
         governments = self.history.governments[-1:]
         if entry.position.entry == 0:
             governments = [*governments, entry.body]
@@ -92,7 +94,7 @@ class Chosen(CitizensChecker):
                     f"{who} has committed {entry.position}, which only {having} have, of {line}"
                 )
 
-    def _has(self, government: Government, id: str, who: Inhabitant, entry: Entry) -> bool:
+    def _has(self, government: Government, id: str, who: SimulatedCitizen, entry: Entry) -> bool:
         member = self.member(government, id)
         if member is None or member is who:
             return member is who
@@ -105,12 +107,12 @@ class NothingLost(Checker):
 
     name = "no acknowledged entry is lost"
 
-    def first(self, who: Inhabitant, entry: Entry) -> None:
+    def first(self, who: SimulatedCitizen, entry: Entry) -> None:
         acknowledged = self.history.acknowledged
         if entry.previous < acknowledged and entry.position != acknowledged:
             self.fail(f"{who} has {entry.position} after {entry.previous}, without {acknowledged}")
 
-    def settled(self, who: Inhabitant, ticket: Ticket, position: Position | None) -> None:
+    def settled(self, who: SimulatedCitizen, ticket: Ticket, position: Position | None) -> None:
         if position is None:
             return
         if position > who.top:
@@ -129,13 +131,13 @@ class NothingTwice(Checker):
         super().__init__(history)
         self._places: dict[object, Position] = {}
 
-    def first(self, who: Inhabitant, entry: Entry) -> None:
+    def first(self, who: SimulatedCitizen, entry: Entry) -> None:
         if entry.position.entry:
             place = self._places.setdefault(entry.body, entry.position)
             if place != entry.position:
                 self.fail(f"{entry.body} is at {place} and at {entry.position}")
 
-    def settled(self, who: Inhabitant, ticket: Ticket, position: Position | None) -> None:
+    def settled(self, who: SimulatedCitizen, ticket: Ticket, position: Position | None) -> None:
         if ticket.kind == "unknown":
             self.fail(
                 f"{who} reports ticket {ticket.number}, which does not exist or was reported before"
@@ -147,7 +149,7 @@ class FreshReads(Checker):
 
     name = "no stale read"
 
-    def settled(self, who: Inhabitant, ticket: Ticket, position: Position | None) -> None:
+    def settled(self, who: SimulatedCitizen, ticket: Ticket, position: Position | None) -> None:
         if ticket.kind != "read" or position is None:
             return
         floor = ticket.subject
@@ -165,13 +167,13 @@ class OneState(Checker):
 
     name = "one state"
 
-    def moved(self, who: Inhabitant, before: Position, top: Position) -> None:
+    def moved(self, who: SimulatedCitizen, before: Position, top: Position) -> None:
         self.look(who)
 
-    def settled(self, who: Inhabitant, ticket: Ticket, position: Position | None) -> None:
+    def settled(self, who: SimulatedCitizen, ticket: Ticket, position: Position | None) -> None:
         self.look(who)
 
-    def look(self, who: Inhabitant) -> None:
+    def look(self, who: SimulatedCitizen) -> None:
         """Compare the state of `who` with that of others at the same position."""
         state = who.application.state
         expected = self.history.states.get(state.applied)
@@ -190,7 +192,7 @@ class ValidGovernments(Checker):
         self._size = size
         self._floor = floor
 
-    def first(self, who: Inhabitant, entry: Entry) -> None:
+    def first(self, who: SimulatedCitizen, entry: Entry) -> None:
         if entry.position.entry:
             return
         governments = self.history.governments
@@ -214,11 +216,13 @@ class Positions(Checker):
 
     name = "promises are kept"
 
-    def promised(self, who: Inhabitant, before: Ballot, ballot: Ballot) -> None:
+    def promised(self, who: SimulatedCitizen, before: Ballot, ballot: Ballot) -> None:
         if ballot < before:
             self.fail(f"{who} had promised {before}, and now {ballot}")
 
-    def registered(self, who: Inhabitant, before: Register | None, register: Register) -> None:
+    def registered(
+        self, who: SimulatedCitizen, before: Register | None, register: Register
+    ) -> None:
         known = before.entries if before is not None and before.ballot == register.ballot else ()
         if register.ballot != who.promised and register.entries[-1] not in known[-1:]:
             self.fail(
@@ -231,7 +235,7 @@ class Attached(Checker):
 
     name = "registers follow the log"
 
-    def holds(self, who: Inhabitant, register: Register, top: Position) -> None:
+    def holds(self, who: SimulatedCitizen, register: Register, top: Position) -> None:
         first = register.entries[0]
         if first.previous != top:
             self.fail(f"{who} is at {top} and has accepted {first.position} after {first.previous}")
@@ -245,11 +249,11 @@ class Minimum(CitizensChecker):
 
     _highest = NOTHING
 
-    def first(self, who: Inhabitant, entry: Entry) -> None:
+    def first(self, who: SimulatedCitizen, entry: Entry) -> None:
         if entry.position.entry == 0 and self._highest > NOTHING:
             self._check(entry.body, f"{who} commits {entry.position}")
 
-    def forgot(self, who: Inhabitant, minimum: Position) -> None:
+    def forgot(self, who: SimulatedCitizen, minimum: Position) -> None:
         government = who.legislator.government
         if minimum <= self._highest or government is None:
             return
@@ -275,11 +279,11 @@ class Receipts(CitizensChecker):
 
     name = "receipts"
 
-    def settled(self, who: Inhabitant, ticket: Ticket, position: Position | None) -> None:
+    def settled(self, who: SimulatedCitizen, ticket: Ticket, position: Position | None) -> None:
         government = who.legislator.government
         if position is None or government is None or ticket.kind not in ("embark", "emigrate"):
             return
-        subject: Inhabitant = ticket.subject
+        subject: SimulatedCitizen = ticket.subject
         if government.lists(subject.id, subject.cookie) != (ticket.kind == "embark"):
             line = describe_government(government)
             self.fail(f"{who} reports that {ticket.kind} {subject} is done, under {line}")
@@ -301,7 +305,7 @@ class Stamps(Checker):
         super().__init__(history)
         self._now = now
 
-    def first(self, who: Inhabitant, entry: Entry) -> None:
+    def first(self, who: SimulatedCitizen, entry: Entry) -> None:
         if not self.history.chain:
             return
         entries = self.history.entries

@@ -14,7 +14,7 @@ from paxos_ray.core.messages import Register
 from paxos_ray.core.position import Ballot, Position
 from paxos_ray.recording.replay import entries_after
 from paxos_ray.simulation.world.application import Application, Snapshot
-from paxos_ray.simulation.world.citizen import Inhabitant, Ticket
+from paxos_ray.simulation.world.citizen import SimulatedCitizen, Ticket
 
 
 class Violation(Exception):
@@ -72,30 +72,32 @@ class Checker:
         """Raise `Violation`."""
         raise Violation(self.name, detail)
 
-    def first(self, who: Inhabitant, entry: Entry) -> None:
+    def first(self, who: SimulatedCitizen, entry: Entry) -> None:
         """`who` is the first citizen that has committed an entry at this position. The history does
         not contain it yet."""
 
-    def again(self, who: Inhabitant, entry: Entry, known: Entry) -> None:
+    def again(self, who: SimulatedCitizen, entry: Entry, known: Entry) -> None:
         """`who` has committed `entry`, where another citizen has committed the object `known`."""
 
-    def moved(self, who: Inhabitant, before: Position, top: Position) -> None:
+    def moved(self, who: SimulatedCitizen, before: Position, top: Position) -> None:
         """The end of a citizen's log has changed."""
 
-    def promised(self, who: Inhabitant, before: Ballot, ballot: Ballot) -> None:
+    def promised(self, who: SimulatedCitizen, before: Ballot, ballot: Ballot) -> None:
         """The ballot that a citizen has promised has changed."""
 
-    def registered(self, who: Inhabitant, before: Register | None, register: Register) -> None:
+    def registered(
+        self, who: SimulatedCitizen, before: Register | None, register: Register
+    ) -> None:
         """The accepted entries of a citizen have changed, and there are some."""
 
-    def holds(self, who: Inhabitant, register: Register, top: Position) -> None:
+    def holds(self, who: SimulatedCitizen, register: Register, top: Position) -> None:
         """The accepted entries or the log of a citizen have changed, and there are accepted
         entries."""
 
-    def forgot(self, who: Inhabitant, minimum: Position) -> None:
+    def forgot(self, who: SimulatedCitizen, minimum: Position) -> None:
         """A citizen's trim point has changed."""
 
-    def settled(self, who: Inhabitant, ticket: Ticket, position: Position | None) -> None:
+    def settled(self, who: SimulatedCitizen, ticket: Ticket, position: Position | None) -> None:
         """`who` has reported the outcome of a ticket. `history.acknowledged` does not include it
         yet."""
 
@@ -125,7 +127,7 @@ class Watch:
         for listener in self._listeners[event]:
             listener(*arguments)
 
-    def observe(self, who: Inhabitant) -> None:
+    def observe(self, who: SimulatedCitizen) -> None:
         """Check a citizen after an input."""
         seen = who.legislator
         who.stateful = seen.stateful
@@ -148,13 +150,13 @@ class Watch:
             who.minimum = minimum
             self._tell("forgot", who, minimum)
 
-    def settled(self, who: Inhabitant, ticket: Ticket, position: Position | None) -> None:
+    def settled(self, who: SimulatedCitizen, ticket: Ticket, position: Position | None) -> None:
         """Check the outcome of a ticket."""
         self._tell("settled", who, ticket, position)
         if position is not None and position > self.history.acknowledged:
             self.history.acknowledged = position
 
-    def committed(self, who: Inhabitant, entries: Iterable[Entry]) -> None:
+    def committed(self, who: SimulatedCitizen, entries: Iterable[Entry]) -> None:
         """Check entries that `who` has committed, in order."""
         known = self.history.entries
         for entry in entries:

@@ -10,7 +10,7 @@ from paxos_ray.core.government import Government
 from paxos_ray.core.legislator import Legislator
 from paxos_ray.core.messages import Envelope, Pulse, Reply
 from paxos_ray.simulation.world.base import REPUBLIC, Make, Observer, Settings, World
-from paxos_ray.simulation.world.citizen import Inhabitant
+from paxos_ray.simulation.world.citizen import SimulatedCitizen
 from paxos_ray.simulation.world.network import Network, Weather
 
 __all__ = ["REPUBLIC", "Island", "Make", "Observer", "Settings"]
@@ -52,27 +52,27 @@ class Island(World):
         random_seed, skew = self.random.getrandbits(32), self.random.randrange(self.skew_ms + 1)
         return random_seed if seed is None else seed, skew if ahead_ms is None else ahead_ms
 
-    def leaders(self) -> list[Inhabitant]:
+    def leaders(self) -> list[SimulatedCitizen]:
         """The citizens that consider themselves leader and are not paused, the newest last."""
         leaders = [who for who in self.living() if who.leads and not who.paused]
         return sorted(leaders, key=_number)
 
-    def lasting(self, who: Inhabitant) -> Government | None:
+    def lasting(self, who: SimulatedCitizen) -> Government | None:
         """The government that `who` would know after its process ended and started again; None if
         processes do not start again here."""
 
-    def stop(self, who: Inhabitant) -> None:
+    def stop(self, who: SimulatedCitizen) -> None:
         """See `World.stop`."""
         super().stop(who)
         if who.paused:
             self.go_on(who)
 
-    def pause(self, who: Inhabitant) -> None:
+    def pause(self, who: SimulatedCitizen) -> None:
         """Suspend a citizen's process. Messages to it wait."""
         who.paused = True
         self.network.hold(who.id)
 
-    def go_on(self, who: Inhabitant) -> None:
+    def go_on(self, who: SimulatedCitizen) -> None:
         """Resume a citizen that was paused, and deliver what has waited."""
         who.paused = False
         self.network.release(who.id)
@@ -87,7 +87,7 @@ class Island(World):
         self.network.carry(pulse)
 
     def _deliver(self, envelope: Envelope, answer: Callable[[Reply | None], None]) -> None:
-        who = self.inhabitants.get(envelope.to)
+        who = self.citizens.get(envelope.to)
         if who is None or not who.alive:
             answer(None)
             return
@@ -99,7 +99,7 @@ class Island(World):
         answer(reply)
 
     def _give_back(self, pulse: Pulse, replies: dict[str, Reply | None]) -> None:
-        who = self.inhabitants[pulse.sender]
+        who = self.citizens[pulse.sender]
         if not who.alive:
             return
         who.legislator.sent(who.now, pulse, replies)
@@ -107,7 +107,7 @@ class Island(World):
             self.tell(f"{who} gets the results of {pulse.id}: {describe_replies(replies)}")
         self._after_input(who)
 
-    def _after_input(self, who: Inhabitant) -> int | None:
+    def _after_input(self, who: SimulatedCitizen) -> int | None:
         self.inputs += 1
         wakeup = super()._after_input(who)
         self._alarm(who, wakeup)
@@ -117,7 +117,7 @@ class Island(World):
 
     # -- ticks -------------------------------------------------------------------------------
 
-    def _alarm(self, who: Inhabitant, wakeup: int | None) -> None:
+    def _alarm(self, who: SimulatedCitizen, wakeup: int | None) -> None:
         """Have `who` ticked at `wakeup` by its own clock, or a little later."""
         if wakeup is None:
             who.wakeup = None
@@ -126,12 +126,12 @@ class Island(World):
         if who.alarm is None or at_ms < who.alarm:
             self._set_alarm(who, at_ms)
 
-    def _set_alarm(self, who: Inhabitant, at_ms: int) -> None:
+    def _set_alarm(self, who: SimulatedCitizen, at_ms: int) -> None:
         who.alarm = at_ms
         late = int(self.random.random() * self.late_ms) if self.late_ms else 0
         self.agenda.at(at_ms + late, self._ring, who, at_ms)
 
-    def _ring(self, who: Inhabitant, alarm: int) -> None:
+    def _ring(self, who: SimulatedCitizen, alarm: int) -> None:
         if who.alarm != alarm:
             return
         who.alarm = None
@@ -144,15 +144,15 @@ class Island(World):
 
     # -- snapshots ---------------------------------------------------------------------------
 
-    def _apply(self, who: Inhabitant) -> None:
+    def _apply(self, who: SimulatedCitizen) -> None:
         super()._apply(who)
         if not who.stateful and who.loading is None and (donor := who.legislator.donor) is not None:
             who.loading = donor
             self.agenda.after(1 + int(self.random.random() * self.load_ms), self._fetch, who)
 
-    def _fetch(self, who: Inhabitant) -> None:
+    def _fetch(self, who: SimulatedCitizen) -> None:
         """Have the donor make a snapshot, and send it to `who`. If it cannot, try again later."""
-        donor = self.inhabitants.get(who.loading or "")
+        donor = self.citizens.get(who.loading or "")
         who.loading = None
         if not who.alive:
             return
@@ -164,14 +164,14 @@ class Island(World):
         delay = 1 + int(self.random.random() * self.load_ms)
         self.agenda.after(delay, self._restore, who, donor, snapshot)
 
-    def _snapshot(self, donor: Inhabitant) -> object:
+    def _snapshot(self, donor: SimulatedCitizen) -> object:
         return donor.application.snapshot()
 
-    def _ask_again(self, who: Inhabitant) -> None:
+    def _ask_again(self, who: SimulatedCitizen) -> None:
         if who.alive and who.loading is None:
             self._apply(who)
 
-    def _restore(self, who: Inhabitant, donor: Inhabitant, snapshot: object) -> None:
+    def _restore(self, who: SimulatedCitizen, donor: SimulatedCitizen, snapshot: object) -> None:
         """The snapshot has arrived. It is lost if its donor has died: Ray's reference is invalid
         then."""
         who.loading = None
@@ -181,6 +181,6 @@ class Island(World):
             self.agenda.after(self.settings.ping, self._ask_again, who)
 
 
-def _number(who: Inhabitant) -> int:
+def _number(who: SimulatedCitizen) -> int:
     government = who.legislator.government
     return government.position.government if government else 0

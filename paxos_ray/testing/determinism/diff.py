@@ -10,7 +10,7 @@ import copyreg
 from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
 
-from paxos_ray.machines.pickling.structural_digest import likeness
+from paxos_ray.machines.pickling.structural_digest import structural_digest
 
 Route = tuple[int, ...]
 
@@ -106,7 +106,7 @@ _WHOLE = frozenset((type(None), bool, int, float, complex, str, bytes, bytearray
 def digest(value: Any) -> bytes:
     """The digest of any value, or "" if it cannot be computed."""
     try:
-        return likeness(value)
+        return structural_digest(value)
     except Exception:  # noqa: BLE001 - a user's class
         return b""
 

@@ -15,11 +15,11 @@ from paxos_ray.machines import Event, Operation, value_of
 from paxos_ray.machines.classes.call_digest import signatures_of
 from paxos_ray.machines.classes.decorators import (
     methods_of,
+    options_of,
     parameters_of,
-    terms_of,
     unknown_method,
 )
-from paxos_ray.machines.classes.deployed_class import blueprint_of, pack_arguments
+from paxos_ray.machines.classes.deployed_class import pack_arguments, pack_for_deployment
 from paxos_ray.machines.classes.upgrade import successor_of
 from paxos_ray.machines.standard.base import REGISTRY
 from paxos_ray.machines.values.checks import Duration, milliseconds
@@ -68,7 +68,10 @@ class TwiceMethod:
         Raises `InvalidArguments` and `TooLarge` as a deployed object does; `Diverged` if the copies
         differ now or have before; `CopyLost`.
         """
-        what, limit = f"{self._cls.__qualname__}.{self._method}", terms_of(self._cls).argument_bytes
+        what, limit = (
+            f"{self._cls.__qualname__}.{self._method}",
+            options_of(self._cls).argument_bytes,
+        )
         payload = pack_arguments(what, args, kwargs, limit)
         call = Call(self._method, args, kwargs)
         if methods_of(self._cls)[self._method]:
@@ -173,7 +176,7 @@ class Twice(Generic[T]):
         self._pair.close()
 
     def _upgraded(self, cls: type[Any], migrate: object) -> Twice[Any]:
-        present, successor = blueprint_of(self._cls)[0], successor_of(cls, migrate)
+        present, successor = pack_for_deployment(self._cls)[0], successor_of(cls, migrate)
         operation = (REGISTRY, "upgrade", (NAME, present, *successor))
         value_of(self._pair.write(self._session, operation, Call("upgrade", (cls, migrate), {})))
         return Twice(cls, self._pair, self._session)
@@ -199,9 +202,9 @@ def twice(*args: Any, **kwargs: Any) -> Twice[Any]:
     """
     cls, *given = args or (kwargs.pop("cls", None),)
     args = tuple(given)
-    fingerprint, packed = blueprint_of(cls)
+    fingerprint, packed = pack_for_deployment(cls)
     name = cls.__qualname__
-    payload = pack_arguments(f"{name}.__init__", args, kwargs, terms_of(cls).argument_bytes)
+    payload = pack_arguments(f"{name}.__init__", args, kwargs, options_of(cls).argument_bytes)
     pair, session = Pair(name), Session(FOR_EVER_MS)
     operation = (REGISTRY, "deploy", (NAME, fingerprint, packed, payload))
     value_of(pair.write(session, operation, Call("__init__", args, kwargs)))

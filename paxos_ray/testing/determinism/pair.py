@@ -27,8 +27,8 @@ from paxos_ray.machines import (
     encode_raise,
 )
 from paxos_ray.machines.operations import SEED_BYTES, encode_clock
-from paxos_ray.machines.pickling.structural_digest import likeness
-from paxos_ray.machines.replies import likeness as of_reply
+from paxos_ray.machines.pickling.structural_digest import structural_digest
+from paxos_ray.machines.replies import deterministic_part as of_reply
 from paxos_ray.testing.determinism.diff import Route, View, difference
 from paxos_ray.testing.determinism.fork_server import nursery
 from paxos_ray.testing.determinism.replica_process import Told
@@ -174,7 +174,7 @@ class Pair:
         replies, others = [[_comparable(reply) for reply in each.replies] for each in (one, other)]
         if replies != others:
             self._differ("the copies answer differently", "reply")
-        if likeness(list(one.events)) != likeness(list(other.events)):
+        if structural_digest(list(one.events)) != structural_digest(list(other.events)):
             self._differ("the copies publish different events", "", one.events, other.events)
         if one.digests != other.digests:
             self._differ("the copies are in different states", "state")

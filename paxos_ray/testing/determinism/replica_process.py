@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 from paxos_ray.core.log import Entry
 from paxos_ray.machines import RAISED, RESULT, Event, Replica, Reply, value_of
-from paxos_ray.machines.classes.deployed_object import Hosted
+from paxos_ray.machines.classes.deployed_object import DeployedObject
 from paxos_ray.machines.errors import MachineError, QueryWrites
 from paxos_ray.testing.determinism.diff import Route, View, digest, view
 from paxos_ray.testing.errors import NotCheckedFirst
@@ -85,7 +85,7 @@ class Copy:
             return View(f"raised {reply.value[1]}: {reply.value[2]}", [])
         return View("nothing" if reply is None else str(reply.value), [])
 
-    def _careful(self) -> Hosted | None:
+    def _careful(self) -> DeployedObject | None:
         """The object, if its class is marked with `checks_first`."""
         if NAME not in self._replica.objects():
             return None

@@ -15,12 +15,12 @@ from typing import Self
 from paxos_ray.client.client import Client
 from paxos_ray.core.government import Government
 from paxos_ray.handles.island_objects import IslandObjects
-from paxos_ray.machines.classes.deployed_object import unheard
+from paxos_ray.machines.classes.deployed_object import unreported_errors
 from paxos_ray.machines.values.checks import Duration, milliseconds, text
 from paxos_ray.testing.errors import UnheardError
 from paxos_ray.testing.local.link import LocalLink
 from paxos_ray.testing.local.server import Server
-from paxos_ray.wire.errors import ended
+from paxos_ray.wire.errors import shut_down_error
 from paxos_ray.wire.settings import SESSION_MS, Limits
 
 _APPLIED_S = 10.0  # how long to wait for writes that were in progress
@@ -97,13 +97,13 @@ class LocalIsland(IslandObjects):
         """End the island. Further calls of all its clients raise `IslandShutDown`."""
         self._server.runs = False
         for client in self._server.clients:
-            client.close(ended(self.name))
+            client.close(shut_down_error(self.name))
 
 
 def _hear(work: Callable[[], None]) -> None:
     """Do this, and warn of the exceptions that timers' methods and hooks raise meanwhile."""
     errors: list[str] = []
-    before = unheard.set(errors)
+    before = unreported_errors.set(errors)
     try:
         if sys.exception() is None:
             work()
@@ -111,7 +111,7 @@ def _hear(work: Callable[[], None]) -> None:
             with ThreadPoolExecutor(1) as thread:
                 thread.submit(copy_context().run, work).result()
     finally:
-        unheard.reset(before)
+        unreported_errors.reset(before)
     for error in errors:
         warnings.warn(error, UnheardError, stacklevel=3)
 

@@ -6,29 +6,29 @@ from collections.abc import Sequence
 from concurrent.futures import Future
 from typing import Any
 
-from paxos_ray.client.interfaces import Call
+from paxos_ray.client.interfaces import RemoteCall
 from paxos_ray.wire.large_values import Content
 
 
-class Kept:
-    """See `client.interfaces.Call`. It has its result already."""
+class CompletedCall:
+    """See `client.interfaces.RemoteCall`. It has its result already."""
 
     def __init__(self, result: Any) -> None:
         self._result = result
 
     def future(self) -> Future[Any]:
-        """See `Call`."""
+        """See `RemoteCall`."""
         made: Future[Any] = Future()
         made.set_result(self._result)
         return made
 
     def wait(self, timeout_s: float | None = None) -> Any:
-        """See `Call`."""
+        """See `RemoteCall`."""
         return self._result
 
 
 class LocalKeepers:
-    """See `client.interfaces.Keepers`. All values are kept as long as the island."""
+    """See `client.interfaces.ValueStores`. All values are kept as long as the island."""
 
     def __init__(self, citizen: str) -> None:
         self._citizens = (citizen,)
@@ -40,15 +40,15 @@ class LocalKeepers:
 
     def keep(
         self, ids: Sequence[str], content: Content, number: int, piece: bytes
-    ) -> dict[str, Call]:
+    ) -> dict[str, RemoteCall]:
         """See `Keepers`."""
         self._pieces.setdefault(content.id, {})[number] = piece
         return {id: self.has(id, content) for id in ids}
 
-    def has(self, id: str, content: Content) -> Call:
+    def has(self, id: str, content: Content) -> RemoteCall:
         """See `Keepers`."""
-        return Kept(len(self._pieces.get(content.id, ())) == content.pieces)
+        return CompletedCall(len(self._pieces.get(content.id, ())) == content.pieces)
 
-    def read(self, id: str, content: Content, number: int) -> Call:
+    def read(self, id: str, content: Content, number: int) -> RemoteCall:
         """See `Keepers`."""
-        return Kept(self._pieces.get(content.id, {}).get(number))
+        return CompletedCall(self._pieces.get(content.id, {}).get(number))

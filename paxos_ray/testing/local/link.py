@@ -9,20 +9,20 @@ from concurrent.futures import Future
 from typing import Any
 
 from paxos_ray.client.event_loop import in_thread
-from paxos_ray.client.interfaces import Keepers
+from paxos_ray.client.interfaces import ValueStores
 from paxos_ray.testing.local.server import CITIZEN, Server
 from paxos_ray.wire.errors import IslandShutDown
-from paxos_ray.wire.messages import Roster
-from paxos_ray.wire.signing import OPEN, Credentials
+from paxos_ray.wire.messages import ReplicaRoster
+from paxos_ray.wire.signing import NO_SECRET, Credentials
 
 _WAITING = {"watch", "holders", "look"}
 """The methods that can wait for something."""
 
 
 class LocalProcess:
-    """Calls the methods of the island's server; see `client.interfaces.Process`."""
+    """Calls the methods of the island's server; see `client.interfaces.RemoteProcess`."""
 
-    credentials = OPEN
+    credentials = NO_SECRET
 
     def __init__(self, server: Server) -> None:
         self._server = server
@@ -30,7 +30,7 @@ class LocalProcess:
     def ask(
         self, method: str, arguments: tuple[Any, ...], done: Callable[[Any, Exception | None], None]
     ) -> None:
-        """See `client.interfaces.Process`."""
+        """See `client.interfaces.RemoteProcess`."""
         loop, call = asyncio.get_running_loop(), getattr(self._server, method)
 
         async def wait() -> None:
@@ -70,7 +70,7 @@ class _Method:
 
 
 class _Made:
-    """See `client.interfaces.Call`. It has its result already."""
+    """See `client.interfaces.RemoteCall`. It has its result already."""
 
     def __init__(self, made: Future[Any]) -> None:
         self._made = made
@@ -117,14 +117,14 @@ class LocalLink:
     """See `client.interfaces.Link`."""
 
     references = NoReferences()
-    credentials: Credentials = OPEN
+    credentials: Credentials = NO_SECRET
 
     def __init__(self, island: str, server: Server) -> None:
         self.island = island
         self.known = threading.Event()
         self.known.set()
         self._server = server
-        self.keepers: Keepers = server.keepers
+        self.value_stores: ValueStores = server.value_stores
         self.coordinator: Any = LocalProcess(server)
         self.relay = self.coordinator
 
@@ -146,7 +146,7 @@ class LocalLink:
         """See `Link`."""
         return self.end()
 
-    def turn(self, coordinator: Any, root: str) -> Exception | None:
+    def switch_to(self, coordinator: Any, root: str) -> Exception | None:
         """See `Link`."""
         return self.end()
 
@@ -157,9 +157,9 @@ class LocalLink:
     async def keep_line(self, lost: Callable[[], None]) -> None:
         """See `Link`."""
 
-    def roster(self) -> Roster | None:
+    def roster(self) -> ReplicaRoster | None:
         """See `Link`."""
-        return Roster(1, (CITIZEN,))
+        return ReplicaRoster(1, (CITIZEN,))
 
     def citizens(self) -> tuple[str, ...]:
         """See `Link`."""

@@ -25,17 +25,17 @@ from paxos_ray.machines import (
     encode_raise,
 )
 from paxos_ray.machines.operations import SEED_BYTES, Batch, decode, encode_clock
-from paxos_ray.machines.replica.long_answers import Long
+from paxos_ray.machines.replica.long_answers import LongAnswer
 from paxos_ray.serving.applied_log import AppliedLog
 from paxos_ray.serving.event_feed import EventFeed
-from paxos_ray.serving.leader_reads import LocalState, answer_some, encode
+from paxos_ray.serving.leader_reads import ReplicaAccess, answer_queries, encode_answers
 from paxos_ray.serving.log_tail import LogTail
 from paxos_ray.serving.queries import ReplicaQueries
 from paxos_ray.testing.local.large_values import LocalKeepers
 from paxos_ray.testing.time_steps import Moments
-from paxos_ray.wire.codec import agreed, seal, unseal
+from paxos_ray.wire.codec import reply_version, seal, unseal
 from paxos_ray.wire.errors import NoQuorum
-from paxos_ray.wire.messages import Answer, Opening
+from paxos_ray.wire.messages import ClientAnswer, SessionOpened
 from paxos_ray.wire.reports import Progress
 from paxos_ray.wire.settings import Limits, Settings, TargetSize
 
@@ -59,9 +59,9 @@ class Server:
         tail, board = LogTail(limits.stream_bytes), EventFeed(limits.event_bytes)
         self._applied = AppliedLog(self._replica, tail, board, lambda: None)
         self.government: Government = found(Citizen(id=CITIZEN, properties={}, cookie=0))
-        state = LocalState(self._lock, lambda: self._replica, lambda: True, limits.answer_bytes)
+        state = ReplicaAccess(self._lock, lambda: self._replica, lambda: True, limits.answer_bytes)
         self._queries = ReplicaQueries(state, lambda: self.government)
-        self.keepers = LocalKeepers(CITIZEN)
+        self.value_stores = LocalKeepers(CITIZEN)
         self.runs = True
         self.clients: list[Client] = []
         self.has_quorum = True
@@ -73,19 +73,19 @@ class Server:
 
     # -- the log ------------------------------------------------------------------------------
 
-    def append(self, body: bytes) -> Answer:
+    def append(self, body: bytes) -> ClientAnswer:
         """Write an entry to the log, and apply it."""
         with self._lock:
             return self._write(Position(self._top.government, self._top.entry + 1), body)
 
-    def _write(self, position: Position, body: object) -> Answer:
+    def _write(self, position: Position, body: object) -> ClientAnswer:
         with self._lock:
             entry = Entry(position, self._top, self._stamp, body)
             replies = self._applied.note(entry, self._replica.apply(entry))
             self._top = position
             self._grown.notify_all()
             self._queries.applied()
-            return Answer(position, replies or b"", self._replica.level)
+            return ClientAnswer(position, replies or b"", self._replica.level)
 
     def advance(self, ms: int) -> None:
         """Let log time pass, with everything that becomes due, at its time. Clients keep their
@@ -113,10 +113,12 @@ class Server:
         """Open a session."""
         self._check()
         answer = self.append(encode_open(self._session_ms))
-        return seal(Opening(answer.position, self._session_ms, answer.level), version=agreed())
+        return seal(
+            SessionOpened(answer.position, self._session_ms, answer.level), version=reply_version()
+        )
 
     def write(self, body: bytes) -> bytes:
-        """Write an entry. Returns the sealed `Answer`."""
+        """Write an entry. Returns the sealed `ClientAnswer`."""
         self._check()
         with self._lock:
             if self._replica.clock is None and self._replica.needs_clock(body):
@@ -127,18 +129,21 @@ class Server:
                 self.loses_answer = False
                 self.close_session(batch.session)
                 raise ConnectionLost
-            return seal(answer, version=agreed())
+            return seal(answer, version=reply_version())
 
     def read(self, queries: bytes) -> bytes:
-        """Answer sealed queries. Returns the sealed `Answer`."""
+        """Answer sealed queries. Returns the sealed `ClientAnswer`."""
         self._check()
         asked: Sequence[Operation] = unseal(queries)
-        replies: list[Reply | Long] = []
+        replies: list[Reply | LongAnswer] = []
         with self._lock:
             while len(replies) < len(asked):
-                answer_some(self._replica, asked, replies)
+                answer_queries(self._replica, asked, replies)
             position, level = self._replica.applied, self._replica.level
-        return seal(Answer(position, encode(replies, self._limits.answer_bytes), level), long=True)
+        return seal(
+            ClientAnswer(position, encode_answers(replies, self._limits.answer_bytes), level),
+            long=True,
+        )
 
     def _check(self) -> None:
         if not self.has_quorum:

@@ -18,9 +18,9 @@ from typing import Any
 import pytest
 
 import paxos_ray
-from paxos_ray.citizen.maintenance import Upkeep
+from paxos_ray.citizen.maintenance import Maintenance
 from paxos_ray.citizen.object_process.migration import Useless
-from paxos_ray.citizen.object_process.proxy import RemoteObject
+from paxos_ray.citizen.object_process.proxy import ProcessProxy
 from paxos_ray.machines import (
     ERROR,
     LEVEL,
@@ -34,11 +34,11 @@ from paxos_ray.machines import (
 )
 from paxos_ray.machines.classes import checkpoints
 from paxos_ray.machines.classes import deployed_object as hosted_module
-from paxos_ray.machines.classes.results import unlikened
+from paxos_ray.machines.classes.results import without_digests
 from paxos_ray.machines.classes.upgrade import successor_of
 from paxos_ray.machines.errors import CannotSnapshot
 from paxos_ray.machines.pickling.by_value import pack
-from paxos_ray.machines.replies import likeness
+from paxos_ray.machines.replies import deterministic_part
 from tests.machines.classes.test_constant_guard import Begins
 from tests.machines.classes.test_deployed_object import Shop
 from tests.machines.conftest import Chronicle
@@ -62,7 +62,7 @@ class Pair:
         self.shop.replica.deployed("x")._large = True
         self.here, self.there = self.shop.twin(), self.shop.twin()
         hosted = self.there.deployed("x")
-        self.apart = RemoteObject("x", hosted.snapshot())
+        self.apart = ProcessProxy("x", hosted.snapshot())
         self.apart.rely()
         hosted.settle(self.apart)
         assert hosted.elsewhere is self.apart
@@ -92,7 +92,7 @@ class Pair:
 def told(applied: Applied | None) -> Any:
     if applied is None:
         return None
-    return [likeness(reply) for reply in applied.replies], list(applied.events)
+    return [deterministic_part(reply) for reply in applied.replies], list(applied.events)
 
 
 def test_calls_have_the_same_results_in_both_processes() -> None:
@@ -123,14 +123,14 @@ def test_calls_have_the_same_results_in_both_processes() -> None:
     assert statuses == {RESULT, RAISED, ERROR}
     pair.agree()
     for query in (("left", "a"), ("left", "nothing"), ("when",), ("draws",), ("too_much",)):
-        with unlikened():
+        with without_digests():
             one, other = (
                 each.ask("x", query[0], (pack((query[1:], {})),))
                 for each in (pair.here, pair.there)
             )
         assert one.status == other.status
         assert one.status is RAISED or one.value == other.value
-        assert likeness(one) == likeness(other)
+        assert deterministic_part(one) == deterministic_part(other)
 
 
 def test_changes_of_constants_are_undone_and_copies_in_the_state_are_kept() -> None:
@@ -240,7 +240,7 @@ def test_an_object_that_cannot_be_loaded_says_why() -> None:
     shop.deploy(Inventory)
     snapshot = {**shop.replica.deployed("x").snapshot(), "checkpoint": b"no pickle"}
     with pytest.raises(CannotSnapshot, match="invalid load key"):
-        RemoteObject("x", snapshot)
+        ProcessProxy("x", snapshot)
 
 
 @pytest.fixture
@@ -365,7 +365,7 @@ def growing(monkeypatch: pytest.MonkeyPatch) -> None:
 def test_an_object_that_grows_is_moved_while_it_is_called(level: int) -> None:
     shop, lock = Shop(Chronicle()), threading.Lock()
     other = Replica()
-    keeping = Upkeep(lock)
+    keeping = Maintenance(lock)
     keeping.adopt(shop.replica)
     shop.chronicle.append(encode_raise(level, ()))
     shop.deploy(Inventory, "a", each=1)
@@ -404,7 +404,7 @@ def test_a_long_call_is_undone_if_the_state_cannot_be_pickled_afterwards(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     shop = Shop(Chronicle())
-    Upkeep(threading.Lock())
+    Maintenance(threading.Lock())
     monkeypatch.setattr(hosted_module, "A_WHILE_S", -1.0)
     shop.deploy(Inventory, "a", each=1)
     before = shop.replica.digests()["x"]
@@ -418,7 +418,7 @@ def test_a_long_call_is_undone_if_the_state_cannot_be_pickled_afterwards(
 def test_a_checkpoint_that_a_later_one_has_overtaken_is_dropped(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    shop, keeping = Shop(Chronicle()), Upkeep(threading.Lock())
+    shop, keeping = Shop(Chronicle()), Maintenance(threading.Lock())
     begun: list[Any] = []
     monkeypatch.setattr(keeping, "_work", lambda start, done, _: begun.append((start(), done)))
     shop.deploy(Inventory, "a", each=1)
@@ -457,7 +457,7 @@ def test_a_citizen_continues_if_it_cannot_open_files_or_start_threads(
     def no_thread(_: object) -> None:
         raise RuntimeError("can't start new thread")
 
-    pair, keeping = Pair(Inventory), Upkeep(threading.Lock())
+    pair, keeping = Pair(Inventory), Maintenance(threading.Lock())
     hosted = pair.there.deployed("x")
     checkpoint = hosted.snapshot()["checkpoint"]
     limits = getrlimit(RLIMIT_NOFILE)

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from paxos_ray.coordinator.relaying.router import Engine
+from paxos_ray.coordinator.relaying.router import Router
 from paxos_ray.core.position import Position
 from paxos_ray.machines import RAISED, RESULT, Operation, Replica, encode_batch, encode_open
 from paxos_ray.machines.classes import checkpoints
@@ -19,7 +19,7 @@ from paxos_ray.wire.codec import unseal
 from tests.machines.classes.test_deployed_object import deployment
 from tests.machines.users import Inventory
 from tests.support import fake_cluster
-from tests.support.fake_cluster import Theatre
+from tests.support.fake_cluster import FakeCluster
 
 LIMIT_S = 120.0
 
@@ -27,18 +27,18 @@ LIMIT_S = 120.0
 class Client:
     """A client with one session."""
 
-    def __init__(self, engine: Engine) -> None:
-        self._engine = engine
+    def __init__(self, router: Router) -> None:
+        self._router = router
         self._session: Position | None = None
         self._next = 1
 
     async def send(self, operations: Sequence[Operation]) -> list[Reply]:
         if self._session is None:
-            opened = unseal(await self._engine.ask(messages.WRITE, encode_open(10**9)))
+            opened = unseal(await self._router.ask(messages.WRITE, encode_open(10**9)))
             self._session = opened.position
         first, self._next = self._next, self._next + len(operations)
         body = encode_batch(self._session, first, first - 1, list(operations))
-        answer = unseal(await self._engine.ask(messages.WRITE, body))
+        answer = unseal(await self._router.ask(messages.WRITE, body))
         return decode_replies(answer.replies)
 
 
@@ -52,10 +52,10 @@ def test_an_island_keeps_working_while_its_object_moves_to_separate_processes(
     monkeypatch.setattr(checkpoints, "APART", 10_000)
 
     async def play() -> None:
-        stage = Theatre()
+        stage = FakeCluster()
         await stage.open()
-        engine = await stage.enter()
-        client = Client(engine)
+        router = await stage.enter()
+        client = Client(router)
         await client.send([deployment(Inventory, "a", each=1)])
         await client.send([call("fill", 5_000)])
         deadline, calls = time.monotonic() + LIMIT_S, 0
@@ -68,19 +68,19 @@ def test_an_island_keeps_working_while_its_object_moves_to_separate_processes(
             assert [reply.status for reply in replies] == [RESULT, RAISED]
             calls += 1
             time.sleep(0.01)  # noqa: ASYNC251 - processes start in real time, not in simulated time
-        await stage.arrive(engine, "d")
+        await stage.arrive(router, "d")
         replies = await client.send([call("reserve", "a", 10**6)] * 5 + [call("add", "a")])
         assert [reply.status for reply in replies] == [RAISED] * 5 + [RESULT]
-        await fake_cluster.longest_write(engine, 5.0)
+        await fake_cluster.longest_write(router, 5.0)
         *_, newcomer = replicas(stage)
         assert newcomer.deployed("x").elsewhere is not None
         assert newcomer.ask("x", "left", (pack((("a",), {})),)).status is RESULT
         assert len({replica.deployed("x").likeness() for replica in replicas(stage)}) == 1
         stage.close()
 
-    with fake_cluster.clockwork(monkeypatch) as loop:
+    with fake_cluster.simulated_loop(monkeypatch) as loop:
         loop.run_until_complete(play())
 
 
-def replicas(stage: Theatre) -> list[Replica]:
+def replicas(stage: FakeCluster) -> list[Replica]:
     return [actor.citizen._chronicle.replica for actor in stage.actors.values()]

@@ -9,9 +9,9 @@ import pytest
 
 from paxos_ray import OperationFailed, TooLarge
 from paxos_ray.machines import Reply, value_of
-from paxos_ray.machines.classes.results import unlikened
+from paxos_ray.machines.classes.results import without_digests
 from paxos_ray.machines.pickling.by_value import pack
-from paxos_ray.machines.replica.long_answers import Long
+from paxos_ray.machines.replica.long_answers import LongAnswer
 from paxos_ray.serving.pauses import with_pauses
 from tests.citizen.object_process.test_behavior import Pair
 from tests.machines.users import Archive
@@ -27,12 +27,12 @@ def pair() -> Pair:
 
 
 def ask(pair: Pair, method: str, *arguments: Any) -> Reply:
-    with unlikened():
+    with without_digests():
         return pair.there.ask("x", method, (pack((arguments, {})),))
 
 
 def made(reply: Reply, most: int = MOST) -> Any:
-    assert isinstance(reply, Long)
+    assert isinstance(reply, LongAnswer)
     return value_of(with_pauses(reply.encode(most), 0.5))
 
 

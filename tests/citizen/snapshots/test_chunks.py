@@ -9,11 +9,11 @@ from typing import Any
 import pytest
 
 from paxos_ray.citizen.snapshots import chunks as pieces
-from paxos_ray.citizen.snapshots.chunks import Reader, Writer
-from paxos_ray.wire.codec import LONG, MARK, VERSION, is_long, seal, seal_into, unseal
+from paxos_ray.citizen.snapshots.chunks import SnapshotReader, SnapshotWriter
+from paxos_ray.wire.codec import LONG_MESSAGE_BYTES, MARK, VERSION, is_long, seal, seal_into, unseal
 from paxos_ray.wire.errors import InvalidArgument, SecretNeeded, WrongSecret, WrongVersion
 from paxos_ray.wire.signing import MARK as MARKED
-from paxos_ray.wire.signing import OPEN, Credentials
+from paxos_ray.wire.signing import NO_SECRET, Credentials
 
 SECRET = Credentials(b"k" * 32, "rome")
 STATE = {"short": list(range(500)), "long": bytes(range(256)) * 600, "none": bytearray(b"b" * 300)}
@@ -27,18 +27,18 @@ def store(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(pieces, "SIZE", 1_000)
 
 
-def written(credentials: Credentials, state: object = STATE) -> Writer:
-    writer = Writer(credentials)
+def written(credentials: Credentials, state: object = STATE) -> SnapshotWriter:
+    writer = SnapshotWriter(credentials)
     seal_into(writer, state)
     writer.finish()
     return writer
 
 
-@pytest.mark.parametrize("credentials", [OPEN, SECRET])
+@pytest.mark.parametrize("credentials", [NO_SECRET, SECRET])
 def test_a_snapshot_is_read_as_it_was_written(credentials: Credentials) -> None:
     references = written(credentials).followed_by("more")
     assert max(map(len, references)) < 1_100
-    reader = Reader(references, credentials)
+    reader = SnapshotReader(references, credentials)
     assert reader.share == 0
     assert reader.next() == STATE
     assert 0.9 < reader.share < 1
@@ -46,13 +46,13 @@ def test_a_snapshot_is_read_as_it_was_written(credentials: Credentials) -> None:
     assert reader.share == 1
 
 
-@pytest.mark.parametrize("credentials", [OPEN, SECRET])
+@pytest.mark.parametrize("credentials", [NO_SECRET, SECRET])
 def test_a_snapshot_in_one_piece_can_be_read_too(credentials: Credentials) -> None:
-    writer = Writer(credentials, in_pieces=False)
+    writer = SnapshotWriter(credentials, in_pieces=False)
     seal_into(writer, STATE)
     writer.finish()
     (reference,) = writer.followed_by("is not told")
-    assert Reader([reference], credentials).next() == STATE
+    assert SnapshotReader([reference], credentials).next() == STATE
 
 
 @pytest.mark.parametrize("first", [0, MARKED[0]])
@@ -61,17 +61,17 @@ def test_no_random_id_makes_an_unsigned_snapshot_look_signed(
 ) -> None:
     """Signed data begins with a mark, and the pieces of a snapshot with a random id."""
     monkeypatch.setattr(pieces.os, "urandom", lambda size: bytes([first]) * size)
-    references = written(OPEN).followed_by(())
+    references = written(NO_SECRET).followed_by(())
     assert not any(reference.startswith(MARKED) for reference in references)
-    assert Reader(references, OPEN).next() == STATE
+    assert SnapshotReader(references, NO_SECRET).next() == STATE
 
 
 def test_unsigned_pieces_of_earlier_releases_can_begin_with_the_mark() -> None:
-    writer = Writer(OPEN)
+    writer = SnapshotWriter(NO_SECRET)
     writer._state = MARKED * 16
     seal_into(writer, STATE)
     writer.finish()
-    assert Reader(writer.followed_by(()), OPEN).next() == STATE
+    assert SnapshotReader(writer.followed_by(()), NO_SECRET).next() == STATE
 
 
 def test_pieces_of_different_snapshots_are_refused() -> None:
@@ -84,33 +84,33 @@ def test_pieces_of_different_snapshots_are_refused() -> None:
     ]
     for references in mixed[:3]:
         with pytest.raises(InvalidArgument):
-            Reader(references, SECRET).next()
+            SnapshotReader(references, SECRET).next()
     with pytest.raises(SecretNeeded):
-        Reader(mixed[3], SECRET).next()
+        SnapshotReader(mixed[3], SECRET).next()
     with pytest.raises(InvalidArgument):
-        Reader(mixed[3], OPEN).next()
+        SnapshotReader(mixed[3], NO_SECRET).next()
 
 
 def test_pieces_with_another_secret_are_refused() -> None:
     with pytest.raises(WrongSecret):
-        Reader(written(SECRET).followed_by(()), Credentials(b"o" * 32, "rome")).next()
+        SnapshotReader(written(SECRET).followed_by(()), Credentials(b"o" * 32, "rome")).next()
 
 
 def test_an_incomplete_snapshot_is_refused() -> None:
     with pytest.raises(UnpicklingError):
-        Reader(written(OPEN).followed_by(())[:3], OPEN).next()
+        SnapshotReader(written(NO_SECRET).followed_by(())[:3], NO_SECRET).next()
 
 
 def test_a_snapshot_of_a_later_version_is_refused() -> None:
-    writer = Writer(OPEN)
+    writer = SnapshotWriter(NO_SECRET)
     writer.write(MARK + bytes([VERSION + 2]) + b"whatever")
     writer.finish()
     with pytest.raises(WrongVersion):
-        Reader(writer.followed_by(()), OPEN).next()
+        SnapshotReader(writer.followed_by(()), NO_SECRET).next()
 
 
 def test_a_long_message_has_the_same_bytes_however_it_is_sealed() -> None:
-    message = (7, "done", b"x" * (3 * LONG))
-    assert is_long(message[2]) and not is_long(message[2][: LONG - 1])
+    message = (7, "done", b"x" * (3 * LONG_MESSAGE_BYTES))
+    assert is_long(message[2]) and not is_long(message[2][: LONG_MESSAGE_BYTES - 1])
     assert seal(message, long=True) == seal(message)
     assert unseal(seal(message, long=True)) == message

@@ -11,11 +11,11 @@ import pytest
 
 from paxos_ray.citizen.snapshots import chunks as pieces
 from paxos_ray.citizen.snapshots import installer as loading
-from paxos_ray.citizen.snapshots.installer import BRIEF_S, SnapshotInstall
+from paxos_ray.citizen.snapshots.installer import BRIEF_S, SnapshotInstaller
 from paxos_ray.core import Position
 from paxos_ray.machines import Replica
 from paxos_ray.wire.codec import seal
-from paxos_ray.wire.signing import OPEN
+from paxos_ray.wire.signing import NO_SECRET
 
 ENTRY_S = 0.001
 
@@ -34,8 +34,8 @@ class Stage:
         store = SimpleNamespace(get=lambda held, timeout: held)
         monkeypatch.setattr(pieces, "ray", store)
         monkeypatch.setattr(loading, "time", SimpleNamespace(perf_counter=lambda: self.now))
-        self.loading = SnapshotInstall(
-            self.lock, OPEN, self._upon, self._following, self.taken.append
+        self.loading = SnapshotInstaller(
+            self.lock, NO_SECRET, self._upon, self._following, self.taken.append
         )
         self.loading.start = _at_once
 

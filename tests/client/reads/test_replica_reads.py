@@ -24,7 +24,7 @@ from paxos_ray.client.session import BATCH
 from paxos_ray.machines import ERROR, OK, Reply, encode_replies
 from paxos_ray.wire.codec import seal, unseal
 from paxos_ray.wire.errors import InvalidArgument
-from paxos_ray.wire.messages import Answer, QueryRequest, Roster
+from paxos_ray.wire.messages import ClientAnswer, QueryRequest, ReplicaRoster
 from tests.support.busy import Busy
 from tests.support.collector import comes_in_between
 
@@ -61,7 +61,11 @@ class Asked:
         self.future.add_done_callback(back)
 
     def answers(
-        self, value: int, position: Position, count: int | None = None, roster: Roster | None = None
+        self,
+        value: int,
+        position: Position,
+        count: int | None = None,
+        roster: ReplicaRoster | None = None,
     ) -> None:
         replies = [Reply(OK, value)] * (len(self.queries) if count is None else count)
         self.future.set_result(seal((position, encode_replies(replies), roster)))
@@ -81,12 +85,14 @@ class World:
     """An island as a client sees it. The test answers the calls."""
 
     def __init__(self, *citizens: str) -> None:
-        self.roster: Roster | None = Roster(1, citizens)
+        self.roster: ReplicaRoster | None = ReplicaRoster(1, citizens)
         self.lost: set[str] = set()  # citizens that cannot be found
         self.learned = 0
         self.settles = True  # whether `read` waits until the read was sent, if it can be
         self.left: list[tuple[int, int]] = []
-        self.leader: list[tuple[Any, Callable[[Answer], None], Callable[[Exception], None]]] = []
+        self.leader: list[
+            tuple[Any, Callable[[ClientAnswer], None], Callable[[Exception], None]]
+        ] = []
         self._asked: list[Asked] = []
         self._news = threading.Condition()
         self.nearby = ReplicaReads(
@@ -103,7 +109,7 @@ class World:
         self.left.clear()
         return self
 
-    async def _learn(self) -> Roster | None:
+    async def _learn(self) -> ReplicaRoster | None:
         self.learned += 1
         return self.roster
 
@@ -234,7 +240,7 @@ def test_a_session_read_goes_to_the_leader_if_other_citizens_are_behind(
         call.has_none(at(2))
     queries, done, _ = world.asked_of_leader()
     assert queries == [QUERY]
-    done(Answer(at(5), encode_replies([Reply(OK, 8)])))
+    done(ClientAnswer(at(5), encode_replies([Reply(OK, 8)])))
     assert read.result(SOON_S) == 8
     assert world.quiet
     assert world.left == [(10, 1)]
@@ -274,7 +280,7 @@ def test_a_leader_s_answer_with_a_wrong_number_of_results_is_ignored(
         world.asked().has_none(at(2))
     _, done, failed = world.asked_of_leader()
     with pytest.raises(ValueError, match="zip"):
-        done(Answer(at(5), encode_replies([Reply(OK, 8)] * count)))
+        done(ClientAnswer(at(5), encode_replies([Reply(OK, 8)] * count)))
     failed(ValueError("so the client says then"))
     world.asked().answers(4, at(3))
     assert read.result(SOON_S) == 4
@@ -286,7 +292,7 @@ def test_dead_citizens_are_not_asked_again(world: World) -> None:
     call.dies()
     other = world.asked()
     assert other.id != call.id
-    other.answers(1, at(1), roster=Roster(2, ("a", "b", "c")))
+    other.answers(1, at(1), roster=ReplicaRoster(2, ("a", "b", "c")))
     assert read.result(SOON_S) == 1
     for _ in range(4):
         read = world.read()
@@ -298,7 +304,13 @@ def test_dead_citizens_are_not_asked_again(world: World) -> None:
 
 @pytest.mark.parametrize(
     "torn",
-    [b"torn", None, seal(()), seal((at(9), b"torn", None)), seal((at(9), b"torn", Roster(2, ())))],
+    [
+        b"torn",
+        None,
+        seal(()),
+        seal((at(9), b"torn", None)),
+        seal((at(9), b"torn", ReplicaRoster(2, ()))),
+    ],
 )
 def test_an_unreadable_answer_is_ignored(world: World, torn: Any) -> None:
     response = world.read("session")
@@ -385,7 +397,7 @@ def test_answers_contain_changes_of_the_roster(world: World) -> None:
     read = world.read()
     call = world.asked()
     assert call.look.known == 1
-    call.answers(0, at(1), roster=Roster(2, ("c", "d", "a")))
+    call.answers(0, at(1), roster=ReplicaRoster(2, ("c", "d", "a")))
     read.result(SOON_S)
     deadline = time.monotonic() + SOON_S
     asked: set[str] = set()
@@ -407,7 +419,7 @@ def test_if_no_citizen_is_left_the_coordinator_is_asked(
 ) -> None:
     monkeypatch.setattr(nearby, "_LEARN_S", 0.0)
     read = world.read()
-    world.roster = Roster(4, ("d",))
+    world.roster = ReplicaRoster(4, ("d",))
     for _ in range(3):
         world.asked().dies()
     call = world.asked()
@@ -421,7 +433,7 @@ def test_no_error_ends_the_thread_that_asks_for_the_roster(monkeypatch: pytest.M
     world, fails = World("a"), [OSError("away"), ZeroDivisionError()]
     learn = world._learn
 
-    async def learn_late() -> Roster | None:
+    async def learn_late() -> ReplicaRoster | None:
         if fails:
             raise fails.pop()
         return await learn()

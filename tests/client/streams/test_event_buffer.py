@@ -11,15 +11,15 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from paxos_ray.client.live_iterator import Listeners
+from paxos_ray.client.live_iterator import Notifier
 from paxos_ray.client.streams.event_buffer import EventBuffer
 from paxos_ray.core.position import Position
-from paxos_ray.machines.replica.event_buffer import weight_of
+from paxos_ray.machines.replica.event_buffer import event_size
 from paxos_ray.procession import EMPTY, END, Absent
 from paxos_ray.wire.errors import EventsGone, InvalidArgument
 from tests.support.collector import ends
 
-ONE = weight_of("k", 1)
+ONE = event_size("k", 1)
 
 
 def at(entry: int) -> Position:
@@ -191,7 +191,7 @@ def test_listeners_may_come_and_go_while_they_are_called() -> None:
             super().remove(call)
             calls.ring()
 
-    calls, rung = Listeners(), [1]
+    calls, rung = Notifier(), [1]
     calls._calls = Busy()
 
     def come() -> None:

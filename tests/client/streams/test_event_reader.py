@@ -21,7 +21,7 @@ from paxos_ray.machines.replica.event_buffer import ABSENT, GONE, HELD
 from paxos_ray.procession import END
 from paxos_ray.wire.codec import seal
 from paxos_ray.wire.errors import EventsGone, ProcessForked
-from paxos_ray.wire.messages import Answer
+from paxos_ray.wire.messages import ClientAnswer
 
 SOON_S = 30.0
 BEGAN = Position(1, 1)
@@ -75,7 +75,7 @@ class Client:
         self.link.known.set()
         self.successor = successor
         self.followed = threading.Event()
-        self.located = [OSError("away"), Answer(BEGAN, b"")]
+        self.located = [OSError("away"), ClientAnswer(BEGAN, b"")]
 
     def follow(self) -> bool:
         self.followed.set()
@@ -84,7 +84,7 @@ class Client:
 
     def locate(self, done: Any, failed: Any) -> None:
         told = self.located.pop(0)
-        shared_loop().call_soon(done if isinstance(told, Answer) else failed, told)
+        shared_loop().call_soon(done if isinstance(told, ClientAnswer) else failed, told)
 
 
 class Citizen(Process):

@@ -19,7 +19,7 @@ from paxos_ray.transport.link import RayLink
 from paxos_ray.wire.codec import seal
 from paxos_ray.wire.messages import Record
 from paxos_ray.wire.settings import CITIZEN, COORDINATOR, namespace
-from paxos_ray.wire.signing import OPEN
+from paxos_ray.wire.signing import NO_SECRET
 from tests.client.streams.test_event_reader import Process
 
 
@@ -36,7 +36,7 @@ class World:
         self.away = False  # Ray's control service
         self.asked: list[str] = []
         self.coordinator: Any = Process(holders=lambda *_: tuple(held))
-        self.coordinator.credentials, self.coordinator._actor_id = OPEN, b"rome's"
+        self.coordinator.credentials, self.coordinator._actor_id = NO_SECRET, b"rome's"
         self.reader = LogReader(RayLink("rome", self.coordinator), at(1))
 
     def read(self) -> tuple[Record, ...]:
@@ -71,7 +71,7 @@ def connect(monkeypatch: pytest.MonkeyPatch) -> Callable[[World], World]:
         monkeypatch.setattr(ray, "is_initialized", lambda: True)
         monkeypatch.setattr(ray, "get_actor", world.get_actor)
         monkeypatch.setattr(ray.util, "list_named_actors", world.list_named_actors)
-        monkeypatch.setattr(citizens, "Citizen", lambda actor, _: actor)
+        monkeypatch.setattr(citizens, "CitizenPeer", lambda actor, _: actor)
         monkeypatch.setattr(citizen_directory, "_PAUSE_MOST_S", 0.0)
         return world
 

@@ -82,7 +82,9 @@ def test_each_divergence_counts_once() -> None:
     totals = Totals()
     found = [Divergence(Position(1, entry), "orders", ("b",), True) for entry in range(3)]
     for listed in (found[:2], found[:2], found[1:]):
-        report: Any = SimpleNamespace(reigns=(), portraits=(), divergences=tuple(listed))
+        report: Any = SimpleNamespace(
+            leader_history=(), citizen_reports=(), divergences=tuple(listed)
+        )
         totals.add(report)
     assert totals.divergences == 3
 

@@ -12,11 +12,11 @@ from ray.exceptions import RayError
 from paxos_ray.coordinator.membership import joining as arrivals
 from paxos_ray.coordinator.membership.joining import Joining
 from paxos_ray.coordinator.relaying.members import Member
-from paxos_ray.coordinator.relaying.router import Engine
+from paxos_ray.coordinator.relaying.router import Router
 from paxos_ray.transport.rpc import pack_answer
 from paxos_ray.wire.reports import Identity, InstallProgress, Introduction
 from paxos_ray.wire.settings import Settings, TargetSize
-from paxos_ray.wire.signing import OPEN
+from paxos_ray.wire.signing import NO_SECRET
 from tests.coordinator.membership.test_membership import AWAY, Deadly
 from tests.coordinator.relaying.test_router import Silent
 from tests.core.harness import government
@@ -32,18 +32,18 @@ def ray(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("ray.is_initialized", lambda: True)
 
 
-def of(engine: Engine) -> Joining:
+def of(router: Router) -> Joining:
     """Return a `Joining` for an island on one node."""
     sites: Any = SimpleNamespace(nodes=["here"], choose=lambda occupied: None)
-    return Joining(engine, lambda: TargetSize(1, 3), sites)
+    return Joining(router, lambda: TargetSize(1, 3), sites)
 
 
 def test_a_founder_that_cannot_be_launched_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
     async def run() -> None:
-        engine = Engine("island", Settings())
-        newcomers = of(engine)
+        router = Router("island", Settings())
+        newcomers = of(router)
         looked_for: list[str] = []
-        engine.discovery.look_for = looked_for.append  # type: ignore[method-assign]
+        router.discovery.look_for = looked_for.append  # type: ignore[method-assign]
 
         def launch(*_: object) -> None:
             raise AWAY
@@ -55,15 +55,15 @@ def test_a_founder_that_cannot_be_launched_is_reported(monkeypatch: pytest.Monke
                 await asyncio.sleep(0.001)
         assert "founder could not be launched: " in newcomers.troubles[0]
         assert looked_for == ["founder"], "Ray may have taken it"
-        engine.close()
+        router.close()
 
     asyncio.run(run())
 
 
 def test_founding_an_island_twice_launches_one_founder(monkeypatch: pytest.MonkeyPatch) -> None:
     async def run() -> None:
-        engine = Engine("island", Settings())
-        newcomers = of(engine)
+        router = Router("island", Settings())
+        newcomers = of(router)
         launched: list[str] = []
 
         def launch(_: object, who: Any, *__: object) -> Member:
@@ -73,19 +73,19 @@ def test_founding_an_island_twice_launches_one_founder(monkeypatch: pytest.Monke
             return Member(who.id, handle)
 
         async def introduce(*_: object) -> bytes:
-            return pack_answer(OPEN, "introduce", INTRODUCTION)
+            return pack_answer(NO_SECRET, "introduce", INTRODUCTION)
 
         monkeypatch.setattr(arrivals, "launch", launch)
         given: list[str] = []
-        engine.schedule = lambda member, *_: given.append(member.id)  # type: ignore
+        router.schedule = lambda member, *_: given.append(member.id)  # type: ignore
         newcomers.found()
         newcomers.found()
         async with asyncio.timeout(60):
             while newcomers.coming:  # noqa: ASYNC110
                 await asyncio.sleep(0.001)
-        assert launched == list(engine.members) == ["founder"]
+        assert launched == list(router.members) == ["founder"]
         assert given == ["founder"], "a turn"
-        engine.close()
+        router.close()
 
     asyncio.run(run())
 
@@ -94,14 +94,14 @@ def test_a_citizen_that_cannot_be_started_is_killed(monkeypatch: pytest.MonkeyPa
     ray = Deadly(monkeypatch)
 
     async def run() -> None:
-        engine = Engine("island", Settings())
-        newcomers = of(engine)
+        router = Router("island", Settings())
+        newcomers = of(router)
         handle = Silent()
         handle.introduce = SimpleNamespace(remote=introduce)  # type: ignore[attr-defined]
         assert await newcomers._await_launch(Member("b", handle)) is None
         assert newcomers.troubles[0].startswith("b could not be started: RayError; ")
         assert ray.tried == 1
-        engine.close()
+        router.close()
 
     async def introduce(*_: object) -> None:
         raise RayError
@@ -113,8 +113,8 @@ def test_a_new_citizen_that_dies_is_no_longer_waited_for(monkeypatch: pytest.Mon
     monkeypatch.setattr(arrivals, "_LOOK_S", 1e6)
 
     async def run() -> None:
-        engine = Engine("island", Settings())
-        newcomers = of(engine)
+        router = Router("island", Settings())
+        newcomers = of(router)
         handle = Silent()
         handle.introduce = SimpleNamespace(remote=introduce)  # type: ignore[attr-defined]
         member = Member("b", handle)
@@ -124,20 +124,20 @@ def test_a_new_citizen_that_dies_is_no_longer_waited_for(monkeypatch: pytest.Mon
             asked.set()
             await asyncio.Event().wait()
 
-        engine.ask = ask  # type: ignore[method-assign]
+        router.ask = ask  # type: ignore[method-assign]
         newcomers.welcome(member)
         async with asyncio.timeout(60):
             await asked.wait()
             assert newcomers.coming == {"b": "waits to be added to the government"}
-            engine.death_notices.died(member)
+            router.failure_handler.died(member)
             while newcomers.coming:  # noqa: ASYNC110
                 await asyncio.sleep(0.001)
-        engine.close()
+        router.close()
 
     async def introduce(*_: object) -> bytes:
         identity = Identity("b", "rome", "b's cookie", founder=False)
         said = Introduction(identity, 1, "here", 0, False, Settings(), TargetSize(1, 3))
-        return pack_answer(OPEN, "introduce", said)
+        return pack_answer(NO_SECRET, "introduce", said)
 
     asyncio.run(run())
 
@@ -159,20 +159,20 @@ def test_a_new_citizen_is_waited_for_while_it_may_still_install_the_snapshot(
     async def loading(*_: object) -> bytes:
         seen.append(newcomers.coming["b"])
         stage = stages.pop(0) if len(stages) > 1 else stages[0]
-        return pack_answer(OPEN, "loading", stage)
+        return pack_answer(NO_SECRET, "loading", stage)
 
     async def run() -> None:
         nonlocal newcomers
-        engine = Engine("island", Settings())
-        newcomers = of(engine)
-        engine.government = government("a", constituents="b", acclimated="a")
+        router = Router("island", Settings())
+        newcomers = of(router)
+        router.government = government("a", constituents="b", acclimated="a")
         handle = Silent()
         handle.loading = SimpleNamespace(remote=loading)  # type: ignore[attr-defined]
         identity = Identity("b", "rome", "b's cookie", founder=False)
         said = Introduction(
             identity, 1, "here", 2, True, Settings(), TargetSize(1, 2), in_pieces=True
         )
-        engine.members["b"] = member = Member("b", handle, introduction=said)
+        router.members["b"] = member = Member("b", handle, introduction=said)
         member.copied = 7_000_000
         newcomers.see_load(member)
         async with asyncio.timeout(60):
@@ -182,8 +182,8 @@ def test_a_new_citizen_is_waited_for_while_it_may_still_install_the_snapshot(
         assert seen == ["installs the state", waits, "installs the state: 40%"]
         assert newcomers.troubles == ["b could not install the state: OSError"]
         assert ray.tried == 1
-        assert "b" not in engine.members
-        engine.close()
+        assert "b" not in router.members
+        router.close()
 
     newcomers: Any = None
     asyncio.run(run())
@@ -194,19 +194,19 @@ def test_a_slow_launch_is_reported_and_waited_for(monkeypatch: pytest.MonkeyPatc
     monkeypatch.setattr(arrivals, "LAUNCH_LIMITS", 10**6)
 
     async def run() -> None:
-        engine = Engine("island", Settings())
-        newcomers = of(engine)
+        router = Router("island", Settings())
+        newcomers = of(router)
 
         async def introduce(*_: object) -> bytes:
             while not newcomers.troubles:  # noqa: ASYNC110
                 await asyncio.sleep(0.001)
-            return pack_answer(OPEN, "introduce", INTRODUCTION)
+            return pack_answer(NO_SECRET, "introduce", INTRODUCTION)
 
         handle = Silent()
         handle.introduce = SimpleNamespace(remote=introduce)  # type: ignore[attr-defined]
         said: object = await newcomers._await_launch(Member("b", handle))
         assert said == INTRODUCTION
         assert newcomers.troubles[0].startswith("b has not been started for 0.01 s; ")
-        engine.close()
+        router.close()
 
     asyncio.run(run())

@@ -10,29 +10,29 @@ import pytest
 
 from paxos_ray.coordinator.membership import leader_placement
 from paxos_ray.coordinator.membership.leader_placement import (
-    AT_ONCE,
     CALM_S,
+    HANDOVER_BURST,
     find_successor,
     keep_near,
 )
 from paxos_ray.coordinator.relaying.router import REFUSED_PAUSE_S
-from tests.support.fake_cluster import CALL_S, Theatre, clockwork, longest_write, write
+from tests.support.fake_cluster import CALL_S, FakeCluster, longest_write, simulated_loop, write
 
 HERE = "here"
 USUAL_S = 6 * CALL_S
 """A write takes three calls one after the other: to the leader, a follower, and the leader."""
 
 
-async def island(theatre: Theatre, near: str) -> tuple[Any, Any]:
+async def island(theatre: FakeCluster, near: str) -> tuple[Any, Any]:
     """Found an island whose citizen `near` is on the relay's node. Returns its engine and its
     population, which has the size that it should have."""
     await theatre.open()
-    engine = await theatre.enter()
-    for member in engine.members.values():
+    router = await theatre.enter()
+    for member in router.members.values():
         member.introduction = await member.citizen.introduce.remote()
         member.node = HERE if member.id == near else "elsewhere"
     sites = SimpleNamespace(here=HERE, confirmed=True)
-    return engine, SimpleNamespace(shaped=True, sites=sites)
+    return router, SimpleNamespace(shaped=True, sites=sites)
 
 
 @pytest.mark.parametrize("near", ["b", "c"])
@@ -42,22 +42,22 @@ def test_a_citizen_on_the_coordinators_node_leads_soon_and_writes_hardly_wait(
     """Whether it was in the majority or the minority."""
 
     async def play() -> None:
-        theatre = Theatre()
-        engine, population = await island(theatre, near)
-        assert engine.government.leader == "a"
-        assert await write(engine) == pytest.approx(USUAL_S)
-        keeping = engine.spawn(keep_near(engine, population))
-        longest_s = await longest_write(engine, 4 * CALM_S)
-        assert engine.government.leader == near
+        theatre = FakeCluster()
+        router, population = await island(theatre, near)
+        assert router.government.leader == "a"
+        assert await write(router) == pytest.approx(USUAL_S)
+        keeping = router.spawn(keep_near(router, population))
+        longest_s = await longest_write(router, 4 * CALM_S)
+        assert router.government.leader == near
         assert longest_s < 3 * USUAL_S, "the change, the news of it, and the write itself"
         assert longest_s < REFUSED_PAUSE_S + USUAL_S, "the new leader refused no call"
-        number = engine.known
-        await longest_write(engine, 4 * CALM_S)
-        assert engine.known == number, "and it stays so"
+        number = router.known
+        await longest_write(router, 4 * CALM_S)
+        assert router.known == number, "and it stays so"
         keeping.cancel()
         theatre.close()
 
-    with clockwork(monkeypatch) as loop:
+    with simulated_loop(monkeypatch) as loop:
         loop.run_until_complete(play())
 
 
@@ -67,22 +67,22 @@ def test_the_leadership_does_not_go_back_and_forth_for_ever(
     """Here something else always takes the leadership back."""
 
     async def play() -> None:
-        theatre = Theatre()
-        engine, population = await island(theatre, "b")
-        keeping = engine.spawn(keep_near(engine, population))
+        theatre = FakeCluster()
+        router, population = await island(theatre, "b")
+        keeping = router.spawn(keep_near(router, population))
         handed = 0
         while asyncio.get_running_loop().time() < 0.9 * leader_placement.INTERVAL_S:
             await asyncio.sleep(CALM_S)
-            handed += engine.leader.id == "b"
-            while engine.leader.id == "b":  # it does not know yet whether the others are well
-                await engine.leader.citizen.hand_over.remote("a")
-                engine.schedule(engine.leader, 0.0)
+            handed += router.leader.id == "b"
+            while router.leader.id == "b":  # it does not know yet whether the others are well
+                await router.leader.citizen.hand_over.remote("a")
+                router.schedule(router.leader, 0.0)
                 await asyncio.sleep(CALM_S / 10)
-        assert handed == AT_ONCE
+        assert handed == HANDOVER_BURST
         keeping.cancel()
         theatre.close()
 
-    with clockwork(monkeypatch) as loop:
+    with simulated_loop(monkeypatch) as loop:
         loop.run_until_complete(play())
 
 
@@ -90,15 +90,15 @@ def test_the_leader_stays_where_it_is_while_anything_is_wrong(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     async def play() -> None:
-        theatre = Theatre()
-        engine, population = await island(theatre, "b")
-        a, b, c = (engine.members[id] for id in "abc")
-        assert find_successor(engine, population) is b
+        theatre = FakeCluster()
+        router, population = await island(theatre, "b")
+        a, b, c = (router.members[id] for id in "abc")
+        assert find_successor(router, population) is b
 
         def refuses(owner: Any, name: str, value: Any) -> None:
             before = getattr(owner, name)
             setattr(owner, name, value)
-            assert find_successor(engine, population) is None, name
+            assert find_successor(router, population) is None, name
             setattr(owner, name, before)
 
         refuses(population, "shaped", False)  # a citizen joins, leaves, or is missing
@@ -108,8 +108,8 @@ def test_the_leader_stays_where_it_is_while_anything_is_wrong(
         refuses(a, "introduction", a.introduction._replace(hands_over=False))  # an earlier release
         refuses(a, "node", HERE)  # it is near already
         refuses(b, "node", "elsewhere")  # nobody else is
-        assert find_successor(engine, population) is b
+        assert find_successor(router, population) is b
         theatre.close()
 
-    with clockwork(monkeypatch) as loop:
+    with simulated_loop(monkeypatch) as loop:
         loop.run_until_complete(play())

@@ -14,7 +14,7 @@ from paxos_ray.coordinator.membership import membership as populations
 from paxos_ray.coordinator.membership.membership import Membership
 from paxos_ray.coordinator.relaying import members
 from paxos_ray.coordinator.relaying.members import Member
-from paxos_ray.coordinator.relaying.router import Engine
+from paxos_ray.coordinator.relaying.router import Router
 from paxos_ray.wire.settings import Settings, TargetSize
 from tests.coordinator.relaying.test_router import Silent
 from tests.core.harness import government
@@ -30,23 +30,23 @@ def sites(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("ray.is_initialized", lambda: True)  # the actors are fakes
 
 
-def of(engine: Engine, target: TargetSize) -> Membership:
-    return Membership(engine, target)
+def of(router: Router, target: TargetSize) -> Membership:
+    return Membership(router, target)
 
 
 def test_a_citizen_is_not_called_while_it_is_being_launched() -> None:
     async def run() -> None:
-        engine = Engine("island", Settings(ping_ms=10, timeout_ms=40))
-        population = of(engine, TargetSize(1, 3))
+        router = Router("island", Settings(ping_ms=10, timeout_ms=40))
+        population = of(router, TargetSize(1, 3))
         starting, found = Silent(), Silent()
-        engine.members.update(a=Member("a", starting), b=Member("b", found))
+        router.members.update(a=Member("a", starting), b=Member("b", found))
         population.joining.coming["a"] = "is being launched"
         await population._look()
         await population.want(TargetSize(2, 5))
         assert found.calls > 0, "nobody knows who that is"
         assert starting.calls == 0
-        assert engine.members["a"].able, "and it does not hang"
-        engine.close()
+        assert router.members["a"].able, "and it does not hang"
+        router.close()
 
     asyncio.run(run())
 
@@ -56,18 +56,18 @@ def test_a_citizen_is_not_called_while_it_is_being_launched() -> None:
 )
 def test_who_leaves(leaving: tuple[str, ...], gone: list[str]) -> None:
     async def run() -> None:
-        engine = Engine("island", Settings())
-        population = of(engine, TargetSize(2, 3, leaving=leaving))
-        engine.government = government("ab", "c", "de", number=9, acclimated="abcde")
+        router = Router("island", Settings())
+        population = of(router, TargetSize(2, 3, leaving=leaving))
+        router.government = government("ab", "c", "de", number=9, acclimated="abcde")
         for id in "abcde":
-            engine.members[id] = member = Member(id, Silent())
+            router.members[id] = member = Member(id, Silent())
             introduction: Any = SimpleNamespace(node="here", target=population.target)
             member.introduction = introduction
         left: list[str] = []
         population._leave = lambda id, why: left.append(id)  # type: ignore[method-assign]
         await population._look()
         assert left == gone
-        engine.close()
+        router.close()
 
     asyncio.run(run())
 
@@ -101,23 +101,23 @@ def test_a_removed_citizen_is_not_forgotten_until_it_is_killed(
     ray = Deadly(monkeypatch, *fails)
 
     async def run() -> None:
-        engine = Engine("island", Settings())
-        population = of(engine, TargetSize(2, 1))
-        engine.government = government("a", "", "", number=9, acclimated="a")
-        engine.members["b"] = member = Member("b", Silent())
+        router = Router("island", Settings())
+        population = of(router, TargetSize(2, 1))
+        router.government = government("a", "", "", number=9, acclimated="a")
+        router.members["b"] = member = Member("b", Silent())
         introduction: Any = SimpleNamespace(number=8, arrived=True, settings=Settings())
         member.introduction = introduction
 
         async def ask(*_: object) -> None:
             pass
 
-        engine.ask = ask  # type: ignore[method-assign]
+        router.ask = ask  # type: ignore[method-assign]
         async with asyncio.timeout(60):
-            while "b" in engine.members:
-                population._sort_out(engine.government)
+            while "b" in router.members:
+                population._sort_out(router.government)
                 await asyncio.sleep(0.001)
         assert ray.tried == tried
-        engine.close()
+        router.close()
 
     asyncio.run(run())
 
@@ -128,45 +128,45 @@ def test_citizens_from_before_a_recovery_are_killed_even_if_that_fails_at_first(
     ray = Deadly(monkeypatch, AWAY)
 
     async def run() -> None:
-        engine = Engine("island", Settings(), "rome+1-x")
-        population = of(engine, TargetSize(2, 1))
-        engine.government = government("a", "", "", number=9, acclimated="a")
-        engine.members["a"] = leader = Member("a", Silent())
+        router = Router("island", Settings(), "rome+1-x")
+        population = of(router, TargetSize(2, 1))
+        router.government = government("a", "", "", number=9, acclimated="a")
+        router.members["a"] = leader = Member("a", Silent())
         introduction: Any = SimpleNamespace(node="here", target=population.target)
         leader.introduction = introduction
         for id, republic in (("b", "rome"), ("c", "athens")):
-            engine.foreign[id] = Member(id, Silent()), republic
+            router.foreign[id] = Member(id, Silent()), republic
         async with asyncio.timeout(60):
             while ray.tried < 2:
                 await population._look()
                 await asyncio.sleep(0.001)
-        assert not engine.foreign
-        engine.close()
+        assert not router.foreign
+        router.close()
 
     asyncio.run(run())
 
 
 def test_citizens_to_renew_are_forgotten_once_they_are_gone() -> None:
     async def run() -> None:
-        engine = Engine("island", Settings())
-        population = of(engine, TargetSize(1, 3))
-        engine.government = government("ab", "c", "", number=9, acclimated="abc")
+        router = Router("island", Settings())
+        population = of(router, TargetSize(1, 3))
+        router.government = government("ab", "c", "", number=9, acclimated="abc")
         population.renew("abc")
         assert population._left_to_renew() == [*"cba"]
-        engine.government = government("bd", "e", "", number=12, acclimated="bde")
+        router.government = government("bd", "e", "", number=12, acclimated="bde")
         population.renew("abc")
         assert list(population._renewed) == population._left_to_renew() == ["b"]
-        engine.close()
+        router.close()
 
     asyncio.run(run())
 
 
 def test_only_a_few_citizens_are_launched_at_a_time(monkeypatch: pytest.MonkeyPatch) -> None:
     async def run() -> None:
-        engine = Engine("island", Settings())
-        population = of(engine, TargetSize(2, 50))
-        engine.government = government("a", "", "", number=9, acclimated="a")
-        engine.members["a"] = member = Member("a", Silent())
+        router = Router("island", Settings())
+        population = of(router, TargetSize(2, 50))
+        router.government = government("a", "", "", number=9, acclimated="a")
+        router.members["a"] = member = Member("a", Silent())
         introduction: Any = SimpleNamespace(node="here", target=population.target)
         member.introduction = introduction
         monkeypatch.setattr(newcomers, "launch", lambda _, who, *__: Member(who.id, Silent()))
@@ -177,7 +177,7 @@ def test_only_a_few_citizens_are_launched_at_a_time(monkeypatch: pytest.MonkeyPa
         population.joining.coming[first] = "installs the state"
         await population._look()
         assert len(population.joining.coming) == populations._STARTS + 1
-        engine.close()
+        router.close()
 
     asyncio.run(run())
 
@@ -187,20 +187,20 @@ def test_when_a_majority_is_back_the_other_citizens_get_more_time_to_return() ->
     returns a moment later."""
 
     async def run() -> None:
-        engine = Engine("island", Settings(timeout_ms=20_000))
-        population = of(engine, TargetSize(2, 3))
-        engine.government = government("ab", "c", "", number=9, acclimated="abc")
+        router = Router("island", Settings(timeout_ms=20_000))
+        population = of(router, TargetSize(2, 3))
+        router.government = government("ab", "c", "", number=9, acclimated="abc")
         for id in "abc":
-            engine.members[id] = member = Member(id, Silent())
+            router.members[id] = member = Member(id, Silent())
             introduction: Any = SimpleNamespace(node="here", target=population.target)
             member.introduction = introduction
         launched: list[int] = []
         population._granted = lambda missing: launched.append(missing) or 0  # type: ignore
         long_ago = asyncio.get_running_loop().time() - 100
-        engine.members["b"].hung_at = engine.members["c"].hung_at = long_ago
+        router.members["b"].hung_at = router.members["c"].hung_at = long_ago
         await population._look()
         assert launched == [], "nobody could be written in"
-        engine.members["b"].hung_at = None
+        router.members["b"].hung_at = None
         await population._look()
         assert launched == []
         population._lacked_at -= 41
@@ -208,7 +208,7 @@ def test_when_a_majority_is_back_the_other_citizens_get_more_time_to_return() ->
         population.joining.quiet_until = 0
         await population._look()
         assert launched == [1]
-        engine.close()
+        router.close()
 
     asyncio.run(run())
 
@@ -217,8 +217,8 @@ def test_a_new_coordinator_knows_the_nodes_before_it_launches_a_citizen() -> Non
     """Otherwise Ray would start it beside another one, and it would have to move."""
 
     async def run() -> None:
-        engine = Engine("island", Settings())
-        population = of(engine, TargetSize(2, 3))
+        router = Router("island", Settings())
+        population = of(router, TargetSize(2, 3))
         sites: Any = population.sites
         sites.nodes = []
 
@@ -234,6 +234,6 @@ def test_a_new_coordinator_knows_the_nodes_before_it_launches_a_citizen() -> Non
         population.joining.launch = launch  # type: ignore[method-assign]
         await population._launch(1)
         assert launched == ["there"]
-        engine.close()
+        router.close()
 
     asyncio.run(run())

@@ -122,7 +122,7 @@ def test_the_surplus_citizen_is_the_last_one_of_the_fullest_node() -> None:
 def test_whether_an_island_survives_the_loss_of_a_node(
     citizens: int, nodes: int, bears: bool
 ) -> None:
-    assert placement.bears_a_lost_node(citizens, nodes) is bears
+    assert placement.survives_node_loss(citizens, nodes) is bears
 
 
 class Clock:

@@ -11,7 +11,7 @@ import pytest
 
 from paxos_ray.coordinator.relaying import lines
 from paxos_ray.coordinator.relaying.members import Member
-from paxos_ray.coordinator.relaying.router import Engine
+from paxos_ray.coordinator.relaying.router import Router
 from paxos_ray.lines.server import LineServer
 from paxos_ray.wire.reports import Introduction
 from tests.coordinator.membership.test_joining import INTRODUCTION
@@ -28,13 +28,13 @@ class Scene:
         self.member = Member("b", Silent())
         self.suspected: list[str] = []
         self.tasks: list[asyncio.Task[Any]] = []
-        self._engine: Any = SimpleNamespace(
+        self._router: Any = SimpleNamespace(
             spawn=lambda work: self.tasks.append(asyncio.ensure_future(work)),
-            death_notices=SimpleNamespace(suspect=self._suspect),
+            failure_handler=SimpleNamespace(suspect=self._suspect),
         )
 
     def introduce(self, member: Member, introduction: Introduction) -> None:
-        Engine.introduced(self._engine, member, introduction)
+        Router.introduced(self._router, member, introduction)
 
     def _suspect(self, member: Member, probe: asyncio.Future[Any]) -> None:
         self.suspected.append(member.id)

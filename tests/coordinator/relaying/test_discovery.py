@@ -9,7 +9,7 @@ import pytest
 
 from paxos_ray.coordinator.relaying import discovery as strangers
 from paxos_ray.coordinator.relaying.discovery import Discovery
-from paxos_ray.wire.signing import OPEN
+from paxos_ray.wire.signing import NO_SECRET
 
 
 def test_a_citizen_does_not_stay_unknown_after_a_failed_search(
@@ -23,7 +23,7 @@ def test_a_citizen_does_not_stay_unknown_after_a_failed_search(
     monkeypatch.setattr(strangers, "look_up", look_up)
 
     async def run() -> None:
-        known = Discovery("island", OPEN, print, print)
+        known = Discovery("island", NO_SECRET, print, print)
         known.look_for("d")
         assert known.among("d")
         with pytest.raises(KeyError):
@@ -41,7 +41,7 @@ def test_only_the_last_searches_without_a_result_are_remembered(
     monkeypatch.setattr(strangers, "AGAIN_S", 0.0)
 
     async def run() -> None:
-        known = Discovery("island", OPEN, print, print)
+        known = Discovery("island", NO_SECRET, print, print)
         for id in "abac":
             known.look_for(id)
             assert await known._asked[id] is None

@@ -65,7 +65,7 @@ class Scene:
         self.members: dict[str, Member] = {}
         for number, answer in enumerate(answers):
             member = Member(f"c{number}", Process(f"c{number}", answer))
-            member.introduction = SimpleNamespace(door=None)  # type: ignore[assignment]
+            member.introduction = SimpleNamespace(ray_address=None)  # type: ignore[assignment]
             self.members[member.id] = member
         self.first = self.members["c0"]
         self.suspected: list[str] = []
@@ -269,8 +269,8 @@ async def process_at(scene: Scene, *, greets: bool) -> AsyncIterator[None]:
         writer.close()
 
     server = await asyncio.start_server(come, "127.0.0.1", 0)
-    door = server.sockets[0].getsockname()
-    scene.first.introduction = SimpleNamespace(door=door)  # type: ignore[assignment]
+    ray_address = server.sockets[0].getsockname()
+    scene.first.introduction = SimpleNamespace(ray_address=ray_address)  # type: ignore[assignment]
     async with server:
         yield
         await asyncio.sleep(0.1)  # until the connections are closed

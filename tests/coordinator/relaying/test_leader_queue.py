@@ -18,17 +18,17 @@ from paxos_ray.coordinator.relaying.leader_queue import (
 )
 from paxos_ray.wire.codec import unseal
 from paxos_ray.wire.messages import (
+    ANSWER_PENDING,
     DONE,
     EMIGRATE,
     FULL,
-    MAKING,
-    MAKING_S,
+    PENDING_ANSWER_TIMEOUT_S,
     READ,
     REFUSED,
     RETRY,
     WAITS,
     WRITE,
-    Result,
+    CallResult,
 )
 
 
@@ -43,9 +43,9 @@ def within_a_loop(test: Callable[[LeaderQueue], Awaitable[None]]) -> Callable[[]
     return synchronous
 
 
-def add(asking: LeaderQueue, kind: str, matter: Any) -> asyncio.Future[Any]:
+def add(asking: LeaderQueue, kind: str, payload: Any) -> asyncio.Future[Any]:
     future: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
-    asking.add(kind, matter, future)
+    asking.add(kind, payload, future)
     return future
 
 
@@ -60,7 +60,7 @@ async def test_waiting_calls_are_sent_together_and_in_order(asking: LeaderQueue)
     assert numbers(asking) == list(range(1, CALLS_A_ROUND + 1))
     assert numbers(asking) == [CALLS_A_ROUND + 1, CALLS_A_ROUND + 2]
     assert numbers(asking) == []
-    assert asking.settle([Result(2, DONE, b"yes")], "a")
+    assert asking.settle([CallResult(2, DONE, b"yes")], "a")
     assert await futures[1] == b"yes"
     assert asking.settled == 1
 
@@ -69,13 +69,13 @@ async def test_waiting_calls_are_sent_together_and_in_order(asking: LeaderQueue)
 async def test_repeated_calls_come_before_new_ones(asking: LeaderQueue) -> None:
     futures = [add(asking, WRITE, b"") for _ in range(3)]
     assert numbers(asking) == [1, 2, 3]
-    asking.settle([Result(2, DONE, b"")], "a")
+    asking.settle([CallResult(2, DONE, b"")], "a")
     futures.append(add(asking, WRITE, b""))
     asking.again(age_s=60)
     assert numbers(asking) == [4]
     asking.again()
     assert numbers(asking, "b") == [1, 3, 4]
-    asking.settle([Result(n, DONE, b"") for n in (1, 3, 4)], "b")
+    asking.settle([CallResult(n, DONE, b"") for n in (1, 3, 4)], "b")
     assert all(future.done() for future in futures)
     assert not asking.calls
 
@@ -84,10 +84,10 @@ async def test_repeated_calls_come_before_new_ones(asking: LeaderQueue) -> None:
 async def test_calls_that_a_former_leader_refuses_go_to_the_next_one(asking: LeaderQueue) -> None:
     add(asking, WRITE, b"")
     assert numbers(asking, "a") == [1]
-    assert not asking.settle([Result(1, RETRY, "")], "a")
+    assert not asking.settle([CallResult(1, RETRY, "")], "a")
     asking.again()
     assert numbers(asking, "b") == [1]
-    assert asking.settle([Result(1, RETRY, "")], "a"), "an old leader's word"
+    assert asking.settle([CallResult(1, RETRY, "")], "a"), "an old leader's word"
     assert asking.clients_wait
 
 
@@ -96,9 +96,9 @@ async def test_a_refused_call_raises_the_reason(asking: LeaderQueue) -> None:
     future = add(asking, EMIGRATE, "b")
     assert numbers(asking) == [1]
     assert not asking.clients_wait
-    asking.settle([Result(1, WAITS, "b waits")], "a")
+    asking.settle([CallResult(1, WAITS, "b waits")], "a")
     assert asking.notes() == ["b waits"]
-    asking.settle([Result(1, REFUSED, "the last")], "a")
+    asking.settle([CallResult(1, REFUSED, "the last")], "a")
     with pytest.raises(ValueError, match="the last"):
         await future
 
@@ -127,10 +127,10 @@ async def test_a_read_that_the_leader_is_answering_has_a_longer_timeout(
 ) -> None:
     made, lost = add(asking, READ, b""), add(asking, READ, b"")
     numbers(asking)
-    asking.settle([Result(1, WAITS, MAKING)], "a")
+    asking.settle([CallResult(1, WAITS, ANSWER_PENDING)], "a")
     asking.expire(age_s=-1)
     assert lost.done() and not made.done()
-    asking.expire(age_s=-1 - MAKING_S)
+    asking.expire(age_s=-1 - PENDING_ANSWER_TIMEOUT_S)
     with pytest.raises(TimedOut):
         await made
 
@@ -157,8 +157,8 @@ async def test_a_leader_with_a_full_log_gets_one_entry_at_a_time(asking: LeaderQ
     for kind in (WRITE, WRITE, READ, WRITE):
         add(asking, kind, b"")
     assert numbers(asking) == [1, 2, 3, 4]
-    assert asking.settle([Result(1, FULL, "full"), Result(2, FULL, "full")], "a")
-    assert asking.settle([Result(4, FULL, "full")], "a")
+    assert asking.settle([CallResult(1, FULL, "full"), CallResult(2, FULL, "full")], "a")
+    assert asking.settle([CallResult(4, FULL, "full")], "a")
     assert asking.full
     assert asking.notes() == ["full"]
     assert not asking.waits
@@ -167,10 +167,10 @@ async def test_a_leader_with_a_full_log_gets_one_entry_at_a_time(asking: LeaderQ
     asking._full_until -= FULL_S
     assert numbers(asking) == [1]
     assert numbers(asking) == [2]
-    asking.settle([Result(1, DONE, b""), Result(2, FULL, "full")], "a")
+    asking.settle([CallResult(1, DONE, b""), CallResult(2, FULL, "full")], "a")
     asking._full_until -= FULL_S
     assert numbers(asking) == [2]
-    asking.settle([Result(2, DONE, b"")], "a")
+    asking.settle([CallResult(2, DONE, b"")], "a")
     assert not asking.full
     assert numbers(asking) == [4]
     assert not embark.done()
@@ -188,7 +188,7 @@ async def test_clients_are_refused_at_the_limit_and_taken_when_there_is_room(
     assert (asking.calls, asking.refused) == (3, 1)
     wish = add(asking, EMIGRATE, "b")
     assert numbers(asking) == [1, 2, 3, 4]
-    asking.settle([Result(3, DONE, b"")], "a")
+    asking.settle([CallResult(3, DONE, b"")], "a")
     futures[0].cancel()
     asking.expire(age_s=60)
     assert asking.weight == CALL_BYTES + 50
@@ -202,7 +202,7 @@ async def test_a_call_that_waits_at_the_leader_is_not_sent_to_it_again(asking: L
     add(asking, EMIGRATE, "b")
     add(asking, EMIGRATE, "c")
     assert numbers(asking) == [1, 2]
-    asking.settle([Result(1, WAITS, "b waits")], "a")
+    asking.settle([CallResult(1, WAITS, "b waits")], "a")
     asking.again(age_s=1e-9)
     assert numbers(asking) == [2], "of the other nothing was heard"
     asking.again()

@@ -15,18 +15,18 @@ from paxos_ray.coordinator.coordinator import Coordinator
 from paxos_ray.coordinator.relaying import failure_handler as absences
 from paxos_ray.coordinator.relaying import router as engines
 from paxos_ray.coordinator.relaying.citizen_calls import PROBE_S
-from paxos_ray.coordinator.relaying.failure_detector import settle
+from paxos_ray.coordinator.relaying.failure_detector import error_of
 from paxos_ray.coordinator.relaying.members import LOST, Lost, Member
 from paxos_ray.coordinator.relaying.rounds import complete
 from paxos_ray.coordinator.relaying.router import (
     BRINGER_PAUSE_S,
     FEW_RECIPIENTS,
     MOST_PAUSES,
-    Engine,
+    Router,
 )
 from paxos_ray.coordinator.relaying.scheduling import Schedule
 from paxos_ray.wire.codec import seal
-from paxos_ray.wire.messages import READ, Result, Turn
+from paxos_ray.wire.messages import READ, CallResult, TurnResult
 from paxos_ray.wire.settings import Settings
 from tests.core.harness import government
 
@@ -72,30 +72,30 @@ def turn_of(republic: str) -> bytes:
         arrived={"b": Position(1, 0)},
         citizens={"b": Citizen(id="b", properties={}, cookie="b")},
     )
-    result = Result(0, "retry", "")
-    return seal(Turn((result,), 9, government, 5, True, "z", Position(9, 9), None, republic))
+    result = CallResult(0, "retry", "")
+    return seal(TurnResult((result,), 9, government, 5, True, "z", Position(9, 9), None, republic))
 
 
-async def delivered(engine: Engine, id: str) -> Any:
+async def delivered(router: Router, id: str) -> Any:
     """The reply of a citizen to a request; None if it is lost."""
     reply: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
-    engine.citizens.deliver(id, b"request", reply.set_result)
+    router.citizens.deliver(id, b"request", reply.set_result)
     found = await reply
     return None if found is LOST else found
 
 
 def test_answers_from_another_cluster_are_ignored() -> None:
     async def run() -> None:
-        engine = Engine("island", Settings(), "rome+1-x")
+        router = Router("island", Settings(), "rome+1-x")
         member = Member("b", Silent())
-        engine.members["b"] = member
+        router.members["b"] = member
 
-        assert not await complete(engine, member, lambda each: each.go_on(turn_of("rome")))
-        assert (engine.government, engine.known, member.told) == (None, 0, None)
-        assert engine.members == {}
-        assert engine.foreign == {"b": (member, "rome")}
+        assert not await complete(router, member, lambda each: each.go_on(turn_of("rome")))
+        assert (router.government, router.known, member.told) == (None, 0, None)
+        assert router.members == {}
+        assert router.foreign == {"b": (member, "rome")}
         assert not member.able, "and it is not called again"
-        engine.close()
+        router.close()
 
     asyncio.run(run())
 
@@ -106,55 +106,55 @@ def test_a_citizen_that_hangs_gets_few_calls_until_it_answers(
     monkeypatch.setattr(absences, "PROBE_SOON_S", absences.PROBE_AGAIN_S)
 
     async def run() -> None:
-        engine = Engine("island", Settings(ping_ms=10, timeout_ms=40))
+        router = Router("island", Settings(ping_ms=10, timeout_ms=40))
         handle = Silent()
         member = Member("b", handle)
-        engine.members["b"] = member
-        assert await delivered(engine, "b") is None
+        router.members["b"] = member
+        assert await delivered(router, "b") is None
         assert member.hung_at is not None
         sent = handle.calls
         for _ in range(50):
-            assert await delivered(engine, "b") is None
+            assert await delivered(router, "b") is None
         assert handle.calls == sent + 1, "one to see whether it answers after all"
         member.probed_at -= PROBE_S
-        assert await delivered(engine, "b") is None
+        assert await delivered(router, "b") is None
         assert handle.calls == sent + 2
         handle.goes_on.set()
         member.probed_at -= PROBE_S
-        assert await delivered(engine, "b") == b"reply"
+        assert await delivered(router, "b") == b"reply"
         for _ in range(100):  # let the engine process the late answers
             await asyncio.sleep(0)
         assert member.hung_at is None
-        assert await delivered(engine, "b") == b"reply"
-        engine.close()
+        assert await delivered(router, "b") == b"reply"
+        router.close()
 
     asyncio.run(run())
 
 
 def test_a_citizen_does_not_count_as_hung_if_only_a_user_s_timeout_is_over() -> None:
     async def run() -> None:
-        engine = Engine("island", Settings())
-        engine.members["b"] = member = Member("b", Silent())
+        router = Router("island", Settings())
+        router.members["b"] = member = Member("b", Silent())
         coordinator = Coordinator.__new__(Coordinator)
-        coordinator._engine = engine
+        coordinator._router = router
         assert await coordinator._report(member, False, 0.01) is None
         assert member.able
         assert not member.calls
         with pytest.raises(Lost):
-            await engine.citizens.call(member, member.citizen.portray.remote(False), 0.01)
+            await router.citizens.call(member, member.citizen.portray.remote(False), 0.01)
         assert not member.able, "the engine's own limits are another matter"
-        engine.close()
+        router.close()
 
     asyncio.run(run())
 
 
 def test_a_round_ends_when_the_citizen_does_not_answer() -> None:
     async def run() -> None:
-        engine = Engine("island", Settings(ping_ms=10, timeout_ms=40))
-        engine.members["a"] = member = Member("a", Silent())
-        assert not await complete(engine, member, lambda each: each.ask("turn", engine.owner, 0))
+        router = Router("island", Settings(ping_ms=10, timeout_ms=40))
+        router.members["a"] = member = Member("a", Silent())
+        assert not await complete(router, member, lambda each: each.ask("turn", router.owner, 0))
         assert not member.calls
-        engine.close()
+        router.close()
 
     asyncio.run(run())
 
@@ -166,9 +166,9 @@ def test_an_unreachable_citizen_counts_as_hung_until_it_answers(
     monkeypatch.setattr(absences, "PROBE_AGAIN_S", 0.01)
 
     async def run() -> None:
-        engine = Engine("island", Settings())
+        router = Router("island", Settings())
         handle = Silent()
-        engine.members["b"] = member = Member("b", handle)
+        router.members["b"] = member = Member("b", handle)
         away = ActorUnavailableError("no way there", None)
         answers: list[Exception | None] = [away, away, away, None]
 
@@ -179,76 +179,76 @@ def test_an_unreachable_citizen_counts_as_hung_until_it_answers(
 
         handle.probe = SimpleNamespace(remote=probed)  # type: ignore[attr-defined]
         if suspected:
-            probe = asyncio.ensure_future(settle(probed()))
+            probe = asyncio.ensure_future(error_of(probed()))
             await probe  # it fails before `suspect` is called
-            engine.death_notices.suspect(member, probe)
+            router.failure_handler.suspect(member, probe)
         else:
-            engine.death_notices.hangs(member, settle(probed()))
+            router.failure_handler.hangs(member, error_of(probed()))
         async with asyncio.timeout(60):
             while member.hung_at is not None:  # noqa: ASYNC110 - there is no event for this
                 await asyncio.sleep(0.005)
         assert answers == []
         assert not member.dead
-        engine.close()
+        router.close()
 
     asyncio.run(run())
 
 
 def test_a_suspected_citizen_that_is_dead_is_recognised_as_dead() -> None:
     async def run() -> None:
-        engine = Engine("island", Settings())
-        engine.members["b"] = member = Member("b", Silent())
+        router = Router("island", Settings())
+        router.members["b"] = member = Member("b", Silent())
 
         async def probed() -> None:
             raise ActorDiedError
 
-        engine.death_notices.suspect(member, asyncio.ensure_future(settle(probed())))
+        router.failure_handler.suspect(member, asyncio.ensure_future(error_of(probed())))
         async with asyncio.timeout(60):
             while member.hung_at is not None:  # noqa: ASYNC110
                 await asyncio.sleep(0.005)
         assert member.dead
-        engine.close()
+        router.close()
 
     asyncio.run(run())
 
 
 def test_a_suspected_citizen_counts_as_back_as_soon_as_it_answers_its_probe() -> None:
     async def run() -> None:
-        engine = Engine("island", Settings())
-        engine.members["b"] = member = Member("b", Silent())
+        router = Router("island", Settings())
+        router.members["b"] = member = Member("b", Silent())
         probe: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
-        engine.death_notices.suspect(member, probe)
+        router.failure_handler.suspect(member, probe)
         assert member.hung_at is not None
         probe.set_result(0)  # what a citizen answers that is not busy
         for _ in range(10):
             await asyncio.sleep(0)
         assert member.hung_at is None
-        engine.close()
+        router.close()
 
     asyncio.run(run())
 
 
 def test_replication_to_many_citizens_is_less_frequent() -> None:
     async def run() -> None:
-        engine = Engine("island", Settings())
-        engine.members["b"] = bringer = Member("b", Silent())
+        router = Router("island", Settings())
+        router.members["b"] = bringer = Member("b", Silent())
 
         def pause_s(recipients: int) -> float:
-            engine._recipients["b"] = tuple(map(str, range(recipients)))
-            return engine._pause_s(bringer)
+            router._recipients["b"] = tuple(map(str, range(recipients)))
+            return router._pause_s(bringer)
 
-        engine.queue.asked_at = -1e9
+        router.queue.asked_at = -1e9
         idle = [pause_s(recipients) for recipients in (0, 50)]
         assert idle[0] == idle[1] < BRINGER_PAUSE_S, "nobody is in the way"
-        asked = asyncio.ensure_future(engine.ask(READ, b""))
+        asked = asyncio.ensure_future(router.ask(READ, b""))
         await asyncio.sleep(0)
-        assert engine.busy
+        assert router.busy
         few = [pause_s(recipients) for recipients in (0, 2, FEW_RECIPIENTS)]
         assert few == [BRINGER_PAUSE_S] * 3
         assert pause_s(2 * FEW_RECIPIENTS) == 2 * BRINGER_PAUSE_S
         assert pause_s(1_000) == MOST_PAUSES * BRINGER_PAUSE_S
         asked.cancel()
-        engine.close()
+        router.close()
 
     asyncio.run(run())
 
@@ -257,45 +257,45 @@ def test_the_last_governments_are_remembered(monkeypatch: pytest.MonkeyPatch) ->
     monkeypatch.setattr(engines, "REIGNS", 2)
 
     async def run() -> None:
-        engine = Engine("island", Settings())
+        router = Router("island", Settings())
         for number in range(17, 21):
-            engine._install(government("ab", "c", "", number=number, acclimated="abc"))
-        assert list(engine.reigns) == [(19, "a"), (20, "a")]
-        engine.close()
+            router._install(government("ab", "c", "", number=number, acclimated="abc"))
+        assert list(router.leader_history) == [(19, "a"), (20, "a")]
+        router.close()
 
     asyncio.run(run())
 
 
 def test_a_new_government_schedules_the_citizens_that_must_act() -> None:
     async def run() -> None:
-        engine = Engine("island", Settings())
+        router = Router("island", Settings())
         before = government("ab", "c", "defghi", number=19, acclimated="abcdefghi")
         members = {id: Member(id, Silent()) for id in before.citizens}
-        engine.members.update(members)
-        engine._install(before)
+        router.members.update(members)
+        router._install(before)
         assert all(member.due is not None for member in members.values()), "nobody is forgotten"
         for member in members.values():
-            engine.schedule(member, 60.0)
-        engine._install(government("ab", "c", "defghi", number=20, acclimated="abcdefgh"))
-        soon = {id for id, member in members.items() if engine.times.since(member.due or 0) > -30}
+            router.schedule(member, 60.0)
+        router._install(government("ab", "c", "defghi", number=20, acclimated="abcdefgh"))
+        soon = {id for id, member in members.items() if router.times.since(member.due or 0) > -30}
         assert soon == {*"abc", "i"}, "who brings it on, and who lacks the state"
-        engine.close()
+        router.close()
 
     asyncio.run(run())
 
 
 def test_a_call_that_has_just_come_does_not_fail_for_lack_of_a_majority() -> None:
     async def run() -> None:
-        engine = Engine("island", Settings())
-        engine._quorum = SimpleNamespace(lack=lambda *_: NoQuorum("two are missing"))
+        router = Router("island", Settings())
+        router._quorum = SimpleNamespace(lack=lambda *_: NoQuorum("two are missing"))
         outcome: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
-        engine.submit(READ, b"", outcome)
-        engine.sweep()
+        router.submit(READ, b"", outcome)
+        router.sweep()
         assert not outcome.done(), "the majority may just have come back"
-        engine.queue._others[0].asked_at -= engines.JUST_S * 1.01
-        engine.sweep()
+        router.queue._others[0].asked_at -= engines.JUST_S * 1.01
+        router.sweep()
         assert isinstance(outcome.exception(), NoQuorum)
-        engine.close()
+        router.close()
 
     asyncio.run(run())
 
@@ -318,16 +318,16 @@ def test_a_round_takes_the_place_of_the_turn_that_was_scheduled(meanwhile: bool)
     """Otherwise an empty round would follow each slow write, and delay the next one."""
 
     async def run() -> None:
-        engine = Engine("island", Settings())
-        member = engine.members["b"] = Member("b", Silent())
-        engine.schedule(member, 0.0)
-        engine._run(member, None)
+        router = Router("island", Settings())
+        member = router.members["b"] = Member("b", Silent())
+        router.schedule(member, 0.0)
+        router._run(member, None)
         if meanwhile:
-            engine.schedule(member, 0.0, sooner=True)
+            router.schedule(member, 0.0, sooner=True)
         while member.due is not None:  # noqa: ASYNC110 - there is no event for this
             await asyncio.sleep(0.001)
         assert member.busy and member.again == meanwhile
-        engine.close()
+        router.close()
 
     asyncio.run(run())
 
@@ -338,13 +338,13 @@ def test_a_leader_that_died_with_the_coordinator_is_reported_at_once(
     """The deputy may learn of the death before it learns who leads."""
 
     async def run() -> None:
-        engine, told = Engine("island", Settings()), []
-        monkeypatch.setattr(engine.death_notices, "tell_candidates", told.append)
-        engine.members.update({id: Member(id, Silent()) for id in "abc"})
-        engine.death_notices.died(engine.members["a"])
-        engine._install(government("ab", "c", number=19))
-        engine._install(government("bc", "a", number=20))
+        router, told = Router("island", Settings()), []
+        monkeypatch.setattr(router.failure_handler, "tell_candidates", told.append)
+        router.members.update({id: Member(id, Silent()) for id in "abc"})
+        router.failure_handler.died(router.members["a"])
+        router._install(government("ab", "c", number=19))
+        router._install(government("bc", "a", number=20))
         assert told == ["a"]
-        engine.close()
+        router.close()
 
     asyncio.run(run())

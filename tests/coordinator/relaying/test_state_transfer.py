@@ -9,10 +9,10 @@ import pytest
 
 from paxos_ray.citizen.citizen import Citizen
 from paxos_ray.coordinator.relaying.members import Member
-from paxos_ray.coordinator.relaying.router import Engine
+from paxos_ray.coordinator.relaying.router import Router
 from paxos_ray.wire.settings import TargetSize
 from tests.support import fake_cluster
-from tests.support.fake_cluster import Snapshots, Theatre
+from tests.support.fake_cluster import FakeCluster, Snapshots
 
 
 class Slow(Snapshots):
@@ -43,30 +43,30 @@ def test_a_snapshot_is_sent_in_pieces_if_both_citizens_support_that(
     slow = Slow(in_pieces)
 
     async def play() -> None:
-        stage = Theatre()
+        stage = FakeCluster()
         await stage.open()
-        engine = await stage.enter()
+        router = await stage.enter()
         for id in stage.actors:
             stage.actors[id].citizen._snapshots = slow  # type: ignore[assignment]
-            _introduce(stage, engine, id, releases[0])
+            _introduce(stage, router, id, releases[0])
         introduce = stage.introduce
 
-        def newcomer(engine: Engine, id: str) -> None:
-            introduce(engine, id)
-            _introduce(stage, engine, id, releases[1])
-            slow.newcomer = engine.members[id]
+        def newcomer(router: Router, id: str) -> None:
+            introduce(router, id)
+            _introduce(stage, router, id, releases[1])
+            slow.newcomer = router.members[id]
 
         monkeypatch.setattr(stage, "introduce", newcomer)
-        await stage.arrive(engine, "d")
+        await stage.arrive(router, "d")
         stage.close()
 
-    with fake_cluster.clockwork(monkeypatch) as loop:
+    with fake_cluster.simulated_loop(monkeypatch) as loop:
         loop.run_until_complete(play())
     assert slow.asked == [in_pieces]
     assert slow.copied == [0, 7 * in_pieces, 8 * in_pieces]
     assert slow.newcomer is not None and slow.newcomer.copied is None
 
 
-def _introduce(stage: Theatre, engine: Engine, id: str, release: str) -> None:
+def _introduce(stage: FakeCluster, router: Router, id: str, release: str) -> None:
     said = Citizen.introduce(stage.actors[id].citizen, TargetSize(1, 3))
-    engine.members[id].introduction = said._replace(in_pieces=release == "new")
+    router.members[id].introduction = said._replace(in_pieces=release == "new")

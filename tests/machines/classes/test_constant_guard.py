@@ -12,7 +12,7 @@ from paxos_ray.machines import Replica, encode_pass, encode_raise
 from paxos_ray.machines.classes import checkpoints
 from paxos_ray.machines.classes.constant_finder import MOST
 from paxos_ray.machines.classes.constant_guard import Constants
-from paxos_ray.machines.classes.deployed_class import Blueprint, blueprint_of
+from paxos_ray.machines.classes.deployed_class import DeployedClass, pack_for_deployment
 from paxos_ray.machines.errors import ConstantChanged
 from tests.machines import users
 from tests.machines.classes.test_deployed_object import Shop
@@ -276,4 +276,4 @@ def test_two_objects_of_one_class_do_not_affect_each_other(shop: Shop) -> None:
 )
 def test_a_usual_class_has_no_constants_to_check(cls: type) -> None:
     assert not Constants(cls)
-    assert Blueprint(*blueprint_of(cls)).constants is None
+    assert DeployedClass(*pack_for_deployment(cls)).constants is None

@@ -38,8 +38,8 @@ from paxos_ray.machines import (
     value_of,
 )
 from paxos_ray.machines.classes import checkpoints
-from paxos_ray.machines.classes.deployed_class import blueprint_of
-from paxos_ray.machines.classes.deployed_object import Hosted
+from paxos_ray.machines.classes.deployed_class import pack_for_deployment
+from paxos_ray.machines.classes.deployed_object import DeployedObject
 from paxos_ray.machines.pickling.by_value import pack
 from tests.machines.users import (
     Careful,
@@ -99,7 +99,7 @@ class Shop:
 
 
 def deployment(cls: type, *args: Any, name: str = "x", **kwargs: Any) -> Any:
-    return ("", "deploy", (name, *blueprint_of(cls), pack((args, kwargs))))
+    return ("", "deploy", (name, *pack_for_deployment(cls), pack((args, kwargs))))
 
 
 @pytest.fixture
@@ -245,7 +245,7 @@ def test_an_object_that_cannot_be_undone_is_broken_and_harms_no_other(
 
     reserve = ("x", "reserve", (pack((("a", 2), {})),))
     with monkeypatch.context() as patched:
-        patched.setattr(Hosted, "_loaded", loaded)
+        patched.setattr(DeployedObject, "_loaded", loaded)
         replies = shop.send(("sold", "increment", (1,)), reserve, ("sold", "increment", (1,)))
     assert [reply.status for reply in replies] == [OK, RAISED, OK]
     assert "'x' is broken" in caplog.text
@@ -289,7 +289,7 @@ def test_bad_calls_are_refused(shop: Shop) -> None:
     for operation in (
         ("", "deploy", ("y",)),
         ("", "deploy", ("y", "print", b"junk", b"")),
-        ("", "deploy", ("", *blueprint_of(Inventory), pack(((), {})))),
+        ("", "deploy", ("", *pack_for_deployment(Inventory), pack(((), {})))),
         ("", "deploy", ("y", "print", cloudpickle.dumps(Item), pack(((), {})))),
         ("", "create", ("y", "piano")),
         ("", "retire", ("y",)),
@@ -429,13 +429,13 @@ def test_calls_that_fail_together_and_change_nothing_load_the_state_once(
     shop.deploy(Inventory, "a", each=1)
     shop.call("fill", 20_000)
     loaded: list[int] = []
-    load = Hosted._loaded
+    load = DeployedObject._loaded
 
     def count(hosted: Any, checkpoint: bytes) -> Any:
         loaded.append(1)
         return load(hosted, checkpoint)
 
-    monkeypatch.setattr(Hosted, "_loaded", count)
+    monkeypatch.setattr(DeployedObject, "_loaded", count)
     before = shop.replica.digests()["x"]
     fails, changes = (
         ("x", method, (pack((given, {})),))
@@ -521,15 +521,15 @@ def test_classes_that_cannot_be_replicated(shop: Shop) -> None:
             return held
 
     with pytest.raises(InvalidClass, match="Holds cannot be pickled"):
-        blueprint_of(Holds)
+        pack_for_deployment(Holds)
     with pytest.raises(InvalidClass, match="Item is not a class marked"):
-        blueprint_of(Item)
+        pack_for_deployment(Item)
 
     class Inherits(Inventory):
         pass
 
     with pytest.raises(InvalidClass, match="Inherits is not a class marked"):
-        blueprint_of(Inherits)
+        pack_for_deployment(Inherits)
 
     class Waits:
         async def get(self) -> None: ...

@@ -13,7 +13,7 @@ import pytest
 import paxos_ray
 from paxos_ray.machines import encode_raise
 from paxos_ray.machines.classes.decorators import methods_of, unknown_method
-from paxos_ray.machines.classes.deployed_class import blueprint_of
+from paxos_ray.machines.classes.deployed_class import pack_for_deployment
 from paxos_ray.machines.errors import (
     CannotSnapshot,
     InvalidClass,
@@ -131,7 +131,7 @@ class Locked:
 )
 def test_the_error_of_an_impossible_deployment_says_why(cls: Any, says: str) -> None:
     with pytest.raises(InvalidClass, match=says):
-        blueprint_of(cls)
+        pack_for_deployment(cls)
 
 
 def test_errors_name_methods_that_only_the_island_calls() -> None:

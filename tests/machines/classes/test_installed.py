@@ -48,7 +48,7 @@ def install(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Install
 def test_all_replicas_run_the_code_that_an_upgrade_sent(install: Install, chronicle: Any) -> None:
     chronicle.append(encode_raise(LEVEL, ()))
     shop, first = Shop(chronicle), install(FIRST)
-    assert user_modules.of_user("stalls") is False
+    assert user_modules.is_user_module("stalls") is False
     shop.deploy(first.Stall)
     assert b"stalls" in shop.replica.deployed("x").blueprint.packed[:60], "sent by its name"
     assert shop.call("add", "a", 2) == 2

@@ -10,8 +10,8 @@ import pytest
 
 from paxos_ray.core.position import Position
 from paxos_ray.machines import RAISED, RESULT, Reply
-from paxos_ray.machines.classes.deployed_class import blueprint_of
-from paxos_ray.machines.classes.recursion import ran_out, roomy, with_room
+from paxos_ray.machines.classes.deployed_class import pack_for_deployment
+from paxos_ray.machines.classes.recursion import on_larger_stack, ran_out, retry_on_recursion_error
 from paxos_ray.machines.pickling.by_value import pack
 from tests.machines.users import Descent, Plunge
 
@@ -34,7 +34,7 @@ def descend(
     `load_at`, it is restored from a snapshot. Return the log and the replies."""
     chronicle = chronicles()
     session: Position = chronicle.open(10**9)
-    payload = (("", "deploy", ("x", *blueprint_of(cls), pack(((), {})))),)
+    payload = (("", "deploy", ("x", *pack_for_deployment(cls), pack(((), {})))),)
     chronicle.batch(session, 1, payload)
     replies: list[Reply] = []
     for sequence, depth in enumerate(depths, 2):
@@ -112,10 +112,10 @@ def test_only_a_call_that_runs_out_of_stack_is_repeated() -> None:
         raise KeyError
 
     with pytest.raises(KeyError):
-        roomy(fail)
+        retry_on_recursion_error(fail)
     assert done == [1]
     limit = sys.getrecursionlimit()
-    assert with_room(sys.getrecursionlimit) > limit
+    assert on_larger_stack(sys.getrecursionlimit) > limit
     with pytest.raises(KeyError):
-        with_room(lambda: {}["k"])
+        on_larger_stack(lambda: {}["k"])
     assert sys.getrecursionlimit() == limit

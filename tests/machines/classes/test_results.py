@@ -18,7 +18,7 @@ from paxos_ray.machines import (
     value_of,
 )
 from paxos_ray.machines.classes import results
-from paxos_ray.machines.classes.deployed_class import blueprint_of
+from paxos_ray.machines.classes.deployed_class import pack_for_deployment
 from paxos_ray.machines.classes.results import BOUNDED
 from paxos_ray.machines.pickling.by_value import pack
 
@@ -47,7 +47,7 @@ class Island:
     def __init__(self, level: int) -> None:
         self.replica = Replica()
         self.replica.apply(Entry(SESSION, NOTHING, 0, encode_open(1_000_000)))
-        self.call("", "deploy", "box", *blueprint_of(Box), pack(((), {})))
+        self.call("", "deploy", "box", *pack_for_deployment(Box), pack(((), {})))
         self.replica.level = level
 
     def call(self, name: str, method: str, *arguments: Any) -> Any:
@@ -98,7 +98,7 @@ def test_the_answer_of_a_query_has_a_digest_only_if_it_is_compared() -> None:
     island = Island(BOUNDED)
     query: Any = ("box", "look", (pack(((3,), {})),))
     compared = island.replica.ask(*query)
-    with results.unlikened():
+    with results.without_digests():
         plain = island.replica.ask(*query)
     assert value_of(plain) == value_of(compared) == [0, 0, 0]
     assert (plain.value[0], len(compared.value[0])) == (b"", 16)

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from paxos_ray.machines import LEVEL, InvalidClass, encode_pass, encode_raise
-from paxos_ray.machines.classes.deployed_class import blueprint_of
+from paxos_ray.machines.classes.deployed_class import pack_for_deployment
 from paxos_ray.machines.pickling.by_value import Catalogue, unpack
 from paxos_ray.machines.pickling.changed_classes import BY_NAME
 from tests.machines.classes.test_deployed_object import Shop
@@ -102,7 +102,7 @@ def test_below_the_feature_level_a_moved_class_is_another_one(below: Shop) -> No
 
 def test_a_move_of_unchanged_code_does_not_migrate(shop: Shop) -> None:
     def compared(cls: type) -> Any:
-        return shop.replica.query("", "compare", ("x", *blueprint_of(cls)))
+        return shop.replica.query("", "compare", ("x", *pack_for_deployment(cls)))
 
     old = program(STATE + ORDERS, "orders")
     shop.deploy(old.Orders)

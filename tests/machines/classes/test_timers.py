@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 import paxos_ray
-from paxos_ray.citizen.maintenance import Upkeep
+from paxos_ray.citizen.maintenance import Maintenance
 from paxos_ray.machines import (
     LEVEL,
     InvalidArguments,
@@ -298,4 +298,4 @@ def test_timers_of_one_entry_have_different_names(shop: Shop) -> None:
 
 def test_time_can_be_far_away(shop: Shop) -> None:
     shop.call("set", 10**30, "never")
-    assert Upkeep(threading.Lock()).waits_ms(shop.replica, 0) == 86_400_000
+    assert Maintenance(threading.Lock()).waits_ms(shop.replica, 0) == 86_400_000

@@ -23,7 +23,7 @@ from paxos_ray.machines import (
     encode_raise,
     value_of,
 )
-from paxos_ray.machines.classes.deployed_class import blueprint_of
+from paxos_ray.machines.classes.deployed_class import pack_for_deployment
 from paxos_ray.machines.classes.upgrade import UPGRADES, successor_of
 from tests.machines.classes.test_deployed_object import Shop
 from tests.machines.programs import FIRST, SECOND, program
@@ -149,7 +149,7 @@ def test_setstate_gets_the_old_state_and_may_refuse_it(stall: Shop) -> None:
 def test_what_cannot_be_upgraded_is_refused(shop: Shop) -> None:
     new = program(SECOND).Stall
     with pytest.raises(UnknownObject):
-        value_of(shop.send(("", "upgrade", ("x", "", *blueprint_of(new), b"", ())))[0])
+        value_of(shop.send(("", "upgrade", ("x", "", *pack_for_deployment(new), b"", ())))[0])
     shop.send(("sold", "increment", (1,)))
     with pytest.raises(WrongKind, match="'sold' is a counter, not an object of a class"):
         upgrade(shop, new, name="sold")

@@ -7,9 +7,9 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from paxos_ray.machines.paging import paged_map as module
-from paxos_ray.machines.paging.deferred_free import release, release_to
+from paxos_ray.machines.paging.deferred_free import release, set_release_handler
 from paxos_ray.machines.paging.paged_map import Pages
-from paxos_ray.machines.values.digest import finished
+from paxos_ray.machines.values.digest import run_steps
 
 KEYS = st.integers(0, 60)
 BOUNDS = st.none() | KEYS
@@ -46,7 +46,7 @@ def check(pages: Pages[int, int], model: dict[int, int]) -> None:
     assert len(pages) == len(model)
     assert sum(len(keys) for keys, _ in pages.pages()) == len(model)
     assert all(keys and len(keys) <= 8 for keys, _ in pages.pages())
-    assert finished(pages.summing(weigh)) == sum(weigh(*item) for item in model.items())
+    assert run_steps(pages.summing(weigh)) == sum(weigh(*item) for item in model.items())
 
 
 @settings(deadline=None)
@@ -123,9 +123,9 @@ def test_released_pages_are_handed_over_if_that_is_requested() -> None:
     taken: list[Pages[int, int]] = []
     pages = Pages([(1, 1)])
     release(pages)
-    release_to(taken.append)
+    set_release_handler(taken.append)
     try:
         release(pages)
     finally:
-        release_to(None)
+        set_release_handler(None)
     assert taken == [pages]

@@ -10,7 +10,7 @@ import pytest
 
 import paxos_ray
 from paxos_ray.machines import LEVEL, encode_raise, value_of
-from paxos_ray.machines.classes.deployed_class import blueprint_of
+from paxos_ray.machines.classes.deployed_class import pack_for_deployment
 from paxos_ray.machines.classes.upgrade import successor_of
 from tests.machines.classes.test_deployed_object import Shop
 from tests.machines.conftest import Chronicle
@@ -114,7 +114,7 @@ def upgrade(shop: Shop, with_companions: bool) -> None:
     successor = successor_of(NewBox)
     if not with_companions:
         successor = successor._replace(others=())
-    (reply,) = shop.send(("", "upgrade", ("x", blueprint_of(Box)[0], *successor)))
+    (reply,) = shop.send(("", "upgrade", ("x", pack_for_deployment(Box)[0], *successor)))
     assert value_of(reply) is True
 
 
@@ -145,7 +145,7 @@ def test_a_class_that_refers_to_a_moved_enum_gets_the_new_one() -> None:
     shop = shop_at(LEVEL)
     shop.call("add", TICKET)
     successor = successor_of(MovedBox)._replace(others=())
-    (reply,) = shop.send(("", "upgrade", ("x", blueprint_of(Box)[0], *successor)))
+    (reply,) = shop.send(("", "upgrade", ("x", pack_for_deployment(Box)[0], *successor)))
     assert value_of(reply) is True
     assert checked(shop) == [RIGHT]
     shop.call("add", TICKET)

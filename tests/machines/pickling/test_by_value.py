@@ -19,7 +19,7 @@ def test_a_function_travels_though_the_program_has_several_names(
     names = ("__mp_main__", "the_same_again")
     for name in names:
         monkeypatch.setitem(sys.modules, name, sys.modules["__main__"])
-    monkeypatch.setattr(by_value, "of_user", names.__contains__)
+    monkeypatch.setattr(by_value, "is_user_module", names.__contains__)
     assert pickle.loads(pack_function(lambda: 7))() == 7
 
 

@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from paxos_ray.machines import LEVEL, encode_raise, value_of
-from paxos_ray.machines.classes.deployed_class import blueprint_of
+from paxos_ray.machines.classes.deployed_class import pack_for_deployment
 from paxos_ray.machines.pickling.by_value import pack
 from paxos_ray.machines.pickling.fingerprint import fingerprint
 from tests.machines.classes.test_deployed_object import Shop
@@ -194,5 +194,5 @@ def test_a_real_change_counts(chronicle: Any, name: str, old: str, new: str) -> 
     shop, first = Shop(chronicle), program(LIBRARY).CLASSES[name]
     shop.deploy(first)
     assert fingerprint(program(LIBRARY).CLASSES[name]) == fingerprint(first)
-    second = blueprint_of(program(LIBRARY.replace(old, new)).CLASSES[name])
+    second = pack_for_deployment(program(LIBRARY.replace(old, new)).CLASSES[name])
     assert shop.replica.query("", "compare", ("x", *second)) == "different"

@@ -22,7 +22,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from paxos_ray.machines.pickling.fingerprint import fingerprint
-from paxos_ray.machines.pickling.structural_digest import likeness
+from paxos_ray.machines.pickling.structural_digest import structural_digest
 
 ROOT = Path(__file__).resolve().parents[3]
 
@@ -61,18 +61,18 @@ def test_different_values_and_types_have_different_digests() -> None:
         defaultdict(int, {1: 1}), defaultdict(list, {1: 1}), OrderedDict({1: 1}), deque([1]),
         deque([1], 5), len, print, lambda: 1, lambda: 2, Point, Slotted, range(3), range(4),
     ]  # fmt: skip
-    assert len({likeness(value) for value in different}) == len(different)
+    assert len({structural_digest(value) for value in different}) == len(different)
     with pytest.raises(TypeError):
-        likeness(threading.Lock())
+        structural_digest(threading.Lock())
 
 
 def test_shared_parts_count_like_equal_ones() -> None:
     text, point = "a text that is not interned" * 2, Point([1])
     shared = [[text, text, point, point], {text: (point, [point])}]
     apart = pickle.loads(pickle.dumps([text, "".join(text), point, Point([1])]))
-    assert likeness(shared[0]) == likeness(apart)
+    assert structural_digest(shared[0]) == structural_digest(apart)
     copies = {"".join(text): (Point([1]), [Point([1])])}
-    assert likeness(shared) == likeness([apart, copies])
+    assert structural_digest(shared) == structural_digest([apart, copies])
 
 
 def in_a_circle(value: Any) -> list[Any]:
@@ -100,7 +100,7 @@ def test_shared_parts_are_read_once(twice: Any, around: Any) -> None:
     deep: Any = [0]
     for _ in range(60):
         deep = twice(deep)
-    assert len(likeness(around([deep]))) == 16
+    assert len(structural_digest(around([deep]))) == 16
 
 
 def test_the_order_of_sets_and_attributes_does_not_count() -> None:
@@ -108,11 +108,11 @@ def test_the_order_of_sets_and_attributes_does_not_count() -> None:
     del other.x
     other.x = 1
     assert list(vars(one)) != list(vars(other))
-    assert likeness(one) == likeness(other)
+    assert structural_digest(one) == structural_digest(other)
     numbers, history = {0, 8}, {8}
     history.add(0)  # this collides with 8 in the hash table
     assert list(numbers) != list(history)
-    assert likeness(numbers) == likeness(history)
+    assert structural_digest(numbers) == structural_digest(history)
 
 
 def circle(names: str) -> list[Node]:
@@ -124,12 +124,12 @@ def circle(names: str) -> list[Node]:
 
 def test_cycles_have_different_digests_at_no_extra_cost() -> None:
     nodes = circle("abcdefghijklmnop")
-    assert likeness(nodes) == likeness(pickle.loads(pickle.dumps(nodes)))
-    assert likeness(nodes) != likeness(circle("abcdefghijklmnoq"))
+    assert structural_digest(nodes) == structural_digest(pickle.loads(pickle.dumps(nodes)))
+    assert structural_digest(nodes) != structural_digest(circle("abcdefghijklmnoq"))
     one: list[Any] = []
     one.append(one)
     other: list[Any] = [[]]
-    assert likeness(one) != likeness(other)
+    assert structural_digest(one) != structural_digest(other)
 
 
 plain = st.recursive(
@@ -154,13 +154,15 @@ plain = st.recursive(
 @settings(max_examples=150, deadline=None)
 @given(plain)
 def test_pickling_keeps_the_digest(value: Any) -> None:
-    assert likeness(value) == likeness(pickle.loads(pickle.dumps(value, protocol=5)))
+    assert structural_digest(value) == structural_digest(
+        pickle.loads(pickle.dumps(value, protocol=5))
+    )
 
 
 @settings(max_examples=150, deadline=None)
 @given(plain, plain)
 def test_values_with_the_same_digest_are_equal(one: Any, other: Any) -> None:
-    if likeness(one) == likeness(other):
+    if structural_digest(one) == structural_digest(other):
         assert pickle.dumps(one) == pickle.dumps(other) or repr(one) == repr(other) or one == other
 
 

@@ -19,40 +19,40 @@ from paxos_ray.machines.replica.event_buffer import (
     AN_EVENT,
     GONE,
     HELD,
-    Found,
+    EventRing,
+    FoundEvents,
     Prefix,
-    Ring,
+    event_size,
     heft_of,
-    minds,
-    weight_of,
+    matches,
 )
 
-ONE = weight_of("k", 0)
+ONE = event_size("k", 0)
 
 
 def event(entry: int, object: str = "a", key: Any = "k", value: Any = 0) -> Event:
     return Event(Position(1, entry), 0, object, key, value)
 
 
-def filled(limit: int, *entries: list[Event]) -> Ring:
-    ring = Ring(limit)
+def filled(limit: int, *entries: list[Event]) -> EventRing:
+    ring = EventRing(limit)
     for number, events in enumerate(entries, 1):
         ring.append(Position(1, number), events)
     return ring
 
 
-def found_after(ring: Ring, since: Position, object: str, keys: Any, size: int) -> Found:
+def found_after(ring: EventRing, since: Position, object: str, keys: Any, size: int) -> FoundEvents:
     return ring.sight(since, object).pick(keys, size)
 
 
-def values(ring: Ring, entry: int, object: str = "a", keys: Any = None) -> list[Any]:
+def values(ring: EventRing, entry: int, object: str = "a", keys: Any = None) -> list[Any]:
     found = found_after(ring, Position(1, entry), object, keys, 1 << 20)
     assert (found.verdict, found.upto) == (HELD, ring.top)
     return [value for _, _, _, value in found.events]
 
 
 def test_nothing_is_said_before_there_is_a_state() -> None:
-    ring = Ring(1_000)
+    ring = EventRing(1_000)
     assert found_after(ring, NOTHING, "a", None, 1).verdict == ABSENT
     ring.restart(Position(3, 4))
     assert found_after(ring, Position(3, 4), "a", None, 1).verdict == HELD
@@ -76,7 +76,7 @@ def test_events_are_found_by_object_and_key_in_order() -> None:
     assert values(ring, 0, keys=(["no", "hash"], "l")) == [3, 4]
     found = found_after(ring, NOTHING, "a", frozenset("l"), 1 << 20)
     assert found.events == ((Position(1, 1), 0, "l", 3),)
-    assert found.weight == weight_of("l", 3)
+    assert found.weight == event_size("l", 3)
 
 
 def test_a_result_is_bounded_but_never_has_only_part_of_an_entry() -> None:
@@ -203,7 +203,7 @@ def test_weights() -> None:
     assert heft_of("abc") == heft_of(b"abc") == A_VALUE + 3
     assert heft_of(("abc", [1])) == 4 * A_VALUE + 3
     assert heft_of({"a": 1}) == 3 * A_VALUE + 1
-    assert weight_of("k", 0) == AN_EVENT + 2 * A_VALUE + 1
+    assert event_size("k", 0) == AN_EVENT + 2 * A_VALUE + 1
 
 
 def test_weighing_stops_at_the_limit() -> None:
@@ -213,10 +213,10 @@ def test_weighing_stops_at_the_limit() -> None:
 
 
 def test_keys_are_compared_as_in_python() -> None:
-    assert minds(frozenset((1, "a")), True)
-    assert not minds(frozenset((1, "a")), "b")
-    assert not minds(frozenset((1, "a")), [1])
-    assert minds(([1],), [1])
+    assert matches(frozenset((1, "a")), True)
+    assert not matches(frozenset((1, "a")), "b")
+    assert not matches(frozenset((1, "a")), [1])
+    assert matches(([1],), [1])
 
 
 def test_a_prefix_selects_text_keys_that_begin_with_it() -> None:

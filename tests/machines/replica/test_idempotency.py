@@ -14,7 +14,7 @@ import numpy as np
 import pytest
 
 import paxos_ray
-from paxos_ray.citizen.object_process.proxy import RemoteObject
+from paxos_ray.citizen.object_process.proxy import ProcessProxy
 from paxos_ray.machines import ERROR, LEVEL, Replica, encode_pass, encode_raise, value_of
 from paxos_ray.machines.classes.call_digest import call_digest, describe_parameters
 from paxos_ray.machines.errors import (
@@ -29,7 +29,7 @@ from paxos_ray.machines.pickling.by_value import pack
 from paxos_ray.machines.pickling.result_size import CLASS_BYTES, result_size
 from paxos_ray.machines.replica import idempotency
 from paxos_ray.machines.replica.idempotency import IDEMPOTENCY_KEYS, KEY_BYTES, KEYED, with_key
-from paxos_ray.machines.standard.base import AT_ONCE
+from paxos_ray.machines.standard.base import MAX_ENDED_PER_ENTRY
 from tests.machines.classes.test_deployed_object import Shop
 from tests.machines.conftest import Chronicle
 
@@ -129,11 +129,11 @@ def test_large_results_fill_the_table(shop: Shop, monkeypatch: pytest.MonkeyPatc
 
 
 def test_many_keys_expire_over_several_entries_and_count_as_gone_at_once(shop: Shop) -> None:
-    count = 2 * AT_ONCE + 10
+    count = 2 * MAX_ENDED_PER_ENTRY + 10
     shop.send(*(increment(f"{n:05}") for n in range(count)))
     shop.chronicle.stamp = 101
     assert send(shop, increment(f"{count - 1:05}")) == count + 1
-    assert stored(shop) == count - AT_ONCE
+    assert stored(shop) == count - MAX_ENDED_PER_ENTRY
     restored = shop.twin()
     shop.chronicle.append(encode_pass())
     assert shop.chronicle.replay(restored).digest() == shop.replica.digest()
@@ -141,7 +141,7 @@ def test_many_keys_expire_over_several_entries_and_count_as_gone_at_once(shop: S
     assert stored(shop) == 1
 
 
-@pytest.mark.parametrize("more", [0, AT_ONCE])
+@pytest.mark.parametrize("more", [0, MAX_ENDED_PER_ENTRY])
 def test_retiring_an_object_removes_its_keys_and_no_others(shop: Shop, more: int) -> None:
     shop.send(*(increment(str(n)) for n in range(more)))
     names = ("b", "c", "c\0", "cc")
@@ -180,7 +180,7 @@ def test_an_object_in_its_own_process_stores_the_same_keys(shop: Shop) -> None:
     shop.deploy(Texts)
     shop.replica.deployed("x")._large = True
     other = shop.twin()
-    apart = RemoteObject("x", other.deployed("x").snapshot())
+    apart = ProcessProxy("x", other.deployed("x").snapshot())
     other.deployed("x").settle(apart)
     call = with_key(("x", "both", (pack(((), {})),)), "a", 100, b"")
     shop.send(call, call)

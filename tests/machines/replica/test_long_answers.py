@@ -27,7 +27,7 @@ from paxos_ray.machines import (
 )
 from paxos_ray.machines.paging import paged_map
 from paxos_ray.machines.replica import long_answers, long_queries
-from paxos_ray.machines.replica.long_answers import Ahead, Excerpt, bounded, look_up
+from paxos_ray.machines.replica.long_answers import Ahead, Excerpt, answer_query, limit_size
 
 KEYS = ["", "a", "aa", "ab", "ab\U0010ffff", "abc", "b", "ba", "c", "\U0010ffff", "\U0010ffffa"]
 
@@ -93,7 +93,7 @@ def test_an_excerpt_equals_the_answer_of_the_map(
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(long_answers, "PIECE", 2)
         patch.setattr(long_queries, "PIECE", 2)
-        found = look_up(replica, query)
+        found = answer_query(replica, query)
         if isinstance(found, Excerpt):
             found = whole(found.encode(1 << 20))
     assert decode_replies(encode_replies([found])) == [replica.ask(*query)]
@@ -104,7 +104,7 @@ def test_an_excerpt_does_not_change_with_the_map(monkeypatch: pytest.MonkeyPatch
     monkeypatch.setattr(long_queries, "PIECE", 2)
     replica = filled(KEYS)
     before = replica.ask("m", "map.range")
-    found = look_up(replica, ("m", "map.range", ()))
+    found = answer_query(replica, ("m", "map.range", ()))
     assert isinstance(found, Excerpt)
     body = encode_batch(Position(1, 1), len(KEYS) + 1, 0, [("m", "map.delete_range", ())])
     replica.apply(Entry(Position(1, 3), Position(1, 2), 0, body))
@@ -116,7 +116,7 @@ def test_an_answer_that_is_too_large_is_refused_before_all_is_encoded(
 ) -> None:
     monkeypatch.setattr(long_answers, "PIECE", 2)
     monkeypatch.setattr(long_queries, "PIECE", 2)
-    found = look_up(filled(KEYS), ("m", "map.range", ()))
+    found = answer_query(filled(KEYS), ("m", "map.range", ()))
     assert isinstance(found, Excerpt)
     steps = found.encode(100)
     next(steps)
@@ -128,8 +128,8 @@ def test_an_answer_that_is_too_large_is_refused_before_all_is_encoded(
 
 def test_an_answer_of_a_users_object_that_is_too_large_is_refused() -> None:
     reply = Reply(RESULT, (b"", b"x" * 11))
-    assert bounded(reply, 11) is reply
-    refused = bounded(reply, 10)
+    assert limit_size(reply, 11) is reply
+    refused = limit_size(reply, 10)
     assert refused.status is ERROR
     with pytest.raises(TooLarge, match="return less at a time"):
         value_of(refused)
@@ -143,10 +143,10 @@ def test_many_values_of_a_set_or_list_can_be_too_large(
     monkeypatch.setattr(long_queries, "PIECE", 2)
     for count, status in ((2, OK), (3, ERROR)):
         there: Any = SimpleNamespace(ask=lambda *_, n=count: Reply(OK, ["x" * 10] * n))
-        found = look_up(there, ("seen", method, ()))
+        found = answer_query(there, ("seen", method, ()))
         assert isinstance(found, Reply)
-        assert bounded(found, 15).status is status
-        assert bounded(found, 1_000) == (OK, ["x" * 10] * count)
+        assert limit_size(found, 15).status is status
+        assert limit_size(found, 1_000) == (OK, ["x" * 10] * count)
 
 
 def test_wrong_arguments_are_refused_as_usual(replica: Replica) -> None:
@@ -155,7 +155,7 @@ def test_wrong_arguments_are_refused_as_usual(replica: Replica) -> None:
         ("map.range", ("", None, 0)),
         ("map.prefix", ()),
     ):
-        found = look_up(replica, ("m", method, arguments))
+        found = answer_query(replica, ("m", method, arguments))
         assert found == replica.ask("m", method, arguments)
         assert isinstance(found, Reply)
         assert found.status is ERROR
@@ -174,7 +174,7 @@ def test_the_items_of_a_queue_are_sent_in_order(monkeypatch: pytest.MonkeyPatch)
     for most in (1, 3, 4, 5, 7, 8, 100):
         query: Any = ("q", "queue.peek", (most,))
         right = replica.ask(*query)
-        found = look_up(replica, query)
+        found = answer_query(replica, query)
         if most > 4:
             assert isinstance(found, Ahead)
             with pytest.raises(TooLarge, match="fewer items"):

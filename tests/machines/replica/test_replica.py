@@ -32,12 +32,12 @@ from paxos_ray.machines import (
     encode_open,
     from_reply,
 )
-from paxos_ray.machines.classes.deployed_class import blueprint_of
-from paxos_ray.machines.classes.deployed_object import Hosted
+from paxos_ray.machines.classes.deployed_class import pack_for_deployment
+from paxos_ray.machines.classes.deployed_object import DeployedObject
 from paxos_ray.machines.pickling.by_value import pack
 from paxos_ray.machines.replica import replica as replica_module
 from paxos_ray.machines.standard.kinds import KINDS
-from paxos_ray.machines.values.digest import canonical, digest, finished
+from paxos_ray.machines.values.digest import canonical, digest, run_steps
 from tests.machines.users import Inventory
 
 
@@ -414,10 +414,10 @@ def test_digests_in_steps_leave_out_objects_marked_apart(
     chronicle: Any, increment: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     session = chronicle.open()
-    deploy = ("", "deploy", ("x", *blueprint_of(Inventory), pack(((), {}))))
+    deploy = ("", "deploy", ("x", *pack_for_deployment(Inventory), pack(((), {}))))
     chronicle.batch(session, 1, [deploy, increment("a")])
     whole = chronicle.replica.digests()
-    assert finished(chronicle.replica.digesting()) == whole
-    monkeypatch.setattr(Hosted, "apart", True, raising=False)
-    assert finished(chronicle.replica.digesting()) == {name: whole[name] for name in ("", "a")}
+    assert run_steps(chronicle.replica.digesting()) == whole
+    monkeypatch.setattr(DeployedObject, "apart", True, raising=False)
+    assert run_steps(chronicle.replica.digesting()) == {name: whole[name] for name in ("", "a")}
     assert chronicle.replica.digests() == whole

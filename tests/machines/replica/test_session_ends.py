@@ -18,7 +18,7 @@ from paxos_ray.machines import (
     encode_pass,
     encode_raise,
 )
-from paxos_ray.machines.standard.base import AT_ONCE, Standard
+from paxos_ray.machines.standard.base import MAX_ENDED_PER_ENTRY, Standard
 from paxos_ray.machines.values.paged_snapshot import PAGED
 
 KINDS = ("barrier", "counter", "election", "lock", "map", "queue", "semaphore", "sequence")
@@ -141,7 +141,7 @@ def test_a_mass_expiry_continues_before_the_next_entries(
     assert before == [MANY]
     assert len(items) == MANY
     assert all(end == later[0] for end in later)
-    assert max(later[0][0]) <= 2 * AT_ONCE
+    assert max(later[0][0]) <= 2 * MAX_ENDED_PER_ENTRY
     assert sum(later[0][0]) == MANY
     assert later[0][1] == items
 
@@ -150,7 +150,7 @@ def test_a_restored_replica_ends_a_session_like_the_others(chronicle: Any) -> No
     """The session has used very many locks, and holds one of them."""
     chronicle.append(encode_raise(LEVEL, ()))
     ends, other = chronicle.open(1_000), chronicle.open(10**9)
-    names = [f"lock {number}" for number in range(AT_ONCE + 100)]
+    names = [f"lock {number}" for number in range(MAX_ENDED_PER_ENTRY + 100)]
     calls = [
         (name, *call) for name in names for call in (("lock.acquire", ()), ("lock.release", (1,)))
     ]

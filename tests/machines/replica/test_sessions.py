@@ -22,8 +22,8 @@ from paxos_ray.machines import (
     encode_batch,
     encode_open,
 )
-from paxos_ray.machines.replica.sessions import Session, Sessions
-from paxos_ray.machines.values.paged_snapshot import stored_at
+from paxos_ray.machines.replica.sessions import Sessions, SessionState
+from paxos_ray.machines.values.paged_snapshot import snapshot_level
 
 GONE = Reply(ACKNOWLEDGED, None)
 LEFT_OUT = Reply(GAP, None)
@@ -222,7 +222,7 @@ def test_sessions_are_in_the_snapshot(chronicle: Any, increment: Any) -> None:
 @given(st.data())
 def test_settled_agrees_with_a_table_of_all_replies(data: st.DataObject) -> None:
     applied = data.draw(st.integers(0, 8))
-    session = Session(100, 0)
+    session = SessionState(100, 0)
     session.keep([Reply(OK, n) for n in range(1, applied + 1)])
     session.acknowledge(data.draw(st.integers(0, 10)))
     first, count = data.draw(st.integers(1, 12)), data.draw(st.integers(0, 6))
@@ -281,7 +281,7 @@ def test_a_snapshot_of_sessions_pickles_as_earlier_releases_read_it() -> None:
 @pytest.mark.parametrize("level", [2, 3])
 def test_a_snapshot_does_not_change_with_the_sessions(level: int) -> None:
     sessions, told = table()
-    with stored_at(level):
+    with snapshot_level(level):
         snapshot = sessions.snapshot()
     for name in (Position(1, 7), Position(1, 8)):
         used = sessions.use(name, 2_500)
@@ -299,9 +299,9 @@ def test_a_snapshot_does_not_change_with_the_sessions(level: int) -> None:
 
 def test_expiry_looks_at_no_session_that_is_not_due(monkeypatch: pytest.MonkeyPatch) -> None:
     looked = 0
-    deadline = Session.deadline
+    deadline = SessionState.deadline
 
-    def counted(session: Session) -> int:
+    def counted(session: SessionState) -> int:
         nonlocal looked
         looked += 1
         return deadline.__get__(session)
@@ -309,7 +309,7 @@ def test_expiry_looks_at_no_session_that_is_not_due(monkeypatch: pytest.MonkeyPa
     sessions = Sessions()
     for entry in range(1, 1_001):
         sessions.open(Position(1, entry), 1_000, 0)
-    monkeypatch.setattr(Session, "deadline", property(counted))
+    monkeypatch.setattr(SessionState, "deadline", property(counted))
     for stamp in range(1_000):
         sessions.use(Position(1, 1 + stamp % 1_000), stamp)
         sessions.expire(stamp)

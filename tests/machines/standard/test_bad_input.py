@@ -18,7 +18,7 @@ from paxos_ray.machines import (
     from_reply,
 )
 from paxos_ray.machines.values.digest import digest
-from paxos_ray.machines.values.limits import BYTES, DEPTH, PARTS, is_plain, same
+from paxos_ray.machines.values.limits import MAX_BYTES, MAX_DEPTH, MAX_PARTS, is_plain, same
 from tests.machines.standard.twins import SESSIONS, Twins
 
 TOKEN = [-1, True, None, "1", 1.0]
@@ -49,7 +49,7 @@ BAD: dict[str, dict[str, list[tuple[Any, ...]]]] = {
             ("a", 1, None, False, 0),
             *((key, 1) for key in NOT_TEXT),
             *(("a", value) for value in NOT_PLAIN),
-            ("a", nested(DEPTH + 1)),
+            ("a", nested(MAX_DEPTH + 1)),
             ("a", shared(40)),
             *(("a", 1, ttl) for ttl in LEASE),
             ("a", 1, None, 1),
@@ -264,15 +264,15 @@ def test_values_are_the_same_only_with_their_types() -> None:
 def test_limits_of_depth_and_size() -> None:
     endless: list[Any] = []
     endless += [endless, endless]
-    assert is_plain(nested(DEPTH))
-    assert not is_plain(nested(DEPTH + 1))
+    assert is_plain(nested(MAX_DEPTH))
+    assert not is_plain(nested(MAX_DEPTH + 1))
     assert not is_plain(endless)
     assert is_plain(shared(15))
     assert not is_plain(shared(45))
-    assert not is_plain([0] * PARTS)
-    assert is_plain([0] * (PARTS - 1))
-    assert is_plain([nested(DEPTH - 1), (nested(DEPTH - 1),)[0]])
-    deep = nested(DEPTH - 1)
+    assert not is_plain([0] * MAX_PARTS)
+    assert is_plain([0] * (MAX_PARTS - 1))
+    assert is_plain([nested(MAX_DEPTH - 1), (nested(MAX_DEPTH - 1),)[0]])
+    deep = nested(MAX_DEPTH - 1)
     assert not is_plain([deep, [deep]])  # too deep at the second reference
 
 
@@ -288,8 +288,8 @@ LONG = [
 @pytest.mark.parametrize("value", LONG)
 def test_a_small_body_cannot_expand_to_a_large_value(value: Any) -> None:
     """Each citizen would need memory for all of it when it compares or digests the value."""
-    assert is_plain("x" * (BYTES + 1))
-    assert is_plain(["x" * (BYTES // 2)] * 2)
+    assert is_plain("x" * (MAX_BYTES + 1))
+    assert is_plain(["x" * (MAX_BYTES // 2)] * 2)
     assert not is_plain(value)
     twins = Twins(Map)
     context = twins._context(SESSIONS[0])
@@ -306,7 +306,7 @@ def test_a_transaction_cannot_expand_to_more_than_one_value_may() -> None:
     """Even if the calls and comparisons share their values."""
     call = ("put", "a", list(range(1_000)))
     Map.plan([], [call] * 900)
-    half = ("put", "a", ["x" * (BYTES // 2)])
+    half = ("put", "a", ["x" * (MAX_BYTES // 2)])
     Map.plan([], [half], [])
     for arguments in (
         ([], [call] * 1_000, []),
@@ -316,7 +316,7 @@ def test_a_transaction_cannot_expand_to_more_than_one_value_may() -> None:
     ):
         with pytest.raises(InvalidArguments, match="taken together"):
             Map.plan(*arguments)
-    Map.plan([("a", "value", "==", nested(DEPTH))], [("put", "a", nested(DEPTH))])
+    Map.plan([("a", "value", "==", nested(MAX_DEPTH))], [("put", "a", nested(MAX_DEPTH))])
 
 
 HUGE = 10**5_000  # by default, Python refuses to convert it to decimal text

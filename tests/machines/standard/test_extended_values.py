@@ -22,7 +22,7 @@ from paxos_ray.machines import (
     encode_batch,
     replicated,
 )
-from paxos_ray.machines.classes.deployed_class import blueprint_of, pack_arguments
+from paxos_ray.machines.classes.deployed_class import pack_arguments, pack_for_deployment
 
 NOON = datetime(2026, 1, 1, 12, tzinfo=UTC)
 ORDER = {"at": NOON, "price": Decimal("1.10"), "ids": [UUID(int=1)], "within": timedelta(1)}
@@ -105,7 +105,7 @@ def test_users_classes_publish_extended_values_from_feature_level_2_on(
 ) -> None:
     """Citizens of release 0.1.0 refuse such events, and the call with them."""
     chronicle.replica.level = level
-    deployed = (*blueprint_of(Clock), pack_arguments("Clock", (), {}, 1_000))
+    deployed = (*pack_for_deployment(Clock), pack_arguments("Clock", (), {}, 1_000))
     call = ("clock", "tell", (pack_arguments("tell", (), {}, 1_000),))
     body = encode_batch(chronicle.open(), 1, 0, [("", "deploy", ("clock", *deployed)), call])
     applied = chronicle.append(body)

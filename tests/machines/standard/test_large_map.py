@@ -14,13 +14,13 @@ from paxos_ray.core.position import Position
 from paxos_ray.machines import Context, MachineError
 from paxos_ray.machines.context import MISSED
 from paxos_ray.machines.paging import paged_map
-from paxos_ray.machines.paging.deferred_free import release_to
+from paxos_ray.machines.paging.deferred_free import set_release_handler
 from paxos_ray.machines.standard import base, key_index, map_entries
 from paxos_ray.machines.standard import map as map_module
-from paxos_ray.machines.standard.key_index import Owned
+from paxos_ray.machines.standard.key_index import SessionKeyIndex
 from paxos_ray.machines.standard.map import Map
 from paxos_ray.machines.values.digest import digest
-from paxos_ray.machines.values.paged_snapshot import PAGED, stored_at
+from paxos_ray.machines.values.paged_snapshot import PAGED, snapshot_level
 from tests.machines.standard.twins import SESSIONS, Twins
 
 KEYS = [f"{letter}{number:02}" for letter in "abc" for number in range(25)]
@@ -84,7 +84,7 @@ def test_a_restored_map_behaves_like_the_original(seed: int, level: int) -> None
     chance, one, other = Random(seed), Map(), Map()
     for entry in range(200):
         if chance.random() < 0.03:
-            with stored_at(level):
+            with snapshot_level(level):
                 snapshot = one.snapshot()
             other = Map()
             other.restore(pickle.loads(pickle.dumps(snapshot)))
@@ -142,7 +142,7 @@ def test_a_large_number_of_events_is_not_published(
 
 def test_deleted_keys_are_released_unless_the_call_is_undone() -> None:
     released: list[Any] = []
-    release_to(released.append)
+    set_release_handler(released.append)
     try:
         machine, context = filled(30), Context(Position(1, 2), 0)
         refused = [("delete_prefix", ""), ("put", "a", "x"), ("increment", "a")]
@@ -151,7 +151,7 @@ def test_deleted_keys_are_released_unless_the_call_is_undone() -> None:
         assert not released
         machine.apply("transaction", ((), [("delete_prefix", "")]), context)
     finally:
-        release_to(None)
+        set_release_handler(None)
     assert len(released) == 3, "keys, times to live, sessions"
     for large in released:
         while large.let_go():
@@ -169,7 +169,7 @@ MARKED = st.dictionaries(st.sampled_from(KEYS), st.integers(0, 9))
     bounds=st.tuples(st.sampled_from(KEYS), st.sampled_from(KEYS)).map(sorted),
 )
 def test_owned_keys_agree_with_a_dict(filled, changes, bounds) -> None:
-    made, model = Owned((filled[key], key) for key in sorted(filled)), dict(filled)
+    made, model = SessionKeyIndex((filled[key], key) for key in sorted(filled)), dict(filled)
     check(made, model)
     for key, mark in changes:
         if key in model:
@@ -189,7 +189,7 @@ def test_owned_keys_agree_with_a_dict(filled, changes, bounds) -> None:
         made.remove(10, "a00")
 
 
-def check(made: Owned, model: dict[str, int]) -> None:
+def check(made: SessionKeyIndex, model: dict[str, int]) -> None:
     assert bool(made) is bool(model)
     assert made.first() == min(model.values(), default=None)
     ordered = sorted((mark, key) for key, mark in model.items())
@@ -203,7 +203,7 @@ def check(made: Owned, model: dict[str, int]) -> None:
 def test_a_mass_expiry_is_spread_over_several_entries(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(base, "AT_ONCE", 8)
+    monkeypatch.setattr(base, "MAX_ENDED_PER_ENTRY", 8)
     one, other = filled(20), filled(20)
     left, again = [], True
     while one.due() is not None:

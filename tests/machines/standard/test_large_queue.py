@@ -11,11 +11,11 @@ import pytest
 from paxos_ray.core.position import Position
 from paxos_ray.machines import Context, MachineError
 from paxos_ray.machines.context import MANY_EVENTS, MISSED, Event
-from paxos_ray.machines.paging.deferred_free import release_to
+from paxos_ray.machines.paging.deferred_free import set_release_handler
 from paxos_ray.machines.paging.paged_map import Pages
 from paxos_ray.machines.standard.queue import Queue
 from paxos_ray.machines.values.digest import digest
-from paxos_ray.machines.values.paged_snapshot import stored_at
+from paxos_ray.machines.values.paged_snapshot import snapshot_level
 
 SESSIONS = Position(1, 1), Position(1, 2)
 
@@ -51,7 +51,7 @@ class Log:
 
     def reload(self) -> None:
         """Replace the second queue by one that is restored from a snapshot of the first."""
-        with stored_at(self.level):
+        with snapshot_level(self.level):
             snapshot = self.queue.snapshot()
         self.other = Queue()
         self.other.restore(pickle.loads(pickle.dumps(snapshot)))
@@ -150,10 +150,10 @@ def test_a_retired_queue_is_freed_in_pieces(chronicle: Any) -> None:
     session = chronicle.open()
     puts = [("q", "queue.put", (item,)) for item in range(600)]
     chronicle.batch(session, 1, puts)
-    release_to(released.append)
+    set_release_handler(released.append)
     try:
         chronicle.batch(session, 601, [("", "retire", ("q",))])
     finally:
-        release_to(None)
+        set_release_handler(None)
     assert 600 in [len(each) for each in released if isinstance(each, Pages)]
     assert sum(each.let_go() for each in released) >= 2

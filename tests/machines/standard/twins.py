@@ -10,7 +10,7 @@ from paxos_ray.core.position import Position
 from paxos_ray.machines import Context, MachineError
 from paxos_ray.machines.standard.base import Standard
 from paxos_ray.machines.values.digest import canonical, digest
-from paxos_ray.simulation.workloads.models import MODELS, Refused, Where, passed
+from paxos_ray.simulation.workloads.models import MODELS, CallContext, Refusal, passed
 from tests.machines.standard.expected import expected_events
 
 SESSIONS = tuple(Position(1, number) for number in (1, 2, 3))
@@ -29,10 +29,10 @@ class Twins:
     def call(self, session: Position, method: str, *arguments: Any) -> Any:
         """Make the call on both. Return the result, or the exception that the machine raised."""
         before = self.state, self.machine.snapshot()
-        where = Where(tuple(session), self.now)
+        where = CallContext(tuple(session), self.now)
         self.state, result = self.model.step(self.state, method, (where, *arguments))
         told, events = self._done(session, method, arguments)
-        if isinstance(result, Refused):
+        if isinstance(result, Refusal):
             assert isinstance(told, MachineError), f"{told!r}, not {result.error}"
             assert type(told).__name__ == result.error
             assert self.state == before[0]
@@ -45,8 +45,8 @@ class Twins:
 
     def ask(self, method: str, *arguments: Any) -> Any:
         """Query both and return the answer."""
-        _, right = self.model.step(self.state, method, (Where((1, 1), self.now), *arguments))
-        if isinstance(right, Refused):
+        _, right = self.model.step(self.state, method, (CallContext((1, 1), self.now), *arguments))
+        if isinstance(right, Refusal):
             with pytest.raises(MachineError) as raised:
                 self.machine.query(method, arguments)
             assert type(raised.value).__name__ == right.error
@@ -60,7 +60,7 @@ class Twins:
         self.now += span_ms
         before = self.state
         over = passed(self.model, self.state, self.now)
-        self.state, _ = self.model.step(self.state, "over", (Where((0, 0), self.now), over))
+        self.state, _ = self.model.step(self.state, "over", (CallContext((0, 0), self.now), over))
         context = self._context(SESSIONS[0])
         while hasattr(self.machine, "due") and (at := self.machine.due()) and at <= self.now:
             self.machine.tick(context)
@@ -69,7 +69,7 @@ class Twins:
     def end(self, session: Position) -> None:
         """End a session."""
         before = self.state
-        where = Where(tuple(session), self.now)
+        where = CallContext(tuple(session), self.now)
         self.state, _ = self.model.step(self.state, "session_ended", (where,))
         context = self._context(SESSIONS[0])
         if hasattr(self.machine, "session_ended"):

@@ -14,9 +14,9 @@ import pytest
 
 from paxos_ray.core.position import Position
 from paxos_ray.machines import InvalidArguments, Map, Queue, Semaphore
-from paxos_ray.machines.context import published
+from paxos_ray.machines.context import copy_for_event
 from paxos_ray.machines.values.convert import converted
-from paxos_ray.machines.values.limits import BYTES, DEPTH, PARTS, is_plain
+from paxos_ray.machines.values.limits import MAX_BYTES, MAX_DEPTH, MAX_PARTS, is_plain
 
 try:
     import numpy as np
@@ -150,12 +150,12 @@ endless.append(endless)
 
 @pytest.mark.parametrize("number", [1, Int(1)], ids=["plain", "not plain"])
 def test_a_value_that_is_too_large_is_refused_at_once(number: Any) -> None:
-    assert converted(nested(DEPTH, number), "value")[0] == nested(DEPTH, 1)
+    assert converted(nested(MAX_DEPTH, number), "value")[0] == nested(MAX_DEPTH, 1)
     for value in (
-        nested(DEPTH + 1, number),
+        nested(MAX_DEPTH + 1, number),
         shared(40, number),
-        [number] * (PARTS + 1),
-        [number, b"a" * BYTES, "a"],
+        [number] * (MAX_PARTS + 1),
+        [number, b"a" * MAX_BYTES, "a"],
         endless,
     ):
         with pytest.raises(InvalidArguments, match="value is too large: it may be nested 50 deep"):
@@ -207,17 +207,21 @@ def test_a_call_with_wrong_arguments(method: str, given: Any, says: str) -> None
 def test_published_events_are_copied() -> None:
     event = [{"at": 1}]
     for extended in (False, True):
-        made = published(event, "the event", extended)
+        made = copy_for_event(event, "the event", extended)
         assert made == event
         assert made[0] is not event[0]
-    large = [0] * (PARTS + 1)
-    assert published(large, "the event", True) == large, "the limit of stored values is none here"
+    large = [0] * (MAX_PARTS + 1)
+    assert copy_for_event(large, "the event", True) == large, (
+        "the limit of stored values is none here"
+    )
 
 
 def test_dates_are_published_from_feature_level_2_on() -> None:
     event = {"at": TOKYO, "number": Int(1)}
-    assert types(published(event, "the event", True)) == types({"at": datetime.min, "number": 1})
+    assert types(copy_for_event(event, "the event", True)) == types(
+        {"at": datetime.min, "number": 1}
+    )
     with pytest.raises(InvalidArguments, match="is a plain value: datetime is not a plain value"):
-        published(event, "the event", False)
+        copy_for_event(event, "the event", False)
     with pytest.raises(InvalidArguments, match=r"^the event\['at'\] is of type complex"):
-        published({"at": 1j}, "the event", True)
+        copy_for_event({"at": 1j}, "the event", True)

@@ -28,8 +28,8 @@ def test_a_value_has_a_size(value: Any, size: Any) -> None:
 
 
 def test_a_shared_part_counts_each_time(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(limits, "PARTS", 31)
-    monkeypatch.setattr(limits, "BYTES", 20)
+    monkeypatch.setattr(limits, "MAX_PARTS", 31)
+    monkeypatch.setattr(limits, "MAX_BYTES", 20)
     shared = ["ab", 1]
     assert size_of([shared] * 10) == (31, 20, 2, False)
     assert size_of([shared] * 11) is None

@@ -14,7 +14,7 @@ from hypothesis import strategies as st
 from paxos_ray.machines.paging import paged_map as module
 from paxos_ray.machines.paging.paged_map import Pages
 from paxos_ray.machines.values.digest import canonical, digest, digesting
-from paxos_ray.machines.values.paged_snapshot import PAGE_BYTES, PAGED, Frozen, stored_at, thaw
+from paxos_ray.machines.values.paged_snapshot import PAGE_BYTES, PAGED, Frozen, snapshot_level, thaw
 
 VALUES = st.one_of(
     st.integers(),
@@ -35,7 +35,7 @@ def small_pages(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def frozen(mapping: dict[Any, tuple], level: int = 1) -> Frozen[Any]:
-    with stored_at(level):
+    with snapshot_level(level):
         return Frozen(Pages(mapping.items()))
 
 
@@ -101,7 +101,7 @@ def test_equal_values_of_different_types_have_different_digests() -> None:
 def test_the_original_may_change_before_it_is_pickled() -> None:
     pages = Pages((key, (key, None)) for key in range(50))
     for level, form in ((2, dict), (PAGED, list)):
-        with stored_at(level):
+        with snapshot_level(level):
             copy = Frozen(pages)
         before = dict(pages.items())
         pages[7], pages[60 + level] = (-level, None), (0, None)

@@ -15,7 +15,13 @@ from hypothesis import strategies as st
 
 from paxos_ray.machines.values.digest import canonical
 from paxos_ray.machines.values.limits import same
-from paxos_ray.machines.values.scalar_types import equal_text, is_settled, read, settled, write
+from paxos_ray.machines.values.scalar_types import (
+    equal_text,
+    is_normalized,
+    normalized,
+    read,
+    write,
+)
 
 BERLIN = ZoneInfo("Europe/Berlin")
 offsets = st.timedeltas(timedelta(hours=-23, minutes=-59), timedelta(hours=23, minutes=59))
@@ -40,11 +46,11 @@ extended = (
 @example(Decimal("123456789" * 9))
 @example(Decimal("1E+999999999999999999"))
 def test_a_value_comes_back_as_it_went(value: Any) -> None:
-    assert settled(value) == value
-    assert is_settled(value)
+    assert normalized(value) == value
+    assert is_normalized(value)
     back = read(*write(value))
     assert type(back) is type(value)
-    assert repr(back) == repr(settled(value))
+    assert repr(back) == repr(normalized(value))
 
 
 @given(extended, extended)
@@ -105,8 +111,8 @@ def test_the_text_of_a_decimal_does_not_depend_on_the_context() -> None:
     [(datetime(2026, 7, 1, tzinfo=BERLIN), 2), (datetime(2026, 12, 1, tzinfo=BERLIN), 1)],
 )
 def test_a_named_time_zone_becomes_the_offset_of_the_moment(moment: datetime, offset: int) -> None:
-    assert not is_settled(moment)
-    made = settled(moment)
+    assert not is_normalized(moment)
+    made = normalized(moment)
     assert made == moment
     assert type(made.tzinfo) is timezone
     assert made.utcoffset() == timedelta(hours=offset)
@@ -114,13 +120,13 @@ def test_a_named_time_zone_becomes_the_offset_of_the_moment(moment: datetime, of
 
 @pytest.mark.parametrize(("fold", "hours"), [(0, 2), (1, 1)])
 def test_the_fold_of_an_ambiguous_hour_is_kept(fold: int, hours: int) -> None:
-    made = settled(datetime(2026, 10, 25, 2, 30, tzinfo=BERLIN, fold=fold))
+    made = normalized(datetime(2026, 10, 25, 2, 30, tzinfo=BERLIN, fold=fold))
     assert made.utcoffset() == timedelta(hours=hours)
 
 
 def test_a_time_whose_offset_depends_on_the_date_is_refused() -> None:
     with pytest.raises(ValueError, match="time zone Europe/Berlin has no offset without a date"):
-        settled(time(12, tzinfo=BERLIN))
+        normalized(time(12, tzinfo=BERLIN))
 
 
 class Moment(datetime):
@@ -167,29 +173,29 @@ class Span(timedelta):
     ids=repr,
 )
 def test_an_instance_of_a_subclass(given: Any, plain: Any) -> None:
-    made = settled(given)
+    made = normalized(given)
     assert type(made) is type(plain)
     assert made == plain
 
 
 def test_a_decimal_that_cannot_be_compared_is_refused() -> None:
-    assert not is_settled(Decimal("sNaN"))
+    assert not is_normalized(Decimal("sNaN"))
     with pytest.raises(ValueError, match="signalling NaN"):
-        settled(Decimal("sNaN"))
+        normalized(Decimal("sNaN"))
 
 
 def test_nanoseconds_are_not_dropped_silently() -> None:
     moment = Moment(2026, 1, 1)
     moment.nanosecond = 1
     with pytest.raises(ValueError, match="more precise than a microsecond"):
-        settled(moment)
+        normalized(moment)
 
 
 @pytest.mark.parametrize(
     "value", [1, "a", None, 1j, object(), UTC], ids=lambda value: type(value).__name__
 )
 def test_other_values_are_not_extended(value: Any) -> None:
-    assert settled(value) is NotImplemented
+    assert normalized(value) is NotImplemented
 
 
 @pytest.mark.parametrize(
@@ -217,5 +223,5 @@ def test_other_notations_are_refused(name: str, text: str) -> None:
 def test_a_forged_uuid_is_detected() -> None:
     forged = UUID(int=1)
     object.__setattr__(forged, "int", "1")
-    assert not is_settled(forged)
+    assert not is_normalized(forged)
     assert equal_text(UUID(int=1)) != equal_text(UUID(int=2))

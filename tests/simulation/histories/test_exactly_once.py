@@ -7,7 +7,7 @@ from dataclasses import replace
 from paxos_ray.core.log import NOTHING, Entry
 from paxos_ray.core.position import Position
 from paxos_ray.machines import encode_batch, encode_open
-from paxos_ray.simulation.histories.exactly_once import Attempt, faults
+from paxos_ray.simulation.histories.exactly_once import Attempt, find_violations
 from paxos_ray.simulation.workloads.reference_replay import ObjectReplay
 
 FIRST, SECOND = Position(1, 1), Position(1, 2)
@@ -37,8 +37,8 @@ def test_a_duplicate_is_applied_once() -> None:
     replay = ObjectReplay(log(batch(FIRST, 1), batch(FIRST, 1, 2)))
     assert replay.states == {"x": 2}
     told = [attempt((FIRST, 1), result=1), attempt((FIRST, 2), result=2)]
-    assert faults(replay, told) == []
-    assert faults(replay, [told[0], attempt((FIRST, 2))]) == []
+    assert find_violations(replay, told) == []
+    assert find_violations(replay, [told[0], attempt((FIRST, 2))]) == []
 
 
 def test_a_gap_and_an_expired_session_apply_nothing() -> None:
@@ -52,7 +52,7 @@ def test_a_gap_and_an_expired_session_apply_nothing() -> None:
 def test_faults_are_described() -> None:
     replay = ObjectReplay(log(batch(FIRST, 1), batch(SECOND, 1)))
     once = attempt((FIRST, 1), result=1), attempt((SECOND, 1), result=2)
-    assert faults(replay, once) == []
+    assert find_violations(replay, once) == []
     for attempts, says in (
         ([attempt((FIRST, 1), (SECOND, 1))], "is applied 2 times, at 1/3, 1/4"),
         ([*once, attempt((FIRST, 2), result=3)], "was acknowledged and is not applied"),
@@ -61,5 +61,5 @@ def test_faults_are_described() -> None:
         ([replace(once[0], call=("y", "increment", (1,))), once[1]], "is in the log as"),
         ([*once, attempt((FIRST, 1))], "were both sent as 1 of session 1/1"),
     ):
-        (fault,) = faults(replay, attempts)
+        (fault,) = find_violations(replay, attempts)
         assert says in fault

@@ -25,12 +25,12 @@ def test_a_script_repeats_a_schedule(seed: int) -> None:
     assert len(island.commands) > 500
     for line in island.commands:
         script.do(line)
-    stage = script.stage
-    assert stage.history.chain == schedule.history.chain
-    assert list(stage.incarnations) == list(island.incarnations)
+    world = script.world
+    assert world.history.chain == schedule.history.chain
+    assert list(world.incarnations) == list(island.incarnations)
     for key, who in island.incarnations.items():
-        assert stage.incarnations[key].legislator.inspect() == who.legislator.inspect()
-        assert list(stage.incarnations[key].legislator.log) == list(who.legislator.log)
+        assert world.incarnations[key].legislator.inspect() == who.legislator.inspect()
+        assert list(world.incarnations[key].legislator.log) == list(who.legislator.log)
 
 
 def test_a_script_violates_what_its_schedule_violates(monkeypatch: pytest.MonkeyPatch) -> None:

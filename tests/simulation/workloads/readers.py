@@ -17,7 +17,7 @@ from paxos_ray.simulation.histories.read_guarantees import check_sessions
 from paxos_ray.simulation.workloads.counter_schedule import CustomerSchedule
 from paxos_ray.simulation.workloads.reference_replay import ObjectReplay
 from paxos_ray.simulation.workloads.replica_application import Counters
-from paxos_ray.simulation.world.citizen import Inhabitant
+from paxos_ray.simulation.world.citizen import SimulatedCitizen
 from paxos_ray.simulation.world.monitor import Violation
 
 READERS = 3
@@ -56,7 +56,7 @@ class Reader:
             return
         open = self._schedule.seen.begin(self.name, "log", WRITE)
 
-        def heard(at: Inhabitant, position: Position | None) -> None:
+        def heard(at: SimulatedCitizen, position: Position | None) -> None:
             if position is not None:
                 customers.post.send(self._told, open, Sight(position))
 
@@ -76,12 +76,12 @@ class Reader:
     def _ask(self, open: OpenCall, counter: str, since: Position, tries: int) -> None:
         post = self._schedule.customers.post
         if tries:
-            who = self._random.choice(list(self._schedule.island.inhabitants.values()))
+            who = self._random.choice(list(self._schedule.island.citizens.values()))
             post.send(self._asked, open, counter, since, tries, who)
             return
         leader = self._schedule.customers.believed_leader(self._random)
 
-        def heard(at: Inhabitant, position: Position | None) -> None:
+        def heard(at: SimulatedCitizen, position: Position | None) -> None:
             if position is not None and at.stateful:
                 post.send(self._told, open, sight(at, counter))
 
@@ -89,7 +89,7 @@ class Reader:
             post.read(leader, self._schedule.customers.acknowledged_position, heard)
 
     def _asked(
-        self, open: OpenCall, counter: str, since: Position, tries: int, who: Inhabitant
+        self, open: OpenCall, counter: str, since: Position, tries: int, who: SimulatedCitizen
     ) -> None:
         """The request arrives at `who`."""
         post = self._schedule.customers.post
@@ -148,7 +148,7 @@ class ReaderSchedule(CustomerSchedule):
             raise Violation("one state", f"{operation}; the log says {value} as of then")
 
 
-def sight(who: Inhabitant, counter: str) -> Sight:
+def sight(who: SimulatedCitizen, counter: str) -> Sight:
     """The counter's value at `who`."""
     assert isinstance(who.application, Counters)
     return Sight(who.application.state.applied, counter, who.application.value(counter))

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from paxos_ray.machines.context import Context
-from paxos_ray.machines.replica.event_buffer import Ring
+from paxos_ray.machines.replica.event_buffer import EventRing
 from paxos_ray.simulation import run_objects
 from paxos_ray.simulation.workloads.object_schedule import ObjectSchedule
 from paxos_ray.simulation.workloads.replica_application import EVENT_BYTES, Counters
@@ -45,10 +45,10 @@ def test_other_events_are_found(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def test_a_ring_that_forgets_where_it_begins_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
-    def forgetful(self: Ring, earliest: Any) -> None:
+    def forgetful(self: EventRing, earliest: Any) -> None:
         restart(self, earliest)
         self.earliest = type(earliest)(0, 0)
 
-    restart = Ring.restart
-    monkeypatch.setattr(Ring, "restart", forgetful)
+    restart = EventRing.restart
+    monkeypatch.setattr(EventRing, "restart", forgetful)
     assert "one telling" in {run_objects(seed).failure for seed in range(6)}

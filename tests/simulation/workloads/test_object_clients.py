@@ -9,12 +9,12 @@ import pytest
 
 from paxos_ray.machines import STANDARD
 from paxos_ray.machines.classes import checkpoints
-from paxos_ray.machines.classes.deployed_object import Hosted
+from paxos_ray.machines.classes.deployed_object import DeployedObject
 from paxos_ray.machines.context import Context
-from paxos_ray.machines.replica.registry import Objects
+from paxos_ray.machines.replica.registry import ObjectRegistry
 from paxos_ray.machines.replica.sessions import Sessions
 from paxos_ray.machines.standard.barrier import Barrier
-from paxos_ray.machines.standard.leases import Numbered
+from paxos_ray.machines.standard.leases import LeasedObject
 from paxos_ray.machines.standard.list import List
 from paxos_ray.machines.standard.map import Map
 from paxos_ray.machines.standard.permits import Grants
@@ -25,11 +25,11 @@ from paxos_ray.machines.standard.sequence import Sequence
 from paxos_ray.machines.standard.set import Set
 from paxos_ray.simulation import run_objects
 from paxos_ray.simulation.workloads.client_network import Post
-from paxos_ray.simulation.workloads.models import BANK, Refused
+from paxos_ray.simulation.workloads.models import BANK, Refusal
 from paxos_ray.simulation.workloads.object_clients import LATER
 from paxos_ray.simulation.workloads.object_schedule import ObjectSchedule
 from tests.core.harness import plant
-from tests.support.object_histories import Replay, heard
+from tests.support.object_histories import Replay, applied_calls
 from tests.support.object_invariants import broken
 
 SEEDS = 40
@@ -46,9 +46,9 @@ def test_customers_of_objects_get_right_answers() -> None:
         assert summary.failure is None, f"seed {seed}: {summary.failure} {summary.detail}"
         for attempt in schedule.customers.attempts():
             used[attempt.call[0]] += attempt.acknowledged
-            refused += isinstance(attempt.result, Refused)
+            refused += isinstance(attempt.result, Refusal)
             if attempt.call[0] == BANK and attempt.acknowledged:
-                refusal = isinstance(attempt.result, Refused)
+                refusal = isinstance(attempt.result, Refusal)
                 bank[attempt.result.error if refusal else attempt.call[1]] += 1
         replay = Replay(schedule.history.entries[p] for p in schedule.history.chain)
         ended.update(ending.method for ending in replay.endings)
@@ -69,7 +69,7 @@ def keeps_its_promises(schedule: ObjectSchedule, replay: Replay) -> None:
     if "queue" in replay.kinds:
         dead = frozenset(item[0] for item in replay.ask("queue", "dead"))
         items = dead | {id for id in range(1_000) if replay.ask("queue", "item", id) is not None}
-    calls = heard(schedule.customers.recorder, schedule.customers.objects, replay)
+    calls = applied_calls(schedule.customers.recorder, schedule.customers.objects, replay)
     for name in replay.kinds:
         of_it = [call for call in calls if call.call[0] == name]
         assert broken(name, of_it, replay, items) == []
@@ -78,9 +78,9 @@ def keeps_its_promises(schedule: ObjectSchedule, replay: Replay) -> None:
 def test_a_stale_query_is_found(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    def read(self: Post, who: Any, floor: Any, heard: Any) -> None:
+    def read(self: Post, who: Any, floor: Any, applied_calls: Any) -> None:
         if who.alive and who.stateful:
-            heard(who, who.top)
+            applied_calls(who, who.top)
 
     monkeypatch.setattr(Post, "read", read)
     assert run_objects(189).failure == "linearizable"
@@ -113,7 +113,7 @@ BUGS = {
     "session_keeps_its_grants": Bug(
         10,
         "What a session holds outlives it.",
-        Objects,
+        ObjectRegistry,
         "session_ended",
         "if names or self._curious:",
         "if False:",
@@ -127,12 +127,12 @@ BUGS = {
         "False",
     ),
     "leases_never_end": Bug(
-        4, "Nobody looks at the time.", Objects, "tick", "due <= stamp", "False"
+        4, "Nobody looks at the time.", ObjectRegistry, "tick", "due <= stamp", "False"
     ),
     "ticks_after_the_entry": Bug(
         226,
         "What is due at a stamp is there still for the entry of that stamp.",
-        Objects,
+        ObjectRegistry,
         "tick",
         "due <= stamp",
         "due < stamp",
@@ -164,7 +164,7 @@ BUGS = {
     "cancel_of_a_grant_takes_it": Bug(
         5,
         "A cancel that comes too late answers as one in time.",
-        Numbered,
+        LeasedObject,
         "cancel",
         "return self._granted",
         "return CANCELLED",
@@ -244,7 +244,7 @@ BUGS = {
     "timer_lost_in_a_snapshot": Bug(
         38,
         "A citizen that has loaded a snapshot knows of no timers.",
-        Hosted,
+        DeployedObject,
         "snapshot",
         "if self.timers",
         "if False",
@@ -276,7 +276,7 @@ BUGS = {
     "raised_and_not_undone": Bug(
         3,
         "What a method did before it raised stays.",
-        Hosted,
+        DeployedObject,
         "_tried",
         "self._undo(failure, context)",
         "pass",
@@ -284,7 +284,7 @@ BUGS = {
     "journal_lost_in_a_snapshot": Bug(
         28,
         "A newcomer is given the last checkpoint, and not what was done since.",
-        Hosted,
+        DeployedObject,
         "snapshot",
         "self.journal.copy()",
         "[]",
@@ -308,7 +308,7 @@ BUGS = {
     "hook_not_in_the_journal": Bug(
         18,
         "What the island had an object do is not done again.",
-        Hosted,
+        DeployedObject,
         "_hook",
         "deed_of(hook, told, context)",
         "None",
@@ -335,7 +335,7 @@ BUGS = {
     "retired_and_there_still": Bug(
         8,
         "An object that was retired is found again.",
-        Objects,
+        ObjectRegistry,
         "_retire",
         "self._hosted.pop(name, None)",
         "pass",
@@ -343,7 +343,7 @@ BUGS = {
     "upgraded_whatever_the_class_is": Bug(
         13,
         "An upgrade from one class is applied to an object that has another.",
-        Objects,
+        ObjectRegistry,
         "_upgrade",
         "fingerprint != present",
         "False",
@@ -351,7 +351,7 @@ BUGS = {
     "upgraded_from_an_old_state": Bug(
         38,
         "What was done since the last checkpoint is lost by an upgrade.",
-        Hosted,
+        DeployedObject,
         "present_state",
         "not self.journal",
         "True",
@@ -359,7 +359,7 @@ BUGS = {
     "failed_upgrade_stays": Bug(
         88,
         "An upgrade replaces the object although its migration has failed.",
-        Hosted,
+        DeployedObject,
         "upgraded",
         "reply.status is not OK",
         "False",
@@ -367,7 +367,7 @@ BUGS = {
     "any_class_is_the_same": Bug(
         28,
         "Nobody looks which class is deployed already.",
-        Objects,
+        ObjectRegistry,
         "_deploy",
         "there.blueprint.fingerprint == fingerprint",
         "True",

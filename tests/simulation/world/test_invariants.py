@@ -15,7 +15,7 @@ from paxos_ray.core.messages import Register
 from paxos_ray.core.position import Ballot, Position
 from paxos_ray.simulation.world import invariants
 from paxos_ray.simulation.world.application import Snapshot
-from paxos_ray.simulation.world.citizen import Inhabitant, Ticket
+from paxos_ray.simulation.world.citizen import SimulatedCitizen, Ticket
 from paxos_ray.simulation.world.clock import Agenda
 from paxos_ray.simulation.world.monitor import Checker, History, Violation, Watch
 
@@ -27,7 +27,7 @@ class Forger:
 
     def __init__(self) -> None:
         self.history = History()
-        self.incarnations: dict[tuple[str, Any], Inhabitant] = {}
+        self.incarnations: dict[tuple[str, Any], SimulatedCitizen] = {}
         self.now = 1_000
         self.watch = Watch(
             self.history,
@@ -55,23 +55,25 @@ class Forger:
         self.third = Entry(Position(1, 2), Position(1, 1), 20, b"two")
         self.commit(self.a, self.first, self.second, self.third)
 
-    def inhabitant(self, id: str, cookie: str) -> Inhabitant:
+    def inhabitant(self, id: str, cookie: str) -> SimulatedCitizen:
         legislator = Legislator(id)
         if cookie == "island":
             legislator.bootstrap(0, "island", {})
-        who = Inhabitant(id, legislator, Agenda(), 0, len(self.incarnations))
+        who = SimulatedCitizen(id, legislator, Agenda(), 0, len(self.incarnations))
         who.cookie = cookie
         who.stateful = True
         self.incarnations[(id, cookie)] = who
         return who
 
-    def commit(self, who: Inhabitant, *entries: Entry) -> None:
+    def commit(self, who: SimulatedCitizen, *entries: Entry) -> None:
         """Let `who` report that it has committed these entries."""
         self.watch.committed(who, entries)
         who.top = entries[-1].position
         who.application.apply(entries)
 
-    def settle(self, who: Inhabitant, kind: str, subject: Any, position: Position | None) -> None:
+    def settle(
+        self, who: SimulatedCitizen, kind: str, subject: Any, position: Position | None
+    ) -> None:
         """Let `who` report the outcome of a ticket."""
         self.watch.settled(who, Ticket(kind, subject, 1, 0), position)
 

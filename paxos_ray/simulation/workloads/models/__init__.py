@@ -6,7 +6,13 @@ from paxos_ray.simulation.workloads.models.barrier import BarrierModel
 from paxos_ray.simulation.workloads.models.grants import GrantsModel
 from paxos_ray.simulation.workloads.models.list_and_set import ListModel, SetModel
 from paxos_ray.simulation.workloads.models.map import MapModel
-from paxos_ray.simulation.workloads.models.model import READS, ObjectModel, Refused, Where, passed
+from paxos_ray.simulation.workloads.models.model import (
+    READS,
+    CallContext,
+    ObjectModel,
+    Refusal,
+    passed,
+)
 from paxos_ray.simulation.workloads.models.queue import QueueModel
 from paxos_ray.simulation.workloads.models.sequence import SequenceModel
 
@@ -26,4 +32,4 @@ STANDARD: dict[str, ObjectModel] = {
 MODELS = {**STANDARD, BANK: BankModel()}
 """The same, and the model of the bank."""
 
-__all__ = ["BANK", "MODELS", "READS", "STANDARD", "ObjectModel", "Refused", "Where", "passed"]
+__all__ = ["BANK", "MODELS", "READS", "STANDARD", "CallContext", "ObjectModel", "Refusal", "passed"]

@@ -15,7 +15,7 @@ from typing import Any
 from paxos_ray.core.position import Position
 from paxos_ray.machines.context import within
 from paxos_ray.simulation.workloads.bank import CLASSES, MIGRATIONS, Bank
-from paxos_ray.simulation.workloads.models.model import ObjectModel, Refused, Where
+from paxos_ray.simulation.workloads.models.model import CallContext, ObjectModel, Refusal
 
 NAME = "bank"
 """The object's name, which is also its kind."""
@@ -36,16 +36,16 @@ class BankModel(ObjectModel):
             cls, accounts, each = rest
             if state is None:
                 return CLASSES[cls](*accounts, each=each), True
-            return state, False if type(state) is CLASSES[cls] else Refused("AlreadyDeployed")
+            return state, False if type(state) is CLASSES[cls] else Refusal("AlreadyDeployed")
         if state is None:
-            return None, None if method in ("session_ended", "over") else Refused("UnknownObject")
+            return None, None if method in ("session_ended", "over") else Refusal("UnknownObject")
         if method == "retire":
             return None, None
         if method == "upgrade":
             present, cls, migration = rest
             if type(state) is CLASSES[cls] or type(state) is not CLASSES[present]:
                 same = type(state) is CLASSES[cls]
-                return state, False if same else Refused("AlreadyDeployed")
+                return state, False if same else Refusal("AlreadyDeployed")
             with within(_Context(where)):  # type: ignore[arg-type]
                 return _upgraded(state, cls, migration)
         after = deepcopy(state)
@@ -58,7 +58,7 @@ class BankModel(ObjectModel):
             try:
                 return after, hashable(getattr(after, method)(*rest))
             except Exception as error:  # noqa: BLE001 - whatever the class raises
-                return state, Refused(type(error).__name__)
+                return state, Refusal(type(error).__name__)
 
     def due(self, state: Bank | None) -> list[tuple[int, Any]]:
         """See `ObjectModel.due`: the first hold that ends."""
@@ -74,13 +74,13 @@ def _upgraded(state: Bank, cls: str, migration: str) -> tuple[Bank, Any]:
             migrate(after)
         return after, True
     except Exception as error:  # noqa: BLE001 - whatever the class raises
-        return state, Refused(type(error).__name__)
+        return state, Refusal(type(error).__name__)
 
 
 class _Context:
     """What a method may use of its context."""
 
-    def __init__(self, where: Where) -> None:
+    def __init__(self, where: CallContext) -> None:
         self.stamp = where.stamp
         self.session = Position(*where.session)
         self._place = "{}.{}".format(*where.place)

@@ -8,9 +8,9 @@ from paxos_ray.simulation.histories.history import InvalidHistory
 from paxos_ray.simulation.workloads.models.model import (
     NOT_HELD,
     OTHERWISE,
+    CallContext,
     ObjectModel,
     Session,
-    Where,
     filled,
 )
 
@@ -79,7 +79,7 @@ def _without(state: Gathered, parties: list[There]) -> Gathered:
 
 
 def _arrive(
-    state: Gathered, where: Where, parties: int, stays: bool, label: Any
+    state: Gathered, where: CallContext, parties: int, stays: bool, label: Any
 ) -> tuple[Gathered, Any]:
     if state.parties not in (0, parties):
         return state, OTHERWISE
@@ -93,7 +93,7 @@ def _arrive(
     return state, (True, ticket, gathering)
 
 
-def _cancel(state: Gathered, where: Where, ticket: int) -> tuple[Gathered, Any]:
+def _cancel(state: Gathered, where: CallContext, ticket: int) -> tuple[Gathered, Any]:
     if not 0 < ticket <= state.last:
         return state, NOT_HELD
     for party in state.there:
@@ -104,7 +104,7 @@ def _cancel(state: Gathered, where: Where, ticket: int) -> tuple[Gathered, Any]:
     return state, "opened"
 
 
-def _leave(state: Gathered, where: Where, ticket: int) -> tuple[Gathered, Any]:
+def _leave(state: Gathered, where: CallContext, ticket: int) -> tuple[Gathered, Any]:
     for party in state.there:
         if (party.ticket, party.session) == (ticket, where.session):
             if party.gathering <= state.opened:

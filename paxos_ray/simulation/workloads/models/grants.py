@@ -9,9 +9,9 @@ from paxos_ray.simulation.workloads.models.model import (
     INVALID,
     NOT_HELD,
     OTHERWISE,
+    CallContext,
     ObjectModel,
     Session,
-    Where,
     at,
     filled,
 )
@@ -97,7 +97,7 @@ class GrantsModel(ObjectModel):
                 return served(after, where), state.limit
         return state, self._look(state, method, rest)
 
-    def _cancel(self, state: Grants, where: Where, number: int) -> tuple[Grants, Any]:
+    def _cancel(self, state: Grants, where: CallContext, number: int) -> tuple[Grants, Any]:
         """Withdraw a waiting request."""
         for each in (*state.held, *state.line):
             if each.number == number and each.session != where.session:
@@ -147,12 +147,12 @@ def _fits(state: Grants, permits: int) -> bool:
     return permits <= free(state) and all(h.permits for h in state.held)
 
 
-def mine(state: Grants, where: Where, number: int) -> bool:
+def mine(state: Grants, where: CallContext, number: int) -> bool:
     """Whether the caller holds the grant."""
     return any(h.number == number and h.session == where.session for h in state.held)
 
 
-def served(state: Grants, where: Where) -> Grants:
+def served(state: Grants, where: CallContext) -> Grants:
     """Grant the waiting requests in order, while there are enough permits for the first one."""
     while state.line and _fits(state, state.line[0].permits):
         first = state.line[0]
@@ -162,7 +162,7 @@ def served(state: Grants, where: Where) -> Grants:
 
 
 def ask(
-    state: Grants, where: Where, permits: int, lease_ms: int | None, wait: bool, label: Any
+    state: Grants, where: CallContext, permits: int, lease_ms: int | None, wait: bool, label: Any
 ) -> tuple[Grants, Any]:
     """Ask for permits."""
     if permits > state.limit:
@@ -176,14 +176,14 @@ def ask(
     return state, (False, None)
 
 
-def revoke(state: Grants, where: Where, number: int) -> tuple[Grants, Any]:
+def revoke(state: Grants, where: CallContext, number: int) -> tuple[Grants, Any]:
     """End a grant of any session."""
     held = tuple(h for h in state.held if h.number != number)
     return served(state._replace(held=held), where), held != state.held
 
 
 def renew(
-    state: Grants, where: Where, number: int, lease_ms: int | None = None
+    state: Grants, where: CallContext, number: int, lease_ms: int | None = None
 ) -> tuple[Grants, Any]:
     """Start the lease again."""
     expires = at(where.stamp, lease_ms)

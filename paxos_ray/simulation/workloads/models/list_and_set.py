@@ -5,9 +5,9 @@ from __future__ import annotations
 from typing import Any
 
 from paxos_ray.simulation.histories.history import InvalidHistory
-from paxos_ray.simulation.workloads.models.model import ObjectModel, Refused, filled
+from paxos_ray.simulation.workloads.models.model import ObjectModel, Refusal, filled
 
-OUT_OF_RANGE = Refused("OutOfRange")
+OUT_OF_RANGE = Refusal("OutOfRange")
 
 
 class ListModel(ObjectModel):

@@ -8,15 +8,15 @@ from typing import Any, NamedTuple
 from paxos_ray.simulation.histories.history import InvalidHistory
 from paxos_ray.simulation.workloads.models.model import (
     READS,
+    CallContext,
     ObjectModel,
-    Refused,
+    Refusal,
     Session,
-    Where,
     at,
     filled,
 )
 
-WRONG_VALUE = Refused("WrongValue")
+WRONG_VALUE = Refusal("WrongValue")
 _ORDERS = {
     "==": operator.eq,
     "!=": operator.ne,
@@ -60,7 +60,7 @@ class MapModel(ObjectModel):
         pairs = dict(state.pairs)
         seen = [_visible(pairs)]
         result = _do(pairs, state.revision, where, method, rest, seen)
-        if isinstance(result, Refused):
+        if isinstance(result, Refusal):
             return state, result
         # A transaction may put a key and then delete it. The version has been returned, so it is
         # not used again.
@@ -75,7 +75,7 @@ def _visible(pairs: dict[str, Pair]) -> dict[str, Pair]:
 def _do(
     pairs: dict[str, Pair],
     revision: int,
-    where: Where,
+    where: CallContext,
     method: str,
     rest: list[Any],
     seen: list[dict[str, Pair]],
@@ -98,7 +98,7 @@ def _do(
             for name, *arguments in branch:
                 answers.append(_do(pairs, revision, where, name, arguments, seen))
                 seen.append(_visible(pairs))
-                if isinstance(answers[-1], Refused):
+                if isinstance(answers[-1], Refusal):
                     return answers[-1]
             return held, answers
     if method in READS["map"]:
@@ -107,7 +107,7 @@ def _do(
 
 
 def _change(
-    pairs: dict[str, Pair], revision: int, where: Where, method: str, rest: list[Any]
+    pairs: dict[str, Pair], revision: int, where: CallContext, method: str, rest: list[Any]
 ) -> Any:
     match method, rest:
         case "put", [key, value, *more]:

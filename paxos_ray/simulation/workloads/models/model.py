@@ -17,7 +17,7 @@ Session = tuple[int, int]
 """The name of a session."""
 
 
-class Where(NamedTuple):
+class CallContext(NamedTuple):
     """The first argument of each step: the session, and the stamp (ms of log time).
 
     If the stamp is unknown, it is None; then nothing ends by itself, and the ends of leases are
@@ -30,15 +30,15 @@ class Where(NamedTuple):
     place: tuple[str, int] = ("", 0)
 
 
-class Refused(NamedTuple):
+class Refusal(NamedTuple):
     """The result of a call that has raised `error`. It has changed nothing."""
 
     error: str
 
 
-NOT_HELD = Refused("NotHeld")
-INVALID = Refused("InvalidArguments")
-OTHERWISE = Refused("ConfiguredOtherwise")
+NOT_HELD = Refusal("NotHeld")
+INVALID = Refusal("InvalidArguments")
+OTHERWISE = Refusal("ConfiguredOtherwise")
 
 
 READS: dict[str, frozenset[str]] = {
@@ -62,10 +62,10 @@ READS: dict[str, frozenset[str]] = {
 
 
 class ObjectModel(ABC):
-    """A `Model` whose steps have a `Where` as their first argument.
+    """A `Model` whose steps have a `CallContext` as their first argument.
 
-    Two methods are not called by clients: `session_ended`, for the session of the `Where`; and
-    `over`, with a tuple of the keys from `due` that end at the same time.
+    Two methods are not called by clients: `session_ended`, for the session of the `CallContext`;
+    and `over`, with a tuple of the keys from `due` that end at the same time.
     """
 
     kind: str
@@ -82,7 +82,7 @@ class ObjectModel(ABC):
 
     def effect(self, method: str, arguments: tuple[Any, ...], outcome: Any) -> Effect:
         """See `Model.effect`: queries and refused calls change nothing."""
-        return Effect(method not in READS[self.kind] and not isinstance(outcome, Refused))
+        return Effect(method not in READS[self.kind] and not isinstance(outcome, Refusal))
 
 
 def passed(model: ObjectModel, state: Any, stamp: int) -> tuple[Any, ...]:

@@ -10,15 +10,15 @@ from paxos_ray.simulation.workloads.models.model import (
     NOT_HELD,
     OTHERWISE,
     READS,
+    CallContext,
     ObjectModel,
-    Refused,
+    Refusal,
     Session,
-    Where,
     at,
     filled,
 )
 
-FULL = Refused("QueueFull")
+FULL = Refusal("QueueFull")
 
 KEPT_FROM = 10**15
 """The number of a kept request is this, plus the id of its item."""
@@ -102,7 +102,7 @@ class QueueModel(ObjectModel):
         return _served(state._replace(requests=tuple(requests)), where), result
 
 
-def _change(state: Line, where: Where, method: str, rest: list[Any]) -> tuple[Line, Any]:
+def _change(state: Line, where: CallContext, method: str, rest: list[Any]) -> tuple[Line, Any]:
     match method, rest:
         case "session_ended", []:
             state = _end(state, [t for t in state.takers if t.session == where.session])
@@ -176,7 +176,7 @@ def _change(state: Line, where: Where, method: str, rest: list[Any]) -> tuple[Li
 
 
 def _put(
-    state: Line, where: Where, values: Any, priority: int = 0, delay_ms: int | None = None
+    state: Line, where: CallContext, values: Any, priority: int = 0, delay_ms: int | None = None
 ) -> tuple[Line, Any]:
     """Add items. The result is a list of their ids."""
     if state.limit is not None and len(state.items) + len(values) > state.limit:
@@ -199,7 +199,7 @@ def _ready(item: Item) -> Item:
     return item._replace(delayed=False, due=None)
 
 
-def _finish(state: Line, where: Where, method: str, rest: list[Any]) -> tuple[Line, Any]:
+def _finish(state: Line, where: CallContext, method: str, rest: list[Any]) -> tuple[Line, Any]:
     """The methods that take the number of a delivery."""
     number = rest[0] if rest else None
     takers = [taker for taker in state.takers if taker.number == number]
@@ -279,7 +279,7 @@ def outcome(state: Line, number: int) -> tuple[str, Any]:
 
 
 def _take(
-    state: Line, where: Where, lease_ms: int | None, wait: bool, confirmed: bool
+    state: Line, where: CallContext, lease_ms: int | None, wait: bool, confirmed: bool
 ) -> tuple[Line, Any]:
     number = state.last + 1
     taker = Taker(number, where.session, lease_ms, None, None, confirmed)
@@ -305,7 +305,7 @@ def _end(state: Line, takers: list[Taker]) -> Line:
     return state
 
 
-def _served(state: Line, where: Where) -> Line:
+def _served(state: Line, where: CallContext) -> Line:
     """Deliver available items to waiting requests, both in order."""
     while True:
         ready = [item for item in state.items if item.taker is None and not item.delayed]
