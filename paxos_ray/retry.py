@@ -1,0 +1,82 @@
+"""The tools of code that waits and tries again: a back-off, a deadline, and background tasks."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import math
+import time
+from collections.abc import Coroutine
+from typing import Any, TypeVar
+
+T = TypeVar("T")
+
+log = logging.getLogger("paxos_ray")
+
+_MAX_DOUBLINGS = 64  # a float overflows after 1,023, and an outage can outlast as many attempts
+
+_tasks: set[asyncio.Task[Any]] = set()  # an event loop has only weak references to its tasks
+
+
+class Backoff:
+    """The delay between attempts: `first_s` seconds, doubled after each failure, up to `max_s`.
+
+    It reads no clock and adds no jitter, so the simulator can run code that uses it."""
+
+    __slots__ = ("failures", "first_s", "max_s")
+
+    def __init__(self, first_s: float, max_s: float) -> None:
+        self.first_s = first_s
+        self.max_s = max_s
+        self.failures = 0
+        """The number of failures since the last success."""
+
+    def next_s(self) -> float:
+        """Count a failure, and return the delay before the next attempt."""
+        self.failures += 1
+        return self.delay_s(self.failures - 1)
+
+    def reset(self) -> None:
+        """An attempt has succeeded: the next delay is `first_s` again."""
+        self.failures = 0
+
+    def delay_s(self, doublings: int) -> float:
+        """The delay after this number of doublings, for callers that count failures themselves."""
+        return min(self.first_s * 2.0 ** min(doublings, _MAX_DOUBLINGS), self.max_s)
+
+
+class Deadline:
+    """The moment `limit_s` seconds from now, by the monotonic clock. With None, it never comes."""
+
+    __slots__ = ("at",)
+
+    def __init__(self, limit_s: float | None) -> None:
+        self.at = math.inf if limit_s is None else time.monotonic() + limit_s
+
+    @property
+    def expired(self) -> bool:
+        """Whether the moment has come."""
+        return time.monotonic() >= self.at
+
+    def left_s(self, at_least: float = 0.0, at_most: float = math.inf) -> float:
+        """The seconds that are left, within these bounds."""
+        return min(max(self.at - time.monotonic(), at_least), at_most)
+
+    def timeout_s(self) -> float | None:
+        """The seconds that are left, as the timeout of a wait: None if there is no limit."""
+        return None if self.at == math.inf else self.left_s()
+
+
+def spawn(work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
+    """Run `work` as a task of the running event loop. The task is kept alive until it is done, and
+    its error is logged."""
+    task = asyncio.get_running_loop().create_task(work)
+    _tasks.add(task)
+    task.add_done_callback(_on_done)
+    return task
+
+
+def _on_done(task: asyncio.Task[Any]) -> None:
+    _tasks.discard(task)
+    if not task.cancelled() and task.exception() is not None:
+        log.error("a background task failed", exc_info=task.exception())
