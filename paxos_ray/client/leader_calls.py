@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple
 
 from paxos_ray.client.response import Response
-from paxos_ray.client.session import BATCH, ClientSession, WriteBatch, tell
+from paxos_ray.client.session import BATCH, ENOUGH, ClientSession, WriteBatch, tell
 from paxos_ray.core.position import Position
 from paxos_ray.machines import Operation, decode_replies
 from paxos_ray.machines.replica.long_queries import may_be_long
@@ -86,9 +86,13 @@ class _Queries:
 
 class LeaderCalls:
     """All calls of one client to the leader. `leave` is told the total weight and the number of
-    those that were answered, before their callers are."""
+    those that were answered, before their callers are. For `pipeline_at` see `ClientSession`."""
 
-    def __init__(self, leave: Callable[[int, int], None] = lambda weight, calls: None) -> None:
+    def __init__(
+        self,
+        leave: Callable[[int, int], None] = lambda weight, calls: None,
+        pipeline_at: int = ENOUGH,
+    ) -> None:
         self.session: ClientSession | None = None
         """The present session; None before the first write, and after a session has ended."""
         self.waiting: deque[Asked] = deque()
@@ -105,6 +109,7 @@ class LeaderCalls:
         self._used_at = 0.0
         self._failures = 0
         self._leave = leave
+        self._pipeline_at = pipeline_at
 
     def read(self, query: Operation, response: Response[Any]) -> None:
         """Have a query answered."""
@@ -162,7 +167,7 @@ class LeaderCalls:
         self._opening = False
         self._keepalive_s = lifetime_ms / 1000 / KEEPALIVES
         self._used_at = call.began
-        self.session = ClientSession(name)
+        self.session = ClientSession(name, self._pipeline_at)
 
     def answered(self, call: LeaderCall, answer: ClientAnswer) -> None:
         """A write or a read was answered. Raises `Malformed`, and `ValueError` if the number of

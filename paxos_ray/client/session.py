@@ -82,10 +82,14 @@ def tell(told: Iterable[Told]) -> None:
 
 
 class ClientSession:
-    """The operations of a session, in order. All up to the number `acknowledged` are answered."""
+    """The operations of a session, in order. All up to the number `acknowledged` are answered.
 
-    def __init__(self, name: Position) -> None:
+    While one batch is in progress, a second is sent if `pipeline_at` operations are waiting.
+    """
+
+    def __init__(self, name: Position, pipeline_at: int = ENOUGH) -> None:
         self.name = name
+        self._pipeline_at = pipeline_at
         self.acknowledged = 0
         # All batches from the first unanswered one on. Later ones may be answered already, but are
         # kept: a repeated call must not leave a gap in the sequence numbers.
@@ -98,7 +102,7 @@ class ClientSession:
     def new(self, waiting: deque[tuple[Operation, Response[Any]]]) -> WriteBatch | None:
         """The next batch of the waiting operations; None if it should not be sent now."""
         count, unanswered = len(waiting), self.unanswered
-        if self.again or self.under_way > 1 or count < (ENOUGH if self.under_way else 1):
+        if self.again or self.under_way > 1 or count < (self._pipeline_at if self.under_way else 1):
             return None
         if unanswered and (unanswered[0].repeated or len(unanswered) >= WINDOW):
             return None  # otherwise the repeated call would grow with each failure
