@@ -8,7 +8,7 @@ from paxos_ray.client.client import Client
 from paxos_ray.client.response import Response
 from paxos_ray.handles.methods import Method
 from paxos_ray.machines import FIRST, Operation
-from paxos_ray.machines.standard.counter import SET
+from paxos_ray.machines.level import Feature
 from paxos_ray.machines.values.checks import Duration, native, text
 from paxos_ray.released_names import keep_names
 from paxos_ray.wire.errors import InvalidArgument
@@ -96,7 +96,7 @@ class Set(CounterMethod[int]):
         return self._wait((new,), {}, timeout_s)
 
     def _operation(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> tuple[Operation, int]:
-        return super()._operation(args, kwargs)[0], SET
+        return super()._operation(args, kwargs)[0], Feature.COUNTER_SET
 
 
 class Value(CounterMethod[int]):

@@ -14,8 +14,7 @@ from paxos_ray.handles.standard import Call
 from paxos_ray.handles.typed import UnreadableValue
 from paxos_ray.handles.waiting import Steps, ask
 from paxos_ray.machines.errors import NotHeld, format_error
-from paxos_ray.machines.level import FIRST
-from paxos_ray.machines.standard.queue_jobs import CONFIRMING, JOBS, UNTAKING
+from paxos_ray.machines.level import FIRST, Feature
 from paxos_ray.machines.values.checks import Duration, milliseconds
 from paxos_ray.machines.values.limits import V
 
@@ -56,7 +55,9 @@ class TakeRequest(Waiting[Taken[V]]):
     def undo(self) -> Call[Any, Any] | None:
         """See `Waiting.undo`. Nobody has worked on the item."""
         queue = self.handle
-        undo: Call[Any, Any] = queue.untake if queue.client.level >= UNTAKING else queue.release
+        undo: Call[Any, Any] = (
+            queue.untake if queue.client.level >= Feature.QUEUE_UNTAKE else queue.release
+        )
         return undo
 
     def choose_calls(self) -> Steps[tuple[Call[Any, Any], Call[Any, Any] | None]]:
@@ -64,7 +65,7 @@ class TakeRequest(Waiting[Taken[V]]):
         queue = self.handle
         if queue.client.level == FIRST:  # a new client learns the level from its first answer
             yield from ask(queue.limit)
-        if queue.client.level < CONFIRMING:
+        if queue.client.level < Feature.QUEUE_CONFIRM:
             return self.ask, None
         return queue._claim, queue._confirm  # noqa: SLF001
 
@@ -121,7 +122,7 @@ class Taking(Holding[Taken[V]]):
     def ending(self, number: int, error: BaseException | None) -> tuple[Any, ...]:
         """See `Holding.ending`."""
         queue, block = self._queue, self._blocks.pop(number)
-        if queue.client.level < JOBS:
+        if queue.client.level < Feature.QUEUE_JOBS:
             return super().ending(number, error)
         if block.refused_answer is not None and not block.settled:
             return queue.bury, number, block.refused_answer

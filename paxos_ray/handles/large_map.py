@@ -16,7 +16,7 @@ from paxos_ray.handles.idempotency import IdempotencyKey, takes_key
 from paxos_ray.handles.map import Map
 from paxos_ray.handles.objects import check_name
 from paxos_ray.machines.errors import InvalidArguments, format_error
-from paxos_ray.machines.level import LARGE_VALUES
+from paxos_ray.machines.level import Feature
 from paxos_ray.machines.values.checks import Duration, text
 from paxos_ray.released_names import keep_names
 from paxos_ray.wire.errors import StorageError, UpgradeNeeded, ValueLost
@@ -89,7 +89,7 @@ class LargeMap:
             ttl_ms = Map.machine.changes["put"].duration("ttl_ms", ttl_ms)
         place, value_stores = self._place(key), self._client.link.value_stores
         value, packed = self._packed(key, value, limit)
-        feature_level.require(self._client, LARGE_VALUES, limit.left_s)
+        feature_level.require(self._client, Feature.LARGE_VALUES, limit.left_s)
         try:
             self._send(packed, limit)
         except StorageError as error:

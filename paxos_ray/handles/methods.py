@@ -16,7 +16,7 @@ from paxos_ray.client.response import Response
 from paxos_ray.handles.idempotency import IdempotencyKey
 from paxos_ray.handles.local_answer import START_S, LocalAnswer
 from paxos_ray.machines import FIRST, Operation
-from paxos_ray.machines.replica.idempotency import IDEMPOTENCY_KEYS
+from paxos_ray.machines.level import Feature
 from paxos_ray.machines.values.checks import Duration, seconds
 from paxos_ray.wire.errors import InvalidArgument, IslandError, Overloaded, TimedOut
 
@@ -197,7 +197,7 @@ class Method(Generic[T]):
         operation, level = self._operation(args, kwargs)
         if self._key is not None:
             operation = self._with_key(self._key, operation, args, kwargs)
-            level = max(level, IDEMPOTENCY_KEYS)
+            level = max(level, Feature.IDEMPOTENCY_KEYS)
         if level > FIRST:
             patience_s = self.patience_s if limit_s is None else limit_s
             feature_level.require(self._client, level, patience_s)
@@ -214,7 +214,7 @@ class Method(Generic[T]):
         operation, level = self._operation(args, kwargs)
         if self._key is not None:
             operation = self._with_key(self._key, operation, args, kwargs)
-            level = max(level, IDEMPOTENCY_KEYS)
+            level = max(level, Feature.IDEMPOTENCY_KEYS)
         if level > FIRST:
             await feature_level.require_async(self._client, level)
         return await self._send_async(operation)

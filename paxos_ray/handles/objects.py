@@ -27,7 +27,7 @@ from paxos_ray.machines.classes.deployed_class import (
     pack_arguments,
     pack_for_deployment,
 )
-from paxos_ray.machines.classes.upgrade import UPGRADES, Comparison, successor_of
+from paxos_ray.machines.classes.upgrade import Comparison, successor_of
 from paxos_ray.machines.errors import (
     AlreadyDeployed,
     ClassNeeded,
@@ -35,7 +35,7 @@ from paxos_ray.machines.errors import (
     UnknownMethod,
     WrongKind,
 )
-from paxos_ray.machines.pickling.changed_classes import BY_NAME
+from paxos_ray.machines.level import Feature
 from paxos_ray.machines.replica.registry import DEPLOYED
 from paxos_ray.machines.standard.base import REGISTRY
 from paxos_ray.machines.values.checks import Duration, text
@@ -247,13 +247,15 @@ def upgrade(
     name = check_name(name)
     successor = successor_of(cls, migrate)
     present = _described(client, name)["fingerprint"]
-    feature_level.require(client, UPGRADES)
+    feature_level.require(client, Feature.UPGRADES)
     comparison = _compare(client, name, successor.fingerprint, successor.packed)
     if comparison == "same":
         return _handle_of(client, name, cls, present)
     if comparison == "moved":
         successor = successor._replace(migrate=b"")
-    checked = _reaches_level(client, BY_NAME, 0.0 if comparison is None else _LEVEL_WAIT_S)
+    checked = _reaches_level(
+        client, Feature.FIELDS_BY_NAME, 0.0 if comparison is None else _LEVEL_WAIT_S
+    )
     if not checked and present != successor.fingerprint:
         log.warning(
             "upgrading %r on an island with citizens of an older release: changed fields, moved "

@@ -16,9 +16,9 @@ from paxos_ray.handles.standard import Call, Change, MachineMethod, P, Query, R,
 from paxos_ray.handles.typed import Convert, DecodedResponse, UnreadableValue, convert_values
 from paxos_ray.machines import Operation
 from paxos_ray.machines.errors import InvalidArguments
+from paxos_ray.machines.level import Feature
 from paxos_ray.machines.standard.queue import KEPT_FROM
 from paxos_ray.machines.standard.queue_items import TAKEN
-from paxos_ray.machines.standard.queue_jobs import REMOVING
 from paxos_ray.wire.errors import InvalidArgument
 
 
@@ -141,7 +141,7 @@ class Cancel(QueueChange[P, R]):
             )
         client = queue.client
         # A client without a session has no tickets, and may not know the feature level yet.
-        cannot_check = client.level < REMOVING and client.session is not None
+        cannot_check = client.level < Feature.QUEUE_REMOVE and client.session is not None
         if isinstance(args[0], Ticket) or cannot_check:
             return operation
         return _operation(queue, self._checked, args)

@@ -9,7 +9,8 @@ from typing import Any, Generic
 from paxos_ray.client.streams.event_buffer import Change as Event
 from paxos_ray.handles.scan import scan_pages
 from paxos_ray.handles.standard import Change, P, Query, R, StandardObject
-from paxos_ray.machines.standard.page_limit import BYTE_PAGES, PAGE_BYTES, PAGE_ENTRIES
+from paxos_ray.machines.level import Feature
+from paxos_ray.machines.standard.page_limit import PAGE_BYTES, PAGE_ENTRIES
 from paxos_ray.machines.standard.set import Set as Machine
 from paxos_ray.machines.values.checks import Duration
 from paxos_ray.machines.values.limits import V
@@ -17,7 +18,7 @@ from paxos_ray.machines.values.limits import V
 
 class _Page(Query[P, R]):
     def level_of(self, arguments: tuple[Any, ...]) -> int:
-        return BYTE_PAGES if len(arguments) > 2 else self.since  # `limit_bytes` came later
+        return Feature.BYTE_PAGES if len(arguments) > 2 else self.since  # `limit_bytes` came later
 
 
 class Set(StandardObject, Generic[V]):

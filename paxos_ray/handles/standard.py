@@ -34,11 +34,11 @@ from paxos_ray.handles.typed import Convert, DecodedResponse, convert_values, ha
 from paxos_ray.handles.watch import Watchable
 from paxos_ray.machines import FIRST, Context, Operation, Standard
 from paxos_ray.machines.errors import InvalidArguments
+from paxos_ray.machines.level import Feature
 from paxos_ray.machines.standard.base import MethodSpec as Told
 from paxos_ray.machines.standard.base import qualified
 from paxos_ray.machines.values.checks import Duration
 from paxos_ray.machines.values.limits import V
-from paxos_ray.machines.values.scalar_types import EXTENDED_VALUES
 
 if TYPE_CHECKING:
     from paxos_ray.handles.value_type import ValueType
@@ -166,7 +166,7 @@ class MachineMethod(Generic[P, R]):
         self, client: Client, args: tuple[Any, ...], kwargs: dict[str, Any]
     ) -> tuple[Any, bool]:
         """Check and copy the arguments of a call by `client`. Returns what to send, and whether it
-        contains values that need `EXTENDED_VALUES`. Raises `InvalidArguments`."""
+        contains values that need `Feature.EXTENDED_VALUES`. Raises `InvalidArguments`."""
         return self._told.accept(self.in_order(args, kwargs))
 
     def level_of(self, arguments: tuple[Any, ...]) -> int:
@@ -279,7 +279,7 @@ class Call(Method[R], Generic[P, R]):
             raise InvalidArguments(
                 f"{error}; {place} is an ObjectRef: {references.advice}"
             ) from None
-        level = EXTENDED_VALUES if extended else FIRST
+        level = Feature.EXTENDED_VALUES if extended else FIRST
         return (self._object, self._method, arguments), max(level, self._verb.level_of(arguments))
 
 

@@ -17,10 +17,10 @@ from paxos_ray.core.log import NOTHING
 from paxos_ray.core.position import Position
 from paxos_ray.core.renamed import formerly_promise, takes_promise
 from paxos_ray.machines.errors import InvalidArguments, NoContext
-from paxos_ray.machines.level import LEVEL, WALL_CLOCK
+from paxos_ray.machines.level import LEVEL, Feature
 from paxos_ray.machines.values.checks import Duration, milliseconds, native
 from paxos_ray.machines.values.convert import converted
-from paxos_ray.machines.values.scalar_types import ATOMS, EXTENDED, EXTENDED_VALUES, is_normalized
+from paxos_ray.machines.values.scalar_types import ATOMS, EXTENDED, is_normalized
 
 MANY_EVENTS = 10_000
 """If a call publishes more events than this, they are replaced by a single `MISSED`."""
@@ -58,13 +58,6 @@ class Event:
     object: str
     key: Any
     value: Any
-
-
-TIMERS = 5
-"""From this feature level on (see `level`), objects can have timers."""
-
-TIMER_DURATIONS = 9
-"""From this feature level on, the time of a timer can be a float or a `timedelta`."""
 
 
 class Orders(Protocol):
@@ -176,7 +169,7 @@ class Context:
         return UUID(bytes=sha256(seed + name).digest()[:16], version=4)
 
     def _clock_for(self, attribute: str) -> ClockSetting:
-        if self.level < WALL_CLOCK:
+        if self.level < Feature.WALL_CLOCK:
             # The type that citizens of earlier releases raise for the same entry.
             raise AttributeError(
                 f"context().{attribute} needs a newer paxos_ray than some citizens run: install it "
@@ -223,7 +216,7 @@ class Context:
     def _order(self, verb: str, ms: Any, method: Any, args: tuple[Any, ...], name: Any) -> str:
         orders, least = self._orders(), 1 if verb == "every" else 0
         ms = native(ms)
-        if self.level >= TIMER_DURATIONS:
+        if self.level >= Feature.TIMER_DURATIONS:
             try:
                 ms = milliseconds(f"the time for {verb}", ms, least)
             except InvalidArgument as error:
@@ -238,7 +231,7 @@ class Context:
         return timer
 
     def _orders(self) -> Orders:
-        if self.level < TIMERS:
+        if self.level < Feature.TIMERS:
             raise NoContext(
                 "timers need a newer paxos_ray than some citizens run: install it on every node, "
                 "then renew the island"
@@ -261,9 +254,9 @@ class Context:
         """
         # The fast path: most events are numbers or texts, or a tuple of them, and need no copy.
         if not (type(event) is tuple and ATOMS.issuperset(map(type, event))):
-            event = copy_for_event(event, "the event", self.level >= EXTENDED_VALUES)
+            event = copy_for_event(event, "the event", self.level >= Feature.EXTENDED_VALUES)
         if type(key) not in ATOMS:
-            key = copy_for_event(key, "the key", self.level >= EXTENDED_VALUES)
+            key = copy_for_event(key, "the key", self.level >= Feature.EXTENDED_VALUES)
         events, index = self._events, self._first + len(self._replies)
         if events and events[-1].index == index:  # not the first of this call
             if events[-1].value is MISSED:
@@ -408,3 +401,6 @@ def _copy(value: Any, depth: int, extended: bool) -> Any:
             for key, each in value.items()
         }
     return kind([each if type(each) in ATOMS else _copy(each, depth, extended) for each in value])
+
+
+TIMERS = Feature.TIMERS

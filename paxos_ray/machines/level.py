@@ -20,19 +20,93 @@ that needs the new level is refused at its caller, with `UpgradeNeeded`.
 
 from __future__ import annotations
 
-from typing import Final
+from typing import Final, final
 
 FIRST: Final = 1
-"""The level of an island that was never raised, and of a citizen that says none."""
+"""The level of an island that was never raised, and of a citizen that reports no level."""
 
 LEVEL: Final = 9
 """The highest level that this release knows."""
 
-COLLECTIONS: Final = 5
-"""From this level on, there are lists and sets."""
 
-LARGE_VALUES: Final = 6
-"""From this level on, citizens keep large values."""
+@final
+class Feature:
+    """All features, each with the level that introduced it: `if level >= Feature.TIMERS`.
 
-WALL_CLOCK: Final = 8
-"""From this level on, the log has the leader's wall clock, for `Context.now` and `Context.uuid`."""
+    The members are plain integers. Those of an `IntEnum` could get into pickles that older releases
+    must read, and features of one level would share one name.
+    """
+
+    EXTENDED_VALUES: Final = 2
+    """Dates, times, timedeltas, decimals and UUIDs are plain values."""
+    CLOSE_SESSION: Final = 2
+    """A client can end its session at once."""
+    CONSTANT_GUARD: Final = 2
+    """A method that changes a class attribute or a global variable is undone."""
+    UNDO_REFUSED_CALLS: Final = 2
+    """A call whose result is refused is undone, even if its class promises to check first."""
+
+    PAGED_STATE: Final = 3
+    """Snapshots store large mappings in pages, and their digests are computed in short steps. Mass
+    expiries are spread over several entries."""
+    BOUNDED_ANSWERS: Final = 3
+    """A call that changes the state is undone if its answer is too large."""
+
+    UPGRADES: Final = 4
+    """An object can get another class. The log records the citizens' version of Python."""
+
+    TIMERS: Final = 5
+    """Deployed objects can set timers."""
+    COLLECTIONS: Final = 5
+    """Lists and sets."""
+    QUEUE_JOBS: Final = 5
+    """Queues have delays, dead items and results."""
+    SHARED_LOCKS: Final = 5
+    """Several sessions can share a lock."""
+    COUNTER_SET: Final = 5
+    """Counters have the method `set`."""
+    NOTIFY_OWNERS_ONLY: Final = 5
+    """The end of a session is only reported to objects in which it still owns something."""
+    END_BEFORE_SERVING: Final = 5
+    """The grants of an ended session pass to others only after all its requests have ended.
+    Otherwise one of those requests could get them."""
+
+    LARGE_VALUES: Final = 6
+    """Citizens store large values outside of the log."""
+
+    QUEUE_UNTAKE: Final = 7
+    """Queues have the method `untake`."""
+
+    WALL_CLOCK: Final = 8
+    """The log has the leader's wall clock, for `Context.now` and `Context.uuid`."""
+    NO_NESTED_CALLS: Final = 8
+    """A handle raises if a method of a replicated object uses it. Older entries replay as they
+    ran."""
+    FIELDS_BY_NAME: Final = 8
+    """Upgrades and the arguments of calls match fields by name. Upgrades also match moved classes,
+    and check the arguments of timers."""
+
+    IDEMPOTENCY_KEYS: Final = 9
+    """Calls can have idempotency keys."""
+    TIMER_DURATIONS: Final = 9
+    """The delay of a timer can be a float or a `timedelta`."""
+    SHARED_CLASSES: Final = 9
+    """A class that arrives adds the classes that it refers to to the catalogue. Below this level it
+    has its own copies of those that have not arrived before."""
+    BYTE_PAGES: Final = 9
+    """Paged reads of maps and sets can be limited by bytes."""
+    QUEUE_CONFIRM: Final = 9
+    """Queues have the methods `claim` and `confirm`."""
+    QUEUE_REMOVE: Final = 9
+    """Queues have the methods `remove` and `cancel_unless_id`."""
+    KEPT_REQUESTS: Final = 9
+    """A queue can keep the result of a request for a stated time."""
+    ARCHIVE_PARTS: Final = 9
+    """All citizens can continue an archived log file that is in parts. Below this level, each write
+    to a URL is a whole file."""
+
+
+# Earlier releases have these names here.
+COLLECTIONS: Final = Feature.COLLECTIONS
+LARGE_VALUES: Final = Feature.LARGE_VALUES
+WALL_CLOCK: Final = Feature.WALL_CLOCK

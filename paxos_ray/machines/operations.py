@@ -12,9 +12,8 @@ from typing import Any, NamedTuple
 
 from paxos_ray.core.position import Position
 from paxos_ray.machines.errors import Malformed
-from paxos_ray.machines.level import LEVEL, WALL_CLOCK
+from paxos_ray.machines.level import LEVEL, Feature
 from paxos_ray.machines.values.plain_pickle import dumps, loads
-from paxos_ray.machines.values.scalar_types import EXTENDED_VALUES
 
 Operation = tuple[str, str, tuple[Any, ...]]
 """An object's name, the name of its method, and the arguments."""
@@ -71,7 +70,7 @@ class Runs(NamedTuple):
 class SetClock(NamedTuple):
     """From this entry on, the wall-clock time in ms since 1970 is the stamp plus `offset_ms`. The
     random `seed` makes UUIDs differ from those of other islands, and of other continuations of a
-    restored one. From feature level `WALL_CLOCK` on."""
+    restored one. From `Feature.WALL_CLOCK` on."""
 
     offset_ms: int
     seed: bytes
@@ -150,7 +149,7 @@ def decode(body: object, level: int = LEVEL) -> Body:
     """
     if type(body) is not bytes:
         raise Malformed(f"a body must be bytes, not {type(body).__name__}")
-    match loads(body, level >= EXTENDED_VALUES):
+    match loads(body, level >= Feature.EXTENDED_VALUES):
         case ("batch", government, entry, first, acknowledged, operations):
             _check_batch(government, entry, first, acknowledged, operations)
             session = tuple.__new__(Position, (government, entry))  # half the time of `Position(…)`
@@ -161,11 +160,11 @@ def decode(body: object, level: int = LEVEL) -> Body:
             return Pass(audit=False)
         case ("audit",):
             return Pass(audit=True)
-        case ("close", int(government), int(entry)) if level >= 2:
+        case ("close", int(government), int(entry)) if level >= Feature.CLOSE_SESSION:
             return Close(Position(government, entry))
-        case ("runs", str(python)) if level >= 4:
+        case ("runs", str(python)) if level >= Feature.UPGRADES:
             return Runs(python)
-        case ("clock", int(offset_ms), bytes(seed)) if level >= WALL_CLOCK:
+        case ("clock", int(offset_ms), bytes(seed)) if level >= Feature.WALL_CLOCK:
             return SetClock(offset_ms, seed)
         case ("raise", int(higher), tuple(citizens)) if all(type(id) is str for id in citizens):
             return Raise(higher, citizens)

@@ -13,7 +13,7 @@ import pytest
 
 import paxos_ray
 from paxos_ray import InvalidArgument, InvalidArguments, TimedOut, testing
-from paxos_ray.machines.context import TIMER_DURATIONS
+from paxos_ray.machines.level import Feature
 from paxos_ray.testing import LocalIsland
 
 
@@ -112,7 +112,7 @@ def test_timers(local: LocalIsland) -> None:
 
 
 def test_timers_of_earlier_levels_refuse_what_they_refused(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("paxos_ray.testing.local.server.LEVEL", TIMER_DURATIONS - 1)
+    monkeypatch.setattr("paxos_ray.testing.local.server.LEVEL", Feature.TIMER_DURATIONS - 1)
     with testing.island() as island, pytest.raises(InvalidArguments) as refused:
         island.deploy("alarm", Alarm).set("after", 1.0)
     assert str(refused.value) == "after takes a whole number of milliseconds of at least 0, not 1.0"

@@ -21,7 +21,7 @@ from paxos_ray import (
 )
 from paxos_ray.handles.idempotency import DEFAULT_TTL_MS
 from paxos_ray.machines.errors import IdempotencyConflict
-from paxos_ray.machines.replica.idempotency import IDEMPOTENCY_KEYS
+from paxos_ray.machines.level import Feature
 
 LIMIT_S = 60.0
 
@@ -231,7 +231,7 @@ def test_queries_and_arguments_that_cannot_be_compared_are_refused(
 def test_an_island_with_older_citizens_gets_no_call_with_a_key(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr("paxos_ray.testing.local.server.LEVEL", IDEMPOTENCY_KEYS - 1)
+    monkeypatch.setattr("paxos_ray.testing.local.server.LEVEL", Feature.IDEMPOTENCY_KEYS - 1)
     with testing.island() as island:
         sold = island.counter("sold")
         with pytest.raises(UpgradeNeeded):

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 import pytest
 
 from paxos_ray import IslandShutDown, Limits, TimedOut, WrongKind, gather, testing
-from paxos_ray.machines.standard.page_limit import BYTE_PAGES
+from paxos_ray.machines.level import Feature
 from tests.support.soon import SOON_S, until
 
 
@@ -136,7 +136,7 @@ def test_a_map_that_is_larger_than_one_answer(
     has_pages: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     if not has_pages:
-        monkeypatch.setattr("paxos_ray.testing.local.server.LEVEL", BYTE_PAGES - 1)
+        monkeypatch.setattr("paxos_ray.testing.local.server.LEVEL", Feature.BYTE_PAGES - 1)
     values = {f"{n:04}": f"{n:04}" * 250 for n in range(2_000)}
     with testing.island(limits=Limits(answer_bytes=1 << 20)) as island:
         stored = island.map("m")

@@ -5,7 +5,8 @@ from __future__ import annotations
 import pytest
 
 from paxos_ray import InvalidArguments, UpgradeNeeded, testing
-from paxos_ray.machines.standard.page_limit import BYTE_PAGES, PAGE_BYTES
+from paxos_ray.machines.level import Feature
+from paxos_ray.machines.standard.page_limit import PAGE_BYTES
 
 VALUES = [bytes([n]) * size for n, size in enumerate([10, 9_000, 9_000, 50_000, 10, 10])]
 LARGE = [bytes([n]) * (PAGE_BYTES // 3) for n in range(5)]
@@ -38,7 +39,7 @@ def test_a_page_of_a_set_ends_at_its_size() -> None:
         assert values.page(1, 4, 20_000) == (VALUES[4:5], 5)
 
 
-@pytest.mark.parametrize("level", [BYTE_PAGES - 1, BYTE_PAGES])
+@pytest.mark.parametrize("level", [Feature.BYTE_PAGES - 1, Feature.BYTE_PAGES])
 def test_a_scan_reads_page_after_page(level: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("paxos_ray.testing.local.server.LEVEL", level)
     with testing.island() as island:
@@ -51,8 +52,8 @@ def test_a_scan_reads_page_after_page(level: int, monkeypatch: pytest.MonkeyPatc
         by_key.delete("4")
         members.remove(LARGE[4])
         # Pages that are limited by count have held all values.
-        rest = LARGE[1:4] if level == BYTE_PAGES else LARGE[1:]
+        rest = LARGE[1:4] if level == Feature.BYTE_PAGES else LARGE[1:]
         assert [list(scan) for scan in scans] == [rest, rest]
-        if level < BYTE_PAGES:
+        if level < Feature.BYTE_PAGES:
             with pytest.raises(UpgradeNeeded):
                 members.page(limit_bytes=1)

@@ -20,21 +20,20 @@ from typing import Any, ClassVar, TypeVar, cast
 
 from paxos_ray.machines.context import Context
 from paxos_ray.machines.errors import InvalidArguments, InvalidSnapshot, UnknownMethod
-from paxos_ray.machines.level import FIRST
+from paxos_ray.machines.level import FIRST, Feature
 from paxos_ray.machines.operations import Operation
 from paxos_ray.machines.paging.deferred_free import release
 from paxos_ray.machines.values.checks import Duration, in_milliseconds, native
 from paxos_ray.machines.values.convert import converted
 from paxos_ray.machines.values.limits import ArgumentKind, is_plain
-from paxos_ray.machines.values.paged_snapshot import PAGED
 from paxos_ray.machines.values.scalar_types import ATOMS
 
 REGISTRY = ""
 """The name by which the registry of objects is called."""
 
 MAX_ENDED_PER_ENTRY = 1_000
-"""From the feature level `PAGED` on, at most this many leases or belongings of a session end in an
-object before one entry. The rest follows before the next ones."""
+"""From `Feature.PAGED_STATE` on, at most this many leases or belongings of a
+session end in an object before one entry. The rest follows before the next ones."""
 
 _CHANGE, _QUERY, _SINCE = "change_of", "query_of", "since"
 T = TypeVar("T")
@@ -75,7 +74,8 @@ class MethodSpec:
 
     def accept(self, arguments: tuple[Any, ...]) -> tuple[tuple[Any, ...], bool]:
         """Check and convert the arguments of a caller. Returns the arguments to send, and whether
-        they contain dates, decimals or UUIDs, which need the feature level `EXTENDED_VALUES`.
+        they contain dates, decimals or UUIDs, which need the feature level
+        `Feature.EXTENDED_VALUES`.
 
         The arguments to send are plain copies, in which numpy's numbers, for example, are Python's
         own; see `conversion`. Arguments whose names end in `_ms` are durations, and become whole
@@ -327,7 +327,7 @@ def stamp_after(context: Context, duration: Duration | None) -> int | None:
 
 def at_once(context: Context) -> int | None:
     """How much may end in an object before one entry; None: everything."""
-    return MAX_ENDED_PER_ENTRY if context.level >= PAGED else None
+    return MAX_ENDED_PER_ENTRY if context.level >= Feature.PAGED_STATE else None
 
 
 def first(items: Iterable[T], most: int | None) -> Iterator[T]:

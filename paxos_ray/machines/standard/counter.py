@@ -2,13 +2,11 @@
 
 from __future__ import annotations
 
-from typing import Any, Final
+from typing import Any
 
 from paxos_ray.machines.context import Context
 from paxos_ray.machines.errors import InvalidArguments, InvalidSnapshot, UnknownMethod
-
-SET: Final = 5
-"""From this feature level on (see `level`), there is the method `set`."""
+from paxos_ray.machines.level import Feature
 
 
 class Counter:
@@ -34,7 +32,7 @@ class Counter:
                 return False
             self._value = new
             return True
-        if method == "set" and context.level >= SET:
+        if method == "set" and context.level >= Feature.COUNTER_SET:
             before, (self._value,) = self._value, _integers(method, arguments, 1)
             return before
         raise UnknownMethod(f"a counter has no method {method!r} that changes it")

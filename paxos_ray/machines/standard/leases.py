@@ -8,16 +8,13 @@ from typing import Any, ClassVar
 from paxos_ray.core.position import Position
 from paxos_ray.machines.context import Context
 from paxos_ray.machines.errors import NotHeld
+from paxos_ray.machines.level import Feature
 from paxos_ray.machines.paging.paged_map import Pages
 from paxos_ray.machines.standard.base import BySession, Standard, at_once, change
 from paxos_ray.machines.values.limits import NATURAL
 
 CANCELLED, GRANTED, GONE, WAITING = "cancelled", "granted", "gone", "waiting"
 """The states of a number, and the answers of `cancel`."""
-
-ENDS_FIRST = 5
-"""From this feature level on (see `level`), what a session held is given to others only when all of
-its requests have ended: otherwise some of them could get it."""
 
 
 class LeasedObject(Standard):
@@ -66,7 +63,7 @@ class LeasedObject(Standard):
         for number in self._owned.ending(session, context):
             self.end(context, number, "ended")
         more = session in self._owned
-        if not (more and context.level >= ENDS_FIRST):
+        if not (more and context.level >= Feature.END_BEFORE_SERVING):
             self.serve(context)
         return more
 

@@ -7,7 +7,7 @@ from typing import Any, Generic, cast
 
 from paxos_ray.machines.context import Context
 from paxos_ray.machines.errors import OutOfRange
-from paxos_ray.machines.level import COLLECTIONS
+from paxos_ray.machines.level import Feature
 from paxos_ray.machines.paging.deferred_free import release
 from paxos_ray.machines.paging.paged_map import Pages
 from paxos_ray.machines.standard.base import Standard, change, query
@@ -27,7 +27,7 @@ class List(Standard, Generic[V]):
     __slots__ = ("_first", "_rows")
 
     kind = "list"
-    since = COLLECTIONS
+    since = Feature.COLLECTIONS
 
     def __init__(self) -> None:
         self._rows: Pages[int, tuple[V]] = Pages()  # by consecutive numbers

@@ -3,16 +3,14 @@ fencing tokens."""
 
 from __future__ import annotations
 
-from typing import Any, Final
+from typing import Any
 
 from paxos_ray.machines.context import Context
+from paxos_ray.machines.level import Feature
 from paxos_ray.machines.standard.base import change, query, since
 from paxos_ray.machines.standard.permits import Held
 from paxos_ray.machines.values.checks import Duration
 from paxos_ray.machines.values.limits import FLAG, PLAIN, POSITIVE, maybe
-
-SHARED: Final = 5
-"""From this feature level on (see `level`), sessions can share a lock."""
 
 
 class Lock(Held):
@@ -51,7 +49,7 @@ class Lock(Held):
         """
         return self.ask(context, 1, lease_ms, wait, label)
 
-    @since(SHARED)
+    @since(Feature.SHARED_LOCKS)
     @change(lease_ms=maybe(POSITIVE), wait=FLAG, label=PLAIN)
     def share(
         self,
@@ -71,7 +69,7 @@ class Lock(Held):
             return token, label, expires, session
         return None
 
-    @since(SHARED)
+    @since(Feature.SHARED_LOCKS)
     @query()
     def holders(self) -> list[tuple[int, Any, bool, int | None, tuple[int, ...]]]:
         """`(token, label, shared, expires, session)` of each holder, in order."""

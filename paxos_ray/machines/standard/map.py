@@ -6,9 +6,9 @@ from collections.abc import Callable
 from typing import Any, Generic, cast
 
 from paxos_ray.core.position import Position
-from paxos_ray.machines.classes.results import check_answer
 from paxos_ray.machines.context import MANY_EVENTS, Context
 from paxos_ray.machines.errors import InvalidArguments, WrongValue
+from paxos_ray.machines.level import Feature
 from paxos_ray.machines.paging.paged_map import Pages
 from paxos_ray.machines.standard.base import (
     at_once,
@@ -22,12 +22,7 @@ from paxos_ray.machines.standard.base import (
 from paxos_ray.machines.standard.compares import Row, check_compare, holds
 from paxos_ray.machines.standard.key_index import KeyIndex, SessionKeyIndex
 from paxos_ray.machines.standard.map_entries import Cut, Entries, Step, checked_rows, forget
-from paxos_ray.machines.standard.page_limit import (
-    BYTE_PAGES,
-    PAGE_BYTES,
-    PAGE_ENTRIES,
-    within_bytes,
-)
+from paxos_ray.machines.standard.page_limit import PAGE_BYTES, PAGE_ENTRIES, within_bytes
 from paxos_ray.machines.values.checks import Duration
 from paxos_ray.machines.values.limits import (
     FLAG,
@@ -44,6 +39,7 @@ from paxos_ray.machines.values.limits import (
     same,
 )
 from paxos_ray.machines.values.paged_snapshot import Frozen, thaw
+from paxos_ray.machines.values.sizes import check_answer
 
 _LISTED = ArgumentKind(
     "a list or a tuple", lambda value: type(value) in (list, tuple), MAX_DEPTH + 2
@@ -309,7 +305,7 @@ class Map(Entries, Generic[V]):
         start = prefix if cursor is None else max(prefix, cursor)
         return self.range(start, prefix_end(prefix), limit)
 
-    @since(BYTE_PAGES)
+    @since(Feature.BYTE_PAGES)
     @query(prefix=TEXT, cursor=maybe(TEXT), limit_bytes=POSITIVE)
     def page(
         self, prefix: str = "", cursor: str | None = None, limit_bytes: int = PAGE_BYTES

@@ -5,12 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from typing import Final, TypeVar
 
-from paxos_ray.machines.replica.event_buffer import heft_of
+from paxos_ray.machines.values.sizes import heft_of
 
 T = TypeVar("T")
-
-BYTE_PAGES: Final = 9
-"""The feature level that introduced pages that are limited by bytes."""
 
 PAGE_BYTES: Final = 1 << 20
 """The default size of a page. Measuring that much takes a citizen a few milliseconds at most."""

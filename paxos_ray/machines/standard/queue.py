@@ -6,6 +6,7 @@ from typing import Any, Final
 
 from paxos_ray.machines.context import Context
 from paxos_ray.machines.errors import NotHeld, QueueFull
+from paxos_ray.machines.level import Feature
 from paxos_ray.machines.standard.base import (
     BySession,
     change,
@@ -16,7 +17,7 @@ from paxos_ray.machines.standard.base import (
     whole_ms,
 )
 from paxos_ray.machines.standard.leases import GONE, WAITING
-from paxos_ray.machines.standard.queue_jobs import DEAD, JOBS, Jobs, ready_at
+from paxos_ray.machines.standard.queue_jobs import DEAD, Jobs, ready_at
 from paxos_ray.machines.values.checks import Duration
 from paxos_ray.machines.values.limits import (
     DELAY,
@@ -32,9 +33,8 @@ from paxos_ray.machines.values.limits import (
     size_of,
 )
 
-KEEPING: Final = 9
-"""The feature level that introduced kept requests. The three numbers below are part of it: with
-others, a log would replay differently."""
+# The three numbers below are part of `Feature.KEPT_REQUESTS`: with other values, a log would replay
+# differently.
 
 KEPT_FROM: Final = 10**15
 """The numbers of kept requests are above this. Programs store them and pass them on, like ids, so
@@ -79,7 +79,7 @@ class Queue(Jobs[V]):
         self._kept: dict[int, Kept] = {}  # by number
         self._kept_bytes = 0
 
-    @since(JOBS)
+    @since(Feature.QUEUE_JOBS)
     @change(value=PLAIN, priority=INTEGER, delay_ms=maybe(DELAY))
     def request(
         self, context: Context, value: V, priority: int = 0, delay_ms: Duration | None = None
@@ -94,7 +94,7 @@ class Queue(Jobs[V]):
         self.serve(context)
         return number
 
-    @since(KEEPING)
+    @since(Feature.KEPT_REQUESTS)
     @change(value=PLAIN, priority=INTEGER, delay_ms=maybe(DELAY), keep_ms=maybe(POSITIVE))
     def request_kept(
         self,
@@ -123,7 +123,7 @@ class Queue(Jobs[V]):
         self.serve(context)
         return number
 
-    @since(JOBS)
+    @since(Feature.QUEUE_JOBS)
     @change(delivery=NATURAL, result=PLAIN)
     def answer(self, context: Context, delivery: int, result: Any) -> None:
         """As `acknowledge`, with a result for the caller that requested the item, if one did. If
@@ -135,7 +135,7 @@ class Queue(Jobs[V]):
         else:
             self._done(context, delivery, result)
 
-    @since(JOBS)
+    @since(Feature.QUEUE_JOBS)
     @query(number=NATURAL)
     def outcome(self, number: int) -> tuple[str, Any]:
         """The state of a request: `("answered", result)`; `("waiting", id)` with the id of its
@@ -150,7 +150,7 @@ class Queue(Jobs[V]):
             return WAITING, id
         return GONE, None
 
-    @since(JOBS)
+    @since(Feature.QUEUE_JOBS)
     @change(number=NATURAL, give_up=FLAG)
     def collect(self, context: Context, number: int, give_up: bool = False) -> tuple[str, Any]:
         """The `outcome` of a request, which ends if it was answered or its item is gone, unless it

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any, Final
+from typing import Any
 
 from paxos_ray.machines.context import Context
 from paxos_ray.machines.errors import InvalidArguments, QueueFull
+from paxos_ray.machines.level import Feature
 from paxos_ray.machines.standard.base import change, first, natural, query, since, stamp_after
 from paxos_ray.machines.standard.leases import GONE
 from paxos_ray.machines.standard.queue_items import TAKEN, Item, Items
@@ -24,18 +25,6 @@ from paxos_ray.machines.values.limits import (
     maybe,
     shown,
 )
-
-JOBS: Final = 5
-"""The feature level that introduced delays, dead items and results."""
-
-UNTAKING: Final = 7
-"""The feature level that introduced `untake`."""
-
-CONFIRMING: Final = 9
-"""The feature level that introduced `claim` and `confirm`."""
-
-REMOVING: Final = 9
-"""The feature level that introduced `remove` and `cancel_unless_id`."""
 
 DEAD, REMOVED = "dead", "removed"
 
@@ -61,7 +50,7 @@ class Jobs(Items[V]):
 
     # -- putting and returning ----------------------------------------------------------------
 
-    @since(JOBS)
+    @since(Feature.QUEUE_JOBS)
     @change(value=PLAIN, delay_ms=DELAY, priority=INTEGER)
     def put_later(self, context: Context, value: V, delay_ms: Duration, priority: int = 0) -> int:
         """As `put`, for an item that can be taken after `delay_ms` milliseconds of log time."""
@@ -69,7 +58,7 @@ class Jobs(Items[V]):
         self.serve(context)
         return id
 
-    @since(JOBS)
+    @since(Feature.QUEUE_JOBS)
     @change(values=SEVERAL, priority=INTEGER, delay_ms=maybe(DELAY))
     def put_many(
         self,
@@ -90,7 +79,7 @@ class Jobs(Items[V]):
         self.serve(context)
         return ids
 
-    @since(JOBS)
+    @since(Feature.QUEUE_JOBS)
     @change(delivery=NATURAL, delay_ms=maybe(DELAY), priority=maybe(INTEGER), reason=PLAIN)
     def retry(
         self,
@@ -111,7 +100,7 @@ class Jobs(Items[V]):
         self._put_back(context, id, (value, priority, attempts, None), due, reason)
         self.serve(context)
 
-    @since(UNTAKING)
+    @since(Feature.QUEUE_UNTAKE)
     @change(delivery=NATURAL)
     def untake(self, context: Context, delivery: int) -> None:
         """Return the item to the queue as if it had never been taken: this delivery was no attempt.
@@ -120,7 +109,7 @@ class Jobs(Items[V]):
         self._undo_delivery(context, delivery)
         self.serve(context)
 
-    @since(REMOVING)
+    @since(Feature.QUEUE_REMOVE)
     @change(id=NATURAL)
     def remove(self, context: Context, id: int) -> str:
         """Delete the item with this id, whether it is ready, delayed or dead: `"removed"`. Returns
@@ -142,7 +131,7 @@ class Jobs(Items[V]):
             self._less(context, full)
         return REMOVED
 
-    @since(REMOVING)
+    @since(Feature.QUEUE_REMOVE)
     @change(ticket=NATURAL)
     def cancel_unless_id(self, context: Context, ticket: int) -> str:
         """As `cancel`, for a number that may not be a ticket. Raises `InvalidArguments` if it is or
@@ -159,7 +148,7 @@ class Jobs(Items[V]):
 
     # -- deliveries that may not arrive -------------------------------------------------------
 
-    @since(CONFIRMING)
+    @since(Feature.QUEUE_CONFIRM)
     @change(lease_ms=maybe(POSITIVE), wait=FLAG)
     def claim(
         self, context: Context, lease_ms: Duration | None = None, wait: bool = True
@@ -171,7 +160,7 @@ class Jobs(Items[V]):
             self._unconfirmed[number] = None
         return taken, number, item
 
-    @since(CONFIRMING)
+    @since(Feature.QUEUE_CONFIRM)
     @change(ticket=NATURAL)
     def confirm(self, context: Context, ticket: int) -> str:
         """End the wait of a `claim`, as `cancel` does. If it returns `"taken"`, the caller has
@@ -182,7 +171,7 @@ class Jobs(Items[V]):
 
     # -- items that fail ----------------------------------------------------------------------
 
-    @since(JOBS)
+    @since(Feature.QUEUE_JOBS)
     @change(attempts=maybe(POSITIVE))
     def limit_attempts(self, context: Context, attempts: int | None) -> int | None:
         """Set how often an item may be taken before it is dead (None: any number of times). Returns
@@ -190,7 +179,7 @@ class Jobs(Items[V]):
         before, self._attempts = self._attempts, attempts
         return before
 
-    @since(JOBS)
+    @since(Feature.QUEUE_JOBS)
     @change(delivery=NATURAL, reason=PLAIN)
     def bury(self, context: Context, delivery: int, reason: Any = None) -> None:
         """The item is dead at once, as no attempt can succeed. Raises `NotHeld`."""
@@ -198,7 +187,7 @@ class Jobs(Items[V]):
         id = self._let_go(delivery)
         self._die(context, id, self._given.pop(id), reason)
 
-    @since(JOBS)
+    @since(Feature.QUEUE_JOBS)
     @change(id=maybe(NATURAL))
     def revive(self, context: Context, id: int | None = None) -> int:
         """Return a dead item to the queue, or all of them, even if it is full. Their attempts begin
@@ -210,7 +199,7 @@ class Jobs(Items[V]):
         self.serve(context)
         return len(dead)
 
-    @since(JOBS)
+    @since(Feature.QUEUE_JOBS)
     @change(id=maybe(NATURAL))
     def drop(self, context: Context, id: int | None = None) -> int:
         """Delete a dead item, or all of them. Returns how many there were."""
@@ -220,7 +209,7 @@ class Jobs(Items[V]):
             self._notify_requester(context, each, GONE)
         return len(dead)
 
-    @since(JOBS)
+    @since(Feature.QUEUE_JOBS)
     @query(most=maybe(POSITIVE))
     def dead(self, most: int | None = None) -> list[tuple[int, V, int, int, Any]]:
         """`(id, value, priority, attempts, reason)` of the first `most` dead items, in the order of

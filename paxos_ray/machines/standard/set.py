@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from typing import Any, Generic
 
 from paxos_ray.machines.context import MANY_EVENTS, Context
-from paxos_ray.machines.level import COLLECTIONS
+from paxos_ray.machines.level import Feature
 from paxos_ray.machines.paging.deferred_free import release
 from paxos_ray.machines.paging.paged_map import Pages
 from paxos_ray.machines.standard.base import Standard, change, first, natural, query
@@ -30,7 +30,7 @@ class Set(Standard, Generic[V]):
     __slots__ = ("_last", "_numbers", "_values")
 
     kind = "set"
-    since = COLLECTIONS
+    since = Feature.COLLECTIONS
 
     def __init__(self) -> None:
         self._last = 0  # the highest number that a value has had

@@ -9,7 +9,8 @@ from hashlib import blake2b, sha256
 from operator import itemgetter
 from typing import Any, TypeVar
 
-from paxos_ray.machines.values.paged_snapshot import PAGED, Frozen
+from paxos_ray.machines.level import Feature
+from paxos_ray.machines.values.paged_snapshot import Frozen
 from paxos_ray.machines.values.scalar_types import ATOMS, EXTENDED, equal_text
 
 T = TypeVar("T")
@@ -29,11 +30,11 @@ def digest(value: Any) -> str:
 def digesting(value: Any, level: int) -> Generator[None, None, str]:
     """A digest, made in short steps. `Frozen` mappings may be near the top of the value.
 
-    Below the feature level `PAGED` it equals `digest(value)`, with each mapping as a dict, and is
-    made in one step. From then on a mapping counts as the sum of `weigh` over its entries, most of
-    which its pages remember.
+    Below `Feature.PAGED_STATE` it equals `digest(value)`, with each mapping as a
+    dict, and is made in one step. From then on a mapping counts as the sum of `weigh` over its
+    entries, most of which its pages remember.
     """
-    if level < PAGED:
+    if level < Feature.PAGED_STATE:
         return digest(value)
     whole = sha256()
     for piece in (yield from _pieces(value, _LEVELS)):

@@ -13,12 +13,9 @@ from itertools import islice
 from operator import is_
 from typing import Any, Final, Generic, TypeVar
 
-from paxos_ray.machines.level import FIRST
+from paxos_ray.machines.level import FIRST, Feature
 from paxos_ray.machines.paging.paged_map import PAGE, Ordered, Pages
 from paxos_ray.machines.values.plain_pickle import TooLong, dumps, loads
-
-PAGED: Final = 3
-"""From this feature level on (see `level`), snapshots have large mappings in pages."""
 
 PAGE_BYTES: Final = 1 << 21
 """The most bytes of a pickled page, unless it has only one key. No other thread runs while a page
@@ -34,7 +31,7 @@ _level: ContextVar[int] = ContextVar("paxos_ray snapshot level", default=FIRST)
 @contextmanager
 def snapshot_level(level: int) -> Iterator[None]:
     """Within this, `Frozen` mappings are pickled in the form for citizens of that feature level:
-    below `PAGED` a dict, else a list with one `bytes` per page."""
+    below `Feature.PAGED_STATE` a dict, else a list with one `bytes` per page."""
     token = _level.set(level)
     try:
         yield
@@ -73,7 +70,7 @@ class Frozen(Generic[K]):
             yield from zip(keys, values, strict=True)
 
     def __reduce__(self) -> tuple[Any, ...]:
-        if self._level < PAGED:
+        if self._level < Feature.PAGED_STATE:
             return dict, (), None, None, self.items()
         return list, (), None, (part for page in self.pages.pages() for part in _parts(*page))
 
@@ -138,3 +135,6 @@ def _read(stored: Any) -> Iterator[tuple[Sequence[Any], list[tuple[Any, ...]]]]:
             yield keys, columns
     else:
         raise TypeError(f"a mapping of a snapshot cannot be a {type(stored).__name__}")
+
+
+PAGED = Feature.PAGED_STATE

@@ -10,11 +10,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from datetime import date, datetime, time, timedelta, timezone
 from decimal import MAX_EMAX, MAX_PREC, MIN_EMIN, Context, Decimal
-from typing import Any, Final, NamedTuple
+from typing import Any, NamedTuple
 from uuid import UUID
-
-EXTENDED_VALUES: Final = 2
-"""The feature level (see `level`) from which on citizens accept these types."""
 
 ATOMS = frozenset((bool, int, float, str, bytes, type(None)))
 """The types of all other plain values that have no parts."""

@@ -27,7 +27,7 @@ from paxos_ray.machines import (
     read_entry,
     value_of,
 )
-from paxos_ray.machines.level import COLLECTIONS
+from paxos_ray.machines.level import Feature
 from paxos_ray.machines.replies import encode_replies
 from tests.machines.classes.test_deployed_object import Shop
 from tests.machines.users import Inventory
@@ -130,7 +130,7 @@ def test_a_kind_is_there_from_its_feature_level_on(shop: Shop, kind: str) -> Non
     assert [value_of(reply) for reply in shop.send(first, create)] == [0, False]
     (machine,) = (each for each in STANDARD if each.kind == kind)
     methods = (*machine.changes.values(), *machine.queries.values())
-    assert {method.since for method in methods} == {COLLECTIONS}, "clients ask for it first"
+    assert {method.since for method in methods} == {Feature.COLLECTIONS}, "clients ask for it first"
 
 
 def test_a_missing_object_answers_queries_like_a_new_one(shop: Shop) -> None:

@@ -13,6 +13,7 @@ from hypothesis import strategies as st
 from paxos_ray.core.position import Position
 from paxos_ray.machines import Context, MachineError
 from paxos_ray.machines.context import MISSED
+from paxos_ray.machines.level import Feature
 from paxos_ray.machines.paging import paged_map
 from paxos_ray.machines.paging.deferred_free import set_release_handler
 from paxos_ray.machines.standard import base, key_index, map_entries
@@ -20,7 +21,7 @@ from paxos_ray.machines.standard import map as map_module
 from paxos_ray.machines.standard.key_index import SessionKeyIndex
 from paxos_ray.machines.standard.map import Map
 from paxos_ray.machines.values.digest import digest
-from paxos_ray.machines.values.paged_snapshot import PAGED, snapshot_level
+from paxos_ray.machines.values.paged_snapshot import snapshot_level
 from tests.machines.standard.twins import SESSIONS, Twins
 
 KEYS = [f"{letter}{number:02}" for letter in "abc" for number in range(25)]
@@ -79,7 +80,7 @@ def test_a_large_map_agrees_with_its_model(seed: int) -> None:
 
 
 @settings(deadline=None, max_examples=30)
-@given(seed=st.integers(0, 2**32), level=st.sampled_from((1, 2, PAGED)))
+@given(seed=st.integers(0, 2**32), level=st.sampled_from((1, 2, Feature.PAGED_STATE)))
 def test_a_restored_map_behaves_like_the_original(seed: int, level: int) -> None:
     chance, one, other = Random(seed), Map(), Map()
     for entry in range(200):
@@ -116,7 +117,7 @@ def filled(count: int) -> Map:
     return made
 
 
-@pytest.mark.parametrize("level", [2, PAGED])
+@pytest.mark.parametrize("level", [2, Feature.PAGED_STATE])
 def test_a_large_number_of_events_is_not_published(
     monkeypatch: pytest.MonkeyPatch, level: int
 ) -> None:

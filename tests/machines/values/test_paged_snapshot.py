@@ -11,10 +11,11 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from paxos_ray.machines.level import Feature
 from paxos_ray.machines.paging import paged_map as module
 from paxos_ray.machines.paging.paged_map import Pages
 from paxos_ray.machines.values.digest import canonical, digest, digesting
-from paxos_ray.machines.values.paged_snapshot import PAGE_BYTES, PAGED, Frozen, snapshot_level, thaw
+from paxos_ray.machines.values.paged_snapshot import PAGE_BYTES, Frozen, snapshot_level, thaw
 
 VALUES = st.one_of(
     st.integers(),
@@ -58,7 +59,9 @@ def run(steps: Any) -> Any:
 @given(mapping=st.dictionaries(TEXTS, ROWS, max_size=40))
 def test_a_mapping_is_read_back_from_every_form(mapping) -> None:
     expected = canonical(mapping)
-    old, new = (pickle.loads(pickle.dumps(frozen(mapping, level))) for level in (2, PAGED))
+    old, new = (
+        pickle.loads(pickle.dumps(frozen(mapping, level))) for level in (2, Feature.PAGED_STATE)
+    )
     assert type(old) is dict
     assert list(old) == sorted(mapping)
     assert type(new) is list
@@ -83,24 +86,26 @@ def test_the_digest_does_not_depend_on_the_history(mapping, others, data) -> Non
         pages[key] = mapping[key]
     for key in set(others) - set(mapping):
         del pages[key]
-    expected = run(digesting(frozen(mapping), PAGED))
-    assert run(digesting(Frozen(pages), PAGED)) == expected
+    expected = run(digesting(frozen(mapping), Feature.PAGED_STATE))
+    assert run(digesting(Frozen(pages), Feature.PAGED_STATE)) == expected
     key = data.draw(st.sampled_from(sorted(mapping)))
     pages[key] = (*mapping[key][:2], "other")
-    assert run(digesting(Frozen(pages), PAGED)) != expected
+    assert run(digesting(Frozen(pages), Feature.PAGED_STATE)) != expected
 
 
 def test_equal_values_of_different_types_have_different_digests() -> None:
     values = (1, True, 1.0, "1", b"1", bytearray(b"1"), None, [1], (1,), Decimal(1), date(1, 1, 1))
-    digests = {run(digesting(frozen({"a": (value,)}), PAGED)) for value in values}
+    digests = {run(digesting(frozen({"a": (value,)}), Feature.PAGED_STATE)) for value in values}
     assert len(digests) == len(values)
     one, same = ({"a": (Decimal(text),)} for text in ("1", "1.0"))
-    assert run(digesting(frozen(one), PAGED)) == run(digesting(frozen(same), PAGED))
+    assert run(digesting(frozen(one), Feature.PAGED_STATE)) == run(
+        digesting(frozen(same), Feature.PAGED_STATE)
+    )
 
 
 def test_the_original_may_change_before_it_is_pickled() -> None:
     pages = Pages((key, (key, None)) for key in range(50))
-    for level, form in ((2, dict), (PAGED, list)):
+    for level, form in ((2, dict), (Feature.PAGED_STATE, list)):
         with snapshot_level(level):
             copy = Frozen(pages)
         before = dict(pages.items())
@@ -113,7 +118,9 @@ def test_the_original_may_change_before_it_is_pickled() -> None:
 
 def test_parts_that_entries_share_are_shared_after_reading() -> None:
     numbers = range(1_000, 1_020)
-    stored = pickle.loads(pickle.dumps(frozen({n: (None, n, n) for n in numbers}, PAGED)))
+    stored = pickle.loads(
+        pickle.dumps(frozen({n: (None, n, n) for n in numbers}, Feature.PAGED_STATE))
+    )
     assert all(one is other for _, one, other in thawed(stored).values())
 
 
@@ -144,6 +151,6 @@ def test_a_page_of_large_values_is_pickled_in_parts() -> None:
     """No other thread runs while one part is pickled."""
     sizes = [PAGE_BYTES // 3] * 7 + [1] * 6 + [2 * PAGE_BYTES, 1]
     mapping = {key: (bytes([key]) * size, date.min, None) for key, size in enumerate(sizes)}
-    parts = pickle.loads(pickle.dumps(frozen(mapping, PAGED)))
+    parts = pickle.loads(pickle.dumps(frozen(mapping, Feature.PAGED_STATE)))
     assert thawed(parts) == mapping
     assert [list(thawed([part])) for part in parts if len(part) > PAGE_BYTES] == [[13]]
