@@ -1,5 +1,4 @@
-"""What a citizen knows of the citizens it replicates to, and what it reports of them to its
-parent."""
+"""Tracks the citizens that this one replicates to, and sums them up in a report to its parent."""
 
 from __future__ import annotations
 
@@ -13,8 +12,7 @@ from paxos_ray.core.replication_tree import ReplicationTree
 
 @dataclass(slots=True, eq=False)
 class Contact:
-    """What a citizen knows of another one that it sends to. Times are in ms of the sender's
-    `now`."""
+    """The replication state of one recipient. Times are in ms of the sender's `now`."""
 
     id: str
     cookie: Cookie
@@ -27,7 +25,7 @@ class Contact:
     failing: bool = False  # whether the last pulse to it was lost
     report: Report | None = None  # its last report under the present government
     in_flight: str | None = None  # the id of the pulse to it that is in flight
-    more: bool = False  # whether it lacked more than the last pulse could bring
+    needs_more: bool = False  # whether it lacked more entries than fit into the last pulse
 
 
 class Census:
@@ -49,7 +47,7 @@ class Census:
         self._listed = id in government.acclimated
         self._timeout = timeout
         self.contacts: dict[str, Contact] = {}
-        self._reported: tuple[tuple[Position, Position, bool], Report] | None = None
+        self._cached_report: tuple[tuple[Position, Position, bool], Report] | None = None
         if before is not None:
             for contact in before.contacts.values():
                 if government.lists(contact.id, contact.cookie):
@@ -71,11 +69,11 @@ class Census:
         """Compute the targets again, after a contact became reachable or unreachable."""
         before = [contact.id for contact in self.targets]
         self.targets = []
-        self._reported = None
+        self._cached_report = None
         pending = list(self.tree.constituency.get(self._id, ()))
         while pending:
             contact = self.contact(pending.pop(0), now)
-            if contact.id not in before:  # what was known of an earlier target is out of date
+            if contact.id not in before:  # it was no target meanwhile, so its state is stale
                 contact.failing, contact.heard_at, contact.due = False, now, now
                 contact.report = None
             self.targets.append(contact)
@@ -93,7 +91,7 @@ class Census:
         government."""
         contact.heard_at = now
         if report is not None and report[0] == self._number and report != contact.report:
-            contact.report, self._reported = report, None
+            contact.report, self._cached_report = report, None
         if contact.failing:
             contact.failing = False
             self.retarget(now)
@@ -103,21 +101,22 @@ class Census:
         contact = self.contacts.get(id)
         if contact is not None and contact in self.targets:
             contact.heard_at = min(contact.heard_at, now - self._timeout)
-            self._reported = None
+            self._cached_report = None
             self.failed(contact, now)
 
     def report(self, top: Position, minimum: Position, stateful: bool, now: int) -> Report:
-        """What this citizen reports to its parent in the tree; at the leader, what is known of the
-        island.
+        """The report to this citizen's parent in the tree. At the leader, it covers the island.
 
         `top` is the end of its own committed log, `minimum` the present trim point, and `stateful`
         says that it has the application's state.
 
-        All these citizens have the log up to the report's `minimum`. As being at the present trim
-        point count: members of the majority without the application's state;
-        citizens that have not reported under this government (but see `_unheard`); and unreachable
-        citizens, for `timeout` ms. An unreachable member of the majority counts without a time
-        limit, as a new leader may have been told wrongly of its death before it led.
+        All citizens of the subtree have the log up to the report's `minimum`. These citizens hold
+        it at the present trim point:
+
+        - members of the majority without the application's state;
+        - citizens that have not reported under this government (but see `_assumed_position`);
+        - unreachable citizens, for `timeout` ms. For a member of the majority there is no time
+          limit, as a new leader may have had a false hint of its death before it led.
         """
         least = top if stateful or not self._in_majority else minimum
         unlisted = stateful and not self._listed
@@ -126,12 +125,12 @@ class Census:
             return Report(
                 self._number, least, own if unlisted else (), (), (), () if stateful else own
             )
-        depends = (least, minimum, stateful)
-        if self._reported is not None and self._reported[0] == depends:
-            return self._reported[1]
+        key = (least, minimum, stateful)
+        if self._cached_report is not None and self._cached_report[0] == key:
+            return self._cached_report[1]
         report, complete = self._report(least, minimum, unlisted, stateful, now)
-        # With all targets reached, the report does not depend on the time, and can be kept.
-        self._reported = (depends, report) if complete else None
+        # With all targets reached, the report does not depend on the time, and can be cached.
+        self._cached_report = (key, report) if complete else None
         return report
 
     def _report(
@@ -143,34 +142,34 @@ class Census:
         silent: list[tuple[str, int]] = []
         complete = True
         for contact in self.targets:
-            told = contact.report
+            subtree = contact.report
             if contact.failing:
                 complete = False
                 silence = now - contact.heard_at
                 silent.append((contact.id, silence))
-                ruling = contact.id in self.government.majority
-                if (ruling or silence < self._timeout) and minimum < least:
+                in_majority = contact.id in self.government.majority
+                if (in_majority or silence < self._timeout) and minimum < least:
                     least = minimum
-            elif told is None:
+            elif subtree is None:
                 complete = False
-                least = min(least, self._unheard(contact, minimum))
+                least = min(least, self._assumed_position(contact, minimum))
             else:
                 reached.append(contact.id)
-                reached += told.reached
-                silent += told.silent
-                acclimated += told.acclimated
-                loading += told.loading
-                if told.minimum < least:
-                    least = told.minimum
-                if told.minimum < minimum:  # some citizen there will need a snapshot
-                    loading += (contact.id, *told.reached)
+                reached += subtree.reached
+                silent += subtree.silent
+                acclimated += subtree.acclimated
+                loading += subtree.loading
+                if subtree.minimum < least:
+                    least = subtree.minimum
+                if subtree.minimum < minimum:  # some citizen there will need a snapshot
+                    loading += (contact.id, *subtree.reached)
         report = Report(
             self._number, least, tuple(acclimated), tuple(reached), tuple(silent), tuple(loading)
         )
         return report, complete
 
-    def _unheard(self, contact: Contact, minimum: Position) -> Position:
-        """The position that a contact without a report under this government counts as being at.
+    def _assumed_position(self, contact: Contact, minimum: Position) -> Position:
+        """The position to assume for a contact that has not reported under this government.
 
         That is its last known top if it is a constituent, as constituents have no children in the
         tree. Otherwise it is the trim point, as nothing is known of its children."""

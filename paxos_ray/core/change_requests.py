@@ -8,16 +8,17 @@ from __future__ import annotations
 from paxos_ray.core.dissemination import Dissemination
 from paxos_ray.core.government import Government
 from paxos_ray.core.messages import Report
-from paxos_ray.core.next_change import View, Wish, next_change
+from paxos_ray.core.next_change import JoinRequest, LeaderView, next_change
 from paxos_ray.core.position import Position
 from paxos_ray.core.state import State
 
 Admission = tuple[int | None, str | None]
-"""A ticket, and what the request has to wait for, if anything; or None, and why it is refused."""
+"""The answer to a request: a ticket and the reason for any delay, or None and the reason for the
+refusal. Records contain these reasons, so their texts must not change."""
 
 
 class ChangeRequests(Dissemination):
-    """Keeps the requests to add and remove citizens, settles their tickets, and finds the next
+    """Holds the requests to add and remove citizens, resolves their tickets, and finds the next
     change."""
 
     government: Government
@@ -25,32 +26,32 @@ class ChangeRequests(Dissemination):
 
     def __init__(self, state: State) -> None:
         super().__init__(state)
-        self.wishes: dict[str, tuple[Wish, list[int]]] = {}
+        self.join_requests: dict[str, tuple[JoinRequest, list[int]]] = {}
         self.emigrants: dict[str, list[int]] = {}
-        # (ticket, position) of changes that are not settled
+        # (ticket, position) of changes that are not acknowledged yet
         self.changes: list[tuple[int, Position]] = []
-        self.settled = False  # whether all of the present majority have committed the government
+        self.established = False  # whether the whole majority has committed the government
         self._report = state.report()
-        self._seen: Report | None = None  # the report that the last search for a change used
-        self._viewed: tuple[object, ...] | None = None  # all that `_next` depends on
-        self._next: Government | None = None
+        self._cached_report: Report | None = None  # the report that `_cached_change` is based on
+        self._cache_key: tuple[object, ...] | None = None  # all inputs of `_cached_change`
+        self._cached_change: Government | None = None
         self._loading: dict[str, int] = {}  # citizen without the application's state -> since when
         self.successor: str | None = None  # the citizen that should lead next
 
-    def embark(self, wish: Wish) -> Admission:
+    def embark(self, request: JoinRequest) -> Admission:
         """Add a citizen. Requests for the same citizen are merged."""
-        citizen = wish.citizen
+        citizen = request.citizen
         present = self.government.citizens.get(citizen.id)
         if present is not None:
             if present.cookie != citizen.cookie:
                 return None, f"{citizen.id} is still a citizen: remove it before you add it again"
             return self._confirm_change(self.government.arrived[citizen.id])
-        waiting = self.wishes.get(citizen.id)
+        waiting = self.join_requests.get(citizen.id)
         if waiting is not None and waiting[0].citizen.cookie != citizen.cookie:
             return None, f"{citizen.id} is already being added with another cookie"
         ticket = self.state.ticket()
-        self.wishes.setdefault(citizen.id, (wish, []))[1].append(ticket)
-        self._reconsider()
+        self.join_requests.setdefault(citizen.id, (request, []))[1].append(ticket)
+        self._invalidate_cache()
         return ticket, None
 
     def emigrate(self, id: str) -> Admission:
@@ -61,7 +62,7 @@ class ChangeRequests(Dissemination):
             return None, f"{id} cannot be removed: no other citizen would be left"
         ticket = self.state.ticket()
         self.emigrants.setdefault(id, []).append(ticket)
-        self._reconsider()
+        self._invalidate_cache()
         if next_change(self.government, self._view(self._report)) is None:
             return ticket, f"{id} stays until another citizen can take its seat"
         return ticket, None
@@ -71,47 +72,50 @@ class ChangeRequests(Dissemination):
         effect."""
         if id != self.government.leader and id in self.government.citizens:
             self.successor = id
-            self._reconsider()
+            self._invalidate_cache()
             after = self._next_government()
             if after is None or after.leader != id:
                 self.successor = None
-                self._reconsider()
+                self._invalidate_cache()
 
     def _confirm_change(self, position: Position) -> Admission:
         ticket = self.state.ticket()
         self.changes.append((ticket, position))
-        if self.settled:
-            self._settle_changes()
+        if self.established:
+            self._resolve_changes()
         return ticket, None
 
-    def _settle_changes(self) -> None:
+    def _resolve_changes(self) -> None:
         for ticket, position in self.changes:
-            self.state.settle(ticket, position)
+            self.state.resolve(ticket, position)
         self.changes.clear()
 
     def _next_government(self) -> Government | None:
         """The next change, or None. It is computed again only if something has changed that it
         depends on."""
         state, report = self.state, self._report
-        if report is not self._seen:
-            self._seen = report
+        if report is not self._cached_report:
+            self._cached_report = report
             if report.loading or self._loading:
                 self.update_loading()
-        elif not state.shunned and not (self._loading and self._stuck()):
-            return self._next
-        if state.shunned:
-            state.shunned = {id: until for id, until in state.shunned.items() if until > state.now}
+        elif not state.unseatable and not (self._loading and self._stuck()):
+            return self._cached_change
+        if state.unseatable:
+            state.unseatable = {
+                id: until for id, until in state.unseatable.items() if until > state.now
+            }
         stuck = self._stuck() if self._loading else ()
         heard = (report.acclimated, report.reached, report.silent, report.loading)
-        viewed = (*heard, stuck, tuple(state.shunned))
-        if viewed != self._viewed:
-            self._viewed = viewed
-            self._next = next_change(self.government, self._view(report))
-        return self._next
+        key = (*heard, stuck, tuple(state.unseatable))
+        if key != self._cache_key:
+            self._cache_key = key
+            self._cached_change = next_change(self.government, self._view(report))
+        return self._cached_change
 
-    def _reconsider(self) -> None:
-        """Compute the next change again, because of something that no report contains."""
-        self._seen = self._viewed = None
+    def _invalidate_cache(self) -> None:
+        """Have the next change computed again, because an input other than the report has
+        changed."""
+        self._cached_report = self._cache_key = None
 
     def update_loading(self) -> None:
         """Update which citizens lack the application's state: those not listed as acclimated, and
@@ -130,19 +134,19 @@ class ChangeRequests(Dissemination):
         since = self.state.now - self.state.limits.acclimation
         return tuple(id for id, began in self._loading.items() if began <= since)
 
-    def _view(self, report: Report) -> View:
+    def _view(self, report: Report) -> LeaderView:
         state, limits = self.state, self.state.limits
         lost = [id for id, silence in report.silent if silence >= limits.timeout]
         stuck = [id for id in self._stuck() if id not in report.acclimated]
-        return View(
+        return LeaderView(
             reached=(state.id, *report.reached),
-            away=(*(id for id, _ in report.silent), *state.shunned),
+            away=(*(id for id, _ in report.silent), *state.unseatable),
             lost=lost,
             loading=report.loading,
             stuck=stuck,
             acclimated=report.acclimated,
             emigrants=tuple(self.emigrants),
-            newcomers=tuple(wish for wish, _ in self.wishes.values()),
+            newcomers=tuple(request for request, _ in self.join_requests.values()),
             size=limits.parliament_size,
             floor=limits.parliament_floor | 1,  # the number of voters never stays even
             successor=self.successor,

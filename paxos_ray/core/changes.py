@@ -1,8 +1,8 @@
 """Changes of government: pure functions from an old government to a new, validated one.
 
 Each makes one allowed change, or the government that an election ends with. `next_change.py`
-decides which change is made, and for which citizens. For other citizens than the docstrings say,
-the result would break a rule of `Government`, which raises `InvalidGovernment`.
+decides which change is made, and for which citizens. If a citizen does not have the seat that a
+docstring names, the result breaks a rule of `Government`, which raises `InvalidGovernment`.
 """
 
 from __future__ import annotations
@@ -126,7 +126,7 @@ def promote(government: Government, pair: tuple[str, str], mover: str) -> Govern
     """Move two constituents to the end of the minority, and `mover`, a member of that minority, to
     the end of the majority."""
     if pair[0] == pair[1]:
-        raise InvalidGovernment(f"promote: two constituents move up, not {pair[0]} twice")
+        raise InvalidGovernment(f"promote: the pair names {pair[0]} twice")
     return _next(
         government,
         majority=(*government.majority, mover),

@@ -62,21 +62,21 @@ def describe_request(request: Request) -> str:
 def describe_reply(reply: Reply | None, reports: bool = True) -> str:
     """`Received at 7/3 (under 7: min 6/2, reached d)`; a lost reply (None) is `lost`. Without
     `reports`, the part in brackets is left out."""
-    tell = _report if reports else lambda report: ""
+    suffix = _report if reports else lambda report: ""
     match reply:
         case None:
             return "lost"
         case Received(top, report):
-            return f"Received at {top}{tell(report)}"
+            return f"Received at {top}{suffix(report)}"
         case Promised(ballot, top, register, report):
-            return f"Promised {ballot} at {top} {describe_register(register)}{tell(report)}"
+            return f"Promised {ballot} at {top} {describe_register(register)}{suffix(report)}"
         case Refused(promised, top, report):
-            return f"Refused for {promised} at {top}{tell(report)}"
+            return f"Refused for {promised} at {top}{suffix(report)}"
         case Behind(top, entries, start, _):
-            began = f", start at {describe_government(start)}" if start else ""
-            return f"Behind, being at {top}: {describe_entries(entries)}{began}"
+            starting = f", start at {describe_government(start)}" if start else ""
+            return f"Behind, being at {top}: {describe_entries(entries)}{starting}"
         case Lacks(top, report):
-            return f"Lacks what is after {top}{tell(report)}"
+            return f"Lacks what is after {top}{suffix(report)}"
         case Exiled(number):
             return f"Exiled by {number}"
         case Denied(why):

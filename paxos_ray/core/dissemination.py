@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
+from typing_extensions import override
+
 from paxos_ray.core.census import Contact
 from paxos_ray.core.log import NOTHING
 from paxos_ray.core.messages import (
@@ -19,8 +21,8 @@ from paxos_ray.core.messages import (
 from paxos_ray.core.state import Flight, Role, State
 
 
-def hear(state: State, contact: Contact, reply: Any) -> bool:
-    """Update what is known of `contact` from its reply. A lost (None) or unexpected reply counts as
+def note_reply(state: State, contact: Contact, reply: Any) -> bool:
+    """Update `contact` from its reply. A lost (None) or unexpected reply counts as
     silence.
 
     Returns whether the contact lacked entries that the next request to it will bring.
@@ -36,7 +38,7 @@ def hear(state: State, contact: Contact, reply: Any) -> bool:
             contact.top = top
             state.census.answered(contact, report, state.now)
         case Refused(promised=promised, top=top, report=report):
-            state.notice(promised.number)
+            state.note_number(promised.number)
             contact.top, contact.accepted = top, None
             state.census.answered(contact, report, state.now)
         case Lacks(top=top, report=report):
@@ -57,7 +59,7 @@ def catch_up(state: State, replies: dict[str, Any]) -> None:
         if type(reply) is Received:
             continue
         if isinstance(reply, Behind):
-            state.notice(reply.top.government)
+            state.note_number(reply.top.government)
             state.append(reply.entries, reply.start)
             state.trim(reply.minimum)
         elif isinstance(reply, Exiled) and reply.number > state.log.top.government:
@@ -68,6 +70,7 @@ class Dissemination(Role):
     """Replicates the committed log to each target at its own pace. Reachable targets share a
     pulse."""
 
+    @override
     def outbox(self) -> Pulse | None:
         """A pulse to all reachable targets that are due; if there are none, to one unreachable
         target."""
@@ -83,8 +86,8 @@ class Dissemination(Role):
         ]
         if not due:
             return None
-        well = [contact for contact in due if not contact.failing]
-        return self.replicate(well or due[:1])
+        reachable = [contact for contact in due if not contact.failing]
+        return self.replicate(reachable or due[:1])
 
     def replicate(self, contacts: list[Contact]) -> Pulse:
         """Send a `synchronize` to these contacts."""
@@ -95,6 +98,7 @@ class Dissemination(Role):
             contact.in_flight = pulse.id
         return pulse
 
+    @override
     def sent(self, flight: Flight, replies: dict[str, Any]) -> None:
         """Note the replies. A contact that has appended part of the log is sent the rest at
         once."""
@@ -104,19 +108,20 @@ class Dissemination(Role):
             if contact.in_flight != flight.pulse.id:
                 continue
             before = contact.top
-            hear(state, contact, replies[contact.id])
+            note_reply(state, contact, replies[contact.id])
             if contact.top != before:
                 contact.expected = contact.top
             else:
-                contact.more = False  # to hurry would not help
+                contact.needs_more = False  # it made no progress, so hurrying would not help
 
     def _interval_of(self, contact: Contact) -> int:
-        """Ms to the next pulse to this contact. They are fewer while its report is missing, or
-        while it is not listed as caught up."""
+        """The time to the next pulse to this contact, in ms. It is shorter while the contact's
+        report is missing, or while it is not listed as acclimated."""
         ping, acclimated = self.state.limits.ping, self.state.census.government.acclimated
-        settled = contact.report is not None and contact.id in acclimated
-        return ping if settled or contact.failing else max(1, ping // 4)
+        caught_up = contact.report is not None and contact.id in acclimated
+        return ping if caught_up or contact.failing else max(1, ping // 4)
 
+    @override
     def wakeup(self) -> int | None:
         """When the next target is due."""
         if not self.state.active:

@@ -1,4 +1,4 @@
-"""Errors of the core. Wrong local calls raise one; wrong requests of peers are answered
+"""Errors of the core. An invalid local call raises one; an invalid request of a peer is answered
 `Denied`."""
 
 from __future__ import annotations

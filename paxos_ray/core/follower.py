@@ -1,7 +1,9 @@
 """The role of a follower: it replicates the log further, and runs for election if its leader is
-silent. What it answers to requests is the same in all roles, see `reception.py`."""
+silent. All roles answer requests in the same way, see `request_handlers.py`."""
 
 from __future__ import annotations
+
+from typing_extensions import override
 
 from paxos_ray.core.dissemination import Dissemination
 from paxos_ray.core.messages import Pulse
@@ -18,10 +20,12 @@ class Follower(Dissemination):
         self.successor = successor  # the new leader, if this citizen led before it
         self.heard()
 
+    @override
     def heard(self) -> None:
         """Give the leader another `timeout`."""
         self.stand_at = self.state.now + self.state.limits.timeout
 
+    @override
     def superseded(self) -> None:
         """Wait at least two more pings for the candidate that was promised."""
         self.stand_at = max(self.stand_at, self.state.now + 2 * self.state.limits.ping)
@@ -35,31 +39,35 @@ class Follower(Dissemination):
             or any(state.id in government.majority for government in state.pending())
         )
 
+    @override
     def unreachable(self, id: str) -> None:
-        """Run for election if the citizen to hear from is dead: the writer of the accepted entries,
-        else the leader. The members of the majority do so one after another."""
+        """Run for election if `id` is the writer of the accepted entries or, without any, the
+        leader. The members of the majority do so one after another."""
         state, government = self.state, self.state.census.government
         ballot = government.ballot if state.register is None else state.register.ballot
-        # If a candidate has been promised since, somebody runs already.
+        # If a higher ballot has been promised since, a candidate is running already.
         if id == ballot.id and state.promised <= ballot and self.may_stand():
-            heirs = [member for member in government.majority if member != id]
-            place = heirs.index(state.id) if state.id in heirs else len(heirs)
-            state.succession.collapse(place * state.limits.ping)
+            candidates = [member for member in government.majority if member != id]
+            rank = candidates.index(state.id) if state.id in candidates else len(candidates)
+            state.succession.collapse(rank * state.limits.ping)
 
+    @override
     def outbox(self) -> Pulse | None:
-        """The next pulse: first one that tells the new leader of its election by this one, then
-        replication."""
+        """The next pulse. After a handover, the first one goes to the new leader, which may not
+        know yet that it leads."""
         if self.successor is None:
             return super().outbox()
         contact = self.state.census.contact(self.successor, self.state.now)
         self.successor = None
         return self.replicate([contact])
 
+    @override
     def tick(self) -> None:
         """Run for election if the leader has not been heard from for too long."""
         if self.stand_at <= self.state.now and self.may_stand():
             self.state.succession.collapse(0)
 
+    @override
     def wakeup(self) -> int | None:
         """When to replicate next, or to run for election."""
         if self.successor is not None:

@@ -59,7 +59,7 @@ class Citizen(_Model):
         try:
             super().__init__(**data)
         except ValidationError as error:
-            raise InvalidCitizen(_first(error)) from None
+            raise InvalidCitizen(_first_error(error)) from None
 
 
 class Government(_Model):
@@ -86,7 +86,7 @@ class Government(_Model):
         try:
             super().__init__(**data)
         except ValidationError as error:
-            raise InvalidGovernment(_first(error)) from None
+            raise InvalidGovernment(_first_error(error)) from None
 
     @model_validator(mode="after")
     def _rules(self) -> Self:
@@ -96,14 +96,14 @@ class Government(_Model):
         rules = (
             (self.position.entry != 0, f"a government's position is entry 0, not {self.position}"),
             (self.position.government < 1, f"governments are numbered from 1, not {self.position}"),
-            (not self.majority, "leader first: the majority has no member, so nobody leads"),
+            (not self.majority, "leader first: the majority is empty, so there is no leader"),
             (
                 len(set(seated)) != len(seated),
-                f"disjoint seats: somebody has two seats in {seated}",
+                f"disjoint seats: a citizen has two seats in {seated}",
             ),
             (
                 2 * len(self.majority) <= parliament,
-                f"strict majority: {len(self.majority)} of a parliament of {parliament} is none",
+                f"strict majority: {len(self.majority)} of {parliament} voters are too few",
             ),
             (set(seated) != present, "every citizen has one seat, and every seat a citizen"),
             (set(self.arrived) != present, "every seat has arrived: arrivals and citizens differ"),
@@ -115,8 +115,8 @@ class Government(_Model):
                 any(arrival > self.position for arrival in self.arrived.values()),
                 "every seat has arrived: an arrival lies in the future",
             ),
-            (len(set(self.acclimated)) != len(self.acclimated), "acclimated lists somebody twice"),
-            (not set(self.acclimated) <= present, "acclimated names somebody who is not a citizen"),
+            (len(set(self.acclimated)) != len(self.acclimated), "acclimated lists a citizen twice"),
+            (not set(self.acclimated) <= present, "acclimated names an id that is not a citizen"),
             (
                 any(id != citizen.id for id, citizen in self.citizens.items()),
                 "citizens maps an id to another id's citizen",
@@ -168,8 +168,8 @@ class Government(_Model):
         return sum(member in electorate for member in self.parliament) >= self.quorum
 
 
-def _first(error: ValidationError) -> str:
+def _first_error(error: ValidationError) -> str:
     detail = error.errors()[0]
-    place = ".".join(str(part) for part in detail["loc"])
+    field = ".".join(str(part) for part in detail["loc"])
     message = detail["msg"].removeprefix("Value error, ")
-    return f"{place}: {message}" if place else message
+    return f"{field}: {message}" if field else message

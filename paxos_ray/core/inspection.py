@@ -1,4 +1,4 @@
-"""What a Legislator shows to its runtime, to checkers and to people."""
+"""The read-only properties of a Legislator, for its runtime, for checkers and for debugging."""
 
 from __future__ import annotations
 
@@ -14,11 +14,11 @@ from paxos_ray.core.messages import Inspection, Register
 from paxos_ray.core.position import Ballot, Position
 from paxos_ray.core.state import State
 
-_MUCH = 0.25
-"""A log is long if it has this part of `log_bytes`."""
+_LONG_LOG_SHARE = 0.25
+"""From this share of `log_bytes` on, a log is long enough to hurry the replication."""
 
 
-class Visible:
+class LegislatorView:
     """The readable state of a Legislator. Reading changes nothing."""
 
     def __init__(self, state: State) -> None:
@@ -58,11 +58,11 @@ class Visible:
     @property
     def hurries(self) -> bool:
         """Whether the next pulse should not wait: a citizen that this one replicates to lacks more
-        of the log than a pulse can bring, and the log is on its way to its limit."""
+        of the log than a pulse can bring, and the log is approaching its limit."""
         state = self._state
-        if state.government is None or state.log.weight < _MUCH * state.limits.log_bytes:
+        if state.government is None or state.log.weight < _LONG_LOG_SHARE * state.limits.log_bytes:
             return False
-        return any(contact.more and not contact.failing for contact in state.census.targets)
+        return any(contact.needs_more and not contact.failing for contact in state.census.targets)
 
     @property
     def log(self) -> Log:
@@ -106,8 +106,8 @@ class Visible:
         """The citizen to ask for a snapshot of the application's state; None if this citizen has
         it.
 
-        First the one that replicates the log to this citizen, if it has the state; after each
-        `timeout` another.
+        The first choice is the citizen that replicates the log to this one, if it has the state.
+        After each `timeout`, the next one is chosen.
         """
         state = self._state
         if state.stateful or state.government is None:
@@ -115,15 +115,15 @@ class Visible:
         government = state.government
         if not state.arrived:
             return state.patron
-        able = [
+        donors = [
             id
             for id in (*government.parliament, *government.constituents)
             if id in government.acclimated and id != state.id and id not in state.dead
         ]
-        able.sort(key=lambda id: id != state.patron)
-        if not able:
+        donors.sort(key=lambda id: id != state.patron)
+        if not donors:
             return None
-        return able[(state.now - state.stateless_since) // state.limits.timeout % len(able)]
+        return donors[(state.now - state.stateless_since) // state.limits.timeout % len(donors)]
 
     def log_time(self, now: int) -> int | None:
         """The stamp that an entry would get at the time `now`; None unless this citizen leads."""
@@ -131,9 +131,9 @@ class Visible:
         return role.log_time(now) if isinstance(role, Leader) else None
 
     def inspect(self) -> Inspection:
-        """All that checkers and people look at."""
+        """A summary of this citizen's state, for checkers and for debugging."""
         state = self._state
-        writer = state.role if isinstance(state.role, Leader) else None
+        leader = state.role if isinstance(state.role, Leader) else None
         first = state.log.first
         return Inspection(
             id=state.id,
@@ -148,12 +148,12 @@ class Visible:
             government=self.government,
             stateful=state.stateful,
             exiled=state.exiled,
-            queued=0 if writer is None else len(writer.queue),
+            queued=0 if leader is None else len(leader.queue),
             heft=state.log.heft,
             details={
                 "givings": tuple(state.flights),
-                "seen": state.seen,
-                "queue_weight": 0 if writer is None else writer.queued,
+                "seen": state.highest_number,
+                "queue_weight": 0 if leader is None else leader.queued,
                 "log_weight": state.log.weight,
             },
         )

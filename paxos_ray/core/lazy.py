@@ -1,7 +1,7 @@
 """Names of a package that are imported when they are first used.
 
-A client needs few of the modules of its packages, and each new Ray worker pays for all that it
-imports."""
+A client needs few of the modules of its packages, and each import delays the start of a new Ray
+worker."""
 
 from __future__ import annotations
 

@@ -10,9 +10,11 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Any
 
+from typing_extensions import override
+
 from paxos_ray.core.census import Contact
 from paxos_ray.core.change_requests import Admission, ChangeRequests
-from paxos_ray.core.dissemination import catch_up, hear
+from paxos_ray.core.dissemination import catch_up, note_reply
 from paxos_ray.core.government import Government
 from paxos_ray.core.log import ENTRY_HEFT, Entry, heft
 from paxos_ray.core.messages import (
@@ -37,9 +39,9 @@ class CommitRound:
 
     proposals: tuple[Entry, ...]  # empty for a `synchronize`
     tickets: tuple[int, ...]  # one for each proposal; empty for a change of government
-    reads: int  # how many of the reads that wait were asked for before the round
+    reads: int  # the number of waiting reads that arrived before the round began
     waiting: list[Contact]  # contacts that have not answered yet
-    again: list[Contact]  # contacts to send it to next: first all, then those that lacked entries
+    unsent: list[Contact]  # contacts to send it to next: first all, then those that lacked entries
 
     @property
     def changes(self) -> bool:
@@ -60,18 +62,18 @@ class Leader(ChangeRequests):
         self.reads: list[int] = []  # tickets
         self.round: CommitRound | None = None
         self.next_ping = state.now
-        self._batch_first = False
+        self._batch_goes_next = False
         last = state.log.last
         self._stamp = last.stamp if last is not None else 0
-        self._clock = state.now
+        self._stamped_at = state.now
         self.lead()
 
     def enqueue(self, body: Any) -> Admission:
         """Queue an entry. If it is refused, the reason is one of `THROTTLED`.
 
-        Both limits apply to what is held before the entry, so that an entry larger than a limit can
-        still be written. The last entry of the log, which is never trimmed, does not count alone,
-        whatever its weight. Changes of government are never refused for these limits.
+        Both limits are checked before the entry is added, so that an entry larger than a limit can
+        still be written. A log of one entry never counts as full, because the last entry is never
+        trimmed. Changes of government are never refused for these limits.
         """
         state = self.state
         if self.queued >= state.limits.queue_bytes:
@@ -91,18 +93,18 @@ class Leader(ChangeRequests):
         return ticket, None
 
     def lead(self) -> None:
-        """A government that this citizen leads has been committed."""
+        """Begin to lead the government that has just been committed."""
         state, census = self.state, self.state.census
         self.government = government = census.government
         self._peers = [census.contact(id, state.now) for id in government.majority[1:]]
         self.alone = not self._peers
-        self.settled = False
+        self.established = False
         self.successor = None
-        self._reconsider()
+        self._invalidate_cache()
         self.update_loading()
-        for id in [id for id in self.wishes if id in government.citizens]:
-            wish, tickets = self.wishes.pop(id)
-            if government.lists(id, wish.citizen.cookie):
+        for id in [id for id in self.join_requests if id in government.citizens]:
+            request, tickets = self.join_requests.pop(id)
+            if government.lists(id, request.citizen.cookie):
                 self.changes.extend((ticket, government.position) for ticket in tickets)
             else:
                 self._retry(tickets)
@@ -110,6 +112,7 @@ class Leader(ChangeRequests):
             tickets = self.emigrants.pop(id)
             self.changes.extend((ticket, government.position) for ticket in tickets)
 
+    @override
     def resign(self) -> None:
         """Answer all open tickets with `retry`, as this citizen will not learn their outcome."""
         self._retry(ticket for ticket, _ in self.queue)
@@ -117,13 +120,16 @@ class Leader(ChangeRequests):
             self._retry(self.round.tickets)
         self._retry(self.reads)
         self._retry(ticket for ticket, _ in self.changes)
-        for tickets in (*(asked for _, asked in self.wishes.values()), *self.emigrants.values()):
+        for _, tickets in self.join_requests.values():
+            self._retry(tickets)
+        for tickets in self.emigrants.values():
             self._retry(tickets)
 
     def _retry(self, tickets: Iterable[int]) -> None:
         for ticket in tickets:
-            self.state.settle(ticket, None)
+            self.state.resolve(ticket, None)
 
+    @override
     def outbox(self) -> Pulse | None:
         """The next pulse: of the present or a new round, or, without other members in the majority,
         one that replicates the log."""
@@ -133,7 +139,7 @@ class Leader(ChangeRequests):
                 return self.state.role.outbox()
         elif self.round is None:
             self.round = self._begin()
-        if self.round is not None and self.round.again:
+        if self.round is not None and self.round.unsent:
             return self._send(self.round)
         return super().outbox() if self.alone else None
 
@@ -145,21 +151,24 @@ class Leader(ChangeRequests):
                 return
             self._complete(self.round)
 
+    @override
     def sent(self, flight: Flight, replies: dict[str, Any]) -> None:
         """Process the replies to a round, or to replication."""
         state, round = self.state, self.round
         if round is None or flight.purpose is not round:
             super().sent(flight, replies)
             if state.role is self:
-                self._review()
+                self._refresh_report()
                 self.advance()
             return
         catch_up(state, replies)
         if state.role is not self:
             return
-        heard = [self._hear(round, contact, replies[contact.id]) for contact in flight.contacts]
-        if not all(heard) or state.exiled:
-            # If another candidate has been promised, it gets some time.
+        answered = [
+            self._on_reply(round, contact, replies[contact.id]) for contact in flight.contacts
+        ]
+        if not all(answered) or state.exiled:
+            # A refusal means that another candidate is running: give it time to win.
             refused = any(isinstance(reply, Refused) for reply in replies.values())
             ping = state.limits.ping
             state.succession.collapse(state.random.randint(ping, 2 * ping) if refused else 0)
@@ -167,10 +176,10 @@ class Leader(ChangeRequests):
             self._complete(round)
             self.advance()
 
-    def _hear(self, round: CommitRound, contact: Contact, reply: Any) -> bool:
+    def _on_reply(self, round: CommitRound, contact: Contact, reply: Any) -> bool:
         """Process one reply to a round. Returns False if the leader has lost its majority."""
-        if hear(self.state, contact, reply):
-            round.again.append(contact)
+        if note_reply(self.state, contact, reply):
+            round.unsent.append(contact)
             return True
         if isinstance(reply, Received):
             round.waiting.remove(contact)
@@ -178,34 +187,39 @@ class Leader(ChangeRequests):
                 contact.accepted = (self.government.ballot, round.proposals[-1].position)
             return True
         if reply is None and contact not in self.state.census.targets:
-            self.state.shunned[contact.id] = self.state.now + 4 * self.state.limits.timeout
+            self.state.unseatable[contact.id] = self.state.now + 4 * self.state.limits.timeout
         return False
 
+    @override
     def superseded(self) -> None:
         """Stop leading, as this citizen must write nothing at its ballot any more."""
         self.state.succession.collapse()
 
+    @override
     def deposed(self) -> None:
-        """Stop leading. The entries that others have committed came in part only, and did not say
-        who leads now."""
+        """Stop leading. Only some of the entries that others have committed have arrived, and the
+        new government is not among them."""
         self.state.succession.collapse()
 
+    @override
     def unreachable(self, id: str) -> None:
         """Stop leading if a member of the majority is dead."""
         if id in self.government.majority:
             self.state.succession.collapse(0)
 
+    @override
     def tick(self) -> None:
         """Read the island's report again, as time has passed."""
-        self._review()
+        self._refresh_report()
 
+    @override
     def wakeup(self) -> int | None:
         """When this role next has something to do."""
         now = self.state.now
-        if self.round is not None and self.round.again:
+        if self.round is not None and self.round.unsent:
             return now
         if self.round is None:
-            if self.queue or self.reads or self.changes or not self.settled:
+            if self.queue or self.reads or self.changes or not self.established:
                 return now
             if self._next_government() is not None or (not self.alone and self._is_sync_due()):
                 return now
@@ -217,20 +231,25 @@ class Leader(ChangeRequests):
         """The next round: a change of government, a batch between two changes, or a
         `synchronize`."""
         state = self.state
-        if not (self._batch_first and self.queue):
+        if not (self._batch_goes_next and self.queue):
             government = self._next_government()
             if government is not None:
-                self._batch_first = True
+                self._batch_goes_next = True
                 proposal = Entry(government.position, state.log.top, self._next_stamp(), government)
-                return self._round((proposal,), (), self._old_and_new(government))
-        self._batch_first = False
+                return self._round((proposal,), (), self._both_majorities(government))
+        self._batch_goes_next = False
         if self.queue:
             return self._round(*self._batch(), self._peers)
-        if self.reads or self.changes or not self.settled or (self._peers and self._is_sync_due()):
+        if (
+            self.reads
+            or self.changes
+            or not self.established
+            or (self._peers and self._is_sync_due())
+        ):
             return self._round((), (), self._peers)
         return None
 
-    def _old_and_new(self, government: Government) -> list[Contact]:
+    def _both_majorities(self, government: Government) -> list[Contact]:
         """The other members of the present majority, and of the next government's."""
         state, census = self.state, self.state.census
         joining = [census.contact(id, state.now) for id in government.majority if id != state.id]
@@ -247,7 +266,7 @@ class Leader(ChangeRequests):
         """Give the next positions to queued entries, up to the limits in entries and bytes."""
         limits, queue, previous = self.state.limits, self.queue, self.state.log.top
         number, stamp = self.government.position.government, self._next_stamp()
-        place = previous.entry
+        index = previous.entry
         tickets: list[int] = []
         proposals: list[Entry] = []
         size = 0
@@ -258,8 +277,8 @@ class Leader(ChangeRequests):
             ticket, body = queue.popleft()
             self.queued -= heft(body) + ENTRY_HEFT
             tickets.append(ticket)
-            place += 1
-            position = Position(number, place)
+            index += 1
+            position = Position(number, index)
             proposals.append(Entry._make((position, previous, stamp, body)))
             previous = position
         return tuple(proposals), tuple(tickets)
@@ -267,33 +286,33 @@ class Leader(ChangeRequests):
     def _send(self, round: CommitRound) -> Pulse:
         """Send the round to the contacts that have not had it, or lacked entries for it."""
         state, ballot = self.state, self.government.ballot
-        contacts, round.again = round.again, []
+        contacts, round.unsent = round.unsent, []
         self.next_ping = state.now + self._interval()
         if round.proposals:
             return state.send(round, Write, contacts, ballot, round.proposals)
         return state.send(round, Synchronize, contacts, ballot)
 
     def _complete(self, round: CommitRound) -> None:
-        """All contacts have answered: commit the proposals, and settle the tickets.
+        """All contacts have answered: commit the proposals, and resolve the tickets.
 
         Each contact's log ended where the leader's did, so all have committed the present
         government.
         """
         state = self.state
         self.round = None
-        self.settled = True
-        self._settle_changes()
+        self.established = True
+        self._resolve_changes()
         confirmed, self.reads = self.reads[: round.reads], self.reads[round.reads :]
         if round.proposals:
             state.commit_own(Register(self.government.ballot, round.proposals))
             for ticket, proposal in zip(round.tickets, round.proposals, strict=False):
                 state.outcomes.append(Outcome._make((ticket, proposal.position)))
         for ticket in confirmed:
-            state.settle(ticket, state.log.top)
+            state.resolve(ticket, state.log.top)
         if state.role is self:
-            self._review()
+            self._refresh_report()
 
-    def _review(self) -> None:
+    def _refresh_report(self) -> None:
         """Read the island's report, and trim the log up to its minimum.
 
         Nothing is trimmed while a new government is being written: it may give a seat to a citizen
@@ -307,23 +326,24 @@ class Leader(ChangeRequests):
         """The next log time in ms: the last stamp, plus the time that has passed on this leader's
         clock since. The clocks of two citizens are never compared."""
         state = self.state
-        self._stamp += max(0, state.now - self._clock)
-        self._clock = state.now
+        self._stamp += max(0, state.now - self._stamped_at)
+        self._stamped_at = state.now
         return self._stamp
 
     def log_time(self, now: int) -> int:
         """The stamp that an entry would get at the time `now`."""
-        return self._stamp + max(0, now - self._clock)
+        return self._stamp + max(0, now - self._stamped_at)
 
     def _is_sync_due(self) -> bool:
-        """Whether it is time for a pulse, or a member of the majority does not know what is
-        committed."""
+        """Whether it is time for a pulse, or a member of the majority has not committed the whole
+        log."""
         now, top = self.state.now, self.state.log.top
         return self.next_ping <= now or any(contact.top != top for contact in self._peers)
 
     def _interval(self) -> int:
-        """Ms to the next pulse. They are fewer while reports are missing that may lead to a change
-        of government."""
+        """The time to the next pulse, in ms. It is shorter while reports are missing that may lead
+        to a change of government."""
         ping, report, everyone = self.state.limits.ping, self._report, len(self.government.citizens)
-        heard = 1 + len(report.reached) + len(report.silent)
-        return ping if heard == everyone == len(self.government.acclimated) else max(1, ping // 4)
+        accounted = 1 + len(report.reached) + len(report.silent)
+        complete = accounted == everyone == len(self.government.acclimated)
+        return ping if complete else max(1, ping // 4)

@@ -15,16 +15,16 @@ from paxos_ray.core.change_requests import Admission
 from paxos_ray.core.errors import AlreadyFounded, InvalidArgument, InvalidCitizen, NotFounded
 from paxos_ray.core.follower import Follower
 from paxos_ray.core.government import Citizen, Cookie, Government, Republic
-from paxos_ray.core.inspection import Visible
+from paxos_ray.core.inspection import LegislatorView
 from paxos_ray.core.leader import Leader
 from paxos_ray.core.log import NOTHING, Entry, governments_in
 from paxos_ray.core.message_checks import is_position, is_reply
 from paxos_ray.core.messages import Kept, Outcome, Pulse, Receipt, Reply, Request
-from paxos_ray.core.next_change import Wish
+from paxos_ray.core.next_change import JoinRequest
 from paxos_ray.core.position import Position
 from paxos_ray.core.retirement import Retired
-from paxos_ray.core.role_changes import Swap
-from paxos_ray.core.state import Flight, Limits, State
+from paxos_ray.core.role_changes import RoleSwitch
+from paxos_ray.core.state import Flight, ProtocolLimits, State
 
 DEFAULT_PING_MS = 250
 DEFAULT_TIMEOUT_MS = 1_000
@@ -35,7 +35,7 @@ Citizen.model_rebuild()
 Government.model_rebuild()
 
 
-class Legislator(Visible):
+class Legislator(LegislatorView):
     """One citizen's part in the protocol.
 
     `ping`, `timeout` and `acclimation` are in ms; `acclimation` is how long a citizen may take to
@@ -63,13 +63,13 @@ class Legislator(Visible):
         log_bytes: int = 64 << 20,
     ) -> None:
         if type(id) is not str or not id:
-            raise InvalidArgument(f"id must be a text that is not empty, not {id!r}")
-        limits = Limits(
+            raise InvalidArgument(f"id must be a non-empty string, not {id!r}")
+        limits = ProtocolLimits(
             parliament_size, parliament_floor, ping, timeout,
             60 * timeout if acclimation is None else acclimation,
             batch_entries, batch_bytes, catch_up_entries, catch_up_bytes, queue_bytes, log_bytes,
         )  # fmt: skip
-        for name in Limits.__slots__:
+        for name in ProtocolLimits.__slots__:
             value = getattr(limits, name)
             if type(value) is not int or value < 1:
                 raise InvalidArgument(f"{name} must be a whole number of at least 1, not {value!r}")
@@ -87,7 +87,7 @@ class Legislator(Visible):
             raise InvalidArgument(
                 f"the random numbers cannot be seeded with id {id!r}: {error}"
             ) from None
-        self._state.succession = Swap(self._state)
+        self._state.succession = RoleSwitch(self._state)
         self._state.role = Follower(self._state)
 
     def bootstrap(self, now: int, republic: Republic, properties: Mapping[str, Any]) -> None:
@@ -108,14 +108,14 @@ class Legislator(Visible):
         stamp: int,
         number: int,
     ) -> None:
-        """Found an island anew, from what is left of an earlier one: government `number`/0, with
+        """Found an island anew, from the remains of an earlier one: government `number`/0, with
         this citizen alone, and `republic` as the new cluster id.
 
         The log continues after the position `after` of the earlier log, whose log time was `stamp`
         (ms); the application must have the state as of `after`. See `retirement`. Raises as
         `bootstrap`.
         """
-        self._fresh(republic)
+        self._check_unfounded(republic)
         if not isinstance(properties, Mapping):
             raise InvalidCitizen(f"properties must be a mapping, not {properties!r}")
         if not is_position(after) or type(stamp) is not int or type(number) is not int:
@@ -127,7 +127,7 @@ class Legislator(Visible):
         citizen = Citizen(id=self._state.id, properties=dict(properties), cookie=republic)
         government = changes.found(citizen, Position(number, 0))
         entry = Entry(government.position, after, stamp, government)
-        state = self._clock(now)
+        state = self._set_time(now)
         state.republic, state.cookie, state.stateful = republic, republic, True
         if after != NOTHING:
             state.log.restart(government, entry)
@@ -137,68 +137,68 @@ class Legislator(Visible):
     def retire(self, now: int) -> None:
         """Stop taking part, for ever. The log and the accepted entries can still be read; open
         tickets are answered `retry`. Raises `NotFounded`."""
-        state = self._founded(now, "retire")
+        state = self._require_founded(now, "retire")
         state.become(Retired(state))
 
     def join(self, now: int, republic: Republic, cookie: Cookie) -> None:
         """Wait to be added to an island under this cookie. Raises `AlreadyFounded`,
         `InvalidArgument`."""
         if type(cookie) not in (str, int):
-            raise InvalidArgument(f"cookie must be a text or a whole number, not {cookie!r}")
-        self._fresh(republic)
-        state = self._clock(now)
+            raise InvalidArgument(f"cookie must be a string or a whole number, not {cookie!r}")
+        self._check_unfounded(republic)
+        state = self._set_time(now)
         state.republic, state.cookie = republic, cookie
         state.stateless_since = state.now
 
     def resume(self, now: int, kept: Kept) -> None:
-        """Go on as the same citizen after its process has ended, with what it has on its disk.
+        """Restart as the same citizen after its process has ended, from the state on its disk.
 
-        All that it has accepted, promised and committed must be there: see `paxos_ray.storage`.
-        Raises `AlreadyFounded`, and `InvalidArgument` if the last government does not list it: then
-        it has no part in the island."""
+        `kept` must contain everything that it has accepted, promised and committed: see
+        `paxos_ray.storage`. Raises `AlreadyFounded`, and `InvalidArgument` if the last government
+        does not list it: then it was removed from the island."""
         if type(kept) is not Kept or not kept.entries:
             raise InvalidArgument(f"resume needs a Kept with entries, not {kept!r}")
         last = (kept.start, *governments_in(kept.entries))[-1]
         if not last.lists(self._state.id, kept.cookie):
             raise InvalidArgument(f"government {last.position} does not list {self._state.id}")
-        self._fresh(kept.republic)
-        self._clock(now).resume(kept)
+        self._check_unfounded(kept.republic)
+        self._set_time(now).resume(kept)
 
     def stored(self, now: int, top: Position) -> None:
-        """Say that the log is on this citizen's disk up to `top`, so that it can `resume` there.
-        From then on, the island keeps what it lacks."""
+        """Report that the log is on this citizen's disk up to `top`, so that it can `resume` there.
+        From then on, the island does not trim entries that this disk lacks."""
         if not is_position(top):
             raise InvalidArgument(f"top must be a Position, not {top!r}")
-        self._clock(now).stored = top
+        self._set_time(now).stored = top
 
     def embark(
         self, now: int, republic: Republic, citizen: Citizen, acclimated: bool = False
     ) -> Receipt:
-        """At the leader: add a citizen. You may ask again, also a later leader: the ticket is then
-        settled with the position at which the citizen was added.
+        """At the leader: add a citizen. You may ask again, also a later leader: the outcome of the
+        ticket is then the position at which the citizen was added.
 
         `acclimated` says that it needs no snapshot, as its application keeps no state. Raises
         `InvalidCitizen`.
         """
         if not isinstance(citizen, Citizen):
             raise InvalidCitizen(f"citizen must be a Citizen, not {type(citizen).__name__}")
-        return self._ask(
-            now, republic, lambda leader: leader.embark(Wish(citizen, bool(acclimated)))
+        return self._ask_leader(
+            now, republic, lambda leader: leader.embark(JoinRequest(citizen, bool(acclimated)))
         )
 
     def acclimate(self, now: int) -> None:
-        """Say that the application of this citizen has its state. Raises `NotFounded`."""
-        state = self._founded(now, "acclimate")
+        """Report that the application of this citizen has its state. Raises `NotFounded`."""
+        state = self._require_founded(now, "acclimate")
         state.stateful = True
         state.trim(state.minimum)
         self._advance()
 
     def emigrate(self, now: int, id: str) -> Receipt:
         """At the leader: remove a citizen, as soon as another can take its seat. If it has to wait,
-        the receipt's `why` says for what."""
+        the receipt's `why` gives the reason."""
         if type(id) is not str:
-            raise InvalidArgument(f"id must be a text, not {id!r}")
-        return self._ask(now, self._state.republic, lambda leader: leader.emigrate(id))
+            raise InvalidArgument(f"id must be a string, not {id!r}")
+        return self._ask_leader(now, self._state.republic, lambda leader: leader.emigrate(id))
 
     def hand_over(self, now: int, id: str) -> None:
         """At the leader: hint that citizen `id` should lead, for example because it is nearer to
@@ -208,21 +208,22 @@ class Legislator(Visible):
         no other change is to be made. Otherwise the hint has no effect, and at other citizens it
         never has."""
         if type(id) is not str:
-            raise InvalidArgument(f"id must be a text, not {id!r}")
-        role = self._clock(now).role
+            raise InvalidArgument(f"id must be a string, not {id!r}")
+        role = self._set_time(now).role
         if isinstance(role, Leader):
             role.hand_over(id)
             self._advance()
 
     def enqueue(self, now: int, republic: Republic, body: Any) -> Receipt:
-        """At the leader: propose an entry. While the leader holds too much, it refuses, and `why`
-        is one of `messages.THROTTLED`. Raises `InvalidArgument` if `body` is a government."""
+        """At the leader: propose an entry. While its queue or its log is full, the leader refuses,
+        and `why` is one of `messages.THROTTLED`. Raises `InvalidArgument` if `body` is a
+        government."""
         if isinstance(body, Government):
             raise InvalidArgument(
                 "a government cannot be proposed: change it with embark and emigrate"
             )
-        lasting = bytes(body) if type(body) is bytearray else body  # entries must not change
-        return self._ask(now, republic, lambda leader: leader.enqueue(lasting))
+        immutable = bytes(body) if type(body) is bytearray else body  # entries must not change
+        return self._ask_leader(now, republic, lambda leader: leader.enqueue(immutable))
 
     def confirm(self, now: int) -> Receipt:
         """At the leader: ask the majority to confirm it as leader, with a pulse that is first sent
@@ -231,7 +232,7 @@ class Legislator(Visible):
         An application may then answer a read once it has applied the log up to the outcome's
         position.
         """
-        return self._ask(now, self._state.republic, Leader.confirm)
+        return self._ask_leader(now, self._state.republic, Leader.confirm)
 
     def outcomes(self) -> tuple[Outcome, ...]:
         """The outcomes of tickets since the last call. Each ticket has one outcome."""
@@ -246,11 +247,11 @@ class Legislator(Visible):
         """The next pulse to send, as of the last `now`: one that has gone unanswered for a while,
         or a new one. None if there is none."""
         state = self._state
-        state.shown = state.log.top
+        state.top_before_call = state.log.top
         if state.flights:
-            again = state.now - state.again
+            resend_before = state.now - state.resend_ms
             for flight in state.flights.values():
-                if flight.last_at <= again:
+                if flight.last_at <= resend_before:
                     flight.last_at = state.now
                     return flight.pulse
         return state.role.outbox()
@@ -263,16 +264,16 @@ class Legislator(Visible):
         """
         if type(pulse) is not Pulse or not isinstance(replies, (dict, Mapping)):
             raise InvalidArgument("sent needs a Pulse, and a mapping of ids to replies")
-        state = self._clock(now)
+        state = self._set_time(now)
         flight = state.flights.pop(pulse.id, None)
         if flight is not None:
-            self._finish(flight, replies)
+            self._deliver_replies(flight, replies)
         self._advance()
 
     def receive(self, now: int, request: Request) -> Reply:
         """Process the request of another citizen. A malformed one is answered `Denied`, and changes
         nothing."""
-        self._clock(now)
+        self._set_time(now)
         reply = request_handlers.receive(self._state, request)
         self._advance()
         return reply
@@ -281,8 +282,8 @@ class Legislator(Visible):
         """Hint that the runtime believes citizen `id` dead. A wrong hint costs an election at
         most."""
         if type(id) is not str:
-            raise InvalidArgument(f"id must be a text, not {id!r}")
-        state = self._clock(now)
+            raise InvalidArgument(f"id must be a string, not {id!r}")
+        state = self._set_time(now)
         if state.government is None or id == state.id:
             return
         if id in state.government.citizens and id not in state.dead:
@@ -292,12 +293,13 @@ class Legislator(Visible):
         self._advance()
 
     def tick(self, now: int) -> None:
-        """Do what is due. Pulses that were not answered within `timeout` count as lost."""
-        state = self._clock(now)
+        """Advance the time and run the timers. Pulses that were not answered within `timeout` count
+        as lost."""
+        state = self._set_time(now)
         for flight in list(state.flights.values()):
             late = state.now - flight.first_at >= state.limits.timeout
             if late and state.flights.pop(flight.pulse.id, None) is not None:
-                self._finish(flight, {})
+                self._deliver_replies(flight, {})
         state.role.tick()
         self._advance()
 
@@ -308,38 +310,39 @@ class Legislator(Visible):
         state = self._state
         soonest = state.role.wakeup()
         for flight in state.flights.values():
-            due = min(flight.last_at + state.again, flight.first_at + state.limits.timeout)
+            due = min(flight.last_at + state.resend_ms, flight.first_at + state.limits.timeout)
             if soonest is None or due < soonest:
                 soonest = due
         return soonest
 
-    def _clock(self, now: int) -> State:
+    def _set_time(self, now: int) -> State:
         if type(now) is not int:
             raise InvalidArgument(f"now must be a whole number of milliseconds, not {now!r}")
         state = self._state
         if now > state.now:
             state.now = now
-        state.shown = state.log.top
+        state.top_before_call = state.log.top
         return state
 
-    def _founded(self, now: int, verb: str) -> State:
+    def _require_founded(self, now: int, verb: str) -> State:
         if self._state.republic is None:
             raise NotFounded(f"call bootstrap or join before {verb}")
-        return self._clock(now)
+        return self._set_time(now)
 
-    def _fresh(self, republic: Republic) -> None:
+    def _check_unfounded(self, republic: Republic) -> None:
         if type(republic) not in (str, int):
-            raise InvalidArgument(f"republic must be a text or a whole number, not {republic!r}")
+            raise InvalidArgument(f"republic must be a string or a whole number, not {republic!r}")
         if self._state.republic is not None:
             raise AlreadyFounded(
                 f"{self._state.id} already belongs to republic {self._state.republic!r}"
             )
 
-    def _ask(
+    def _ask_leader(
         self, now: int, republic: Republic | None, ask: Callable[[Leader], Admission]
     ) -> Receipt:
-        """Pass a request to the role of the leader. It is refused if this citizen does not lead."""
-        state = self._clock(now)
+        """Pass a request to the role of the leader. It is refused if this citizen does not lead.
+        Records contain the reasons, so their texts must not change."""
+        state = self._set_time(now)
         if state.republic is None or republic != state.republic:
             why: str | None = f"{state.id} does not belong to republic {republic!r}"
         elif isinstance(state.role, Leader):
@@ -362,12 +365,12 @@ class Legislator(Visible):
         if type(role) is Leader and role.alone:
             role.advance()
 
-    def _finish(self, flight: Flight, replies: Mapping[str, Reply | None]) -> None:
+    def _deliver_replies(self, flight: Flight, replies: Mapping[str, Reply | None]) -> None:
         """Pass the replies to the role. Malformed ones count as lost (None)."""
         state = self._state
         last = state.log.last
-        complete: dict[str, Reply | None] = {}
+        checked: dict[str, Reply | None] = {}
         for id, request in flight.pulse.envelopes:
             reply = replies.get(id)
-            complete[id] = reply if reply is None or is_reply(reply, request, last) else None
-        state.role.sent(flight, complete)
+            checked[id] = reply if reply is None or is_reply(reply, request, last) else None
+        state.role.sent(flight, checked)

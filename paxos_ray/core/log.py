@@ -34,7 +34,7 @@ def governments_in(entries: Iterable[Entry]) -> list[Government]:
 NOTHING = Position(0, 0)
 
 ENTRY_HEFT = 256
-"""Bytes that an entry takes in memory beside its body."""
+"""The memory that an entry takes in addition to its body, in bytes."""
 
 
 def heft(body: object) -> int:
@@ -49,8 +49,8 @@ class Log:
     log's own consumer stands at `first`, and trims it.
 
     The same entries are in a list, which finds them by position: entry `g/e` comes e places after
-    `g/0`. Slices of that list answer `since` and `after`, so the queue makes nodes only if somebody
-    follows it. Appending, finding and trimming take constant time per entry.
+    `g/0`. Slices of that list answer `since` and `after`, so the queue makes nodes only if it has
+    another consumer. Appending, finding and trimming take constant time per entry.
     """
 
     __slots__ = (
@@ -63,15 +63,15 @@ class Log:
     queue. A copy of the log has a queue without the followers."""
 
     def __init__(self) -> None:
-        self._begin({}, None, NOTHING)
+        self._reset({}, None, NOTHING)
 
-    def _begin(self, origins: dict[int, int], base: Government | None, top: Position) -> None:
+    def _reset(self, origins: dict[int, int], base: Government | None, top: Position) -> None:
         self.queue = Procession()
-        self._keeper = self.queue.shifter()
+        self._consumer = self.queue.shifter()
         self._entries: list[Entry] = []
         self._hefts = [0]  # the total heft before each entry, and that of all
         self._head = 0  # how many of `_entries` are trimmed, but still in the list
-        self._gone = 0  # the place of `_entries[0]`, counted from the beginning of the log
+        self._offset = 0  # the place of `_entries[0]`, counted from the beginning of the log
         self._origins = origins  # government number -> the place of its entry 0, counted likewise
         self.base = base
         self.top = top
@@ -108,13 +108,13 @@ class Log:
         there."""
         self.queue.end()
         origins = {base.position.government: -first.position.entry}
-        self._begin(origins, base, first.previous)
+        self._reset(origins, base, first.previous)
 
     def extend(self, entries: Sequence[Entry]) -> None:
         """Append entries. They must follow the top without a gap."""
         total = self._hefts[-1]
         top = self.top
-        place = self._gone + len(self._entries)
+        place = self._offset + len(self._entries)
         for entry in entries:
             position, previous, _, body = entry
             assert previous == top and position > top, f"{position} of {previous} after {top}"
@@ -161,26 +161,26 @@ class Log:
         index = self._index(minimum if minimum < self.top else self.top)
         if index is None or index <= self._head:
             return
-        self._keeper.skip(index - self._head)
+        self._consumer.skip(index - self._head)
         self._head = index
         number = self._entries[index].position.government
         if self.base is not None and number != self.base.position.government:
-            self.base = self._entries[self._origins[number] - self._gone].body
+            self.base = self._entries[self._origins[number] - self._offset].body
             self._origins = {n: at for n, at in self._origins.items() if n >= number}
         # Deleting only when half are trimmed keeps the cost per entry constant.
         if 2 * self._head >= len(self._entries):
             del self._entries[: self._head], self._hefts[: self._head]
-            self._gone += self._head
+            self._offset += self._head
             self._head = 0
 
     def __getstate__(self) -> tuple[object, ...]:
-        first = self._gone + self._head
+        first = self._offset + self._head
         origins = {number: place - first for number, place in self._origins.items()}
         return tuple(self), origins, self.base, self.top
 
     def __setstate__(self, state: tuple[Any, ...]) -> None:
         entries, origins, base, top = state
-        self._begin(origins, base, top)
+        self._reset(origins, base, top)
         self._entries.extend(entries)
         self._hefts = list(accumulate((heft(entry.body) for entry in entries), initial=0))
         self.queue.extend(entries)
@@ -195,7 +195,7 @@ class Log:
         entries = self._entries
         origin = self._origins.get(position[0])
         if origin is not None:
-            index = origin + position[1] - self._gone
+            index = origin + position[1] - self._offset
             if self._head <= index < len(entries) and entries[index][0] == position:
                 return index
         if entries and position == entries[self._head].previous:

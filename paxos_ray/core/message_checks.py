@@ -1,7 +1,7 @@
 """Checks the form of requests and replies, before they change anything.
 
-A message that passes can be processed without an error. The checks do not find a false message in a
-correct form.
+A message that passes can be processed without an error. The checks do not detect a well-formed
+message with false content.
 """
 
 from __future__ import annotations
@@ -27,19 +27,19 @@ from paxos_ray.core.messages import (
 from paxos_ray.core.position import Ballot, Position
 
 
-def is_position(it: Any) -> bool:
-    """Whether `it` is a position of two whole numbers of at least 0."""
-    if type(it) is not Position:
+def is_position(value: Any) -> bool:
+    """Whether `value` is a position of two whole numbers of at least 0."""
+    if type(value) is not Position:
         return False
-    government, number = it
+    government, number = value
     return type(government) is int and type(number) is int and government >= 0 and number >= 0
 
 
-def is_ballot(it: Any) -> bool:
-    """Whether `it` is a ballot of a whole number of at least 0 and an id."""
-    if type(it) is not Ballot:
+def is_ballot(value: Any) -> bool:
+    """Whether `value` is a ballot of a whole number of at least 0 and an id."""
+    if type(value) is not Ballot:
         return False
-    number, id = it
+    number, id = value
     return type(number) is int and type(id) is str and number >= 0
 
 
@@ -60,12 +60,12 @@ def is_chain(entries: Any, top: Position | None = None) -> bool:
     for entry in entries:
         if type(entry) is not Entry:
             return False
-        position, previous, at, body = entry
+        position, previous, entry_stamp, body = entry
         if previous is not top and (previous != top or not is_position(previous)):
             return False
-        if type(position) is not Position or type(at) is not int or at < stamp:
+        if type(position) is not Position or type(entry_stamp) is not int or entry_stamp < stamp:
             return False
-        top, stamp, before = position, at, government
+        top, stamp, before = position, entry_stamp, government
         government, number = position
         if type(government) is not int or type(number) is not int:
             return False

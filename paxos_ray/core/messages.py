@@ -16,13 +16,13 @@ from paxos_ray.core.renamed import formerly_promise
 
 
 class Report(NamedTuple):
-    """What a citizen reports to its parent in the tree, about itself and the citizens below it.
+    """A citizen's report to its parent in the tree, about itself and the citizens below it.
 
     It counts only under the government whose number it names. All of them have the log up to
     `minimum`. `acclimated` have the application's state, although the government does not list them
-    yet. `loading` lack it, or are about to lose it: where one citizen is below the trim point, all
-    that the report came with are listed. `reached` answered the last pulse of their parent under
-    this government; `silent` are `(id, ms since last heard)` of those that did not.
+    yet. `loading` lack it, or are about to lose it: if one citizen is below the trim point, all
+    citizens of the same child's report are listed. `reached` answered the last pulse of their
+    parent under this government; `silent` are `(id, ms since last heard)` of those that did not.
     """
 
     government: int
@@ -42,7 +42,7 @@ class Register(NamedTuple):
 
 
 class Kept(NamedTuple):
-    """What a citizen finds on its disk when its process starts again.
+    """The state that a citizen reads from its disk when its process restarts.
 
     `entries` are the end of its committed log, and `start` is the government in force at the first
     of them. `stateful` says that the application has its state. `starts` counts the starts of its
@@ -119,7 +119,7 @@ class Received:
 
 @dataclass(frozen=True, slots=True)
 class Promised:
-    """The recipient will answer no lower ballot; `register` is what it had accepted before."""
+    """The recipient will answer no lower ballot; `register` has the entries it had accepted."""
 
     ballot: Ballot
     top: Position
@@ -188,6 +188,7 @@ class Pulse(NamedTuple):
     envelopes: tuple[Envelope, ...]
 
 
+# Records contain these two texts, so they must not change.
 QUEUE_FULL = "the queue of proposals is full"
 LOG_FULL = "the log is as long as it may become; somebody is slow to take it in"
 THROTTLED = (QUEUE_FULL, LOG_FULL)
@@ -214,7 +215,7 @@ class Outcome(NamedTuple):
 
 
 class Inspection(NamedTuple):
-    """All that checkers and people look at; see `Legislator.inspect`."""
+    """A summary of a citizen's state, for checkers and for debugging; see `Legislator.inspect`."""
 
     id: str
     role: str

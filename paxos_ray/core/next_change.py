@@ -13,15 +13,16 @@ from paxos_ray.core import changes
 from paxos_ray.core.government import Citizen, Government
 
 
-class Wish(NamedTuple):
+class JoinRequest(NamedTuple):
     """A request to add a citizen. `acclimated` says that it needs no snapshot."""
 
     citizen: Citizen
     acclimated: bool
 
 
-class View(NamedTuple):
-    """What the leader knows when it chooses a change. All ids are in a fixed order.
+class LeaderView(NamedTuple):
+    """The leader's knowledge of the citizens when it chooses a change. All ids are in a fixed
+    order.
 
     `reached` answered under this government. `away` did not answer lately, `lost` not for
     `timeout`. `loading` lack the application's state, `stuck` have lacked it for longer than the
@@ -37,13 +38,13 @@ class View(NamedTuple):
     stuck: Collection[str]
     acclimated: Sequence[str]
     emigrants: Sequence[str]
-    newcomers: Sequence[Wish]
+    newcomers: Sequence[JoinRequest]
     size: int
     floor: int
     successor: str | None = None
 
 
-def next_change(government: Government, view: View) -> Government | None:
+def next_change(government: Government, view: LeaderView) -> Government | None:
     """The next government; None if nothing needs to change, or nothing can be changed yet."""
     kinds = (
         *(_emigrate, _relieve, _replace, _contract),
@@ -52,13 +53,13 @@ def next_change(government: Government, view: View) -> Government | None:
     return next((after for kind in kinds for after in kind(government, view)), None)
 
 
-def may_seat(view: View, id: str) -> bool:
+def may_seat(view: LeaderView, id: str) -> bool:
     """Whether a citizen may get a vote, or a seat in the majority: it must be reachable, and not
     about to be removed."""
     return id in view.reached and id not in view.away and id not in view.emigrants
 
 
-def _ready(government: Government, view: View) -> list[str]:
+def _ready(government: Government, view: LeaderView) -> list[str]:
     """The constituents that may get a vote. A citizen listed as acclimated may have lost its state
     since."""
     return [
@@ -68,7 +69,7 @@ def _ready(government: Government, view: View) -> list[str]:
     ]
 
 
-def _emigrate(government: Government, view: View) -> Iterator[Government]:
+def _emigrate(government: Government, view: LeaderView) -> Iterator[Government]:
     for id in view.emigrants:
         if id in government.constituents:
             yield changes.depart(government, id)
@@ -84,7 +85,7 @@ def _emigrate(government: Government, view: View) -> Iterator[Government]:
                 yield from _shrink(government, view, id)
 
 
-def _shrink(government: Government, view: View, id: str) -> Iterator[Government]:
+def _shrink(government: Government, view: LeaderView, id: str) -> Iterator[Government]:
     """A government with fewer voters: one less by removing `id` if their number is odd, else by
     `contract`. None at the floor, or if it is not known that a strict majority of those that stay
     has the state."""
@@ -97,7 +98,7 @@ def _shrink(government: Government, view: View, id: str) -> Iterator[Government]
             yield smaller
 
 
-def _leaving(government: Government, view: View) -> str:
+def _leaving(government: Government, view: LeaderView) -> str:
     """The voter that `contract` turns into a constituent: the last that is unreachable, else the
     last that is to be removed, else the last that lacks the state, else the last."""
     minority = (government.majority[-1], *government.minority)
@@ -108,7 +109,7 @@ def _leaving(government: Government, view: View) -> str:
     return minority[-1]
 
 
-def _relieve(government: Government, view: View) -> Iterator[Government]:
+def _relieve(government: Government, view: LeaderView) -> Iterator[Government]:
     """Move a citizen that does not get its state out of the majority: there it would stop all
     trimming."""
     for id in government.majority:
@@ -117,19 +118,19 @@ def _relieve(government: Government, view: View) -> Iterator[Government]:
                 yield changes.exchange(government, id, other)
 
 
-def _replace(government: Government, view: View) -> Iterator[Government]:
+def _replace(government: Government, view: LeaderView) -> Iterator[Government]:
     for id in government.minority:
         if id in view.lost or id in view.stuck:
             for substitute in _ready(government, view):
                 yield changes.replace(government, id, substitute)
 
 
-def _contract(government: Government, view: View) -> Iterator[Government]:
+def _contract(government: Government, view: LeaderView) -> Iterator[Government]:
     if len(government.parliament) % 2 == 0 and not _promotable(government, view):
         yield from _shrink(government, view, "")
 
 
-def _depart(government: Government, view: View) -> Iterator[Government]:
+def _depart(government: Government, view: LeaderView) -> Iterator[Government]:
     for id in government.constituents:
         if id in view.lost or id in view.stuck:
             yield changes.depart(government, id)
@@ -138,7 +139,7 @@ def _depart(government: Government, view: View) -> Iterator[Government]:
             yield from _shrink(government, view, id)
 
 
-def _promotable(government: Government, view: View) -> list[str]:
+def _promotable(government: Government, view: LeaderView) -> list[str]:
     """The two constituents that can get a vote now, or none."""
     if len(government.parliament) + 2 > view.size:
         return []
@@ -146,33 +147,33 @@ def _promotable(government: Government, view: View) -> list[str]:
     return ready[:2] if len(ready) >= 2 else []
 
 
-def _promote(government: Government, view: View) -> Iterator[Government]:
+def _promote(government: Government, view: LeaderView) -> Iterator[Government]:
     if pair := _promotable(government, view):
         for mover in (*government.minority, *pair):
             if may_seat(view, mover):
                 yield changes.promote(government, (pair[0], pair[1]), mover)
 
 
-def _acclimate(government: Government, view: View) -> Iterator[Government]:
+def _acclimate(government: Government, view: LeaderView) -> Iterator[Government]:
     for id in view.acclimated:
         if id in government.citizens and id not in government.acclimated:
             yield changes.acclimate(government, id)
 
 
-def _arrive(government: Government, view: View) -> Iterator[Government]:
-    for wish in view.newcomers:
-        if wish.citizen.id not in government.citizens:
-            yield changes.arrive(government, wish.citizen, wish.acclimated)
+def _arrive(government: Government, view: LeaderView) -> Iterator[Government]:
+    for request in view.newcomers:
+        if request.citizen.id not in government.citizens:
+            yield changes.arrive(government, request.citizen, request.acclimated)
 
 
-def _hand_over(government: Government, view: View) -> Iterator[Government]:
-    """Let another citizen lead, if nothing is wrong with any citizen, and nothing else waits. The
+def _hand_over(government: Government, view: LeaderView) -> Iterator[Government]:
+    """Let another citizen lead, if all citizens are healthy and no other change is waiting. The
     present leader keeps its vote: only it may know of the change, and then it must run for election
     if the change fails."""
-    well = all(
+    healthy = all(
         id in government.acclimated and id not in view.loading and may_seat(view, id)
         for id in government.citizens
     )
     keeps_vote = len(government.minority) > 0
-    if view.successor is not None and well and keeps_vote and not view.newcomers:
+    if view.successor is not None and healthy and keeps_vote and not view.newcomers:
         yield changes.hand_over(government, view.successor)

@@ -1,4 +1,4 @@
-"""Positions by the name that they had up to release 0.2.0, for programs that use it."""
+"""Keeps `promise`, the name of positions up to release 0.2.0, working as an alias."""
 
 from __future__ import annotations
 
@@ -14,8 +14,8 @@ T = TypeVar("T")
 
 
 def formerly_promise(cls: type[T]) -> type[T]:
-    """Have the field `position` of a class be known as `promise`, too: when it is read, and as a
-    named argument when an instance is made or copied with changes."""
+    """A class decorator that makes `promise` an alias of the field `position`: as an attribute, and
+    as a keyword of the constructor and of `_replace`."""
     if issubclass(cls, tuple):
         cls.__new__ = staticmethod(_taking_promise(cls.__new__))  # type: ignore[method-assign]
         cls._replace = _taking_promise(cls._replace)  # type: ignore[attr-defined]
@@ -27,20 +27,20 @@ def formerly_promise(cls: type[T]) -> type[T]:
 
 
 def takes_promise(function: Callable[P, R]) -> Callable[P, R]:
-    """Have a function take its argument `position` by the name `promise`, too."""
+    """A decorator that makes the keyword `promise` an alias of the argument `position`."""
     return functools.update_wrapper(_taking_promise(function), function, updated=())
 
 
 def _taking_promise(function: Callable[..., R]) -> Callable[..., R]:
-    def taking(*arguments: Any, **named: Any) -> R:
-        if "promise" in named:
-            named["position"] = named.pop("promise")
-        return function(*arguments, **named)
+    def wrapper(*arguments: Any, **keywords: Any) -> R:
+        if "promise" in keywords:
+            keywords["position"] = keywords.pop("promise")
+        return function(*arguments, **keywords)
 
-    return taking
+    return wrapper
 
 
 def _position_of(self: Any) -> Position:
     """The same as `position`."""
-    found: Position = self.position
-    return found
+    position: Position = self.position
+    return position

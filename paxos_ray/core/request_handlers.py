@@ -8,6 +8,8 @@
 3. A ballot below the promised one is refused, with the end of this citizen's log.
 4. A sender that is behind gets the entries it lacks. If this citizen is behind, it says so.
 5. Only then is the request acted on.
+
+Replies and records contain the reasons of denials, so their texts must not change.
 """
 
 from __future__ import annotations
@@ -38,7 +40,7 @@ REQUESTS = (Synchronize, Write, Prepare, Accept)
 
 def receive(state: State, request: Request) -> Reply:
     """The reply to a request. A malformed one is denied, and changes nothing."""
-    if (why := _objection(state, request)) is not None:
+    if (why := _reason_to_deny(state, request)) is not None:
         return Denied(why)
     if state.arrived and request.top < state.log.top:
         government = state.census.government
@@ -48,7 +50,7 @@ def receive(state: State, request: Request) -> Reply:
     return _answer(state, request)
 
 
-def _objection(state: State, request: Request) -> str | None:
+def _reason_to_deny(state: State, request: Request) -> str | None:
     if isinstance(state.role, Retired):
         return "retired"
     if not isinstance(request, REQUESTS):
@@ -80,21 +82,21 @@ def _answer(state: State, request: Request) -> Reply:
         return Behind(top, entries, start, min(state.minimum, top))
     if top < request.top:
         return Lacks(top, state.report())
-    return _obey(state, request)
+    return _act_on(state, request)
 
 
-def _obey(state: State, request: Request) -> Reply:
+def _act_on(state: State, request: Request) -> Reply:
     """Act on a request whose sender's committed log ends where this citizen's does."""
-    ballot, own = request.ballot, request.ballot.id == request.sender
+    ballot, from_ballot_owner = request.ballot, request.ballot.id == request.sender
     proposals: tuple[Entry, ...] = ()
     match request:
         case Prepare():
-            if not own:
+            if not from_ballot_owner:
                 return Denied("a ballot of another candidate")
             state.promise(ballot)
             return Promised(ballot, state.log.top, state.register, state.report())
         case Accept(chain=proposals):
-            if ballot != state.promised or not own:
+            if ballot != state.promised or not from_ballot_owner:
                 return Denied("a ballot that was not promised")
         case _:
             if ballot != state.census.government.ballot:
@@ -105,6 +107,6 @@ def _obey(state: State, request: Request) -> Reply:
         if proposals[0].previous != state.log.top:
             return Denied("malformed")
         state.register = Register(ballot, proposals)
-    if own:  # not if another citizen replicates the log, which says nothing about the leader
+    if from_ballot_owner:  # replication by another citizen does not show that the leader is alive
         state.role.heard()
     return Received(state.log.top, state.report())

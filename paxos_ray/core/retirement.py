@@ -1,9 +1,8 @@
-"""The role of a citizen that takes no part any more, and what the survivors of an island still
-hold.
+"""The role of a retired citizen, and the rules for recovering an island from its survivors.
 
 If most of the voters are lost for ever, nobody can be elected, and the protocol cannot continue. An
-operator can then found the island anew from what the survivors hold. First the survivors retire, so
-that what they hold cannot change any more. Then the functions here compute what the new island
+operator can then found the island anew from the survivors' logs. First the survivors retire, so
+that their logs cannot change any more. Then the functions here compute which entries the new island
 takes over. This is outside the protocol: acknowledged entries may be lost.
 """
 
@@ -30,42 +29,42 @@ class Retired(Role):
 
 
 def inherited_entries(registers: Iterable[Register | None], top: Position) -> tuple[Entry, ...]:
-    """The accepted entries beyond the committed `top` that have the highest ballot: what a
-    candidate would continue with if these citizens had promised. Empty if none follow `top`."""
+    """The accepted entries beyond the committed `top` that have the highest ballot. A candidate
+    would continue with them if these citizens had promised. Empty if none follow `top`."""
     held = [uncommitted_part(register, top) for register in registers if register is not None]
-    following = [each for each in held if each is not None]
-    return max(following, key=lambda each: each.ballot).entries if following else ()
+    following = [register for register in held if register is not None]
+    return max(following, key=lambda register: register.ballot).entries if following else ()
 
 
 def pending(registers: Iterable[Register | None], top: Position) -> tuple[Government, ...]:
-    """All governments beyond `top` that somebody has accepted, at any ballot."""
-    found: list[Government] = []
+    """All governments beyond `top` that any citizen has accepted, at any ballot."""
+    governments: list[Government] = []
     for register in registers:
         for government in () if register is None else governments_in(register.entries):
-            if government.position > top and government not in found:
-                found.append(government)
-    return tuple(sorted(found, key=lambda government: government.position))
+            if government.position > top and government not in governments:
+                governments.append(government)
+    return tuple(sorted(governments, key=lambda government: government.position))
 
 
-def can_elect(governments: Iterable[Government], there: Container[str]) -> bool:
-    """Whether the citizens in `there` are a strict majority of the voters of each government. Then
+def can_elect(governments: Iterable[Government], survivors: Container[str]) -> bool:
+    """Whether the `survivors` are a strict majority of the voters of each government. Then
     they can elect a leader, and nothing is lost."""
-    return all(government.covered_by(there) for government in governments)
+    return all(government.covered_by(survivors) for government in governments)
 
 
-def holds_all_acknowledged(governments: Sequence[Government], there: Container[str]) -> bool:
-    """Whether the citizens in `there` hold every acknowledged entry.
+def holds_all_acknowledged(governments: Sequence[Government], survivors: Container[str]) -> bool:
+    """Whether the `survivors` hold every acknowledged entry.
 
     That is so if the others are at most half of the voters of each government: then they cannot
-    have written anything, or elected anybody, without one of those in `there`.
+    have written anything, or elected anybody, without a survivor.
     """
     return all(
-        2 * sum(id not in there for id in government.parliament) <= len(government.parliament)
+        2 * sum(id not in survivors for id in government.parliament) <= len(government.parliament)
         for government in governments
     )
 
 
 def next_epoch(numbers: Iterable[int]) -> int:
-    """The number of the first government of an island that is founded anew; `numbers` are all that
-    were seen."""
+    """The number of the first government of an island that is founded anew; `numbers` are all known
+    numbers of ballots and governments."""
     return (max(numbers, default=0) // EPOCH + 1) * EPOCH

@@ -8,7 +8,7 @@ from paxos_ray.core.leader import Leader
 from paxos_ray.core.state import State
 
 
-class Swap:
+class RoleSwitch:
     """Changes the role of a citizen. Results of the old role's pulses are ignored."""
 
     def __init__(self, state: State) -> None:
@@ -21,8 +21,8 @@ class Swap:
         government = state.census.government
         state.drop_flights()
         if government.leader != state.id or not state.active:
-            made_way = isinstance(role, Leader) and not state.exiled
-            state.become(Follower(state, successor=government.leader if made_way else None))
+            handed_over = isinstance(role, Leader) and not state.exiled
+            state.become(Follower(state, successor=government.leader if handed_over else None))
         elif state.promised != government.ballot:
             self.collapse()
         elif isinstance(role, Leader):

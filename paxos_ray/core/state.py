@@ -1,4 +1,4 @@
-"""What a citizen holds whatever its role: log, promised ballot, accepted entries, government.
+"""The state that all roles of a citizen share: log, promised ballot, accepted entries, government.
 
 The parts of the protocol that all roles share are here: appending committed entries, keeping
 promises, and making the common fields of a request.
@@ -18,15 +18,15 @@ from paxos_ray.core.log import NOTHING, Entry, Log, governments_in
 from paxos_ray.core.messages import Envelope, Kept, Outcome, Pulse, Register, Report, Request
 from paxos_ray.core.position import NO_BALLOT, Ballot, Position
 
-Kind = Callable[..., Request]
+RequestType = Callable[..., Request]
 """The class of a request."""
 
-_PULSES = 1 << 40
+_PULSES_PER_START = 1 << 40
 """More pulses than a citizen sends between two starts. So each has an id of its own."""
 
 
 @dataclass(frozen=True, slots=True)
-class Limits:
+class ProtocolLimits:
     """Limits in seats, ms, entries and bytes."""
 
     parliament_size: int
@@ -48,15 +48,15 @@ class Flight:
 
     pulse: Pulse
     contacts: list[Contact]
-    purpose: object  # set by the role: what the results are for
+    purpose: object  # set by the role, to match the results to its round or attempt
     first_at: int
     last_at: int
 
 
 class Role:
-    """What a citizen does on its own initiative, as leader, follower, candidate or retired.
+    """The actions that a citizen takes on its own initiative, as leader, follower or candidate.
 
-    By default, that is nothing.
+    The methods are event handlers, and do nothing by default.
     """
 
     name: str
@@ -72,10 +72,10 @@ class Role:
         """Process the replies to a pulse of this role. Lost replies are None."""
 
     def tick(self) -> None:
-        """Do what is due."""
+        """Run the timers that have expired."""
 
     def wakeup(self) -> int | None:
-        """When something is due next, or None."""
+        """When the next timer expires, or None. Changes nothing."""
         return None
 
     def heard(self) -> None:
@@ -91,11 +91,11 @@ class Role:
         """The runtime believes this citizen dead."""
 
     def resign(self) -> None:
-        """Another role follows."""
+        """This role is about to be replaced."""
 
 
 class Succession(Protocol):
-    """Changes the role of a citizen. `succession` has the only implementation."""
+    """Changes the role of a citizen. `role_changes.py` has the only implementation."""
 
     def installed(self) -> None:
         """A government was committed."""
@@ -112,11 +112,11 @@ class State:
     census: Census
     """Made with the first government."""
 
-    def __init__(self, id: str, limits: Limits, seed: int) -> None:
+    def __init__(self, id: str, limits: ProtocolLimits, seed: int) -> None:
         self.id = id
         self.limits = limits
         # ms after which an unanswered pulse is sent again: well before it counts as lost
-        self.again = max(1, limits.timeout // 4)
+        self.resend_ms = max(1, limits.timeout // 4)
         # With the seed alone, citizens that share one would run for election in lockstep.
         self.random = Random(f"{seed}/{id}")
         self.now = 0
@@ -125,17 +125,17 @@ class State:
         self.log = Log()
         self.government: Government | None = None
         self.minimum = NOTHING
-        # the end of the log before the present call: the application has seen it
-        self.shown = NOTHING
+        # the application has seen the log up to here
+        self.top_before_call = NOTHING
         self.promised = NO_BALLOT
         self.register: Register | None = None
         # The ballot and the end of the entries that this citizen wrote and committed last. Only for
-        # these may it tell others to commit what they have accepted: the same position may have
-        # been written at two ballots.
+        # these may it tell others to commit their accepted entries: the same position may have been
+        # written at two ballots.
         self.written: tuple[Ballot, Position] | None = None
-        self.seen = 0  # the highest number of a ballot or a government that was seen
-        # How far the log is on this citizen's disk; None if it has none. What is not there may be
-        # needed again after a restart, so the others must not trim it.
+        self.highest_number = 0  # the highest number of a ballot or a government that was seen
+        # How far the log is on this citizen's disk; None if it has none. Later entries may be
+        # needed again after a restart, so the others must not trim them.
         self.stored: Position | None = None
         self.stateful = False
         self.stateless_since = 0
@@ -146,9 +146,9 @@ class State:
         # ignores these.
         self.active = False
         self.dead: list[str] = []  # citizens that the runtime believes dead
-        # Citizens that this leader cannot reach although others can -> until when they get no vote.
+        # A citizen that others reach, but not this leader -> until when it gets no seat.
         # Otherwise the leader would seat such a citizen, and lose its majority, again and again.
-        self.shunned: dict[str, int] = {}
+        self.unseatable: dict[str, int] = {}
         # the citizen that replicated to this one last and has the application's state
         self.patron: str | None = None
         self.flights: dict[str, Flight] = {}
@@ -159,23 +159,23 @@ class State:
         self._tickets = 0
 
     def resume(self, kept: Kept) -> None:
-        """Go on with what this citizen had when its process ended. It does not lead, even if it
-        did: it may have written entries at its ballot that it does not know any more."""
+        """Restore the state that this citizen had when its process ended. It does not lead, even if
+        it did: it may have written entries at its ballot that it does not know any more."""
         self.republic, self.cookie = kept.republic, kept.cookie
         self.stateful, self.stateless_since = kept.stateful, self.now
         self.promised, self.register = kept.promised, kept.register
-        self.notice(kept.promised.number)
-        self._pulses = kept.starts * _PULSES
+        self.note_number(kept.promised.number)
+        self._pulses = kept.starts * _PULSES_PER_START
         self.arrived = True
         self.log.restart(kept.start, kept.entries[0])
         self.log.extend(kept.entries)
-        self.stored = self.shown = self.log.top
+        self.stored = self.top_before_call = self.log.top
         self.install((kept.start, *governments_in(kept.entries)))
         if self.census.government.leader == self.id:
             self.succession.collapse(0)
 
     def become(self, role: Role) -> None:
-        """Take this role, and drop what the present one has in flight."""
+        """Take this role, and drop the pulses that the present one has in flight."""
         self.role.resign()
         self.drop_flights()
         self.role = role
@@ -188,16 +188,16 @@ class State:
         state.
         """
         top, role = self.log.top, self.role
-        fresh = entries
+        new = entries
         if entries and entries[0].position <= top:
-            fresh = tuple(entry for entry in entries if entry.position > top)
-        if not fresh:
+            new = tuple(entry for entry in entries if entry.position > top)
+        if not new:
             return
-        if fresh[0].previous != top:
-            if start is None or fresh[0] is not entries[0]:
+        if new[0].previous != top:
+            if start is None or new[0] is not entries[0]:
                 return
-            self.restart(start, fresh[0])
-        self.commit(fresh)
+            self.restart(start, new[0])
+        self.commit(new)
         if self.role is role:
             role.deposed()
 
@@ -220,7 +220,7 @@ class State:
             self.install(governments_in(entries))
 
     def commit_own(self, register: Register) -> None:
-        """Commit what this citizen wrote, after all that must accept it have done so."""
+        """Commit this citizen's own proposals, once all required citizens have accepted them."""
         self.written = (register.ballot, register.entries[-1].position)
         self.commit(register.entries)
 
@@ -245,7 +245,7 @@ class State:
         before, government = None if self.government is None else self.census, governments[-1]
         if not self.arrived:
             # The first government that lists this incarnation says whether it needs a snapshot.
-            arrivals = [each for each in governments if each.lists(self.id, self.cookie)]
+            arrivals = [g for g in governments if g.lists(self.id, self.cookie)]
             if arrivals:
                 self.arrived = True
                 self.stateful = self.stateful or self.id in arrivals[0].acclimated
@@ -257,7 +257,7 @@ class State:
         self._number = government.position.government
         self.census = Census(self.id, government, self.now, self.limits.timeout, before)
         self.promised = max(self.promised, government.ballot)
-        self.notice(government.position.government)
+        self.note_number(government.position.government)
         self.succession.installed()
 
     def trim(self, minimum: Position) -> None:
@@ -270,7 +270,7 @@ class State:
         """
         if minimum > self.minimum:
             self.minimum = minimum
-        bound = self.minimum if self.minimum < self.shown else self.shown
+        bound = self.minimum if self.minimum < self.top_before_call else self.top_before_call
         if self.stored is not None and self.stored < bound:
             bound = self.stored
         if bound > self._trimmed and self.stateful:
@@ -279,14 +279,14 @@ class State:
 
     def promise(self, ballot: Ballot) -> None:
         """Answer no lower ballot from now on."""
-        self.notice(ballot.number)
+        self.note_number(ballot.number)
         if ballot > self.promised:
             self.promised = ballot
             self.role.superseded()
 
-    def notice(self, number: int) -> None:
+    def note_number(self, number: int) -> None:
         """Note the number of a ballot or a government."""
-        self.seen = max(self.seen, number)
+        self.highest_number = max(self.highest_number, number)
 
     def heard_from(self, id: str) -> None:
         """Note that a citizen was heard from, so it is not dead."""
@@ -305,7 +305,7 @@ class State:
         return self.census.report(top, self.minimum, self.stateful, self.now)
 
     def request(
-        self, kind: Kind, contact: Contact, ballot: Ballot, *uncommitted_part: object
+        self, kind: RequestType, contact: Contact, ballot: Ballot, *own_fields: object
     ) -> Request:
         """Make a request to `contact`: the fields of all requests, then those of its `kind`."""
         top = self.log.top
@@ -322,10 +322,10 @@ class State:
             else:
                 entries, start = self.since(contact.top)
                 contact.expected = entries[-1].position
-        contact.more = contact.expected != top
+        contact.needs_more = contact.expected != top
         return kind(
             self.republic, self.id, self.cookie, contact.id, contact.cookie, ballot, top,
-            minimum, entries, start, written, self.stateful, *uncommitted_part,
+            minimum, entries, start, written, self.stateful, *own_fields,
         )  # fmt: skip
 
     def since(self, top: Position) -> tuple[tuple[Entry, ...], Government | None]:
@@ -340,15 +340,15 @@ class State:
     def send(
         self,
         purpose: object,
-        kind: Kind,
+        kind: RequestType,
         contacts: list[Contact],
         ballot: Ballot,
-        *uncommitted_part: object,
+        *own_fields: object,
     ) -> Pulse:
         """Make a pulse of a request to each contact (see `request`), and wait for its results."""
         self._pulses += 1
         envelopes = [
-            Envelope(to.id, self.request(kind, to, ballot, *uncommitted_part)) for to in contacts
+            Envelope(to.id, self.request(kind, to, ballot, *own_fields)) for to in contacts
         ]
         pulse = Pulse(
             f"{_incarnation(self.id, self.cookie)}/{self._pulses}", self.id, tuple(envelopes)
@@ -368,7 +368,7 @@ class State:
         self._tickets += 1
         return self._tickets
 
-    def settle(self, ticket: int, position: Position | None) -> None:
+    def resolve(self, ticket: int, position: Position | None) -> None:
         """Record the outcome of a ticket; None is `retry`."""
         self.outcomes.append(Outcome(ticket, position))
 
@@ -390,7 +390,7 @@ def uncommitted_part(register: Register, top: Position) -> Register | None:
 
 @lru_cache(typed=True)
 def _incarnation(id: str, cookie: Cookie | None) -> str:
-    """What the ids of a citizen's pulses begin with."""
+    """The prefix of the ids of a citizen's pulses."""
     return f"{_quoted(id)}/{_cookie_text(cookie)}"
 
 
@@ -404,7 +404,7 @@ def _cookie_text(cookie: Cookie | None) -> str:
     """The cookie as part of a pulse's id. A text that looks like a number is quoted."""
     if isinstance(cookie, str):
         number = cookie.removeprefix("-")
-        looks = number.isdecimal() or number.startswith("0x")
-        return repr(cookie) if looks else _quoted(cookie)
+        is_numeric = number.isdecimal() or number.startswith("0x")
+        return repr(cookie) if is_numeric else _quoted(cookie)
     # Python limits the length of numbers in decimal text.
     return str(cookie) if cookie is None or abs(cookie) < 10**18 else hex(cookie)

@@ -104,14 +104,14 @@ def who_has_no_state_holds_the_log_in_the_majority_only() -> None:
 STORIES: dict[Callable[[], None], tuple[str, str, str]] = {
     yesterdays_reports: ("answered", "report[0] == self._number and ", ""),
     who_lacks_the_state_is_told_upward: ("report", "minimum, stateful)\n", "minimum)\n"),
-    who_stands_below_the_minimum_has_no_state: ("_report", "told.minimum < minimum", "False"),
+    who_stands_below_the_minimum_has_no_state: ("_report", "subtree.minimum < minimum", "False"),
     who_has_no_state_holds_the_log_in_the_majority_only: (
         "report",
         "stateful or not self._in_majority",
         "stateful",
     ),
     who_has_not_reported_is_kept_what_it_needs: (
-        "_unheard",
+        "_assumed_position",
         "contact.id not in self.government.constituents",
         "False",
     ),

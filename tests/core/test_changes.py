@@ -8,7 +8,7 @@ import pytest
 
 from paxos_ray.core import Government, Position, changes
 from paxos_ray.core.errors import InvalidGovernment
-from paxos_ray.core.next_change import View, Wish, next_change
+from paxos_ray.core.next_change import JoinRequest, LeaderView, next_change
 from tests.core.harness import citizen, government
 
 
@@ -165,7 +165,7 @@ def shape(
     away = away + lost
     if reached is None:
         reached = "".join(id for id in ruling.citizens if id not in away)
-    view = View(
+    view = LeaderView(
         reached=tuple(reached),
         away=tuple(away),
         lost=tuple(lost),
@@ -173,7 +173,7 @@ def shape(
         stuck=tuple(stuck),
         acclimated=tuple(acclimated),
         emigrants=tuple(emigrants),
-        newcomers=tuple(Wish(citizen(id), False) for id in newcomers),
+        newcomers=tuple(JoinRequest(citizen(id), False) for id in newcomers),
         size=size,
         floor=floor,
         successor=successor,

@@ -23,7 +23,7 @@ def change_told_when_committed(patch: pytest.MonkeyPatch) -> None:
 
     def hasty(self: Leader) -> None:
         lead(self)
-        self._settle_changes()
+        self._resolve_changes()
 
     patch.setattr(Leader, "lead", hasty)
 

@@ -43,7 +43,7 @@ def elected_before_all_accepted(patch: pytest.MonkeyPatch) -> None:
 @mutant(*FORK)
 def chain_dropped(patch: pytest.MonkeyPatch) -> None:
     """A new leader does not continue the entries that were accepted before its election."""
-    patch.setattr(Proposer, "_highest", lambda self: None)
+    patch.setattr(Proposer, "_highest_register", lambda self: None)
 
 
 @mutant(*FORK)
@@ -61,7 +61,7 @@ def highest_ballot_not_chosen(patch: pytest.MonkeyPatch) -> None:
         registers = [r for r in self._electorate.values() if r is not None]
         return min(registers, key=lambda r: r.ballot, default=None)
 
-    patch.setattr(Proposer, "_highest", lowest)
+    patch.setattr(Proposer, "_highest_register", lowest)
 
 
 @mutant(*FORK, "valid governments", INVALID)
@@ -94,7 +94,7 @@ def ballot_not_above_all_that_was_seen(patch: pytest.MonkeyPatch) -> None:
     """A candidate uses the number after the committed government's, whatever higher ballots it has
     seen."""
     stale = "Ballot(state.census.government.position.government + 1, state.id)"
-    plant(patch, Proposer, "_stand", "Ballot(state.seen + 1, state.id)", stale)
+    plant(patch, Proposer, "_stand", "Ballot(state.highest_number + 1, state.id)", stale)
 
 
 @mutant(*FORK, witness="nobody_else_takes_it_back")

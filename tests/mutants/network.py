@@ -14,7 +14,7 @@ from tests.scenarios.bugs import BUGS
 @mutant(PROGRESS)
 def pulses_are_waited_for_in_vain(patch: pytest.MonkeyPatch) -> None:
     """A pulse whose relay has died is neither sent again nor counted as lost."""
-    plant(patch, Legislator, "outbox", "flight.last_at <= again", "False")
+    plant(patch, Legislator, "outbox", "flight.last_at <= resend_before", "False")
     plant(patch, Legislator, "tick", "state.now - flight.first_at >= state.limits.timeout", "False")
 
 

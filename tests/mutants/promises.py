@@ -52,7 +52,7 @@ def leader_does_not_count_itself(patch: pytest.MonkeyPatch) -> None:
 def promise_without_the_register(patch: pytest.MonkeyPatch) -> None:
     """A citizen that promises a ballot does not return its accepted entries."""
     rule = "Promised(ballot, state.log.top, state.register,"
-    plant(patch, request_handlers, "_obey", rule, rule.replace("state.register", "None"))
+    plant(patch, request_handlers, "_act_on", rule, rule.replace("state.register", "None"))
 
 
 @mutant(*FORK, ATTACHED)
@@ -61,7 +61,7 @@ def accept_checks_no_tops(patch: pytest.MonkeyPatch) -> None:
     still the promised one (or was also used by an earlier incarnation of its sender)."""
     accepted = " and not isinstance(request, Accept)"
     plant(patch, request_handlers, "_answer", "top > request.top", "top > request.top" + accepted)
-    plant(patch, request_handlers, "_obey", "proposals[0].previous != state.log.top", "False")
+    plant(patch, request_handlers, "_act_on", "proposals[0].previous != state.log.top", "False")
     plant(patch, request_handlers, "is_request", "is_chain(proposed, top)", "is_chain(proposed)")
 
 

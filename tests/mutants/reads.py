@@ -19,7 +19,7 @@ def read_without_a_fresh_pulse(patch: pytest.MonkeyPatch) -> None:
 
     def confirm(self: Leader) -> Admission:
         ticket = self.state.ticket()
-        self.state.settle(ticket, self.state.log.top)
+        self.state.resolve(ticket, self.state.log.top)
         return ticket, None
 
     patch.setattr(Leader, "confirm", confirm)
@@ -43,7 +43,7 @@ def read_answered_by_a_refusal(patch: pytest.MonkeyPatch) -> None:
     """A citizen that refuses a `synchronize` request thereby confirms a read."""
     rule = "isinstance(reply, Received)"
     refused = "(isinstance(reply, Refused) and not round.proposals)"
-    plant(patch, Leader, "_hear", rule, f"{rule} or {refused}")
+    plant(patch, Leader, "_on_reply", rule, f"{rule} or {refused}")
 
 
 @mutant("no stale read")

@@ -19,14 +19,14 @@ from tests.scenarios.bugs import BUGS
 def lost_answer_taken_for_an_answer(patch: pytest.MonkeyPatch) -> None:
     """An entry is committed although one member of the majority may not have accepted it."""
     rule = "isinstance(reply, Received)"
-    plant(patch, Leader, "_hear", rule, "isinstance(reply, Received) or reply is None")
+    plant(patch, Leader, "_on_reply", rule, "isinstance(reply, Received) or reply is None")
 
 
 @mutant(*FORK)
 def refusal_taken_for_an_answer(patch: pytest.MonkeyPatch) -> None:
     """Citizens that refuse a batch count as having accepted it."""
     rule = "isinstance(reply, Received)"
-    plant(patch, Leader, "_hear", rule, "isinstance(reply, Received | Refused)")
+    plant(patch, Leader, "_on_reply", rule, "isinstance(reply, Received | Refused)")
 
 
 @mutant(*FORK)
@@ -46,7 +46,7 @@ def written_to_one_short(patch: pytest.MonkeyPatch) -> None:
 def change_written_to_one_short(patch: pytest.MonkeyPatch) -> None:
     """A new government is sent to all members of the old and the new majority except the last."""
     rule = "[*self._peers, *(contact for contact in joining if contact not in self._peers)]"
-    plant(patch, Leader, "_old_and_new", rule, f"{rule}[:-1]")
+    plant(patch, Leader, "_both_majorities", rule, f"{rule}[:-1]")
 
 
 @mutant(*FORK, PROGRESS)
@@ -88,13 +88,13 @@ def written_twice(patch: pytest.MonkeyPatch) -> None:
 @mutant("nothing twice")
 def settled_twice(patch: pytest.MonkeyPatch) -> None:
     """An outcome is reported twice."""
-    settle = State.settle
+    settle = State.resolve
 
     def twice(self: State, ticket: int, position: Any) -> None:
         settle(self, ticket, position)
         settle(self, ticket, position)
 
-    patch.setattr(State, "settle", twice)
+    patch.setattr(State, "resolve", twice)
 
 
 @mutant("stamps")

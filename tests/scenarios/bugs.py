@@ -42,7 +42,10 @@ ELECTIONS = {
         Proposer, "_elect", ">= ballot.number", "> 10 * ballot.number"
     ),
     "a register dropped when its base moves": Bug(
-        State, "commit", "self.register = beyond(register, self.log.top)", "self.register = None"
+        State,
+        "commit",
+        "self.register = uncommitted_part(register, self.log.top)",
+        "self.register = None",
     ),
     "a register stays that the log has left": Bug(
         state,
@@ -70,27 +73,27 @@ ELECTIONS = {
     ),
     "an election waits for the silence of the dead": Bug(
         Proposer,
-        "_next_asked",
-        "well if well and not self.failures else self._asked[:1]",
-        "self._asked",
+        "_next_recipients",
+        "reachable if reachable and not self.failures else self._unsent[:1]",
+        "self._unsent",
     ),
     "nobody takes a change back": Bug(Proposer, "_elect", "not retractable:", "True:"),
     "what was carried on is never taken back": Bug(
         Proposer,
         "_may_retract",
-        "return writers(government, register) <= self._electorate.keys()",
+        "return possible_committers(government, register) <= self._electorate.keys()",
         "return register.ballot == government.ballot and government.leader == self.state.id",
     ),
     "anybody takes a change back": Bug(
         Proposer,
         "_may_retract",
-        "writers(government, register) <= self._electorate.keys()",
+        "possible_committers(government, register) <= self._electorate.keys()",
         "True",
     ),
     "a change is taken back though another has carried it on": Bug(
         Proposer,
         "_may_retract",
-        "return writers(government, register) <= self._electorate.keys()",
+        "return possible_committers(government, register) <= self._electorate.keys()",
         "return government.leader in self._electorate",
     ),
 }
@@ -116,18 +119,18 @@ PROMISES = {
     ),
     "nobody notes where a refusal stands": Bug(
         dissemination,
-        "hear",
+        "note_reply",
         "contact.top, contact.accepted = top, None",
         "contact.accepted = None",
     ),
     "another cookie is the same citizen": Bug(
         request_handlers,
-        "_objection",
+        "_reason_to_deny",
         "request.to != state.id or request.cookie != state.cookie",
         "request.to != state.id",
     ),
     "another republic is heard": Bug(
-        request_handlers, "_objection", "request.republic != state.republic", "False"
+        request_handlers, "_reason_to_deny", "request.republic != state.republic", "False"
     ),
     "exiles are not told": Bug(
         request_handlers, "receive", "return Exiled(government.position.government)", "pass"
@@ -149,17 +152,19 @@ SEATS = {
 
 WRITING = {
     "W without the old majority": Bug(
-        Leader, "_old_and_new", "[*self._peers, *(contact", "[*(contact"
+        Leader, "_both_majorities", "[*self._peers, *(contact", "[*(contact"
     ),
     "W without the new majority": Bug(
         Leader,
-        "_old_and_new",
+        "_both_majorities",
         "*(contact for contact in joining if contact not in self._peers)",
         "",
     ),
-    "b of W is not waited for": Bug(Leader, "_hear", "return False", "return contact.id != 'b'"),
+    "b of W is not waited for": Bug(
+        Leader, "_on_reply", "return False", "return contact.id != 'b'"
+    ),
     "one of the majority is not waited for": Bug(
-        Leader, "_hear", "isinstance(reply, Received)", "reply is None or True"
+        Leader, "_on_reply", "isinstance(reply, Received)", "reply is None or True"
     ),
     "a read served by any pulse": Bug(
         Leader,
@@ -170,17 +175,20 @@ WRITING = {
     "a read confirmed as of the beginning of the log": Bug(
         Leader,
         "_complete",
-        "state.settle(ticket, state.log.top)",
-        "state.settle(ticket, next(iter(state.log)).position)",
+        "state.resolve(ticket, state.log.top)",
+        "state.resolve(ticket, next(iter(state.log)).position)",
     ),
     "a change is told when the leader has committed it": Bug(
         Leader,
         "lead",
         "tickets = self.emigrants.pop(id)",
-        "tickets = [state.settle(t, state.log.top) for t in self.emigrants.pop(id)][:0]",
+        "tickets = [state.resolve(t, state.log.top) for t in self.emigrants.pop(id)][:0]",
     ),
     "stamps are made of two clocks": Bug(
-        Leader, "_next_stamp", "max(0, state.now - self._clock)", "max(0, state.now - self._stamp)"
+        Leader,
+        "_next_stamp",
+        "max(0, state.now - self._stamped_at)",
+        "max(0, state.now - self._stamp)",
     ),
     "a deposed leader stays": Bug(Leader, "deposed", "self.state.succession.collapse()", "pass"),
     "who leads by what others bring is deposed": Bug(
@@ -200,7 +208,7 @@ WRITING = {
     "who the leader cannot reach is seated at once": Bug(
         Leader,
         "_view",
-        "(*(id for id, _ in report.silent), *state.shunned)",
+        "(*(id for id, _ in report.silent), *state.unseatable)",
         "tuple(id for id, _ in report.silent)",
     ),
 }
@@ -216,14 +224,14 @@ CITIZENS = {
         Census, "report", "stateful or not self._in_majority", "stateful"
     ),
     "the minimum moves while a government is written": Bug(
-        Leader, "_review", "self.round is None or not self.round.changes", "True"
+        Leader, "_refresh_report", "self.round is None or not self.round.changes", "True"
     ),
     "the majority does not hold the minimum when it is said to be dead": Bug(
-        Census, "_report", "ruling or silence", "silence"
+        Census, "_report", "in_majority or silence", "silence"
     ),
     "who is heard from stays dead": Bug(State, "heard_from", "id in self.dead", "False"),
     "the minimum jumps past the unheard": Bug(
-        Census, "_report", "least = min(least, self._unheard(contact, minimum))", "pass"
+        Census, "_report", "least = min(least, self._assumed_position(contact, minimum))", "pass"
     ),
     "nobody below the dead gets the log": Bug(
         Census,
@@ -251,12 +259,14 @@ CITIZENS = {
         "contact.failing, contact.heard_at, contact.due = False, now, now",
         "contact.failing, contact.heard_at, contact.due = False, 0, now",
     ),
-    "a pulse is never given again": Bug(Legislator, "outbox", "flight.last_at <= again", "False"),
+    "a pulse is never given again": Bug(
+        Legislator, "outbox", "flight.last_at <= resend_before", "False"
+    ),
     "the results of a pulse count twice": Bug(
         Legislator, "sent", "state.flights.pop(pulse.id, None)", "state.flights.get(pulse.id)"
     ),
     "one donor for ever": Bug(
-        Legislator, "donor", "state.limits.timeout % len(able)", "10**9 % len(able)"
+        Legislator, "donor", "state.limits.timeout % len(donors)", "10**9 % len(donors)"
     ),
     "an even parliament lets a seat go": Bug(
         next_change, "_shrink", "if len(government.parliament) % 2", "if True"
@@ -268,7 +278,10 @@ CITIZENS = {
         "self.active = self.id in government.citizens",
     ),
     "let go of within the call that committed it": Bug(
-        State, "trim", "self.minimum if self.minimum < self.shown else self.shown", "self.minimum"
+        State,
+        "trim",
+        "self.minimum if self.minimum < self.top_before_call else self.top_before_call",
+        "self.minimum",
     ),
     "an even floor": Bug(Leader, "_view", "limits.parliament_floor | 1", "limits.parliament_floor"),
     "chance of the seed alone": Bug(

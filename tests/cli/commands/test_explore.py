@@ -50,7 +50,7 @@ def test_the_result_does_not_depend_on_the_number_of_jobs(program: Callable[...,
 def test_a_violation_is_reported(
     program: Callable[..., Any], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(election.Proposer, "_highest", lambda self: None)
+    monkeypatch.setattr(election.Proposer, "_highest_register", lambda self: None)
     ran = program(*SMALL)
     assert ran.code == 1
     assert ran.out.startswith("  1 a is asked to write 1")
