@@ -54,7 +54,7 @@ class Log:
     """
 
     __slots__ = (
-        *("_entries", "_gone", "_head", "_hefts", "_keeper", "_origins"),
+        *("_consumer", "_entries", "_head", "_hefts", "_offset", "_origins"),
         *("base", "queue", "top"),
     )
 
