@@ -1,4 +1,4 @@
-# A Ray cluster for islands, on AWS: `ray up cluster.yaml` (docs/getting-started.md).
+# A Ray cluster for islands, on AWS: `ray up cluster.yaml` (docs/deployment.md).
 #
 # Before the first `ray up`, on the machine that runs it:
 #     pip install boto3                       and AWS credentials
@@ -153,10 +153,10 @@ head_setup_commands:
 # start a node without authentication.
 #
 # The head stores its state in Redis, so it can be restarted while the citizens continue. The other
-# nodes wait ten minutes for it. Its machine must keep its address: see docs/operations.md. The zone
+# nodes wait ten minutes for it. Its machine must keep its address: see docs/deployment.md. The zone
 # of each node is the one that the cloud reports.
 #
-# From Ray 2.61 on, the head can keep its state on its own disk instead, see docs/operations.md: then
+# From Ray 2.61 on, the head can keep its state on its own disk instead, see docs/deployment.md: then
 # write RAY_gcs_storage=rocksdb RAY_gcs_storage_path=/home/ubuntu/ray-head in place of the first two
 # variables below, and leave out the password.
 #

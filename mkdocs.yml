@@ -9,7 +9,7 @@ hooks: [docs/site/links.py]
 
 theme:
   name: material
-  font: false  # no page asks another site for anything
+  font: false  # no page asks another site for anything, except for the script that draws diagrams
   features: [content.code.copy, navigation.footer, navigation.indexes, navigation.sections, toc.follow]
   palette:
     - media: "(prefers-color-scheme: light)"
@@ -23,7 +23,9 @@ markdown_extensions:
   - admonition
   - toc: {permalink: true}
   - pymdownx.highlight
-  - pymdownx.superfences
+  - pymdownx.superfences:
+      custom_fences:
+        - {name: mermaid, class: mermaid, format: !!python/name:pymdownx.superfences.fence_code_format ""}
 
 plugins:
   - search
@@ -58,50 +60,50 @@ validation:
   anchors: warn
 
 nav:
-  - index.md
-  - For users:
-      - Getting started: getting-started.md
-      - Objects: objects.md
-      - Typed values and durations: types.md
-      - Deterministic methods: determinism.md
-      - Reads and consistency: reads.md
-      - Sessions and retries: sessions.md
-      - Streams, limits and overload: streams.md
-      - Testing applications: testing-applications.md
-      - Async code, notebooks, Ray Serve: async.md
-      - Errors: errors.md
-  - For operators:
-      - Operations: operations.md
-      - Metrics and traces: metrics.md
-      - Stored islands: storage.md
-      - Backups: backups.md
-      - Archives: archive.md
-      - Commands: commands.md
-      - Security: security.md
-      - Chaos: chaos.md
-      - Performance: performance.md
-      - Versions: versions.md
-  - How it works:
-      - The protocol: protocol.md
-      - The format of stored islands: storage-format.md
-      - The queue under the log: procession.md
-  - How it is tested:
+  - Start:
+      - index.md
+      - getting-started.md
+  - Guides:
+      - objects.md
+      - classes.md
+      - determinism.md
+      - types.md
+      - reads.md
+      - sessions.md
+      - streams.md
+      - async.md
+      - testing-applications.md
+      - errors.md
+      - API reference:
+          - api/index.md
+          - api/objects.md
+          - api/classes.md
+          - api/responses.md
+          - api/streams.md
+          - api/status.md
+          - api/clusters.md
+          - Stored islands: api/storage.md
+          - api/testing.md
+          - api/recovery.md
+          - api/errors.md
+          - api/settings.md
+          - api/procession.md
+  - Operations:
+      - deployment.md
+      - operations.md
+      - recovery.md
+      - storage.md
+      - backups.md
+      - metrics.md
+      - security.md
+      - commands.md
+      - chaos.md
+      - performance.md
+      - versions.md
+  - Internals:
+      - architecture.md
+      - protocol.md
+      - formats.md
+      - procession.md
       - how-it-is-tested.md
-      - Planted bugs: mutants.md
-      - Scenarios: scenarios.md
-      - Histories: linearizability.md
-      - Exhaustive search: exhaustive.md
-      - Recording and replay: recording.md
-  - API reference:
-      - api/index.md
-      - Objects: api/objects.md
-      - Classes of your own: api/classes.md
-      - Responses and waiting: api/responses.md
-      - Streams and watches: api/streams.md
-      - Status and governments: api/status.md
-      - Clusters and commands: api/clusters.md
-      - Stored islands: api/storage.md
-      - Testing: api/testing.md
-      - Recovery: api/recovery.md
-      - Errors and warnings: api/errors.md
-      - Limits and settings: api/settings.md
+      - recording.md

@@ -1,4 +1,4 @@
-# A Ray cluster for islands, on Kubernetes by KubeRay: docs/operations.md, "On Kubernetes".
+# A Ray cluster for islands, on Kubernetes by KubeRay: docs/deployment.md, "On Kubernetes".
 #
 # KubeRay 1.6 or newer. Before the first `kubectl apply -f docs/kuberay.yaml`:
 #     kubectl create secret generic paxos-ray-token --from-literal=auth_token="$(openssl rand -hex 32)"

@@ -1,4 +1,4 @@
-"""The programs in README run unchanged. Its commands, links and list of layers are correct."""
+"""The programs in README run unchanged. Its commands and links are correct."""
 
 from __future__ import annotations
 
@@ -63,12 +63,6 @@ def test_linked_files_exist() -> None:
     links = re.findall(r"\]\((?!https?:)([^)#]+)\)", README)
     assert links
     assert [link for link in links if not (ROOT / link).exists()] == []
-
-
-def test_the_list_of_layers_is_complete() -> None:
-    listed = set(re.findall(r"^    paxos_ray/(\w+) ", README, re.MULTILINE))
-    present = {path.parent.name for path in (ROOT / "paxos_ray").glob("*/__init__.py")}
-    assert listed == present
 
 
 @pytest.mark.parametrize(

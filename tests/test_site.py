@@ -121,7 +121,7 @@ def test_the_first_program_prints_what_it_says(tmp_path: Path) -> None:
 
 
 def test_the_program_that_checks_a_history_runs(cluster: str) -> None:
-    (program,) = programs("linearizability.md")
+    (program,) = programs("how-it-is-tested.md")
     name = f"site-{uuid.uuid4().hex[:8]}"
     island = paxos_ray.launch(name)
     try:

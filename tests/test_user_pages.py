@@ -23,13 +23,10 @@ from paxos_ray import Island
 from tests.shown import ROOT, not_printed, programs
 
 DOCS = ROOT / "docs"
-ON_AN_ISLAND = ("async", "errors", "objects", "reads", "sessions", "streams", "types")
-PAGES = (*ON_AN_ISLAND, "backups", "getting-started", "storage", "testing-applications")
-LINKS = [
-    (page, *link)
-    for page in PAGES
-    for link in re.findall(r"\]\((?!https?:)([^)#]*)#?([^)]*)\)", (DOCS / f"{page}.md").read_text())
-]
+ON_AN_ISLAND = (
+    *("async", "classes", "determinism", "objects"),
+    *("reads", "sessions", "streams", "types"),
+)
 
 
 def run(page: str, names: dict[str, Any], capsys: pytest.CaptureFixture[str]) -> None:
@@ -95,7 +92,7 @@ def test_getting_started(
 
 
 @pytest.mark.filterwarnings("ignore::paxos_ray.SharedDisk")
-@pytest.mark.parametrize("page", ["archive", "backups", "storage"])
+@pytest.mark.parametrize("page", ["backups", "storage"])
 def test_islands_that_come_back(
     page: str,
     cluster: str,
@@ -128,18 +125,8 @@ def test_the_examples_for_testing_an_application(cluster: str, tmp_path: Path) -
     assert f"{path.read_text().count('def test_')} passed" in ran.stdout
 
 
-@pytest.mark.parametrize(("page", "path", "anchor"), LINKS)
-def test_a_link_leads_to_an_existing_heading(page: str, path: str, anchor: str) -> None:
-    target = DOCS / (path or f"{page}.md")
-    assert target.exists()
-    if anchor:
-        headings = re.findall(r"^#+ (.*)$", target.read_text(), re.MULTILINE)
-        anchors = {re.sub(r"[^\w -]", "", each.lower()).replace(" ", "-") for each in headings}
-        assert anchor in anchors
-
-
 @pytest.mark.parametrize(
-    "path", sorted(set(re.findall(r"`(\w+\.py)`", (DOCS / "objects.md").read_text())))
+    "path", sorted(set(re.findall(r"`(\w+\.py)`", (DOCS / "getting-started.md").read_text())))
 )
 def test_a_named_example_exists(path: str) -> None:
     assert (ROOT / "examples" / path).exists()

@@ -92,7 +92,8 @@ def parse(command: Command) -> str:
             assert word in found.commands, f"{command}: no command {word}"
             found = found.commands[word]
             names.append(word)
-    options = {name for each in found.params for name in (*each.opts, *each.secondary_opts)}
+    options = {name for param in found.params for name in (*param.opts, *param.secondary_opts)}
+    options.add("--help")
     for word in words[: words.index("--")] if "--" in words else words:
         assert not word.startswith("--") or word in options, f"{command}: no option {word}"
     if command.complete:

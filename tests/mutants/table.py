@@ -1,7 +1,7 @@
 """`python tests/mutants/table.py [--jobs N] [NAME…]`: measure how soon each mutant is detected.
 
 For each mutant, the schedules 0, 1, 2, … run until one detects it. The results are written to
-`found.json`, which the tests use, and to the table in `docs/mutants.md`.
+`found.json`, which the tests use, and to the table in `README.md`.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ LIMIT = 2_000
 """Schedules after which a mutant counts as not caught by them."""
 
 DATA = Path(__file__).with_name("found.json")
-DOCUMENT = ROOT / "docs" / "mutants.md"
+DOCUMENT = Path(__file__).with_name("README.md")
 BEGIN, END = "<!-- mutants: tests/mutants/table.py writes this -->", "<!-- mutants: end -->"
 
 

@@ -1,4 +1,4 @@
-"""The limits that docs/streams.md and docs/objects.md state are those of the code."""
+"""The limits that docs/streams.md and docs/types.md state are those of the code."""
 
 from __future__ import annotations
 
@@ -22,6 +22,6 @@ def test_each_limit_has_the_default_that_the_table_states() -> None:
 
 
 def test_values_can_be_as_large_as_the_page_states() -> None:
-    text = " ".join((DOCS / "objects.md").read_text().split())
+    text = " ".join((DOCS / "types.md").read_text().split())
     assert f"nested {MAX_DEPTH} levels deep" in text
     assert f"{MAX_PARTS:,} parts with {MAX_BYTES >> 20} MiB of text and bytes" in text

@@ -22,7 +22,7 @@ from paxos_ray.simulation.scenario.commands import COMMANDS
 from tests.scenarios.bugs import BUGS
 
 ROOT = Path(__file__).resolve().parents[3]
-LANGUAGE = (ROOT / "docs" / "scenarios.md").read_text()
+LANGUAGE = (ROOT / "tests" / "scenarios" / "README.md").read_text()
 SCENARIOS = sorted((ROOT / "tests" / "scenarios").glob("*.txt"))
 GUARDED = [(path, name) for path in SCENARIOS for name in parse(path.read_text(), path.name).guards]
 
