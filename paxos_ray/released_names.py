@@ -5,8 +5,8 @@ of actors that Ray restarts, and in what releases exchange during an upgrade. Th
 the digests of users' objects and classes.
 
 So each name in the table can still be imported from its released module, which exists only in
-`sys.modules`. If earlier releases must also read new pickles of it, or if it can be part of a
-digest, its present module calls `keep_names`.
+`sys.modules`, and `digest_name` gives digests the released name. If earlier releases must also read
+new pickles of it, its present module calls `keep_names`.
 """
 
 from __future__ import annotations
@@ -113,23 +113,36 @@ machines.replicated         machines.classes.decorators         query replicated
 machines.semaphore          machines.standard.semaphore         Semaphore
 machines.sequence           machines.standard.sequence          Sequence
 machines.set                machines.standard.set               Set
+machines.standard           machines.standard.base              Standard
 machines.travel             machines.pickling.by_value          add_former_names resolve
 machines.travel             machines.pickling.by_value          start_sharing
 simulation.diagram          recording.diagram                   Diagram
+simulation.exhaustive.crew  simulation.exhaustive.search        CrewError
+simulation.exhaustive.state simulation.exhaustive.bounds        Bounds
 simulation.guarantees       simulation.histories.read_guarantees Broken
-simulation.histories        simulation.histories.history        HistoryRecorder Operation
-simulation.recording        recording.recorder                  Recording
+simulation.histories        simulation.histories.history        HistoryRecorder InvalidHistory
+simulation.histories        simulation.histories.history        Operation
+simulation.recording        recording.recorder                  Recorder Recording
+simulation.records          recording.files                     Damaged NotARecord OtherVersion
+simulation.records          recording.files                     RecordError RecordExists RecordFile
+simulation.records          recording.files                     Torn Unrecordable
 simulation.replay           recording.replay                    Difference Replayed
 simulation.schedule         simulation.schedules.schedule       Summary
+simulation.unknown          simulation.histories.indeterminate_calls TooManyOrders
 simulation.windows          simulation.histories.counterexample Window
 simulation.workloads        simulation.seeds                    Workload
 storage.survey              storage.inventory                   Place=NodeDirectory StoredCitizen
 storage.survey              storage.inventory                   look=inspect_directory
 """
-"""The released module and the present one, both below `paxos_ray`, and the names. One that was
-renamed is written `Released=Present`."""
+"""The released module and the present one, both below `paxos_ray`, and the names. A name that has
+changed is written `Released=Present`."""
 
-_PACKAGES = ("machines.replica", "simulation.histories", "simulation.workloads")
+_PACKAGES = (
+    "machines.replica",
+    "machines.standard",
+    "simulation.histories",
+    "simulation.workloads",
+)
 """Released modules whose names now belong to packages. These use `finder` themselves."""
 
 NAMES: dict[str, dict[str, tuple[str, str]]] = {}
@@ -147,8 +160,10 @@ def finder(released: str) -> Callable[[str], Any]:
     names = NAMES.get(released, {})
 
     def find(name: str) -> Any:
-        if name == "__file__" and names:  # where `inspect` looks for source code
-            return import_module(next(iter(names.values()))[0]).__file__
+        if name == "__file__":  # `inspect` asks every module for it, so it must import nothing
+            for module, _ in names.values():
+                if module in sys.modules:
+                    return sys.modules[module].__file__
         if name not in names:
             raise AttributeError(f"module {released!r} has no attribute {name!r}")
         module, present = names[name]
@@ -165,18 +180,45 @@ for _name in (f"{PACKAGE}.actors", f"{PACKAGE}.actors.standard", *NAMES):
         vars(sys.modules[_name]).update(__getattr__=finder(_name), __path__=[])
 
 
+_DIGEST_NAMES = {
+    f"{module}.{present}": f"{released}.{old}"
+    for released, names in NAMES.items()
+    if not released.startswith(f"{PACKAGE}.actors.")  # digests have what `keep_names` gives these
+    for old, (module, present) in names.items()
+}
+
+
+def digest_name(named: type | FunctionType) -> str:
+    """The dotted name of an installed class or function in digests. It does not change when the
+    class or function moves within this package."""
+    name = f"{named.__module__}.{named.__qualname__}"
+    return _DIGEST_NAMES.get(name, name)
+
+
 def keep_names(module: str) -> None:
-    """Set the `__module__` and `__qualname__` of a module's listed classes and functions to the
-    released ones. A module calls this at its end, with its own name."""
+    """Give a module's classes and functions the names under which all releases find them.
+
+    Those in the table get their released names. Exceptions and warnings that the package exports
+    get their public names, such as `paxos_ray.TimedOut`, since tracebacks show them. A module calls
+    this at its end, with its own name."""
     known = {name: value for name, value in vars(sys.modules[module]).items() if name[:2] != "__"}
+    exported = [known[name] for name in sys.modules[PACKAGE].__all__ if name in known]
+    errors = [cls for cls in exported if isinstance(cls, type) and issubclass(cls, BaseException)]
+    own_errors = [cls for cls in errors if cls.__module__ == module]
     for released, names in NAMES.items():
-        here = {old: known[new] for old, (present, new) in names.items() if present == module}
-        if here:  # annotations are looked up where a class says that it is
-            vars(sys.modules[released]).update(known | here)
-        for old, named in here.items():
+        listed = {old: known[new] for old, (present, new) in names.items() if present == module}
+        if listed:  # annotations are looked up in the module that a class names
+            vars(sys.modules[released]).update(known | listed)
+        for old, named in listed.items():
             if isinstance(named, type | FunctionType):
-                named.__module__, named.__qualname__ = released, old
-                for method in vars(named).values():  # Ray names those of an actor one by one
-                    if isinstance(method, FunctionType):
-                        method.__module__ = released
-                        method.__qualname__ = f"{old}.{method.__name__}"
+                _rename(named, released, old)
+    for cls in own_errors:
+        _DIGEST_NAMES[f"{PACKAGE}.{cls.__qualname__}"] = digest_name(cls)
+        cls.__module__ = PACKAGE
+
+
+def _rename(named: type | FunctionType, module: str, name: str) -> None:
+    named.__module__, named.__qualname__ = module, name
+    for method in vars(named).values():  # the pickle of an actor's class names each method
+        if isinstance(method, FunctionType):
+            method.__module__, method.__qualname__ = module, f"{name}.{method.__name__}"

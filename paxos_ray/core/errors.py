@@ -3,6 +3,8 @@
 
 from __future__ import annotations
 
+from paxos_ray.released_names import keep_names
+
 
 class PaxosError(Exception):
     """Base of all errors that this package raises."""
@@ -26,3 +28,6 @@ class AlreadyFounded(PaxosError, RuntimeError):
 
 class NotFounded(PaxosError, RuntimeError):
     """A call that needs an island, before `bootstrap`, `refound` or `join`."""
+
+
+keep_names(__name__)

@@ -12,6 +12,7 @@ from typing import Any, TypeVar, Union, get_args, get_origin
 
 from paxos_ray.client.response import Response
 from paxos_ray.machines.values.limits import V
+from paxos_ray.released_names import keep_names
 from paxos_ray.wire.errors import PaxosError, TimedOut
 
 T = TypeVar("T")
@@ -89,3 +90,6 @@ class DecodedResponse(Response[T]):
 
     def _forget(self, callback: Callable[[], object]) -> None:
         self._plain._forget(callback)  # noqa: SLF001 - of the base class
+
+
+keep_names(__name__)

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from paxos_ray.core.errors import PaxosError
+from paxos_ray.released_names import keep_names
 
 
 class MachineError(PaxosError):
@@ -142,3 +143,6 @@ def from_reply(value: Any) -> MachineError:
     name, message = value
     typed = _TYPED.get(name)
     return OperationFailed(f"{name}: {message}") if typed is None else typed(message)
+
+
+keep_names(__name__)

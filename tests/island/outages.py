@@ -25,7 +25,7 @@ import paxos_ray
 from tests.island.test_survival import Load
 from tests.support.soon import SOON_S
 
-_ACTORS = (b"CitizenActor", b"Coordinator", b"Standby")
+_ACTORS = (b"CitizenActor", b"Coordinator", b"Deputy")
 
 
 def main(

@@ -33,7 +33,7 @@ from typing import Any, TypeVar
 
 from paxos_ray.machines.pickling.bytecode import global_names
 from paxos_ray.machines.pickling.user_modules import is_user_module
-from paxos_ray.released_names import keep_names
+from paxos_ray.released_names import digest_name
 
 R = TypeVar("R", bound="StructureReader")
 
@@ -236,7 +236,7 @@ class StructureReader:
     def _class(self, cls: type) -> bytes:
         name = cls.__qualname__
         if not is_user_module(cls.__module__):
-            return b"c" + _text(f"{cls.__module__}.{name}")
+            return b"c" + _text(digest_name(cls))
         if not self._deep:
             return b"c" + _text(name)
         self.classes.append(cls)
@@ -249,7 +249,7 @@ class StructureReader:
 
     def _function(self, function: FunctionType) -> bytes:
         if not is_user_module(function.__module__):
-            return b"f" + _text(f"{function.__module__}.{function.__qualname__}")
+            return b"f" + _text(digest_name(function))
         around = function.__globals__
         names = [name for name in global_names(function.__code__) if name in around]
         parts = [
@@ -347,6 +347,3 @@ _ATOMS: dict[type, Callable[[Any], bytes]] = {
     type(NotImplemented): lambda _: b"I",
     BuiltinFunctionType: lambda value: b"n" + _text(_named(value)),
 }
-
-
-keep_names(__name__)

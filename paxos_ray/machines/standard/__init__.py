@@ -1,1 +1,5 @@
 """The standard objects: counter, map, queue, lock and the others."""
+
+from paxos_ray.released_names import finder
+
+__getattr__ = finder(__name__)  # for pickles of releases in which this was a module

@@ -1,0 +1,142 @@
+"""Classes and functions have moved, but pickles and digests still name them as earlier releases
+did. See `paxos_ray.released_names`."""
+
+from __future__ import annotations
+
+import pickle
+import subprocess
+import sys
+import traceback
+from importlib import import_module
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+import paxos_ray
+from paxos_ray.machines.pickling.fingerprint import fingerprint
+from paxos_ray.machines.pickling.structural_digest import structural_digest
+from paxos_ray.released_names import NAMES
+
+WHEELS = sorted(Path(__file__).parent.glob("*/*.whl"))
+(BEFORE_THE_MOVE,) = Path(__file__).with_name("0.5.0").glob("*.whl")
+
+each_release = pytest.mark.parametrize("wheel", WHEELS, ids=lambda path: path.parent.name)
+
+PUBLIC = """
+from importlib import import_module
+from importlib.util import find_spec
+
+def public(kinds, *packages):
+    modules = [import_module(name) for name in packages if find_spec(name)]
+    return {
+        (module.__name__, name): getattr(module, name)
+        for module in modules
+        for name in module.__all__
+        if isinstance(getattr(module, name), kinds)
+    }
+"""
+
+USER_CLASS = """
+import paxos_ray
+from paxos_ray import LogEntry, NotHeld, StorageError, TimedOut, context, query
+from paxos_ray.machines import Map
+
+class Late(TimedOut, paxos_ray.OperationFailed):
+    pass
+
+def define():
+    @paxos_ray.replicated
+    class Ledger:
+        def add(self):
+            return context().now, LogEntry, Map, NotHeld, StorageError, Late, query, unbound
+
+    return Ledger
+    unbound = None
+
+Ledger = define()
+"""
+
+
+def evaluate(wheel: Path, source: str, expression: str, argument: Any = None) -> Any:
+    """The value of an expression in a process of an earlier release, which runs `source` first."""
+    program = f"""
+import pickle, sys
+sys.path.insert(0, {str(wheel)!r})
+import paxos_ray
+assert paxos_ray.__file__.startswith(sys.path[0])
+argument = pickle.load(sys.stdin.buffer)
+{source}
+pickle.dump({expression}, sys.stdout.buffer)
+"""
+    ran = subprocess.run(
+        [sys.executable, "-c", program], input=pickle.dumps(argument), capture_output=True
+    )
+    assert ran.returncode == 0, ran.stderr.decode()
+    return pickle.loads(ran.stdout)
+
+
+def run_here(source: str) -> dict[str, Any]:
+    names: dict[str, Any] = {"__name__": "__main__"}
+    exec(compile(source, "<string>", "exec", dont_inherit=True), names)
+    return names
+
+
+@each_release
+def test_public_classes_that_an_earlier_release_pickled_are_found(wheel: Path) -> None:
+    packages = [f"paxos_ray{name}" for name in ("", ".chaos", ".core", ".machines", ".simulation")]
+    classes = evaluate(wheel, PUBLIC, "public(type, *argument)", packages)
+    assert len(classes) > 100
+    present = run_here(PUBLIC)["public"](type, *packages)
+    assert [name for name, cls in classes.items() if cls is not present[name]] == []
+
+
+@each_release
+def test_an_earlier_release_finds_the_classes_that_it_knows(wheel: Path) -> None:
+    classes = run_here(PUBLIC)["public"](type, "paxos_ray")
+    pickles = {name: pickle.dumps(cls) for name, cls in classes.items()}
+    check = "{n: pickle.loads(argument[n]) is cls for n, cls in public(type, 'paxos_ray').items()}"
+    found = evaluate(wheel, PUBLIC, check, pickles)
+    assert found["paxos_ray", "TimedOut"]
+    assert all(found.values())
+
+
+def test_public_names_have_the_digests_that_they_had() -> None:
+    """Otherwise an object that holds one would diverge between citizens of two releases."""
+    source = f"{PUBLIC}\nfrom paxos_ray.machines.likeness import likeness"
+    names = "public((type, type(public)), 'paxos_ray') | public(type, 'paxos_ray.machines')"
+    before = evaluate(BEFORE_THE_MOVE, source, f"{{n: likeness(v) for n, v in ({names}).items()}}")
+    present = eval(names, run_here(PUBLIC))
+    assert [name for name in before if before[name] != structural_digest(present[name])] == []
+
+
+def test_a_class_has_the_fingerprint_that_it_had() -> None:
+    """Otherwise deploying an unchanged class again would raise `AlreadyDeployed`."""
+    source = f"{USER_CLASS}\nfrom paxos_ray.machines.fingerprint import fingerprint"
+    before = evaluate(BEFORE_THE_MOVE, source, "fingerprint(Ledger)")
+    assert fingerprint(run_here(USER_CLASS)["Ledger"]) == before
+
+
+def test_tracebacks_show_the_names_that_programs_import() -> None:
+    exported = [getattr(paxos_ray, name) for name in paxos_ray.__all__]
+    errors = [cls for cls in exported if isinstance(cls, type) and issubclass(cls, BaseException)]
+    assert {cls.__module__ for cls in errors} == {"paxos_ray"}
+    shown = traceback.format_exception_only(paxos_ray.TimedOut("late"))
+    assert shown == ["paxos_ray.TimedOut: late\n"]
+
+
+def test_no_released_module_hides_a_present_one() -> None:
+    root = Path(paxos_ray.__file__).parents[1]
+    files = [root / f"{name.replace('.', '/')}.py" for name in NAMES]
+    assert [path for path in files if path.exists()] == []
+
+
+def test_each_released_name_is_found() -> None:
+    for released, names in NAMES.items():
+        for name in names:
+            assert callable(getattr(import_module(released), name)) or name.isupper()
+
+
+def test_inspecting_modules_imports_no_others() -> None:
+    code = "import inspect, sys, paxos_ray; inspect.stack(); assert 'pydantic' not in sys.modules"
+    subprocess.run([sys.executable, "-c", code], check=True)
