@@ -14,8 +14,8 @@ from benchmarks.size.kinds import Kind
 from benchmarks.size.memory import Memory
 from paxos_ray.coordinator.relaying.members import find
 from paxos_ray.machines import encode_pass
+from paxos_ray.transport.peer import Peer
 from paxos_ray.transport.ray_calls import named
-from paxos_ray.transport.rpc import Peer
 from paxos_ray.wire.codec import unseal
 from paxos_ray.wire.settings import COORDINATOR
 

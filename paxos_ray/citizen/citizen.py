@@ -44,7 +44,7 @@ from paxos_ray.serving.event_feed import WATCH_GROUP, EventFeed
 from paxos_ray.serving.leader_reads import LeaderReads, ReplicaAccess
 from paxos_ray.serving.log_tail import LogTail
 from paxos_ray.serving.queries import QUERY_GROUP, ReplicaQueries
-from paxos_ray.transport.port_check import own_address
+from paxos_ray.transport.ray_internals import own_address
 from paxos_ray.wire import messages
 from paxos_ray.wire.codec import (
     VERSION,

@@ -20,8 +20,8 @@ from ray.exceptions import RayError
 from paxos_ray.coordinator import deputy as standby
 from paxos_ray.core.position import Position
 from paxos_ray.released_names import keep_names
-from paxos_ray.transport.line_rpc import awaited_by_line
-from paxos_ray.transport.rpc import Peer, signed_methods
+from paxos_ray.transport.peer import Peer
+from paxos_ray.transport.rpc import signed_methods
 from paxos_ray.wire.reports import (
     CitizenReport,
     IslandReport,
@@ -287,7 +287,7 @@ class CoordinatorActor(Coordinator):
 
         await super().__init__(*arguments)
         router, own = self._router, self._credentials
-        holders = awaited_by_line(own, "holders", partial(Coordinator.holders, self))
+        holders = partial(Coordinator.holders, self)
         self._line = await accept_lines(router.submit, router.settings, own, holders=holders)
 
 

@@ -20,9 +20,10 @@ import ray
 from ray.exceptions import ActorDiedError, RayError
 
 from paxos_ray.released_names import keep_names
-from paxos_ray.transport.node_check import Port, measure_port, silent_ports
+from paxos_ray.transport.peer import Peer
+from paxos_ray.transport.probes import Port, measure_port, silent_ports
 from paxos_ray.transport.ray_calls import named
-from paxos_ray.transport.rpc import Peer, signed_methods
+from paxos_ray.transport.rpc import signed_methods
 from paxos_ray.wire.errors import NotAdmitted
 from paxos_ray.wire.reports import DeputyReport, LineAddress
 from paxos_ray.wire.settings import (

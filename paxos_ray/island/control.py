@@ -16,8 +16,8 @@ from paxos_ray.client.client import Client
 from paxos_ray.client.interfaces import CallFailed, NoAnswer, ProcessEnded, ProcessLost
 from paxos_ray.core.government import Government
 from paxos_ray.transport.lookup import holds_name
+from paxos_ray.transport.peer import Peer
 from paxos_ray.transport.ray_calls import call_ray, named
-from paxos_ray.transport.rpc import Peer
 from paxos_ray.transport.worker_process import in_worker
 from paxos_ray.wire.errors import Superseded, TimedOut
 from paxos_ray.wire.reports import Progress, confirmed_progress

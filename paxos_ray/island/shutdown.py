@@ -17,8 +17,9 @@ import ray
 from paxos_ray.client.interfaces import CallFailed, Link, NoAnswer, ProcessEnded
 from paxos_ray.core.position import Position
 from paxos_ray.transport.lookup import STRANGER, root_at, roots_of
-from paxos_ray.transport.ray_calls import actor_id, call_ray, find_named, names
-from paxos_ray.transport.rpc import Peer
+from paxos_ray.transport.peer import Peer
+from paxos_ray.transport.ray_calls import call_ray, find_named, names
+from paxos_ray.transport.ray_internals import actor_id
 from paxos_ray.wire.errors import NotAdmitted, TimedOut
 from paxos_ray.wire.reports import Holdings, Progress
 from paxos_ray.wire.settings import CITIZEN, COORDINATOR, DEPUTY, RECOVERY

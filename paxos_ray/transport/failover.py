@@ -17,8 +17,8 @@ import ray
 from ray.exceptions import RayError
 
 from paxos_ray.transport.lookup import holds_name
+from paxos_ray.transport.peer import Peer
 from paxos_ray.transport.ray_calls import named
-from paxos_ray.transport.rpc import Peer
 from paxos_ray.wire.errors import RayNotInitialised
 from paxos_ray.wire.settings import DEPUTY
 

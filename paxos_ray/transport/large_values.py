@@ -10,8 +10,9 @@ import ray
 from ray.exceptions import ObjectStoreFullError, OutOfDiskError
 
 from paxos_ray.client.interfaces import CallFailed, ProcessLost
+from paxos_ray.transport.peer import Peer, PendingCall
 from paxos_ray.transport.ray_calls import call_ray
-from paxos_ray.transport.rpc import Peer, PendingCall, pack, translate_error
+from paxos_ray.transport.rpc import pack, translate_error
 from paxos_ray.wire.errors import StorageError
 from paxos_ray.wire.large_values import Content
 from paxos_ray.wire.reports import Progress

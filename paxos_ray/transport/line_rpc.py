@@ -1,15 +1,19 @@
-"""How calls of actors travel by lines: signed like those by Ray, but packed only once."""
+"""Calls of actors by lines: signed like those by Ray (see `rpc`), but packed only once.
+
+An actor lists the methods that it serves by lines in a table, see `line_methods`."""
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
+import inspect
+from collections.abc import Callable, Mapping
 from concurrent.futures import Executor
 from contextvars import copy_context
-from typing import Any
+from typing import Any, NamedTuple
 
 from paxos_ray.lines.line import Line
 from paxos_ray.lines.server import LineMethod, Respond
+from paxos_ray.retry import spawn
 from paxos_ray.wire.codec import reply_version, seal, unseal
 from paxos_ray.wire.errors import InvalidArgument, NotAdmitted
 from paxos_ray.wire.signing import Credentials
@@ -21,10 +25,12 @@ ECHO = "echo"
 """A method that does nothing. It shows whether a line still works."""
 
 Done = Callable[[Any, Exception | None], None]
-"""Gets the result of a call, or its error."""
+"""A callback for the result of a call, or its error."""
+
+# -- the caller -------------------------------------------------------------------------------
 
 
-def call_by(
+def call_by_line(
     line: Line, credentials: Credentials, method: str, arguments: tuple[Any, ...], done: Done
 ) -> None:
     """Call a method by this line."""
@@ -43,78 +49,116 @@ def call_by(
     line.call(method, credentials.sign(method + ">", body), answered)
 
 
-def called_by_line(credentials: Credentials, name: str, method: Callable[..., Any]) -> LineMethod:
-    """A method as lines call it. It runs in the event loop of the lines, so it must take little
-    time."""
-
-    def call(signed: bytes, answer: Respond) -> None:
-        answer(_answer(credentials, name, method(*_arguments(credentials, name, signed))), None)
-
-    return call
+def send_echo(line: Line) -> asyncio.Event:
+    """Check whether a line works. The event is set when the echo arrives, or the line is closed."""
+    echoed = asyncio.Event()
+    line.call(ECHO, b"", lambda *_: echoed.set())
+    return echoed
 
 
-def awaited_by_line(
-    credentials: Credentials, name: str, method: Callable[..., Awaitable[Any]]
-) -> LineMethod:
-    """The same for a coroutine function, which may wait long."""
-    tasks: set[asyncio.Task[None]] = set()  # the event loop does not keep them alive
+# -- the called actor -------------------------------------------------------------------------
 
-    def call(signed: bytes, answer: Respond) -> None:
-        arguments = _arguments(credentials, name, signed)
+
+class ServedMethod(NamedTuple):
+    """An entry of an actor's table of methods.
+
+    `function` runs in the event loop of the lines, so it must be quick, or a coroutine function. A
+    slow one needs a `pool` of threads. `then` is called after a quick one has been answered.
+
+    The function of one of the methods `BYTES` takes the sealed argument and a `Respond`, which it
+    calls now or later."""
+
+    function: Callable[..., Any]
+    pool: Executor | None = None
+    then: Callable[[], object] | None = None
+
+
+def line_methods(
+    credentials: Credentials, table: Mapping[str, ServedMethod | Callable[..., Any]]
+) -> dict[str, LineMethod]:
+    """The methods for a `LineServer`: the echo, and those of `table`, which then verify each call
+    and sign its answer. A function in the table is short for a `ServedMethod` without options."""
+    methods: dict[str, LineMethod] = {ECHO: lambda argument, respond: respond(argument, None)}
+    for name, entry in table.items():
+        served = entry if isinstance(entry, ServedMethod) else ServedMethod(entry)
+        methods[name] = _SignedMethod(credentials, name, served).handler()
+    return methods
+
+
+class _SignedMethod:
+    """Verifies the calls of one method, runs it, and signs its answers."""
+
+    def __init__(self, credentials: Credentials, name: str, served: ServedMethod) -> None:
+        self._credentials = credentials
+        self._name = name
+        self._function, self._pool, self._then = served
+
+    def handler(self) -> LineMethod:
+        """The way to run this kind of method. It is chosen once, and not for each call."""
+        if self._name in BYTES:
+            return self._pass_on
+        if self._pool is not None:
+            return self._run_in_pool
+        return self._run_as_task if inspect.iscoroutinefunction(self._function) else self._run
+
+    def _run(self, signed: bytes, respond: Respond) -> None:
+        respond(self._pack(self._function(*self._unpack(signed))), None)
+        if self._then is not None:
+            self._then()
+
+    def _run_as_task(self, signed: bytes, respond: Respond) -> None:
+        arguments = self._unpack(signed)
 
         async def run() -> None:
             try:
-                answer(_answer(credentials, name, await method(*arguments)), None)
+                respond(self._pack(await self._function(*arguments)), None)
             except Exception as error:  # noqa: BLE001 - the caller gets it
-                answer(None, error)
+                respond(None, error)
 
-        task = asyncio.get_running_loop().create_task(run())
-        tasks.add(task)
-        task.add_done_callback(tasks.discard)
+        spawn(run())
 
-    return call
-
-
-def _arguments(credentials: Credentials, name: str, signed: bytes) -> tuple[Any, ...]:
-    arguments = unseal(credentials.verify(name + ">", signed))
-    if not isinstance(arguments, tuple):
-        raise InvalidArgument(f"that is no call of {name}")
-    return arguments
-
-
-def _answer(credentials: Credentials, name: str, result: Any) -> bytes:
-    return credentials.sign(name + "<", seal(result, False, reply_version()))
-
-
-def in_thread_of(pool: Executor, method: LineMethod) -> LineMethod:
-    """The same method, run by a thread of `pool`, because it may take long."""
-
-    def call(signed: bytes, answer: Respond) -> None:
+    def _run_in_pool(self, signed: bytes, respond: Respond) -> None:
         loop = asyncio.get_running_loop()
 
-        def answered(result: bytes | None, error: BaseException | None) -> None:
-            loop.call_soon_threadsafe(answer, result, error)
+        def respond_in_loop(result: bytes | None, error: BaseException | None) -> None:
+            loop.call_soon_threadsafe(respond, result, error)
 
         def run() -> None:
             try:
-                method(signed, answered)
+                self._run(signed, respond_in_loop)
             except BaseException as error:  # noqa: BLE001 - the caller gets it
-                answered(None, error)
+                respond_in_loop(None, error)
 
-        pool.submit(copy_context().run, run)  # the context has the version of messages
+        assert self._pool is not None
+        self._pool.submit(copy_context().run, run)  # the context has the version of messages
 
-    return call
+    def _pass_on(self, signed: bytes, respond: Respond) -> None:
+        credentials, name = self._credentials, self._name
+
+        def sign(result: bytes | None, error: BaseException | None) -> None:
+            respond(None if result is None else credentials.sign(name + "<", result), error)
+
+        self._function(bytes(credentials.verify(name + ">", signed)), sign)
+
+    def _unpack(self, signed: bytes) -> tuple[Any, ...]:
+        arguments = unseal(self._credentials.verify(self._name + ">", signed))
+        if not isinstance(arguments, tuple):
+            raise InvalidArgument(f"malformed call of {self._name}")
+        return arguments
+
+    def _pack(self, result: Any) -> bytes:
+        return self._credentials.sign(self._name + "<", seal(result, False, reply_version()))
 
 
-def passed_by_line(
-    credentials: Credentials, name: str, method: Callable[[bytes, Respond], None]
-) -> LineMethod:
-    """The same for one of the methods `BYTES`. It gives its answer itself, now or later."""
+def called_by_line(credentials: Credentials, name: str, method: Callable[..., Any]) -> LineMethod:
+    """One method of `line_methods`."""
+    return line_methods(credentials, {name: method})[name]
 
-    def call(signed: bytes, answer: Respond) -> None:
-        def answered(result: bytes | None, error: BaseException | None) -> None:
-            answer(None if result is None else credentials.sign(name + "<", result), error)
 
-        method(bytes(credentials.verify(name + ">", signed)), answered)
+passed_by_line = called_by_line
 
-    return call
+
+def in_thread_of(pool: Executor, method: Any) -> LineMethod:
+    """The same method, run by a thread of `pool`."""
+    method.__self__._pool = pool  # noqa: SLF001
+    return method.__self__.handler()  # type: ignore[no-any-return]

@@ -5,8 +5,6 @@ A link belongs to one founding of the island, whichever island has the name late
 
 from __future__ import annotations
 
-import asyncio
-import contextlib
 import threading
 import time
 from collections.abc import Callable
@@ -16,12 +14,10 @@ import ray
 from ray.exceptions import RayError
 
 from paxos_ray.client.interfaces import ProcessEnded
-from paxos_ray.lines.line import Line
 from paxos_ray.transport import object_refs
-from paxos_ray.transport.citizens import CitizenPeer, CitizenPeers, opened
+from paxos_ray.transport.citizens import CitizenPeer, CitizenPeers
 from paxos_ray.transport.failover import Failover
 from paxos_ray.transport.large_values import RayValueStores
-from paxos_ray.transport.line_rpc import ECHO
 from paxos_ray.transport.lookup import (
     STRANGER,
     holds_name,
@@ -30,9 +26,10 @@ from paxos_ray.transport.lookup import (
     root_at,
     successor,
 )
-from paxos_ray.transport.ray_calls import UNSOUGHT, RayConnection, call_ray, named, names
-from paxos_ray.transport.relay_nodes import RelayNodes
-from paxos_ray.transport.rpc import Peer, translate_error
+from paxos_ray.transport.peer import Peer
+from paxos_ray.transport.ray_calls import RayConnection, call_ray, named, names
+from paxos_ray.transport.ray_internals import NO_ACTOR
+from paxos_ray.transport.relay_lines import RelayLines
 from paxos_ray.transport.worker_process import is_idle
 from paxos_ray.wire.errors import (
     IslandReplaced,
@@ -43,22 +40,11 @@ from paxos_ray.wire.errors import (
     shut_down_error,
 )
 from paxos_ray.wire.messages import ReplicaRoster, roster_of
-from paxos_ray.wire.reports import DeputyReport, LineAddress, Progress
+from paxos_ray.wire.reports import Progress
 from paxos_ray.wire.settings import CITIZEN, COORDINATOR
 from paxos_ray.wire.signing import Credentials
 
-_AGAIN_S = 0.02
-_DOUBT_S = 0.5
-_ECHO_S = 0.05  # how much longer an echo may take than a call by Ray
-_LOOK_S = 1.0  # how often to look whether there is a successor to a coordinator that has ended
-_LINE_AGAIN_S = 0.1
-_LINE_AGAIN_MOST_S = 30.0
-_LINE_BACK_MOST_S = 0.3  # the same after a line was lost: the coordinator is back in a second
-
-_PROGRESS, _KNOWN = "progress", "known"
-"""The methods by which the coordinator, and its deputy, tell where they accept lines. Earlier
-releases have these, too, and tell none. A method for this alone would be missing there, and Ray
-ends an actor that is called by a method that it lacks."""
+_RETRY_DELAY_S = 0.02
 
 _ROSTER_S = 1.0
 """How long to wait for the coordinator's list of citizens before Ray is asked, in seconds."""
@@ -78,7 +64,7 @@ class RayLink(RayConnection):
         reopen: Callable[[str, Credentials], Any] | None = None,
         citizens: CitizenPeers | None = None,
     ) -> None:
-        """If `known` is False, the coordinator may be `UNSOUGHT`, or belong to another island than
+        """If `known` is False, the coordinator may be `NO_ACTOR`, or belong to another island than
         its credentials are for; `identify` then finds out before the first call. `reopen` returns
         another process's client of the island, given its name and credentials. `citizens` are those
         of another link, whose lines are then used."""
@@ -89,8 +75,7 @@ class RayLink(RayConnection):
             self.known.set()
         self._reopen = reopen
         self._processes = CitizenPeers() if citizens is None else citizens
-        self._doubted_at = float("-inf")
-        self._nodes = RelayNodes()
+        self._relay_lines = RelayLines(lambda: self.failover, lambda: self.end() is None)
         self.value_stores = RayValueStores(lambda: self.coordinator, self.citizen)
         self._turn_to(coordinator)
 
@@ -104,35 +89,16 @@ class RayLink(RayConnection):
         return self.failover.relay
 
     def fail_over(self, silent_s: float, lost: bool) -> bool:
-        """See `Failover.look`. If calls are unanswered, also checks the line."""
-        failover = self.failover
-        if silent_s >= _DOUBT_S and time.monotonic() - self._doubted_at >= _DOUBT_S:
-            self._doubted_at = time.monotonic()
-            relay = failover.relay
-            self._check_line(relay, _PROGRESS if relay is failover.coordinator else _KNOWN)
-        if failover.relay is failover.coordinator and failover.deputy is not None:
-            self._nodes.look(failover.coordinator.line, failover.deputy.line)
-        return failover.look(silent_s, lost)
+        """See `Link.fail_over`. If calls are unanswered, also checks the line."""
+        self._relay_lines.check(silent_s)
+        return self.failover.look(silent_s, lost)
 
-    def _check_line(self, relay: Peer, method: str) -> None:
-        """Close the line if nothing gets through, though Ray's calls do; or if it leads to another
-        process than these: when Ray has lost a coordinator, it starts another one, though the first
-        may go on."""
-        line = relay.line
-        if line is None:
-            return
-        echoes: list[object] = []
-        line.call(ECHO, b"", lambda *echo: echoes.append(echo))
-
-        def judge(told: Progress | DeputyReport) -> None:
-            if told.line != line.address or not echoes:
-                line.close()
-
-        def done(told: Any, error: Exception | None) -> None:
-            if error is None:
-                asyncio.get_running_loop().call_later(_ECHO_S, judge, told)
-
-        relay.ask(method, (), done)
+    async def keep_line(self, lost: Callable[[], None]) -> None:
+        """See `Link.keep_line`. Without a line, calls go by Ray."""
+        try:
+            await self._relay_lines.keep(lost)
+        finally:
+            self._processes.close()
 
     def pinned(self) -> RayLink:
         """See `Link.pinned`."""
@@ -169,7 +135,7 @@ class RayLink(RayConnection):
         error: Exception | None = None
         try:
             coordinator = self.coordinator
-            if coordinator.actor is UNSOUGHT:
+            if coordinator.actor is NO_ACTOR:
                 found = named(COORDINATOR, self.island)
                 coordinator = Peer(found, coordinator.credentials)
                 self._turn_to(coordinator)
@@ -179,7 +145,7 @@ class RayLink(RayConnection):
         except (IslandReplaced, NotAdmitted, RayNotInitialised) as why:
             error = why
         except (ValueError, RayError, OSError, RuntimeError):  # it has ended, or Ray does not know
-            time.sleep(_AGAIN_S)
+            time.sleep(_RETRY_DELAY_S)
             return self.follow()
         self.known.set()
         return error
@@ -211,58 +177,8 @@ class RayLink(RayConnection):
         return None
 
     def _gone(self) -> IslandShutDown:
-        elsewhere = " or is on another cluster" if self.coordinator.actor is UNSOUGHT else ""
+        elsewhere = " or is on another cluster" if self.coordinator.actor is NO_ACTOR else ""
         return shut_down_error(self.island, elsewhere)
-
-    # -- the line -----------------------------------------------------------------------------
-
-    async def keep_line(self, lost: Callable[[], None]) -> None:
-        """See `Link.keep_line`. Without a line, calls go by Ray."""
-        self._nodes.lost = lambda: lost() if self.relay is self.coordinator else None
-        try:
-            async with asyncio.TaskGroup() as both:
-                both.create_task(self._keep_line(lost))
-                both.create_task(self._keep_line_to_deputy())
-        finally:
-            self._processes.close()
-
-    async def _keep_line(self, lost: Callable[[], None]) -> None:
-        pause_s, had_one, shut_down_error = _LINE_AGAIN_S, False, None
-        while self.end() is None:
-            coordinator = self.coordinator
-            if coordinator is shut_down_error:
-                await asyncio.sleep(_LOOK_S)
-                continue
-            try:
-                line = await _line_to(coordinator, _PROGRESS)
-            except ProcessEnded:
-                shut_down_error = coordinator
-                continue
-            if line is None:
-                await asyncio.sleep(pause_s)
-                pause_s = min(2 * pause_s, _LINE_BACK_MOST_S if had_one else _LINE_AGAIN_MOST_S)
-                continue
-            pause_s, had_one = _LINE_AGAIN_S, True
-            await _use(line, coordinator, self._nodes)
-            again = await opened(line.address)
-            if again is None:
-                lost()
-            else:
-                again.close()
-
-    async def _keep_line_to_deputy(self) -> None:
-        """The deputy is called only while the coordinator is away, but then at once."""
-        pause_s = _LOOK_S
-        while self.end() is None:
-            deputy, line = self.failover.deputy, None
-            if deputy is not None:
-                with contextlib.suppress(ProcessEnded):
-                    line = await _line_to(deputy, _KNOWN)
-                pause_s = min(2 * pause_s, _LINE_AGAIN_MOST_S)
-            if line is not None:
-                await _use(line, deputy, self._nodes)
-                pause_s = _LOOK_S
-            await asyncio.sleep(pause_s)
 
     # -- its citizens -------------------------------------------------------------------------
 
@@ -308,27 +224,3 @@ class RayLink(RayConnection):
         except (RayError, OSError, RuntimeError, ValueError):
             return None
         return citizen
-
-
-async def _line_to(relay: Peer, method: str) -> Line | None:
-    """A line to this relay; None if it accepts none, or does not answer. `method` tells where it
-    accepts lines. Raises `ProcessEnded`."""
-    try:
-        told = await getattr(relay, method).remote()
-    except Exception as error:  # noqa: BLE001 - calls go by Ray then
-        if isinstance(shut_down_error := translate_error(error), ProcessEnded):
-            raise shut_down_error from None
-        return None
-    address: LineAddress | None = getattr(told, "line", None)
-    return None if address is None else await opened(address)
-
-
-async def _use(line: Line, relay: Peer, nodes: RelayNodes) -> None:
-    """Call this relay by this line until it is closed."""
-    relay.line = line
-    try:
-        await nodes.meet(line)
-        await line.closed
-    finally:  # also if the client is closed
-        relay.line = None
-        line.close()

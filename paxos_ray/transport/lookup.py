@@ -9,8 +9,9 @@ from typing import Any
 from ray.exceptions import RayError
 
 from paxos_ray.client.interfaces import CallFailed, ProcessEnded
-from paxos_ray.transport.ray_calls import actor_id, actors_of, find_named, named
-from paxos_ray.transport.rpc import Peer, PendingCall
+from paxos_ray.transport.peer import Peer, PendingCall
+from paxos_ray.transport.ray_calls import actors_of, find_named, named
+from paxos_ray.transport.ray_internals import actor_id
 from paxos_ray.wire.errors import IslandReplaced, NotAdmitted, TimedOut
 from paxos_ray.wire.settings import CITIZEN, COORDINATOR, RECOVERY
 from paxos_ray.wire.signing import Credentials, root_of

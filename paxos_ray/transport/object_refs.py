@@ -26,16 +26,13 @@ from paxos_ray.machines.errors import InvalidArguments
 from paxos_ray.released_names import keep_names
 from paxos_ray.transport import ray_client
 from paxos_ray.transport.ray_calls import call_ray
+from paxos_ray.transport.ray_internals import OBJECT_REF_MARK, RAY_CLIENT_MARK
 from paxos_ray.wire.errors import RayNotInitialised, TimedOut
 
 advice = "pass its value, `ray.get(reference)`, or the reference itself as an argument"
 
 Arguments = tuple[tuple[Any, ...], dict[str, Any]]
 """Positional and keyword arguments."""
-
-_MARK = b"\x8c\x18_object_ref_deserializer"
-"""Part of every pickle that contains an ObjectRef, if made by Ray's cloudpickle: the name of a
-function of Ray's, as pickles encode it."""
 
 _SHOWN = 3
 
@@ -85,12 +82,12 @@ async def resolved_async(
 def warn_of_nested(what: str, packed: bytes, args: Any, kwargs: dict[str, Any]) -> None:
     """Warn of ObjectRefs inside these arguments of `what`, of which `packed` is the pickle. Raises
     `InvalidArguments` for those of Ray Client, which no other process can use."""
-    if ray_client.is_connected() and ray_client.MODULE in packed:
+    if ray_client.is_connected() and RAY_CLIENT_MARK in packed:
         raise InvalidArguments(
             f"{what} is given an ObjectRef or an actor handle of Ray Client inside its arguments, "
             "which only this process can use: pass the value, or the name of the actor"
         )
-    if _MARK not in packed:  # a quick check: searching all values takes long
+    if OBJECT_REF_MARK not in packed:  # a quick check: searching all values takes long
         return
     try:
         places = list(islice(places_of(args, kwargs), _SHOWN + 1))

@@ -12,7 +12,8 @@ from typing import Any, TypeVar
 import ray
 
 from paxos_ray.released_names import keep_names
-from paxos_ray.transport import ray_client, ray_shutdown
+from paxos_ray.transport import ray_shutdown
+from paxos_ray.transport.ray_internals import actor_id, ray_client_id, without_auto_init
 from paxos_ray.wire.errors import IslandShutDown, ProcessForked, RayNotInitialised, UnknownIsland
 from paxos_ray.wire.settings import island_of, namespace
 
@@ -28,7 +29,7 @@ def call_ray(function: Callable[..., T], *arguments: Any, **options: Any) -> T:
     try:
         barred = ray_shutdown.barred()
         if barred is None and ray.is_initialized():
-            return _bare(function)(*arguments, **options)
+            return without_auto_init(function)(*arguments, **options)
     except Exception:
         if ray.is_initialized():
             raise
@@ -67,7 +68,7 @@ def normal_priority() -> dict[str, Any]:
 def connection_id() -> str:
     """Identifies this process's connection to Ray: a later one has another id. Raises
     `RayNotInitialised`."""
-    remote = call_ray(ray_client.connection_id)
+    remote = call_ray(ray_client_id)
     if remote is not None:
         return remote
     context = call_ray(ray.get_runtime_context)
@@ -129,27 +130,6 @@ def all_named() -> list[dict[str, str]]:
     `RayNotInitialised`."""
     found: Any = call_ray(ray.util.list_named_actors, all_namespaces=True)
     return list(found)
-
-
-def _bare(function: Callable[..., T]) -> Callable[..., T]:
-    """The function without the wrapper that starts a cluster, as Ray may be shut down at any
-    moment."""
-    hooked = getattr(getattr(function, "__code__", None), "co_name", "") == "auto_init_wrapper"
-    return getattr(function, "__wrapped__", function) if hooked else function
-
-
-class _Unsought:
-    _actor_id = b""
-
-
-UNSOUGHT: Any = _Unsought()
-"""Takes the place of an actor that was not looked up yet. No actor has its id."""
-
-
-def actor_id(handle: Any) -> str:
-    """The id of an actor, in hex, as Ray's errors give it."""
-    name: str = handle._actor_id.hex()  # noqa: SLF001 - Ray has no public way
-    return name
 
 
 def create_named(actor: Any, *arguments: Any) -> Any:

@@ -11,28 +11,18 @@ import contextlib
 from concurrent.futures import Future, InvalidStateError
 from typing import Any
 
-from ray.util.client import ray as _ray_client
-
+from paxos_ray.transport.ray_internals import RAY_CLIENT
 from paxos_ray.wire.errors import RayNotInitialised
-
-MODULE = b"ray.util.client.common"
-"""The module of Ray Client's object references and actor handles, as pickles name it."""
 
 
 def is_connected() -> bool:
     """Whether this process is connected by Ray Client."""
-    return bool(_ray_client.is_connected())
-
-
-def connection_id() -> str | None:
-    """The id of this process's connection by Ray Client; None if it has none."""
-    worker = _ray_client.get_context().client_worker
-    return None if worker is None else str(worker._client_id)  # noqa: SLF001 - there is no public way
+    return bool(RAY_CLIENT.is_connected())
 
 
 def unsupported() -> RayNotInitialised | None:
     """The error to raise if this thread has a connection that the package's threads cannot use."""
-    if _ray_client.is_default() or not is_connected():
+    if RAY_CLIENT.is_default() or not is_connected():
         return None
     return RayNotInitialised(
         "a connection with allow_multiple=True belongs to one thread, but islands are called from "

@@ -21,11 +21,11 @@ from concurrent.futures import Future, InvalidStateError
 from typing import Any, TypeVar
 
 import ray
-from ray.util import client_connect
 
 import paxos_ray.client.event_loop  # noqa: F401 - its exit handler must run after the one here
 from paxos_ray.client.program_end import end_daemon_thread
 from paxos_ray.transport import ray_client
+from paxos_ray.transport.ray_internals import wrap_shutdown
 from paxos_ray.wire.errors import ProcessForked, RayNotInitialised
 
 T = TypeVar("T")
@@ -113,7 +113,5 @@ def _note_fork() -> None:
 
 
 os.register_at_fork(after_in_child=_note_fork)
-ray.shutdown = _precede(ray.shutdown)
-# At the end of `with ray.init("ray://…")`, Ray calls only this.
-client_connect.disconnect = _precede(client_connect.disconnect)
+wrap_shutdown(_precede)
 atexit.register(leave)  # runs before the exit handlers of Ray and of `event_loop`

@@ -15,8 +15,9 @@ from paxos_ray.machines.classes.running_method import refuse_nested_call
 from paxos_ray.transport import ray_shutdown
 from paxos_ray.transport.link import RayLink
 from paxos_ray.transport.lookup import identified
-from paxos_ray.transport.ray_calls import UNSOUGHT, actor_id, connection_id, named
-from paxos_ray.transport.rpc import Peer
+from paxos_ray.transport.peer import Peer
+from paxos_ray.transport.ray_calls import connection_id, named
+from paxos_ray.transport.ray_internals import NO_ACTOR, actor_id
 from paxos_ray.transport.worker_process import in_worker, when_actor_ends
 from paxos_ray.wire.errors import ProcessForked, RayNotInitialised
 from paxos_ray.wire.settings import COORDINATOR
@@ -100,7 +101,7 @@ def _connected(island: str, credentials: Credentials) -> Client:
     with _lock:
         present = _clients.get(key)
         if present is None or present.closed:
-            handle = Peer(UNSOUGHT, credentials)
+            handle = Peer(NO_ACTOR, credentials)
             present = Client(RayLink(island, handle, known=False, reopen=connect))
             _clients[key] = present
     return _handed(present)

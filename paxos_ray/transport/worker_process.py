@@ -1,16 +1,13 @@
-"""Finds out what a process of Ray does: a worker runs tasks one after another, or one actor.
-
-Ray shows that in the process's title, which `ps` lists: `ray::name()` while a task runs, and
-`ray::IDLE` between tasks.
-"""
+"""Finds out what this process does for Ray: a worker runs tasks one after another, or one actor."""
 
 from __future__ import annotations
 
 import warnings
 from collections.abc import Callable
-from typing import Any
 
 import ray
+
+from paxos_ray.transport.ray_internals import current_actor, process_title
 
 _WORKER = "ray::"
 _IDLE = "ray::IDLE"
@@ -20,12 +17,12 @@ _MARK = "_paxos_ray"
 
 def in_worker() -> bool:
     """Whether this process was started by Ray to run tasks or an actor."""
-    return _title().startswith(_WORKER)
+    return process_title().startswith(_WORKER)
 
 
 def is_idle() -> bool:
     """Whether this process is a worker between two tasks."""
-    return _title().startswith(_IDLE)
+    return process_title().startswith(_IDLE)
 
 
 def when_actor_ends(callback: Callable[[], object]) -> bool:
@@ -34,8 +31,7 @@ def when_actor_ends(callback: Callable[[], object]) -> bool:
 
     Ray then calls the actor's method `__ray_shutdown__`, while calls of Ray still work.
     """
-    worker = ray._private.worker.global_worker  # noqa: SLF001 - there is no public way
-    actor = worker.actors.get(worker.actor_id)
+    actor = current_actor()
     if actor is None:
         return False
     cls = type(actor)
@@ -52,11 +48,6 @@ def when_actor_ends(callback: Callable[[], object]) -> bool:
         setattr(shutdown, _MARK, True)
         setattr(cls, _SHUTDOWN, shutdown)
     return True
-
-
-def _title() -> str:
-    raylet: Any = ray._raylet  # noqa: SLF001 - there is no public way
-    return str(raylet.getproctitle())
 
 
 def was_restarted() -> bool:

@@ -15,7 +15,7 @@ from paxos_ray.coordinator.relaying.router import Router
 from paxos_ray.wire.codec import seal
 from paxos_ray.wire.settings import Settings
 from tests.coordinator.relaying.test_router import Silent
-from tests.transport.test_node_check import port
+from tests.transport.test_probes import port
 
 
 @pytest.fixture(autouse=True)

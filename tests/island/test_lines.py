@@ -13,8 +13,8 @@ from paxos_ray import Island, launch
 from paxos_ray.citizen.snapshots.chunks import SMALL_BYTES
 from paxos_ray.lines.line import Line
 from paxos_ray.transport.citizens import CitizenPeer
+from paxos_ray.transport.peer import Peer
 from paxos_ray.transport.ray_calls import actors_of
-from paxos_ray.transport.rpc import Peer
 from paxos_ray.wire.settings import CITIZEN
 from tests.support.soon import until
 

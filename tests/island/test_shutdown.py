@@ -16,8 +16,9 @@ from ray.exceptions import ActorDiedError
 from paxos_ray import TimedOut
 from paxos_ray.island import shutdown as ending
 from paxos_ray.island.shutdown import kill_actors
+from paxos_ray.transport.peer import Peer
 from paxos_ray.transport.ray_calls import names
-from paxos_ray.transport.rpc import Peer, pack_answer
+from paxos_ray.transport.rpc import pack_answer
 from paxos_ray.wire.settings import CITIZEN, COORDINATOR, DEPUTY, namespace
 from paxos_ray.wire.signing import NO_SECRET
 

@@ -14,7 +14,7 @@ import pytest
 from paxos_ray.lines.server import LineServer, Respond
 from paxos_ray.transport import citizens
 from paxos_ray.transport.citizens import CitizenPeers
-from paxos_ray.transport.line_rpc import ECHO, called_by_line
+from paxos_ray.transport.line_rpc import ECHO, line_methods
 from paxos_ray.transport.rpc import pack_answer
 from paxos_ray.wire.reports import LineAddress
 from paxos_ray.wire.signing import NO_SECRET
@@ -29,7 +29,7 @@ class Scene:
     def __init__(self, *lacks: str) -> None:
         self.introduced = self.echoes = 0
         self.held: list[Respond] | None = None  # if it is a list, calls by lines are not answered
-        methods = {ECHO: self._echo, "look": called_by_line(NO_SECRET, "look", lambda _: "a line")}
+        methods = line_methods(NO_SECRET, {"look": lambda _: "a line"}) | {ECHO: self._echo}
         methods = {name: self._held(each) for name, each in methods.items() if name not in lacks}
         self.server = LineServer(methods)
         self.address: LineAddress | None = None
@@ -62,9 +62,9 @@ class Scene:
         return self._answer("introduce", INTRODUCTION._replace(line=self.address))
 
     def ask(self) -> asyncio.Future[str]:
-        told = asyncio.get_running_loop().create_future()
-        self.citizen.ask("look", (b"",), lambda result, error: told.set_result(error or result))
-        return told
+        future = asyncio.get_running_loop().create_future()
+        self.citizen.ask("look", (b"",), lambda result, error: future.set_result(error or result))
+        return future
 
     async def asks_until(self, way: str) -> None:
         while await self.ask() != way:
@@ -97,13 +97,17 @@ def test_the_first_call_goes_by_ray_and_later_ones_by_one_line() -> None:
 
 
 @pytest.mark.parametrize("lacks", [ECHO, "a line"])
-def test_a_citizen_that_has_no_lines_for_clients_is_called_by_ray(lacks: str) -> None:
+def test_a_citizen_that_has_no_lines_for_clients_is_called_by_ray(
+    lacks: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(citizens, "RECONNECT_DELAY_S", 0.0)
+
     async def story(scene: Scene) -> None:
         if lacks == "a line":
             scene.address = None
         await scene.ask()
-        assert scene.citizen._keeping is not None
-        await scene.citizen._keeping
+        assert scene.citizen._line_task is not None
+        await scene.citizen._line_task
         assert await scene.ask() == "Ray"
         assert (scene.citizen.line, scene.introduced) == (None, 1)
 
@@ -137,7 +141,7 @@ def test_calls_of_a_line_that_is_cut_are_made_again_by_ray() -> None:
 
 
 def test_calls_of_a_silent_line_are_made_again_by_ray(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(citizens, "DOUBT_S", 0.05)
+    monkeypatch.setattr(citizens, "ECHO_AFTER_S", 0.05)
 
     async def story(scene: Scene) -> None:
         await scene.asks_until("a line")
@@ -148,7 +152,7 @@ def test_calls_of_a_silent_line_are_made_again_by_ray(monkeypatch: pytest.Monkey
 
 
 def test_a_call_may_take_long_while_echoes_come(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(citizens, "DOUBT_S", 0.01)
+    monkeypatch.setattr(citizens, "ECHO_AFTER_S", 0.01)
 
     async def story(scene: Scene) -> None:
         await scene.asks_until("a line")
@@ -164,7 +168,7 @@ def test_a_call_may_take_long_while_echoes_come(monkeypatch: pytest.MonkeyPatch)
 
 
 def test_a_process_that_was_held_up_itself_keeps_its_lines(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(citizens, "DOUBT_S", 0.02)
+    monkeypatch.setattr(citizens, "ECHO_AFTER_S", 0.02)
 
     async def story(scene: Scene) -> None:
         await scene.asks_until("a line")
@@ -180,7 +184,7 @@ def test_a_process_that_was_held_up_itself_keeps_its_lines(monkeypatch: pytest.M
 
 
 def test_a_line_that_is_not_used_is_closed(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(citizens, "IDLE_S", 0.05)
+    monkeypatch.setattr(citizens, "IDLE_TIMEOUT_S", 0.05)
 
     async def story(scene: Scene) -> None:
         await scene.asks_until("a line")

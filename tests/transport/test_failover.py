@@ -13,7 +13,8 @@ import ray
 from paxos_ray.transport import failover as lookout
 from paxos_ray.transport import ray_calls as connection
 from paxos_ray.transport.failover import DEPUTY_S, PATIENCE_S, SILENCE_S, Failover
-from paxos_ray.transport.rpc import Peer
+from paxos_ray.transport.peer import Peer
+from paxos_ray.transport.ray_internals import without_auto_init
 from paxos_ray.wire.errors import RayNotInitialised
 from paxos_ray.wire.settings import DEPUTY
 from paxos_ray.wire.signing import NO_SECRET
@@ -184,7 +185,7 @@ def test_the_automatic_start_of_ray_is_bypassed(monkeypatch: pytest.MonkeyPatch)
     """Ray may be shut down between two calls of `ray.is_initialized`."""
     for function in (ray.get_actor, ray.util.list_named_actors, ray.get, ray.kill):
         assert function.__code__.co_name == "auto_init_wrapper", "or else Ray has changed"
-        assert connection._bare(function) is function.__wrapped__
+        assert without_auto_init(function) is function.__wrapped__
     there = [True, False]
     monkeypatch.setattr(ray, "is_initialized", lambda: there.pop(0))
     with pytest.raises(RayNotInitialised):

@@ -12,13 +12,8 @@ import pytest
 from paxos_ray import SecretNeeded, WrongSecret
 from paxos_ray.lines.line import connect
 from paxos_ray.lines.server import LineServer, Respond
-from paxos_ray.transport.line_rpc import (
-    awaited_by_line,
-    call_by,
-    called_by_line,
-    in_thread_of,
-    passed_by_line,
-)
+from paxos_ray.transport.line_rpc import ServedMethod, call_by_line, line_methods
+from paxos_ray.wire.codec import seal
 from paxos_ray.wire.signing import NO_SECRET, Credentials
 
 SOON_S = 30.0
@@ -44,25 +39,25 @@ def write(body: bytes, answer: Respond) -> None:
 
 async def results(caller: Credentials, served: Credentials) -> list[Any]:
     """The results of four calls, or their errors."""
-    methods = {
-        "add": called_by_line(served, "add", add),
-        "thread": in_thread_of(
-            ThreadPoolExecutor(1, "own"), called_by_line(served, "thread", thread)
-        ),
-        "write": passed_by_line(served, "write", write),
-        "double": awaited_by_line(served, "double", double),
+    table: dict[str, Any] = {
+        "add": add,
+        "thread": ServedMethod(thread, pool=ThreadPoolExecutor(1, "own")),
+        "write": write,
+        "double": double,
     }
-    server = LineServer(methods)
+    server = LineServer(line_methods(served, table))
     line = await connect(await server.listen("127.0.0.1"), SOON_S)
-    told: list[asyncio.Future[Any]] = []
+    futures: list[asyncio.Future[Any]] = []
     calls = {"add": (2, 3), "write": (b"body",), "thread": (), "double": (4,)}
     for method, arguments in calls.items():
         future = asyncio.get_running_loop().create_future()
-        told.append(future)
-        call_by(line, caller, method, arguments, lambda *said, to=future: to.set_result(said))
-    said = [await future for future in told]
+        futures.append(future)
+        call_by_line(
+            line, caller, method, arguments, lambda *outcome, to=future: to.set_result(outcome)
+        )
+    outcomes = [await future for future in futures]
     server.close()
-    return [result if error is None else type(error) for result, error in said]
+    return [result if error is None else type(error) for result, error in outcomes]
 
 
 @pytest.mark.parametrize("credentials", [NO_SECRET, SECRET])
@@ -75,3 +70,11 @@ def test_a_caller_without_the_secret_is_refused() -> None:
     assert asyncio.run(results(SECRET, NO_SECRET)) == [WrongSecret] * 4
     other = Credentials(b"o" * 32, "rome")
     assert asyncio.run(results(other, SECRET)) == [WrongSecret] * 4
+
+
+def test_the_follow_up_of_a_method_runs_after_its_answer() -> None:
+    steps: list[str] = []
+    served = ServedMethod(lambda: steps.append("call"), then=lambda: steps.append("then"))
+    method = line_methods(NO_SECRET, {"turn": served})["turn"]
+    method(NO_SECRET.sign("turn>", seal(())), lambda *_: steps.append("answer"))
+    assert steps == ["call", "answer", "then"]

@@ -24,8 +24,9 @@ from ray.exceptions import ActorDiedError
 import paxos_ray
 from paxos_ray import Counter
 from paxos_ray.coordinator.membership.placement import living_nodes
-from paxos_ray.transport.ray_calls import actor_id
-from paxos_ray.transport.rpc import Peer, signed_methods
+from paxos_ray.transport.peer import Peer
+from paxos_ray.transport.ray_internals import actor_id
+from paxos_ray.transport.rpc import signed_methods
 from paxos_ray.wire.signing import NO_SECRET
 
 LIMIT_S = 60.0
@@ -45,7 +46,7 @@ class Work:
 
 
 @signed_methods
-class Door(Work):
+class SignedWork(Work):
     pass
 
 
@@ -64,10 +65,10 @@ class Awaited:
 @pytest.mark.usefixtures("cluster")
 def test_a_method_s_concurrency_group_is_kept_in_its_dict() -> None:
     """`signed_methods` copies it: a released `hold` shows that `release` did not wait for it."""
-    actor = ray.remote(concurrency_groups={"quick": 1})(Door).options(num_cpus=0).remote()
-    door = Peer(actor, NO_SECRET)
-    held = door.hold.remote()
-    door.release.remote().get(LIMIT_S)
+    actor = ray.remote(concurrency_groups={"quick": 1})(SignedWork).options(num_cpus=0).remote()
+    peer = Peer(actor, NO_SECRET)
+    held = peer.hold.remote()
+    peer.release.remote().get(LIMIT_S)
     assert held.get(LIMIT_S) is True
 
 
@@ -97,12 +98,12 @@ def test_workers_are_forked_in_tests() -> None:
 
 UNCONNECTED = """
 import ray
-from paxos_ray.transport.ray_calls import _bare
+from paxos_ray.transport.ray_internals import without_auto_init
 
 for function, arguments in {
     ray.get_actor: ("nobody",), ray.util.list_named_actors: (), ray.get: ([],), ray.wait: ([],)
 }.items():
-    bare = _bare(function)
+    bare = without_auto_init(function)
     assert bare is not function, f"{function.__name__} has no such hook any more"
     try:
         bare(*arguments)

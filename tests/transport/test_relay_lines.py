@@ -10,10 +10,10 @@ import pytest
 
 from paxos_ray.lines.line import connect
 from paxos_ray.lines.server import LineServer, Respond
-from paxos_ray.transport import link as links
+from paxos_ray.transport import relay_lines
 from paxos_ray.transport.line_rpc import ECHO
 from paxos_ray.transport.link import RayLink
-from paxos_ray.transport.rpc import Peer
+from paxos_ray.transport.peer import Peer
 from paxos_ray.wire.reports import DeputyReport, LineAddress
 from paxos_ray.wire.signing import NO_SECRET
 
@@ -21,22 +21,22 @@ SOON_S = 30.0
 
 
 class Relay(Peer):
-    """A relay that tells by Ray that it accepts lines at the address `tells`."""
+    """A relay that reports by Ray that it accepts lines at `address`."""
 
     def __init__(self, id: str) -> None:
         super().__init__(SimpleNamespace(_actor_id=id.encode()), NO_SECRET)
-        self.tells: LineAddress | None = None
+        self.address: LineAddress | None = None
         self.asked: list[str] = []
 
     async def _by_ray(self, method: str, arguments: tuple[Any, ...]) -> DeputyReport:
         self.asked.append(method)
-        return DeputyReport((), self.tells)
+        return DeputyReport((), self.address)
 
 
 @pytest.fixture(autouse=True)
 def _soon(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("ray.is_initialized", lambda: True)
-    monkeypatch.setattr(links, "_ECHO_S", 0.1)
+    monkeypatch.setattr(relay_lines, "ECHO_GRACE_S", 0.1)
 
 
 @pytest.mark.parametrize("to", ["coordinator", "deputy"])
@@ -54,8 +54,8 @@ def test_a_line_is_closed_if_it_is_silent_or_leads_to_another_process(to: str, f
         link.failover.deputy, link.failover.relay = deputy, relay
         link.failover.look = lambda *_: False  # type: ignore[method-assign]
         relay.line = line = await connect(await server.listen("127.0.0.1"), SOON_S)
-        relay.tells = line.address if fault != "elsewhere" else ("127.0.0.1", 1, b"another")
-        link.fail_over(links._DOUBT_S, lost=False)
+        relay.address = line.address if fault != "elsewhere" else ("127.0.0.1", 1, b"another")
+        link.fail_over(relay_lines.CHECK_AFTER_S, lost=False)
         await asyncio.wait((line.closed,), timeout=0.5 if fault == "none" else SOON_S)
         assert line.closed.done() == (fault != "none")
         assert relay.asked == ["progress" if to == "coordinator" else "known"]

@@ -19,7 +19,7 @@ from ray.exceptions import RayTaskError
 from paxos_ray.coordinator.relaying.members import Member
 from paxos_ray.coordinator.relaying.router import Router
 from paxos_ray.machines.level import LARGE_VALUES
-from paxos_ray.transport.rpc import PendingCall
+from paxos_ray.transport.peer import PendingCall
 from paxos_ray.wire.errors import StorageError
 from paxos_ray.wire.large_values import Content, format_keys
 

@@ -17,11 +17,10 @@ from typing import Any
 from zlib import crc32
 
 import ray
-from ray._private.state import state  # Ray has no public way to ask for draining nodes
 from ray.exceptions import RayError
 from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 
-from paxos_ray.transport import ray_client
+from paxos_ray.transport.ray_internals import draining_nodes
 from paxos_ray.wire.errors import ClusterTooSmall
 from paxos_ray.wire.reports import Node
 from paxos_ray.wire.settings import DEFAULT_CPUS
@@ -50,7 +49,7 @@ def living_nodes() -> list[Node]:
     """All nodes that are alive according to Ray. Ray Client cannot tell which are `draining`; only
     the coordinator needs that."""
     found: list[dict[str, Any]] = ray.nodes()
-    leaving = () if ray_client.is_connected() else state.get_draining_nodes()
+    leaving = draining_nodes()
     nodes = [
         Node(
             id=str(node["NodeID"]),

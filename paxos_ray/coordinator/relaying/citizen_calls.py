@@ -8,7 +8,7 @@ from typing import Any
 
 from paxos_ray.coordinator.relaying.discovery import Discovery
 from paxos_ray.coordinator.relaying.members import LOST, Done, Expected, Failures, Lost, Member
-from paxos_ray.transport.rpc import forward_outcome
+from paxos_ray.transport.peer import forward_outcome
 
 IMPATIENT_S = 0.1
 """The limit for calls to a citizen that did not answer in time before, in seconds."""

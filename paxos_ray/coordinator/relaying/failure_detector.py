@@ -5,7 +5,7 @@ Ray reports the death of a process within milliseconds. But it reports a process
 whose node is cut off, only after seconds or never. So when a citizen keeps a call waiting, it gets
 a probe, which it answers on a separate thread. A few other citizens are probed, too. In case a long
 call into C holds the citizen's interpreter lock, this process also connects to a port of the
-citizen's process, which then still answers (see `transport.port_check`).
+citizen's process, which then still answers (see `transport.probes`).
 
 A citizen that answers none of this is suspected if another one answers. If no citizen answers, or
 if this process got no CPU time itself, the fault is here, and none is suspected.
@@ -27,7 +27,7 @@ from typing import Any
 from ray.exceptions import ActorUnavailableError, RayError
 
 from paxos_ray.coordinator.relaying.members import Member
-from paxos_ray.transport.port_check import process_answers
+from paxos_ray.transport.probes import process_answers
 from paxos_ray.wire.errors import NotAdmitted
 
 QUIET_S = 0.25

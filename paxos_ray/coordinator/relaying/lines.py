@@ -2,8 +2,8 @@
 take the shortest way to the leader. Where there is no line, Ray is used.
 
 When the process of a citizen ends, its lines are closed at once, and its port refuses new ones.
-That is noticed sooner than Ray tells. So the others are then told that the citizen does not answer,
-and can elect another leader. But only Ray's word, or a long silence, has a citizen replaced.
+That shows the loss sooner than Ray reports it. So the citizen is then suspected, and the others can
+elect another leader. But it is replaced only after Ray's report, or a long silence.
 """
 
 from __future__ import annotations
@@ -12,17 +12,21 @@ import asyncio
 import contextlib
 import logging
 from collections.abc import Callable
+from typing import Any
 
 import ray
 from ray.exceptions import RayError
+from typing_extensions import override
 
 from paxos_ray.coordinator.relaying.failure_detector import error_of
 from paxos_ray.coordinator.relaying.failure_handler import FailureHandler
 from paxos_ray.coordinator.relaying.leader_queue import ResultCallback, ResultSink
 from paxos_ray.coordinator.relaying.members import Member
-from paxos_ray.lines.line import connect
-from paxos_ray.lines.server import LineMethod, LineServer, Respond
-from paxos_ray.transport.line_rpc import ECHO, passed_by_line
+from paxos_ray.lines.line import Line, connect
+from paxos_ray.lines.server import LineServer, Respond
+from paxos_ray.retry import Backoff
+from paxos_ray.transport.line_rpc import line_methods
+from paxos_ray.transport.peer import CONNECT_TIMEOUT_S, LinePolicy
 from paxos_ray.wire import messages
 from paxos_ray.wire.errors import NotAdmitted
 from paxos_ray.wire.reports import LineAddress
@@ -31,53 +35,66 @@ from paxos_ray.wire.signing import Credentials
 
 log = logging.getLogger("paxos_ray")
 
-CONNECT_S = 2.0
-"""How long it may take to open a line, in seconds."""
+PROBE_DELAY_S = 0.02
+"""The delay before Ray is asked whether a suspected citizen is dead: the election comes first."""
 
-ELECTION_S = 0.02
-"""Ray is asked so much later whether a citizen is dead, in seconds: the election comes first."""
-
-AGAIN_S = 0.1
-AGAIN_MOST_S = 30.0
-"""The pause after a failed attempt, in seconds. It doubles each time, up to this."""
+RECONNECT_DELAY_S = 0.1
+MAX_RECONNECT_DELAY_S = 30.0
+"""The back-off after a failed attempt to open a line."""
 
 
-async def keep_line(member: Member, address: LineAddress, notices: FailureHandler) -> None:
+async def keep_line(member: Member, address: LineAddress, failures: FailureHandler) -> None:
     """Keep a line open to this citizen until it is dead or stopped. If its port refuses another
     one, it is suspected."""
-    pause_s, was_open = AGAIN_S, False
-    while not (member.dead or member.stopped):
+    await member.citizen.keep_line(_ToCitizen(member, address, failures))
+
+
+class _ToCitizen(LinePolicy):
+    def __init__(self, member: Member, address: LineAddress, failures: FailureHandler) -> None:
+        super().__init__(Backoff(RECONNECT_DELAY_S, MAX_RECONNECT_DELAY_S))
+        self._member = member
+        self._address = address
+        self._failures = failures
+        self._was_open = False  # whether the last attempt has succeeded
+
+    @override
+    def wanted(self) -> bool:
+        return not (self._member.dead or self._member.stopped)
+
+    @override
+    async def connect(self) -> Line | None:
+        member = self._member
+        if self.backoff.failures:
+            self._address = await _present_address(member) or self._address
+            if not self.wanted():
+                return None
+        was_open, self._was_open = self._was_open, False
         try:
-            line = await connect(address, CONNECT_S)
+            line = await connect(self._address, CONNECT_TIMEOUT_S)
         except OSError as error:
-            log.debug("there is no line to citizen %s: %s", member.id, error)
+            log.debug("cannot open a line to citizen %s: %s", member.id, error)
             if was_open and isinstance(error, ConnectionRefusedError) and member.able:
-                notices.suspect(member, asyncio.ensure_future(_probe_later(member)))
-            was_open = False
-            await asyncio.sleep(pause_s)
-            pause_s = min(2 * pause_s, AGAIN_MOST_S)
-            address = await _moved_to(member) or address
-            continue
-        member.citizen.line, was_open, pause_s = line, True, AGAIN_S
-        await line.closed
-        member.citizen.line = None
+                self._failures.suspect(member, asyncio.ensure_future(_probe_later(member)))
+            return None
+        self._was_open = True
+        return line
 
 
 async def _probe_later(member: Member) -> Exception | None:
-    await asyncio.sleep(ELECTION_S)
+    await asyncio.sleep(PROBE_DELAY_S)
     return await error_of(member.handle.probe.remote())
 
 
-async def _moved_to(member: Member) -> LineAddress | None:
-    """Where a citizen accepts lines now, if its process can start again; None if it does not
-    answer."""
+async def _present_address(member: Member) -> LineAddress | None:
+    """The address of the lines of a citizen whose process may have restarted. None if it cannot
+    restart, or does not answer."""
     if not member.stored:
         return None
     with contextlib.suppress(RayError, NotAdmitted, TimeoutError):
-        async with asyncio.timeout(CONNECT_S):
+        async with asyncio.timeout(CONNECT_TIMEOUT_S):
             member.introduction = introduction = await member.citizen.introduce.remote()
-        line: LineAddress | None = introduction.line
-        return line
+        address: LineAddress | None = introduction.line
+        return address
     return None
 
 
@@ -85,28 +102,21 @@ async def accept_lines(
     submit: Callable[[str, bytes, ResultSink], None],
     settings: Settings,
     credentials: Credentials,
-    **others: LineMethod,
+    **others: Callable[..., Any],
 ) -> LineAddress | None:
-    """Accept lines of clients, and give their writes and reads to `submit`, see `Engine.submit`.
-    `others` are further methods. Returns the address for clients; None if there are to be no lines,
-    or there is no port for them."""
+    """Accept lines of clients, and pass their writes and reads to `submit`, see `Router.submit`.
+    `others` are further methods to serve. Returns the address for clients; None if lines are
+    switched off, or no port is free."""
     if not settings.lines:
         return None
 
-    def passed(method: str, kind: str) -> LineMethod:
-        def call(payload: bytes, answer: Respond) -> None:
-            submit(kind, payload, ResultCallback(answer))
+    def write(body: bytes, respond: Respond) -> None:
+        submit(messages.WRITE, body, ResultCallback(respond))
 
-        return passed_by_line(credentials, method, call)
+    def read(queries: bytes, respond: Respond) -> None:
+        submit(messages.READ, queries, ResultCallback(respond))
 
-    server = LineServer(
-        {
-            ECHO: lambda argument, answer: answer(argument, None),
-            "write": passed("write", messages.WRITE),
-            "read": passed("read", messages.READ),
-            **others,
-        }
-    )
+    server = LineServer(line_methods(credentials, {"write": write, "read": read, **others}))
     try:
         return await server.listen(ray.util.get_node_ip_address(), settings.ports)
     except OSError as error:

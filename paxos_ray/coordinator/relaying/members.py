@@ -19,15 +19,16 @@ from paxos_ray.citizen.status import PROBES
 from paxos_ray.core.position import Position
 from paxos_ray.serving.event_feed import WATCH_GROUP, WATCH_THREADS
 from paxos_ray.serving.queries import QUERY_GROUP, QUERY_THREADS
+from paxos_ray.transport.peer import Peer, PendingCall
 from paxos_ray.transport.ray_calls import (
-    actor_id,
     actors_of,
     as_remote,
     create_named,
     find_named,
     normal_priority,
 )
-from paxos_ray.transport.rpc import Peer, PendingCall, pack
+from paxos_ray.transport.ray_internals import actor_id
+from paxos_ray.transport.rpc import pack
 from paxos_ray.wire.codec import VERSION
 from paxos_ray.wire.errors import NotAdmitted
 from paxos_ray.wire.reports import Identity, InitialState, Introduction

@@ -45,15 +45,15 @@ class Scene:
         self.introduce(self.member, INTRODUCTION._replace(line=address))
         await self.until(lambda: self.member.citizen.line is not None)
 
-    async def until(self, told: Callable[[], bool]) -> None:
+    async def until(self, condition: Callable[[], bool]) -> None:
         async with asyncio.timeout(SOON_S):
-            while not told():  # noqa: ASYNC110 - there is no event for this
+            while not condition():  # noqa: ASYNC110 - there is no event for this
                 await asyncio.sleep(0.001)
 
 
 @pytest.fixture(autouse=True)
 def soon(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(lines, "AGAIN_S", 0.01)
+    monkeypatch.setattr(lines, "RECONNECT_DELAY_S", 0.01)
 
 
 def run(story: Callable[[Scene], Coroutine[Any, Any, None]]) -> None:

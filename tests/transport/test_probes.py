@@ -10,9 +10,14 @@ from typing import Any
 
 import pytest
 
-from paxos_ray.transport import node_check
-from paxos_ray.transport.node_check import LEAST_S, Port, measure_port, silent_ports
-from paxos_ray.transport.relay_nodes import RelayNodes
+from paxos_ray.transport import probes
+from paxos_ray.transport.probes import (
+    MIN_TIMEOUT_S,
+    Port,
+    RelayNodeProbe,
+    measure_port,
+    silent_ports,
+)
 
 
 @contextmanager
@@ -24,7 +29,7 @@ def port(silent: bool = False) -> Iterator[Port]:
         address = stack.enter_context(server).getsockname()
         if silent:
             stack.enter_context(socket.create_connection(address))
-        yield Port(address, 4 * LEAST_S)
+        yield Port(address, 4 * MIN_TIMEOUT_S)
 
 
 def test_a_process_that_is_busy_or_has_ended_is_not_cut_off() -> None:
@@ -41,12 +46,12 @@ def test_no_node_is_blamed_if_none_answers() -> None:
 
 def test_a_port_behind_a_firewall_is_not_used(monkeypatch: pytest.MonkeyPatch) -> None:
     with port() as near, port(silent=True) as far:
-        assert asyncio.run(measure_port(near.address)).limit_s >= LEAST_S
-        monkeypatch.setattr(node_check, "FIRST_S", 0.01)
+        assert asyncio.run(measure_port(near.address)).limit_s >= MIN_TIMEOUT_S
+        monkeypatch.setattr(probes, "FIRST_TIMEOUT_S", 0.01)
         assert asyncio.run(measure_port(far.address)) is None
 
 
-class Quiet:
+class QuietLine:
     """A line whose calls have no answers, except perhaps for echoes."""
 
     silent_s = 1.0
@@ -64,11 +69,11 @@ def test_a_client_gives_up_a_coordinator_whose_node_is_silent(silent: bool, echo
     lost: list[bool] = []
 
     async def play() -> None:
-        nodes, coordinator, deputy = RelayNodes(), Quiet("one", echoes), Quiet("other")
-        nodes.lost = lambda: lost.append(True)
+        nodes, coordinator, deputy = RelayNodeProbe(), QuietLine("one", echoes), QuietLine("other")
+        nodes.on_cut_off = lambda: lost.append(True)
         with port(silent) as nodes._ports[coordinator], port() as nodes._ports[deputy]:
-            nodes.look(coordinator, deputy)
-            await nodes._checking
+            nodes.check(coordinator, deputy)
+            await nodes._probing
 
     asyncio.run(play())
     assert bool(lost) == (silent and not echoes)

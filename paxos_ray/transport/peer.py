@@ -1,0 +1,208 @@
+"""The one way to call an actor of an island: by a line if there is one, otherwise by Ray.
+
+A `Peer` owns its line. `Peer.keep_line` is the loop that opens it again after a loss, and a
+`LinePolicy` has the parts that differ between callers:
+
+- a client to the coordinator and its deputy: `relay_lines`;
+- a client to a citizen: `citizens`;
+- a relay to a citizen: `coordinator.relaying.lines`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from abc import ABC, abstractmethod
+from collections.abc import Awaitable, Callable, Generator
+from concurrent.futures import Future, InvalidStateError
+from functools import partial
+from types import SimpleNamespace
+from typing import Any
+
+import ray
+from ray.exceptions import RayError
+
+from paxos_ray.client.interfaces import NoAnswer
+from paxos_ray.lines.line import Line, connect
+from paxos_ray.retry import Backoff, spawn
+from paxos_ray.transport import ray_client, ray_shutdown
+from paxos_ray.transport.line_rpc import Done, call_by_line
+from paxos_ray.transport.ray_calls import call_ray
+from paxos_ray.transport.rpc import credentials_for, pack, translate_error
+from paxos_ray.wire.codec import unseal, version_of
+from paxos_ray.wire.errors import TimedOut
+from paxos_ray.wire.fields import BASELINE_VERSION
+from paxos_ray.wire.reports import LineAddress
+from paxos_ray.wire.signing import Credentials
+
+CONNECT_TIMEOUT_S = 2.0
+"""How long it may take to open a line."""
+
+
+class Peer:
+    """An actor with signed methods, see `rpc`. `peer.method.remote(…)` calls it by Ray, from any
+    thread, and returns a `PendingCall`. In an event loop, `ask` and `submit` prefer its line."""
+
+    def __init__(self, actor: Any, credentials: Credentials) -> None:
+        self.actor = actor
+        self.credentials = credentials
+        self.version = BASELINE_VERSION
+        """The highest version of messages that both sides know, as far as this side knows."""
+        self.line: Line | None = None
+        """The open line, if any: see `keep_line`."""
+
+    def __getattr__(self, name: str) -> Any:
+        if name.startswith("_"):
+            return getattr(self.actor, name)
+        remote = getattr(self.actor, name).remote
+        method = SimpleNamespace(remote=partial(self._call, name, remote), unsigned=remote)
+        setattr(self, name, method)  # cached: Ray makes a new object for each access
+        return method
+
+    def _call(self, method: str, remote: Callable[..., Any], *arguments: Any) -> PendingCall:
+        """Call a method by Ray. Raises `RayNotInitialised`."""
+        signed = pack(self.credentials, method, arguments, self.version)
+        return PendingCall(call_ray(remote, signed), self, method)
+
+    def ask(self, method: str, arguments: tuple[Any, ...], done: Done) -> None:
+        """Like `submit`, but with Ray's errors translated into those of `client.interfaces`."""
+
+        def answered(result: Any, error: Exception | None) -> None:
+            done(result, None if error is None else translate_error(error))
+
+        self.submit(method, arguments, answered)
+
+    def submit(self, method: str, arguments: tuple[Any, ...], done: Done) -> None:
+        """Call a method in an event loop: by the line, if that serves it, otherwise by Ray. `done`
+        later gets the result, or the error, as Ray has raised it."""
+        line = self.line
+        if line is not None and method in line.methods:
+            call_by_line(line, self.credentials, method, arguments, done)
+        else:
+            spawn(forward_outcome(self._by_ray(method, arguments), done))
+
+    async def _by_ray(self, method: str, arguments: tuple[Any, ...]) -> Any:
+        if method != "receive":
+            return await getattr(self, method).remote(*arguments)
+        # One citizen's request goes to another as it is.
+        signed = self.credentials.sign("receive>", *arguments)
+        reply = await call_ray(self.receive.unsigned, signed)
+        return None if reply is None else bytes(self.credentials.verify("receive<", reply))
+
+    async def keep_line(self, policy: LinePolicy) -> None:
+        """Keep a line open while `policy` wants one. Cancelling this closes the line."""
+        while policy.wanted():
+            line = await policy.connect()
+            if line is None:
+                await asyncio.sleep(policy.backoff.next_s())
+                continue
+            policy.backoff.reset()
+            self.line = line
+            try:
+                await policy.supervise(line)
+            finally:
+                self.line = None
+                line.close()
+            await policy.on_closed(line)
+
+
+class LinePolicy(ABC):
+    """Decides when and where `Peer.keep_line` opens a line. `backoff` gives the delay after a
+    failed attempt."""
+
+    def __init__(self, backoff: Backoff) -> None:
+        self.backoff = backoff
+
+    @abstractmethod
+    def wanted(self) -> bool:
+        """Whether a line is still needed."""
+
+    @abstractmethod
+    async def connect(self) -> Line | None:
+        """Open a line. Returns None if that is not possible now."""
+
+    async def supervise(self, line: Line) -> None:
+        """Wait while the line is in use. It is closed when this returns."""
+        await line.closed
+
+    async def on_closed(self, line: Line) -> None:  # noqa: B027 - it is optional
+        """Called after a line was closed, before the next attempt."""
+
+
+async def try_connect(address: LineAddress) -> Line | None:
+    """A line to this address; None if it cannot be opened now."""
+    try:
+        return await connect(address, CONNECT_TIMEOUT_S)
+    except OSError:
+        return None
+
+
+class PendingCall:
+    """A call in progress, which can be awaited or waited for. Raises `NotAdmitted` if the call was
+    refused, or the answer is not signed by the island."""
+
+    __slots__ = ("_method", "_peer", "reference")
+
+    def __init__(self, reference: Any, peer: Peer, method: str) -> None:
+        self.reference = reference
+        self._peer = peer
+        self._method = method
+
+    def __await__(self) -> Generator[Any, None, Any]:
+        return self.read((yield from call_ray(self._await)))
+
+    def _await(self) -> Any:
+        return ray_client.cancellable(self.reference).__await__()
+
+    def get(self, timeout: float | None = None) -> Any:
+        """As `wait`, but by `ray.get`: while a worker waits there, others can use its CPUs."""
+        try:
+            return self.read(call_ray(ray.get, self.reference, timeout=timeout))
+        except RayError as error:
+            raise translate_error(error) from None
+
+    def wait(self, timeout_s: float | None = None) -> Any:
+        """See `client.interfaces.RemoteCall`. The thread does not wait inside Ray, so the program
+        can end meanwhile: see `ray_shutdown`."""
+        try:
+            return ray_shutdown.wait(self.future(), timeout_s)
+        except TimeoutError as error:
+            raise error if isinstance(error, TimedOut) else NoAnswer("no answer") from None
+
+    def future(self) -> Future[Any]:
+        """See `client.interfaces.RemoteCall`."""
+        future: Future[Any] = Future()
+
+        def forward(done: Future[Any]) -> None:
+            error = done.exception()
+            if error is None:
+                try:
+                    result = self.read(done.result())
+                except Exception as refused:  # noqa: BLE001 - the caller must get it
+                    error = refused
+            with contextlib.suppress(InvalidStateError):  # it was cancelled
+                if error is None:
+                    future.set_result(result)
+                else:
+                    future.set_exception(translate_error(error))
+
+        call_ray(self.reference.future).add_done_callback(forward)
+        return future
+
+    def read(self, signed: object) -> Any:
+        """The result in an answer. Raises `NotAdmitted`."""
+        peer, method = self._peer, self._method
+        sealed = credentials_for(peer.credentials, method).verify(method + "<", signed)
+        result = unseal(sealed)
+        peer.version = max(peer.version, version_of(sealed))
+        return result
+
+
+async def forward_outcome(reference: Awaitable[Any], done: Done) -> None:
+    """Wait for the result of a call, and give it to `done`, or else the error."""
+    try:
+        result = await reference
+    except Exception as error:  # noqa: BLE001 - the caller must get it
+        done(None, error)
+    else:
+        done(result, None)

@@ -1,0 +1,148 @@
+"""Probes that tell a lost node or process from a slow one, sooner than Ray does.
+
+A node is probed by connecting to one of its ports. Its operating system accepts or refuses the
+connection itself, however busy the process behind the port is. So silence is significant after a
+few round trips, long before a process that waits for the processor could be given up.
+
+A process is probed through Ray's gRPC port, which is served by threads that do not need the Python
+interpreter. A gRPC server greets each new connection, unless the process is stopped or dead, or its
+node is cut off. Ray's own calls use the same port, so if those get through, the probe does.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import errno
+import select
+import socket
+from collections.abc import Callable, Sequence
+from typing import NamedTuple
+from weakref import WeakKeyDictionary
+
+from paxos_ray.lines.line import Line
+from paxos_ray.retry import spawn
+from paxos_ray.transport.line_rpc import send_echo
+from paxos_ray.wire.reports import RayAddress
+
+ROUND_TRIPS = 4
+MIN_TIMEOUT_S = 0.05
+"""A node must answer within `ROUND_TRIPS` round trips, or this time if that is longer."""
+
+FIRST_TIMEOUT_S = 1.0
+"""The timeout while the time of a round trip is not known."""
+
+ECHO_AFTER_S = 0.02
+"""After this time without an answer, the coordinator is sent an echo. Its node is probed if that
+takes as long again."""
+
+PROBE_INTERVAL_S = 0.2
+"""The least time between two probes of the coordinator's node."""
+
+_POLL_INTERVAL_S = 0.002
+
+_HTTP2_HELLO = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + b"\0\0\0\4\0\0\0\0\0"
+"""The start of an HTTP/2 connection: the preface and empty settings."""
+
+
+class Port(NamedTuple):
+    """A port that this process could reach, and within how many seconds it should answer."""
+
+    address: RayAddress
+    limit_s: float
+
+
+async def measure_port(address: RayAddress) -> Port | None:
+    """The port at this address; None if it cannot be reached, for example because of a firewall."""
+    clock = asyncio.get_running_loop().time
+    began = clock()
+    if not await _node_answers(Port(address, FIRST_TIMEOUT_S)):
+        return None
+    return Port(address, max(MIN_TIMEOUT_S, ROUND_TRIPS * (clock() - began)))
+
+
+async def silent_ports(ports: Sequence[Port]) -> list[Port]:
+    """The ports whose nodes are cut off. Empty if all are silent: the fault may then be local."""
+    answers = await asyncio.gather(*map(_node_answers, ports))
+    silent = [port for port, answer in zip(ports, answers, strict=True) if not answer]
+    return silent if any(answers) else []
+
+
+async def _node_answers(port: Port) -> bool:
+    """Whether a connection is accepted or refused in time. After half of the time there is a second
+    attempt, since a packet may be lost."""
+    clock = asyncio.get_running_loop().time
+    family = socket.AF_INET6 if ":" in port.address[0] else socket.AF_INET
+    attempts: dict[int, socket.socket] = {}
+    poller = select.poll()  # and not the event loop, which may be late to notice an answer
+    try:
+        for _ in range(2):
+            attempt = socket.socket(family)
+            attempts[attempt.fileno()] = attempt
+            attempt.setblocking(False)
+            if (error := attempt.connect_ex(port.address)) != errno.EINPROGRESS:
+                return _is_answer(error)
+            poller.register(attempt, select.POLLOUT)
+            until = clock() + port.limit_s / 2
+            while not (ready := poller.poll(0)) and clock() < until:  # noqa: ASYNC110
+                await asyncio.sleep(_POLL_INTERVAL_S)
+            for file, _ in ready:
+                return _is_answer(attempts[file].getsockopt(socket.SOL_SOCKET, socket.SO_ERROR))
+        return False
+    except OSError:  # such as too many open files, which says nothing about the node
+        return True
+    finally:
+        for attempt in attempts.values():
+            attempt.close()
+
+
+def _is_answer(error: int) -> bool:
+    return error not in (errno.EHOSTUNREACH, errno.ENETUNREACH)
+
+
+async def process_answers(address: RayAddress, limit_s: float) -> bool:
+    """Whether the process with this gRPC address answers within `limit_s` seconds."""
+    try:
+        async with asyncio.timeout(limit_s):
+            reader, writer = await asyncio.open_connection(*address)
+            try:
+                writer.write(_HTTP2_HELLO)
+                # Any reaction counts: with TLS, Ray may close the connection.
+                with contextlib.suppress(ConnectionError):
+                    await reader.read(1)
+                return True
+            finally:
+                writer.transport.abort()
+    except (OSError, TimeoutError):
+        return False
+
+
+class RelayNodeProbe:
+    """Calls `on_cut_off` when the node of a client's coordinator is cut off, while the deputy's is
+    not. Used in the clients' event loop."""
+
+    def __init__(self) -> None:
+        self.on_cut_off: Callable[[], None] = lambda: None
+        self._ports: WeakKeyDictionary[Line, Port | None] = WeakKeyDictionary()
+        self._probing: asyncio.Task[None] | None = None
+
+    async def measure(self, line: Line) -> None:
+        """Measure how soon the node at the end of a new line answers."""
+        self._ports[line] = await measure_port(line.address[:2])
+
+    def check(self, coordinator: Line | None, deputy: Line | None) -> None:
+        """Start a probe if the line to the coordinator is silent."""
+        if coordinator is None or deputy is None or coordinator.silent_s < ECHO_AFTER_S:
+            return
+        port, deputy_port = self._ports.get(coordinator), self._ports.get(deputy)
+        apart = coordinator.address[0] != deputy.address[0]
+        if port and deputy_port and apart and (self._probing is None or self._probing.done()):
+            self._probing = spawn(self._probe(coordinator, port, deputy_port))
+
+    async def _probe(self, line: Line, port: Port, deputy_port: Port) -> None:
+        echoed = send_echo(line)
+        await asyncio.sleep(ECHO_AFTER_S)
+        silent = () if echoed.is_set() else await silent_ports((port, deputy_port))
+        if port in silent and not echoed.is_set():
+            self.on_cut_off()
+        await asyncio.sleep(PROBE_INTERVAL_S)

@@ -1,0 +1,118 @@
+"""Every use of something that Ray does not make public, each with its reason.
+
+A new release of Ray may break any of these. `tests/transport/test_ray_itself.py` tests the
+undocumented behaviour that the package relies on.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Collection
+from typing import Any, TypeVar
+
+import ray
+from ray._private.state import state
+from ray.util import client, client_connect
+
+from paxos_ray.wire.reports import RayAddress
+
+T = TypeVar("T")
+
+log = logging.getLogger("paxos_ray")
+
+# -- the connection ---------------------------------------------------------------------------
+
+
+def without_auto_init(function: Callable[..., T]) -> Callable[..., T]:
+    """A function of Ray without the wrapper that starts a cluster if there is no connection. A
+    check before the call is not enough, as another thread may shut Ray down at any moment."""
+    hooked = getattr(getattr(function, "__code__", None), "co_name", "") == "auto_init_wrapper"
+    return getattr(function, "__wrapped__", function) if hooked else function
+
+
+def wrap_shutdown(wrap: Callable[[Callable[..., None]], Callable[..., None]]) -> None:
+    """Replace the functions that end the connection to Ray by `wrap(function)`. Ray has no hook
+    that runs before a shutdown, and ends the process if a thread still waits in a call then."""
+    ray.shutdown = wrap(ray.shutdown)
+    # At the end of `with ray.init("ray://…")`, Ray calls only this.
+    client_connect.disconnect = wrap(client_connect.disconnect)
+
+
+RAY_CLIENT = client.ray
+"""The state of Ray Client. No public function says whether a process is connected by it."""
+
+
+def ray_client_id() -> str | None:
+    """The id of this process's connection by Ray Client; None if it has none. Handles of an earlier
+    connection are useless, and nothing public tells two connections apart."""
+    worker = RAY_CLIENT.get_context().client_worker
+    return None if worker is None else str(worker._client_id)  # noqa: SLF001
+
+
+# -- actors and processes ---------------------------------------------------------------------
+
+
+def actor_id(handle: Any) -> str:
+    """The id of an actor, in hex. Ray's errors name a dead actor by it, but a handle has no public
+    attribute for it."""
+    hex_id: str = handle._actor_id.hex()  # noqa: SLF001
+    return hex_id
+
+
+class _NoActor:
+    _actor_id = b""
+
+
+NO_ACTOR: Any = _NoActor()
+"""Takes the place of an actor that was not looked up yet. No actor has its `actor_id`."""
+
+
+def current_actor() -> Any | None:
+    """The instance of the actor that this process runs; None if it runs none. Ray's runtime context
+    gives only a handle, and a shutdown hook must be set on the class."""
+    worker = ray._private.worker.global_worker  # noqa: SLF001
+    return worker.actors.get(worker.actor_id)
+
+
+def process_title() -> str:
+    """The title of this process, as `ps` lists it: `ray::name()` while a task runs, and `ray::IDLE`
+    between tasks. Nothing else tells another thread that a task has returned."""
+    raylet: Any = ray._raylet  # noqa: SLF001
+    return str(raylet.getproctitle())
+
+
+def own_address() -> RayAddress | None:
+    """The address of this process's gRPC port, for `probes`; None if Ray does not give it. Ray
+    shows it only as the owner of an object."""
+    try:
+        from ray.core.generated import common_pb2
+
+        messages: Any = common_pb2  # type checkers do not know its types, created at import
+        address = messages.Address()
+        address.ParseFromString(ray.put(None).owner_address())
+        return (str(address.ip_address), int(address.port)) if address.port else None
+    except Exception as error:  # noqa: BLE001 - the island works without the port
+        log.warning("cannot get this process's port from Ray: %s", error)
+        return None
+
+
+def copy_method_options(method: Callable[..., Any], wrapper: Callable[..., Any]) -> None:
+    """Give `wrapper` the options of `@ray.method`, which Ray keeps in the function's attributes."""
+    wrapper.__dict__.update(method.__dict__)
+
+
+def draining_nodes() -> Collection[str]:
+    """The ids of the nodes that are about to be removed, so that citizens can leave them in time.
+    `ray.nodes` does not show that. Empty under Ray Client, which cannot ask."""
+    return () if RAY_CLIENT.is_connected() else state.get_draining_nodes()
+
+
+# -- pickles ----------------------------------------------------------------------------------
+# Searching a pickle for a name is far quicker than searching the values for references.
+
+OBJECT_REF_MARK = b"\x8c\x18_object_ref_deserializer"
+"""Part of every pickle that contains an ObjectRef, if made by Ray's cloudpickle: the name of a
+function of Ray's, as pickles encode it."""
+
+RAY_CLIENT_MARK = b"ray.util.client.common"
+"""The module of Ray Client's object references and actor handles, as pickles name it."""

@@ -1,0 +1,200 @@
+"""A client's lines to the two relays of its island: the coordinator and its deputy.
+
+The deputy is called only while the coordinator is away, but then at once. So its line is opened in
+advance.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Callable
+from typing import Any
+
+from typing_extensions import override
+
+from paxos_ray.client.interfaces import ProcessEnded
+from paxos_ray.lines.line import Line
+from paxos_ray.retry import Backoff
+from paxos_ray.transport.failover import Failover
+from paxos_ray.transport.line_rpc import send_echo
+from paxos_ray.transport.peer import LinePolicy, Peer, try_connect
+from paxos_ray.transport.probes import RelayNodeProbe
+from paxos_ray.transport.rpc import translate_error
+from paxos_ray.wire.reports import DeputyReport, LineAddress, Progress
+
+CHECK_AFTER_S = 0.5
+"""A line is checked after this time without an answer, and then at this interval."""
+
+ECHO_GRACE_S = 0.05
+"""How much longer an echo may take than a call by Ray."""
+
+POLL_INTERVAL_S = 1.0
+"""How often to check whether the deputy, or the successor of an ended coordinator, is known."""
+
+RECONNECT_DELAY_S = 0.1
+MAX_RECONNECT_DELAY_S = 30.0
+"""The back-off after a failed attempt to open a line to the coordinator."""
+
+MAX_RESTART_DELAY_S = 0.3
+"""Its maximum once there has been a line: a lost coordinator is back in a second."""
+
+_COORDINATOR_REPORT, _DEPUTY_REPORT = "progress", "known"
+"""The methods whose results have the address of a relay's lines. Earlier releases have these, too,
+without an address. A method for this alone would be missing there, and Ray ends an actor that is
+called by a method that it lacks."""
+
+
+class RelayLines:
+    """Keeps and checks both lines. `failover` returns the present relays, and `connected` whether
+    this process can still call them. Used in the clients' event loop."""
+
+    def __init__(self, failover: Callable[[], Failover], connected: Callable[[], bool]) -> None:
+        self._failover = failover
+        self._connected = connected
+        self._nodes = RelayNodeProbe()
+        self._checked_at = float("-inf")
+
+    async def keep(self, on_lost: Callable[[], None]) -> None:
+        """Keep both lines open. Calls `on_lost` when the coordinator seems to have ended."""
+
+        def on_cut_off() -> None:
+            failover = self._failover()
+            if failover.relay is failover.coordinator:
+                on_lost()
+
+        self._nodes.on_cut_off = on_cut_off
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(self._keep_coordinator_line(on_lost))
+            tasks.create_task(self._keep_deputy_line())
+
+    async def _keep_coordinator_line(self, on_lost: Callable[[], None]) -> None:
+        backoff, ended = Backoff(RECONNECT_DELAY_S, MAX_RECONNECT_DELAY_S), None
+        while self._connected():
+            coordinator = self._failover().coordinator
+            if coordinator is ended:
+                await asyncio.sleep(POLL_INTERVAL_S)
+                continue
+            try:
+                policy = _ToCoordinator(coordinator, backoff, self._in_use, self._nodes, on_lost)
+                await coordinator.keep_line(policy)
+            except ProcessEnded:
+                ended = coordinator
+
+    async def _keep_deputy_line(self) -> None:
+        backoff = Backoff(2 * POLL_INTERVAL_S, MAX_RECONNECT_DELAY_S)
+        while self._connected():
+            deputy = self._failover().deputy
+            if deputy is None:
+                await asyncio.sleep(POLL_INTERVAL_S)
+            else:
+                await deputy.keep_line(_ToDeputy(deputy, backoff, self._in_use, self._nodes))
+
+    def _in_use(self, relay: Peer) -> bool:
+        failover = self._failover()
+        return self._connected() and (relay is failover.coordinator or relay is failover.deputy)
+
+    def check(self, silent_s: float) -> None:
+        """Check the line to the present relay, and the coordinator's node, if the oldest call has
+        been unanswered for too long: `silent_s` seconds."""
+        failover = self._failover()
+        at_coordinator = failover.relay is failover.coordinator
+        if silent_s >= CHECK_AFTER_S and time.monotonic() - self._checked_at >= CHECK_AFTER_S:
+            self._checked_at = time.monotonic()
+            _check_line(failover.relay, _COORDINATOR_REPORT if at_coordinator else _DEPUTY_REPORT)
+        if at_coordinator and failover.deputy is not None:
+            self._nodes.check(failover.coordinator.line, failover.deputy.line)
+
+
+def _check_line(relay: Peer, report_method: str) -> None:
+    """Close the line if nothing gets through, though Ray's calls do; or if it leads to another
+    process than these: when Ray has lost a coordinator, it starts another one, though the first may
+    go on."""
+    line = relay.line
+    if line is None:
+        return
+    echoed = send_echo(line)
+
+    def close_if_broken(report: Progress | DeputyReport) -> None:
+        if report.line != line.address or not echoed.is_set():
+            line.close()
+
+    def done(report: Any, error: Exception | None) -> None:
+        if error is None:
+            asyncio.get_running_loop().call_later(ECHO_GRACE_S, close_if_broken, report)
+
+    relay.ask(report_method, (), done)
+
+
+class _ToRelay(LinePolicy):
+    """Keeps a line while its relay is `in_use`. Asks for the address by Ray each time, since Ray
+    may have restarted the relay."""
+
+    def __init__(
+        self, relay: Peer, backoff: Backoff, in_use: Callable[[Peer], bool], nodes: RelayNodeProbe
+    ) -> None:
+        super().__init__(backoff)
+        self._relay = relay
+        self._in_use = in_use
+        self._nodes = nodes
+
+    @override
+    def wanted(self) -> bool:
+        return self._in_use(self._relay)
+
+    @override
+    async def supervise(self, line: Line) -> None:
+        await self._nodes.measure(line)
+        await line.closed
+
+    async def _connect(self, report_method: str) -> Line | None:
+        """A line to the relay; None if it accepts none, or does not answer. Raises
+        `ProcessEnded`."""
+        try:
+            report = await getattr(self._relay, report_method).remote()
+        except Exception as error:  # noqa: BLE001 - calls go by Ray then
+            if isinstance(translated := translate_error(error), ProcessEnded):
+                raise translated from None
+            return None
+        address: LineAddress | None = getattr(report, "line", None)
+        return None if address is None else await try_connect(address)
+
+
+class _ToCoordinator(_ToRelay):
+    def __init__(
+        self,
+        relay: Peer,
+        backoff: Backoff,
+        in_use: Callable[[Peer], bool],
+        nodes: RelayNodeProbe,
+        on_lost: Callable[[], None],
+    ) -> None:
+        super().__init__(relay, backoff, in_use, nodes)
+        self._on_lost = on_lost
+
+    @override
+    async def connect(self) -> Line | None:
+        return await self._connect(_COORDINATOR_REPORT)
+
+    @override
+    async def on_closed(self, line: Line) -> None:
+        """If the same port takes no other line, the coordinator has ended. Ray tells that later."""
+        self.backoff.max_s = MAX_RESTART_DELAY_S
+        probe = await try_connect(line.address)
+        if probe is None:
+            self._on_lost()
+        else:
+            probe.close()
+
+
+class _ToDeputy(_ToRelay):
+    @override
+    async def connect(self) -> Line | None:
+        try:
+            return await self._connect(_DEPUTY_REPORT)
+        except ProcessEnded:
+            return None
+
+    @override
+    async def on_closed(self, line: Line) -> None:
+        await asyncio.sleep(POLL_INTERVAL_S)
