@@ -33,6 +33,11 @@ _LONGEST_MS = 86_400_000
 _PASS_AGAIN_MS = 1_000
 
 
+def new_replica() -> Replica:
+    """An empty replica for a citizen."""
+    return Replica()
+
+
 class Maintenance:
     """The maintenance of one citizen. `lock` is the citizen's. All methods except `audited` are
     called with the lock held."""
