@@ -305,8 +305,8 @@ class Legislator(LegislatorView):
 
     @property
     def wakeup(self) -> int | None:
-        """When to call `tick` and `outbox` next, in ms; None if only a message can bring new
-        work."""
+        """When to call `tick` and `outbox` next, in ms; None if only a message can bring new work.
+        Reading it has no effect."""
         state = self._state
         soonest = state.role.wakeup()
         for flight in state.flights.values():

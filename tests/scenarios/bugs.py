@@ -208,7 +208,7 @@ WRITING = {
     "who the leader cannot reach is seated at once": Bug(
         Leader,
         "_view",
-        "(*(id for id, _ in report.silent), *state.unseatable)",
+        "(*(id for id, _ in report.silent), *self._unseatable())",
         "tuple(id for id, _ in report.silent)",
     ),
 }
