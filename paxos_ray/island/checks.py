@@ -35,7 +35,7 @@ from paxos_ray.wire.errors import (
 from paxos_ray.wire.reports import Node
 from paxos_ray.wire.settings import Autoscale, Settings, TargetSize
 
-_TEST_LIMIT_S = 60.0  # for a test on a node
+_TEST_TIMEOUT_S = 60.0  # for each node
 
 _IN_CONTAINER = "the files will be deleted with their container"
 
@@ -53,8 +53,10 @@ def check_cluster(settings: Settings, target: TargetSize) -> None:
         settings.seats(target.citizens),
     )
     if target.citizens < 3:
-        many = "one citizen" if target.citizens == 1 else "two citizens"
-        text = f"an island of {many}: one death can lose data or stop writes; launch at least three"
+        count = "one citizen" if target.citizens == 1 else "two citizens"
+        text = (
+            f"an island of {count}: one death can lose data or stop writes; launch at least three"
+        )
         warnings.warn(text, FewCitizens, stacklevel=3)
     elif nodes > 1 and not placement.survives_node_loss(seats, nodes):
         text = (
@@ -66,16 +68,16 @@ def check_cluster(settings: Settings, target: TargetSize) -> None:
 
 def check_name(name: object) -> str:
     """The name of an island as a `str`. Raises `InvalidArgument` if it is empty or has a slash."""
-    found = native(name)
-    if type(found) is not str or not found or "/" in found:
+    text = native(name)
+    if type(text) is not str or not text or "/" in text:
         raise InvalidArgument(
             f"the name of an island must be a non-empty str without a slash, not {name!r}"
         )
-    return found
+    return text
 
 
 def check_shrinking(name: str, citizens: int, seats: int, settings: Settings) -> None:
-    """Raise `NotEnoughCitizens` if an island with `seats` voters cannot get so few `citizens`."""
+    """Raise `NotEnoughCitizens` if an island with `seats` voters cannot shrink to `citizens`."""
     if citizens < min(settings.parliament_floor, seats):
         raise NotEnoughCitizens(
             f"island {name!r} cannot shrink to {citizens} citizens: it has {seats} voters, and "
@@ -86,17 +88,17 @@ def check_shrinking(name: str, citizens: int, seats: int, settings: Settings) ->
 def check_leaving(
     leaving: Sequence[str], government: Government | None, surplus: int
 ) -> tuple[str, ...]:
-    """The ids of the citizens to remove first, as a tuple of `str`. `surplus` is by how many the
-    island is to shrink. Raises `InvalidArgument` if there are more ids than that, or if one is
-    listed twice or is no citizen of the `government`."""
+    """The ids of the citizens to remove first, as a tuple of `str`. `surplus` is the number of
+    citizens to remove. Raises `InvalidArgument` if there are more ids than that, or if one is
+    listed twice or is not a citizen of the `government`."""
     known = () if government is None else government.citizens
     ids = () if isinstance(leaving, str) else tuple(native(id) for id in leaving)
     unknown = [id for id in ids if id not in known]
     if isinstance(leaving, str) or unknown or len(set(ids)) < len(ids):
-        there = ", ".join(known) or "none"
+        listed = ", ".join(known) or "none"
         raise InvalidArgument(
             f"leaving must be a list of different citizen ids, not {leaving!r}; the citizens are: "
-            f"{there}"
+            f"{listed}"
         )
     if len(ids) > surplus:
         raise InvalidArgument(
@@ -106,7 +108,7 @@ def check_leaving(
 
 
 def check_autoscale(autoscale: object, settings: Settings, citizens: int | None = None) -> None:
-    """Raise `InvalidArgument` if `autoscale` is no `Autoscale`, or `citizens` is outside its
+    """Raise `InvalidArgument` if `autoscale` is not an `Autoscale`, or `citizens` is outside its
     bounds; `ClusterTooSmall` if the cluster cannot hold its maximum."""
     if not isinstance(autoscale, Autoscale):
         raise InvalidArgument(f"autoscale must be an Autoscale, not {autoscale!r}")
@@ -138,7 +140,7 @@ def storage_root(storage: PathName) -> Path:
     Raises `InvalidArgument`.
 
     Earlier releases took `~` and `file:` for the names of directories. Raises `StorageError` if
-    islands are stored there, because empty ones would take their place."""
+    islands are stored there, because a launch would replace them with empty ones."""
     root = _absolute(storage, "storage")
     literal = Path(os.fsdecode(storage)).absolute()
     if literal != root and (
@@ -161,49 +163,59 @@ def _absolute(directory: object, option: str) -> Path:
 
 
 def _has_islands(root: Path) -> bool:
+    """Whether islands are stored in `root`. Other releases run this task by its name."""
     return any(root.glob(f"*/*{SUFFIX}"))
 
 
-def check_places(places: Mapping[Node, NodeDirectory], settings: Settings, shared: bool) -> None:
-    """Raise `StorageError` if what is written would not last as the settings promise, or if most
-    nodes depend on one server and that was not allowed with `shared`. Warn if the files end with a
-    container, or if the loss of one disk may be that of the island."""
+def check_storage_directories(
+    directories: Mapping[Node, NodeDirectory], settings: Settings, shared: bool
+) -> None:
+    """Raise `StorageError` if the storage directory is less durable than the settings promise, or
+    if most nodes depend on one file server and `shared` does not allow that. Warn if the files are
+    deleted with a container, or if losing one disk may lose the island."""
     storage = str(settings.storage)
-    able = {node: place for node, place in places.items() if node.holds(settings.num_cpus)}
-    for node, place in able.items():
-        if settings.storage_sync and place.kind in MEMORY:
+    usable = {
+        node: directory for node, directory in directories.items() if node.holds(settings.num_cpus)
+    }
+    for node, directory in usable.items():
+        if settings.storage_sync and directory.kind in MEMORY:
             raise StorageError(
                 storage,
-                f"on the node at {node.address} this is in memory ({place.kind}): use a directory "
-                "on a disk, or storage_sync=False to survive only the end of all processes",
+                f"on the node at {node.address} this is in memory ({directory.kind}): use a "
+                "directory on a disk, or storage_sync=False to survive only the end of all "
+                "processes",
             )
-    sources = Counter(place.source for place in able.values() if is_shared(place.kind))
+    sources = Counter(
+        directory.source for directory in usable.values() if is_shared(directory.kind)
+    )
     source, sharing = sources.most_common(1)[0] if sources else ("", 0)
     if sharing > 1 and not shared:
-        nodes = "all nodes" if sharing == len(able) else f"{sharing} of {len(able)} nodes"
+        nodes = "all nodes" if sharing == len(usable) else f"{sharing} of {len(usable)} nodes"
         text = (
-            f"{nodes} share this filesystem ({source}), so its loss can be that of the island: use "
-            "disks of the nodes, or storage_shared=True"
+            f"{nodes} share this filesystem ({source}), so losing it can lose the island: "
+            "use disks of the nodes, or storage_shared=True"
         )
-        if 2 * sharing > len(able):
+        if 2 * sharing > len(usable):
             raise StorageError(storage, text)
         warnings.warn(f"{storage}: {text}", SharedDisk, stacklevel=5)
-    if len(able) == 1:
+    if len(usable) == 1:
         warnings.warn(
-            "all citizens store their files on the disk of one node: its loss is that of the "
+            "all citizens store their files on the disk of one node: losing that disk loses the "
             "island",
             SharedDisk,
             stacklevel=5,
         )
-    contained = sorted({node.address for node, place in able.items() if place.kind in CONTAINER})
-    if contained:
-        text = f"{_IN_CONTAINER}: {storage} on {', '.join(contained)}. Use a volume"
+    in_containers = sorted(
+        {node.address for node, directory in usable.items() if directory.kind in CONTAINER}
+    )
+    if in_containers:
+        text = f"{_IN_CONTAINER}: {storage} on {', '.join(in_containers)}. Use a volume"
         warnings.warn(text, NotStored, stacklevel=5)
 
 
 def archive_of(archive: PathName | None) -> str | None:
     """The URL or the absolute path of the archive to write. Raises `InvalidArgument`. Warns if it
-    ends with a container."""
+    would be deleted with a container."""
     if archive is None:
         return None
     url = url_of(archive, "archive").rstrip("/")
@@ -215,29 +227,29 @@ def archive_of(archive: PathName | None) -> str | None:
 
 def _check_directory(directory: str, num_cpus: float) -> None:
     """Raise `CannotRecord` if a node that can hold a citizen cannot write in `directory`."""
-    for address, why in failures(_try, directory, num_cpus):
-        raise CannotRecord(f"{directory} cannot be written on the node at {address}: {why}")
+    for address, reason in failing_nodes(_try, directory, num_cpus):
+        raise CannotRecord(f"{directory} cannot be written on the node at {address}: {reason}")
 
 
-def failures(
+def failing_nodes(
     test: Callable[[str], str | None], place: str, num_cpus: float
 ) -> Iterator[tuple[str, str]]:
-    """Run `test` with this `place` on all nodes that can hold a citizen, which needs `num_cpus`. It
-    returns why it has failed, or None. Yields the addresses of the nodes where it has, with the
-    reasons."""
+    """Run `test(place)` on all nodes that can hold a citizen with `num_cpus`. The test returns the
+    reason for its failure, or None. Yields the address and the reason for each node that fails."""
     nodes = placement.nodes_with_cpus(num_cpus)
-    tried = {node.address: start(test, place, node_id=node.id, num_cpus=0) for node in nodes}
-    for address, task in tried.items():
+    tasks = {node.address: start(test, place, node_id=node.id, num_cpus=0) for node in nodes}
+    for address, task in tasks.items():
         try:
-            why = task.result(_TEST_LIMIT_S)
+            reason = task.result(_TEST_TIMEOUT_S)
         except (TaskFailed, TimedOut) as error:
-            why = f"the test failed: {error}"
-        if why is not None:
-            yield address, why
+            reason = f"the test failed: {error}"
+        if reason is not None:
+            yield address, reason
 
 
 def _try(directory: str) -> str | None:
-    """Why this node cannot write in `directory`; None if it can."""
+    """Why this node cannot write in `directory`; None if it can. Other releases run this task by
+    its name."""
     try:
         make_directory(Path(directory))
         with tempfile.TemporaryFile(dir=directory) as file:

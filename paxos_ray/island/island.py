@@ -1,6 +1,6 @@
 """`Island`, the public handle of an island, and `attach`, which finds a running one.
 
-The methods that operate an island import what they need when they are called. Most processes only
+The methods that operate an island import their modules lazily. Most processes only
 call its objects, and their first call should not wait for the code of citizens and storage."""
 
 from __future__ import annotations
@@ -9,15 +9,16 @@ import contextlib
 import os
 import time
 from collections.abc import Callable, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from paxos_ray.client.client import Client
 from paxos_ray.client.live_iterator import seconds_of
 from paxos_ray.core.government import Government
 from paxos_ray.handles.island_objects import IslandObjects
-from paxos_ray.island.control import AGAIN_S, STEP_S, Control
+from paxos_ray.island.control import ATTEMPT_TIMEOUT_S, RETRY_DELAY_S, Control, with_grace
 from paxos_ray.machines.values.checks import Duration, flag, integer, native, text
 from paxos_ray.released_names import keep_names
+from paxos_ray.retry import Deadline
 from paxos_ray.transport.ray_calls import unknown
 from paxos_ray.transport.registry import client
 from paxos_ray.wire.errors import (
@@ -37,11 +38,11 @@ if TYPE_CHECKING:
     from paxos_ray.island.status import IslandStatus
     from paxos_ray.storage.backup import Backup
 
-T = TypeVar("T")
-
-_SINGLETON_S = 30.0
-_RELEASE_S = 1.0  # to end this process's session before a shutdown
-_LATE_S = 2.0  # the coordinator may answer this much later than the citizens that it asks
+_SETTINGS_TIMEOUT_S = 30.0
+_RELEASE_TIMEOUT_S = 1.0  # to end this process's session before a shutdown
+_COORDINATOR_DELAY_S = (
+    2.0  # the coordinator may answer this much later than the citizens that it asks
+)
 
 
 class Island(IslandObjects):
@@ -72,21 +73,21 @@ class Island(IslandObjects):
 
     @property
     def credentials(self) -> Credentials:
-        """What proves to the island that this process knows its secret. They are part of each
-        handle, also of a pickled one."""
+        """The proof that this process knows the island's secret. Credentials are part of each
+        handle, including a pickled one."""
         return self._client.credentials
 
     def government(self, timeout_s: Duration = 30.0) -> Government:
         """The latest government that the coordinator knows. Raises `InvalidArgument`, and
         `TimedOut` if there is none within `timeout_s` seconds."""
         timeout_s = seconds_of(timeout_s)
-        deadline = time.monotonic() + timeout_s
+        deadline = Deadline(timeout_s)
         news = -1
         while True:
             progress = self._control.progress(deadline, news)
             if progress.government is not None:
                 return progress.government
-            if time.monotonic() > deadline:
+            if deadline.expired:
                 raise TimedOut(f"island {self.name!r} has elected no leader in {timeout_s:g} s")
             news = progress.news
 
@@ -97,16 +98,18 @@ class Island(IslandObjects):
         With `digests`, it includes the SHA-256 of each citizen's state. For a large state, that
         takes a while.
         """
-        from paxos_ray.island.status import compose
+        from paxos_ray.island.status import status_from_report
 
         timeout_s = seconds_of(timeout_s)
-        deadline = time.monotonic() + timeout_s
+        deadline = Deadline(timeout_s)
         limit_s = timeout_s / 2  # for the citizens: a later answer is left out of the status
         if not digests:
-            limit_s = min(limit_s, STEP_S - _LATE_S)
-        step_s = limit_s + _LATE_S
-        survey: IslandReport = self.ask("survey", deadline, digests, limit_s, step_s=step_s)
-        return compose(self.name, survey)
+            limit_s = min(limit_s, ATTEMPT_TIMEOUT_S - _COORDINATOR_DELAY_S)
+        attempt_s = limit_s + _COORDINATOR_DELAY_S
+        report: IslandReport = self._control.ask(
+            "survey", deadline, digests, limit_s, attempt_s=attempt_s
+        )
+        return status_from_report(self.name, report)
 
     def settled(self, timeout_s: Duration = 30.0) -> IslandStatus:
         """Wait until the island has its target size and all citizens have applied the same entries.
@@ -115,10 +118,10 @@ class Island(IslandObjects):
         While clients write, this may never be the case. Raises `TimedOut`, `InvalidArgument`.
         """
         timeout_s = seconds_of(timeout_s)
-        deadline = time.monotonic() + timeout_s
+        deadline = Deadline(timeout_s)
         digests = False  # they take a while, so they are requested last
         while True:
-            left_s = max(0.1, deadline - time.monotonic())
+            left_s = deadline.left_s(at_least=0.1)
             status = self.status(digests=digests, timeout_s=left_s)
             applied = {citizen.applied for citizen in status.citizens}
             if status.shaped and len(applied) == 1 and None not in applied:
@@ -127,13 +130,13 @@ class Island(IslandObjects):
                 digests = True
                 continue
             digests = False
-            if time.monotonic() > deadline:
+            if deadline.expired:
                 raise TimedOut(
                     f"island {self.name!r} has not settled in {timeout_s:g} s; its citizens have "
                     "applied the log up to: "
                     + ", ".join(f"{c.id} {c.applied}" for c in status.citizens)
                 )
-            time.sleep(AGAIN_S)
+            time.sleep(RETRY_DELAY_S)
 
     def scale(
         self,
@@ -150,7 +153,7 @@ class Island(IslandObjects):
         ends `autoscale`. `progress` says whether to show progress on stderr, by default if that is
         a terminal.
 
-        Raises `TimedOut` after `timeout_s` seconds: the island continues to scale then. Raises
+        Raises `TimedOut` after `timeout_s` seconds: the island then continues to scale. Raises
         `Superseded` if another target size was set meanwhile; `InvalidArgument`,
         `NotEnoughCitizens`, `ClusterTooSmall`, `IslandShutDown`.
         """
@@ -159,18 +162,20 @@ class Island(IslandObjects):
 
         citizens = integer("citizens", citizens, least=1)
         timeout_s = seconds_of(timeout_s)
-        deadline = time.monotonic() + timeout_s
-        present = self._control.progress(deadline)
-        government, settings = present.government, present.settings
+        deadline = Deadline(timeout_s)
+        current = self._control.progress(deadline)
+        government, settings = current.government, current.settings
         seats = 1 if government is None else len(government.parliament)
         checks.check_shrinking(self.name, citizens, seats, settings)
-        if citizens > present.target.citizens:
+        if citizens > current.target.citizens:
             placement.check_size(citizens, settings.num_cpus)
         if leaving:
-            leaving = checks.check_leaving(leaving, government, present.target.citizens - citizens)
-        target = self._control.agree("want", present.target, deadline, citizens, tuple(leaving))
-        what = f"island {self.name!r} to {citizens} citizens"
-        return self._control.await_shape(what, target, timeout_s, progress)
+            leaving = checks.check_leaving(leaving, government, current.target.citizens - citizens)
+        target = self._control.set_target(
+            "want", current.target, deadline, citizens, tuple(leaving)
+        )
+        task = f"island {self.name!r} to {citizens} citizens"
+        return self._control.await_target(task, target, timeout_s, progress)
 
     def autoscale(self, autoscale: Autoscale | None, *, timeout_s: Duration = 30.0) -> None:
         """From now on, adapt the number of citizens to the rate of reads, by the rules `autoscale`.
@@ -182,11 +187,11 @@ class Island(IslandObjects):
         """
         from paxos_ray.island import checks
 
-        deadline = time.monotonic() + seconds_of(timeout_s)
-        present = self._control.progress(deadline)
+        deadline = Deadline(seconds_of(timeout_s))
+        current = self._control.progress(deadline)
         if autoscale is not None:
-            checks.check_autoscale(autoscale, present.settings)
-        self._control.agree("autoscale", present.target, deadline, autoscale)
+            checks.check_autoscale(autoscale, current.settings)
+        self._control.set_target("autoscale", current.target, deadline, autoscale)
 
     def renew(self, *, timeout_s: Duration = 600.0, progress: bool | None = None) -> Government:
         """Replace all processes of the island by new ones, which run the paxos_ray that is now
@@ -204,25 +209,25 @@ class Island(IslandObjects):
         from paxos_ray.coordinator.membership import placement
 
         timeout_s = seconds_of(timeout_s)
-        deadline = time.monotonic() + timeout_s
-        present = self._control.progress(deadline)
+        deadline = Deadline(timeout_s)
+        current = self._control.progress(deadline)
         government = self.government(timeout_s)
-        old = tuple(government.citizens)
+        old_ids = tuple(government.citizens)
         if len(government.parliament) == 1:
             raise NotEnoughCitizens(
                 f"island {self.name!r} has only one voter, which cannot be replaced: scale the "
                 "island to three citizens first"
             )
-        placement.check_size(len(old) + 1, present.settings.num_cpus)
+        placement.check_size(len(old_ids) + 1, current.settings.num_cpus)
 
-        def look(news: int) -> Progress:
-            # Repeated each time, since the coordinator may have been restarted and have forgotten.
-            self.ask("renew", deadline + STEP_S, old)
-            return self._control.progress(deadline + STEP_S, news)
+        def poll(news: int) -> Progress:
+            # Repeated each time, because a restarted coordinator has forgotten the request.
+            self._control.ask("renew", with_grace(deadline), old_ids)
+            return self._control.progress(with_grace(deadline), news)
 
-        what = f"island {self.name!r}: {len(old)} citizens renewed"
-        renewed = self._control.await_shape(what, present.target, timeout_s, progress, look)
-        self._control.restart(max(deadline, time.monotonic() + STEP_S))
+        task = f"island {self.name!r}: {len(old_ids)} citizens renewed"
+        renewed = self._control.await_target(task, current.target, timeout_s, progress, poll)
+        self._control.restart(Deadline(deadline.left_s(at_least=ATTEMPT_TIMEOUT_S)))
         return renewed
 
     def recover(
@@ -234,11 +239,12 @@ class Island(IslandObjects):
         progress: bool | None = None,
     ) -> Prospect:
         """Rebuild the island from its surviving citizens: see `paxos_ray.recover`."""
-        from paxos_ray.island.recovery import recover_by
+        from paxos_ray.island.recovery import recover_with_credentials
 
         self._client.link.check()
-        known = (self.name, self.credentials)
-        return recover_by(*known, accept_loss, abandon_silent, timeout_s, progress)
+        return recover_with_credentials(
+            self.name, self.credentials, accept_loss, abandon_silent, timeout_s, progress
+        )
 
     def backup(
         self,
@@ -252,48 +258,50 @@ class Island(IslandObjects):
         call.
 
         `target` is a path on this machine, or a URL such as `s3://bucket/shop.backup`, which needs
-        `pip install 'paxos-ray[archive]'` and the package that fsspec uses for it. An earlier file
-        is replaced when the new one is whole. In a folder, which ends with `/` or exists already,
-        the file gets a name of its own.
+        `pip install 'paxos-ray[archive]'` and the package that fsspec uses for it. An existing file
+        is replaced once the new one is complete. If `target` is a folder (it exists or ends with
+        `/`), the file is named after the island and the time.
 
         `timeout_s` is how long to wait for a citizen that has the state, in seconds; writing the
-        file takes as long as it takes. `progress` is as for `scale`. Raises `StorageError` if the
-        file cannot be written; `TimedOut`, `UpgradeNeeded`, `IslandShutDown`, `InvalidArgument`.
-        Warns with `ValuesMissing` if the island has lost values of large maps."""
-        from paxos_ray.island.backup import write
+        file has no time limit. `progress` is as for `scale`. Raises `StorageError` if the file
+        cannot be written; `TimedOut`, `UpgradeNeeded`, `IslandShutDown`, `InvalidArgument`. Warns
+        with `ValuesMissing` if the island has lost values of large maps."""
+        from paxos_ray.island.backup import write_backup
 
-        return write(self._client, target, seconds_of(timeout_s), progress)
+        return write_backup(self._client, target, seconds_of(timeout_s), progress)
 
     def shutdown(self, timeout_s: Duration = 30.0, *, archive: bool = True) -> None:
         """Stop all actors of the island. Its state is lost, unless the island is stored: then
         `launch` with the same name and `storage` starts it again, and `paxos_ray.erase` deletes it.
 
         If the island has an archive, the rest of the log is written there first. If that fails, the
-        island goes on running, and the error is raised: `StorageError` or `TimedOut`. With
-        `archive=False`, the rest is left out.
+        island keeps running, and the error is raised: `StorageError` or `TimedOut`. With
+        `archive=False`, that step is skipped.
 
-        Another call does nothing, even if a new island has the name by then. Raises `TimedOut`,
+        A second call does nothing, even if a new island has the name by then. Raises `TimedOut`,
         `RayNotInitialised`, `InvalidArgument`."""
-        from paxos_ray.island.archive import finishing
+        from paxos_ray.island.archive import flush_archive
         from paxos_ray.island.shutdown import kill_actors, save_all
 
         client, limit_s, archive = self._client, seconds_of(timeout_s), flag("archive", archive)
-        deadline = time.monotonic() + limit_s
+        deadline = Deadline(limit_s)
         progress: Progress | None = None
-        finish: Callable[[], None] | None = None
+        final_flush: Callable[[], None] | None = None
         # Any program on the Ray cluster can end the island's actors, also without its secret.
         with contextlib.suppress(IslandShutDown, NotAdmitted, TimedOut):
             client.check()
             progress = self._control.progress(deadline)
         if archive and progress is not None and progress.settings.archive is not None:
-            finish = finishing(client.link, lambda: self._control.progress(deadline), deadline)
+            final_flush = flush_archive(
+                client.link, lambda: self._control.progress(deadline), deadline
+            )
         if progress is not None and progress.settings.storage is not None:
             with contextlib.suppress(IslandShutDown, NotAdmitted, TimedOut):
-                client.release(_RELEASE_S)
+                client.release(_RELEASE_TIMEOUT_S)
                 save_all(client.link, progress, deadline)
         if not isinstance(client.closed_by, IslandReplaced):
-            left_s = max(1.0, deadline - time.monotonic())
-            kill_actors(self.name, client.coordinator, left_s, finish)
+            left_s = deadline.left_s(at_least=1.0)
+            kill_actors(self.name, client.coordinator, left_s, final_flush)
             client.close(shut_down_error(self.name))
 
     def singleton(
@@ -305,14 +313,14 @@ class Island(IslandObjects):
         ray_options: Mapping[str, Any] | None = None,
         **kwargs: Any,
     ) -> Any:
-        """A Ray actor of the plain class `cls`, of which there is only one on the cluster: the one
-        that has this name, or a new one, made with the other arguments. Returns its Ray handle, so
-        call `scheduler.submit.remote(job)`.
+        """Return the cluster's only Ray actor with this name. If there is none, create it from the
+        plain class `cls` and the other arguments. The result is a Ray handle, so call it as
+        `scheduler.submit.remote(job)`.
 
         Ray starts the actor again whenever its process or its node is lost, with the same
         arguments. While it exists, it holds a lock of the island. An actor on a node that is cut
         off ends itself within 8 s, and its successor begins only afterwards. Its attribute
-        `fencing_token` is higher than that of all predecessors, also in `__init__`.
+        `fencing_token` is higher than that of all predecessors, and is already set in `__init__`.
 
         This call waits for the values of ObjectRefs among the arguments. A constructor that raises
         is run again in a new process; if it has never succeeded, three times in all.
@@ -325,17 +333,21 @@ class Island(IslandObjects):
         self._client.link.check()
         options = {} if ray_options is None else ray_options
         name = text("a singleton's name", name)
-        settings = self._control.progress(time.monotonic() + _SINGLETON_S).settings
-        known = self.name, self, name
-        return singleton(*known, cls, args, kwargs, options, settings.session_ms)
+        settings = self._control.progress(Deadline(_SETTINGS_TIMEOUT_S)).settings
+        return singleton(self.name, self, name, cls, args, kwargs, options, settings.session_ms)
 
-    def ask(self, method: str, deadline: float, *arguments: Any, step_s: float = STEP_S) -> Any:
-        """See `Control.ask`."""
-        return self._control.ask(method, deadline, *arguments, step_s=step_s)
+    def ask(
+        self, method: str, deadline: float, *arguments: Any, step_s: float = ATTEMPT_TIMEOUT_S
+    ) -> Any:
+        """Call `method` of the coordinator and return its result. The call is repeated whenever
+        there is no answer for `step_s` seconds. Raises `TimedOut` after the `deadline`, which is a
+        time of `time.monotonic()`; `IslandShutDown`, `RayNotInitialised`."""
+        limit = Deadline(deadline - time.monotonic())
+        return self._control.ask(method, limit, *arguments, attempt_s=step_s)
 
 
 def attach(name: str, *, secret: str | bytes | None = None) -> Island:
-    """The running island `name`.
+    """Return a handle of the running island `name`.
 
     `secret` is the one that the island was launched with, by default the environment variable
     `PAXOS_RAY_SECRET`. A wrong secret raises `WrongSecret`. Without one, the first call to an

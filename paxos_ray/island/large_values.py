@@ -1,5 +1,6 @@
-"""The large values of an island in a backup. They are in a folder beside its file, so that later
-backups need to write only new ones."""
+"""Copies large values between an island and a backup, and from the survivors of a recovery to the
+new island. A backup has them in a folder beside its file, so that later backups write only new
+ones."""
 
 from __future__ import annotations
 
@@ -24,37 +25,37 @@ from paxos_ray.client.large_values import (
 from paxos_ray.coordinator.relaying.members import Member
 from paxos_ray.handles import large_map
 from paxos_ray.handles.large_map import referenced_values
-from paxos_ray.island.state_copy import PATIENCE_S
+from paxos_ray.island.state_copy import ANSWER_TIMEOUT_S
+from paxos_ray.retry import Deadline
 from paxos_ray.storage.locations import delete, names_in, read_bytes, write_bytes
 from paxos_ray.wire.errors import PaxosError, StorageError, TimedOut, ValuesMissing, error_line
 from paxos_ray.wire.large_values import Content, digest_of, format_keys, split_key
 from paxos_ray.wire.urls import redact_url
 
 FOLDER = ".values/"
-"""The end of the folder's URL, which begins like that of the backup."""
+"""Appended to the URL of a backup, this gives the URL of its folder."""
 
 PROLONG_INTERVAL_S = 10.0
-"""How often a backup uses the values that have lost their keys, so that they are not deleted."""
+"""How often a backup extends the life of values that no key refers to any more."""
 
 _FINISHES_LATER = 8  # citizens that know this feature level wait for `finish_restore`
-_SEND_S = 600.0  # for one value
-_AGAIN_S = 0.2  # before citizens that did not answer are asked again
+_TRANSFER_TIMEOUT_S = 600.0  # for one value
+_RETRY_DELAY_S = 0.2  # before citizens that did not answer are asked again
 
 
 @contextmanager
 def retained(client: Client, contents: Collection[Content]) -> Iterator[None]:
-    """A context in which the voters keep these values, also if their keys are overwritten."""
+    """A context in which the voters keep these values, even if their keys are overwritten."""
     done = threading.Event()
 
     def run() -> None:
         while not done.wait(PROLONG_INTERVAL_S):
             with suppress(PaxosError):  # if a value is deleted meanwhile, `save_values` notices
-                unmentioned = set(contents).difference(referenced_values(client, _SEND_S))
-                prolong(
-                    client.link.value_stores,
-                    unmentioned,
-                    CallDeadline("keeping large values", None),
+                unreferenced = set(contents).difference(
+                    referenced_values(client, _TRANSFER_TIMEOUT_S)
                 )
+                deadline = CallDeadline("keeping large values", None)
+                prolong(client.link.value_stores, unreferenced, deadline)
 
     if contents:
         threading.Thread(target=run, name="backup", daemon=True).start()
@@ -65,35 +66,37 @@ def retained(client: Client, contents: Collection[Content]) -> Iterator[None]:
 
 
 def save_values(
-    client: Client, url: str, values: Mapping[Content, Sequence[str]], tell: Callable[[str], None]
+    client: Client, url: str, values: Mapping[Content, Sequence[str]], report: Callable[[str], None]
 ) -> list[str]:
     """Write these values to the folder of the backup `url`, unless it has intact copies. Returns
     the keys of those that the island has lost, sorted.
 
     Raises `StorageError`, and `TimedOut` if a value that is not lost cannot be read."""
     folder, value_stores = url + FOLDER, client.link.value_stores
-    there = set(names_in(folder)) if values else set()
+    stored_ids = set(names_in(folder)) if values else set()
 
     def save(content: Content) -> bool:
-        tell(f"large value of {content.size / 1e6:,.0f} MB")
-        if content.id in there:
+        report(f"large value of {content.size / 1e6:,.0f} MB")
+        if content.id in stored_ids:
             if _read(folder, content) is not None:
                 return True
-            there.remove(content.id)
+            stored_ids.remove(content.id)
             delete([folder + content.id])
-        found = fetch(value_stores, content, CallDeadline("reading a large value", _SEND_S))
-        if found is not None:
-            write_bytes(folder + content.id, bytes(found))
-        return found is not None
+        content_bytes = fetch(
+            value_stores, content, CallDeadline("reading a large value", _TRANSFER_TIMEOUT_S)
+        )
+        if content_bytes is not None:
+            write_bytes(folder + content.id, bytes(content_bytes))
+        return content_bytes is not None
 
     missing = [content for content in values if not save(content)]
-    deadline = time.monotonic() + large_map.PATIENCE_S  # new voters may still be getting them
-    while missing and time.monotonic() < deadline:
-        time.sleep(_AGAIN_S)
+    deadline = Deadline(large_map.PATIENCE_S)  # new voters may still be getting them
+    while missing and not deadline.expired:
+        time.sleep(_RETRY_DELAY_S)
         missing = [content for content in missing if not save(content)]
-    kept = referenced_values(client) if missing else {}
+    referenced = referenced_values(client) if missing else {}
     for content in missing:
-        if content not in kept or not is_lost(
+        if content not in referenced or not is_lost(
             value_stores, content, CallDeadline("a backup", None)
         ):
             raise TimedOut(f"the value of {format_keys(values[content])} could not be read")
@@ -103,24 +106,26 @@ def save_values(
 def stored_values(
     island: str, folder: str, values: Mapping[Content, Sequence[str]]
 ) -> Iterator[Sendable]:
-    """These values of an island that is being restored, from the folder of a backup or an archive.
-    Warns with `ValuesMissing` of those that are not there. Raises `StorageError` if one is
+    """Read these values for an island that is being restored, from the folder of a backup or an
+    archive. Warns with `ValuesMissing` of those that are not there. Raises `StorageError` if one is
     damaged."""
-    there = set(names_in(folder)) if values else set()
-    missing = sorted(key for each in values if each.id not in there for key in values[each])
+    stored_ids = set(names_in(folder)) if values else set()
+    missing = sorted(
+        key for content, keys in values.items() if content.id not in stored_ids for key in keys
+    )
     if missing:
         where = redact_url(folder)
         text = f"island {island!r} is restored without large values that are not in {where}"
         warn_of_missing(text, missing, stacklevel=7)
     for content, keys in values.items():
-        if content.id not in there:
+        if content.id not in stored_ids:
             continue
         value = _read(folder, content)
         if value is None:
             raise StorageError(
                 folder + content.id,
-                f"the file is damaged. It has the value of {format_keys(keys)}: replace it by an "
-                "intact copy, or delete it to restore the island without that value",
+                f"the file is damaged. It contains the value of {format_keys(keys)}: replace it by "
+                "an intact copy, or delete it to restore the island without that value",
             )
         yield value
 
@@ -130,51 +135,52 @@ def spread_values(client: Client, folder: str, contents: Iterable[Content]) -> N
     of them have each. Raises `StorageError` if they have no room; `TimedOut`."""
     value_stores = client.link.value_stores
     for content in contents:
-        limit = CallDeadline("sending a large value", _SEND_S)
-        value = None if is_stored(value_stores, content, limit) else _read(folder, content)
-        while value is not None and not send(value_stores, value, limit):
-            time.sleep(_AGAIN_S)
+        deadline = CallDeadline("sending a large value", _TRANSFER_TIMEOUT_S)
+        value = None if is_stored(value_stores, content, deadline) else _read(folder, content)
+        while value is not None and not send(value_stores, value, deadline):
+            time.sleep(_RETRY_DELAY_S)
 
 
 def pass_values(name: str, first: Member, survivors: Sequence[Member]) -> None:
     """Give the first citizen of a recovered island the large values of the survivors, and have it
     store its state. Raises `StorageError`, `TimedOut`."""
     try:
-        if first.citizen.introduce.remote(None).get(PATIENCE_S).level < _FINISHES_LATER:
+        if first.citizen.introduce.remote(None).get(ANSWER_TIMEOUT_S).level < _FINISHES_LATER:
             return
-        for plain in first.citizen.lacking_values.remote(sys.maxsize).get()[1]:
-            content = Content(*plain)
+        for fields in first.citizen.lacking_values.remote(sys.maxsize).get()[1]:
+            content = Content(*fields)
             for source in survivors:
-                if source.citizen.has_value.remote(plain).get(PATIENCE_S + content.verify_s):
-                    pieces = ((n, source.read_piece(plain, n)) for n in range(content.pieces))
-                    if any(first.keep_piece(plain, n, piece).get() for n, piece in pieces):
+                if source.citizen.has_value.remote(fields).get(ANSWER_TIMEOUT_S + content.verify_s):
+                    pieces = ((n, source.read_piece(fields, n)) for n in range(content.pieces))
+                    if any(first.keep_piece(fields, n, piece).get() for n, piece in pieces):
                         break
         first.citizen.finish_restore.remote().get()
     except CallFailed as error:
-        why = f"its first citizen did not get the large values ({error_line(error, -1)})"
-        raise TimedOut(f"island {name!r}: {why}; try again") from None
+        reason = f"its first citizen did not get the large values ({error_line(error, -1)})"
+        raise TimedOut(f"island {name!r}: {reason}; try again") from None
 
 
 def warn_of_missing(text: str, keys: Sequence[str], stacklevel: int) -> None:
-    """Warn with `ValuesMissing` of these keys in `MENTIONS`. `stacklevel` is that of the caller."""
+    """Warn with `ValuesMissing` of these keys in `REFERENCES_MAP`. `stacklevel` is that of the
+    caller."""
     message = f"{text}: {format_keys(keys)}. Put them again, or delete their keys"
     warnings.warn(ValuesMissing(message, tuple(map(split_key, keys))), stacklevel=stacklevel + 1)
 
 
-def _read(folder: str, content: Content) -> _Read | None:
+def _read(folder: str, content: Content) -> _FileValue | None:
     """A value in a backup's folder; None if its file is damaged. Raises `StorageError`."""
-    (found,) = read_bytes([folder + content.id])
-    return _Read(content, found) if digest_of([found]) == content.id else None
+    (content_bytes,) = read_bytes([folder + content.id])
+    return _FileValue(content, content_bytes) if digest_of([content_bytes]) == content.id else None
 
 
-class _Read:
+class _FileValue:
     """A value that was read from a file."""
 
-    def __init__(self, content: Content, found: bytes) -> None:
-        self.content, self._found = content, found
+    def __init__(self, content: Content, content_bytes: bytes) -> None:
+        self.content, self._bytes = content, content_bytes
 
     def pieces(self) -> Iterator[bytes]:
-        """See `Packed.pieces`."""
+        """The pieces, in order."""
         size = self.content.piece_bytes
         for begin in range(0, self.content.size, size):
-            yield self._found[begin : begin + size]
+            yield self._bytes[begin : begin + size]

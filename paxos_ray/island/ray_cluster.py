@@ -1,6 +1,5 @@
-"""Connects to a Ray cluster, or starts one for a while, and runs functions on it. For programs that
-use Ray only to run an island, such as the commands.
-"""
+"""Connects to a Ray cluster, or starts a temporary one, and runs functions on it. For programs that
+use Ray only to run an island, such as the command line."""
 
 from __future__ import annotations
 
@@ -25,8 +24,8 @@ from paxos_ray.wire.urls import redact_text, redact_url
 
 T = TypeVar("T")
 
-_REACH_S = 3.0
-_OTHER_VERSION = "Version mismatch"
+_CONNECT_TIMEOUT_S = 3.0
+_VERSION_MISMATCH = "Version mismatch"
 """How Ray's error begins when its version, or Python's, is not the cluster's."""
 
 
@@ -47,13 +46,13 @@ class Cluster(NamedTuple):
 
 @contextmanager
 def _session(connect: Callable[[], object]) -> Iterator[Cluster]:
-    """A context in which this process is connected to Ray: as it is already, else by `connect`."""
+    """A context in which this process is connected to Ray. Calls `connect` unless it is already."""
     if ray.is_initialized():
-        yield _present()
+        yield _current_cluster()
         return
     connect()
     try:
-        yield _present()
+        yield _current_cluster()
     finally:
         ray.shutdown()
 
@@ -82,11 +81,11 @@ def _connect(address: str) -> None:
             "the address of a Ray cluster has no user or password: give only what follows the @. "
             "A token belongs in RAY_AUTH_TOKEN, with RAY_AUTH_MODE=token."
         )
-    listened = _reach(address)
+    port_open = _check_port(address)
     try:
         ray.init(address, logging_level=logging.ERROR, log_to_driver=False)
     except (OSError, RuntimeError, ValueError, RayError) as error:
-        raise _no_cluster(address, error, listened) from None
+        raise _no_cluster(address, error, port_open) from None
 
 
 def _start_ray() -> None:
@@ -123,7 +122,9 @@ class Task(Generic[T]):
         try:
             value: T = ray.get(self._reference, timeout=limit_s)
         except GetTimeoutError:
-            raise TimedOut(f"the task has not ended in {limit_s:g} s; it is running on") from None
+            raise TimedOut(
+                f"the task has not ended in {limit_s:g} s; it is still running"
+            ) from None
         except RayTaskError as error:
             raise error.cause from None
         except RayError as error:
@@ -145,12 +146,12 @@ def start(
     return Task(as_remote(function).options(**options).remote(*arguments))
 
 
-def _present() -> Cluster:
+def _current_cluster() -> Cluster:
     resources: dict[str, float] = ray.cluster_resources()
     return Cluster(ray.get_runtime_context().gcs_address, resources.get("CPU", 0.0))
 
 
-def _reach(address: str) -> bool:
+def _check_port(address: str) -> bool:
     """Whether something listens at `address`; False if it names no port. Raises `NoCluster` if
     nothing does: Ray itself would keep trying for more than a minute.
     """
@@ -158,25 +159,25 @@ def _reach(address: str) -> bool:
     if not host or not port.isdecimal():
         return False
     try:
-        socket.create_connection((host, int(port)), timeout=_REACH_S).close()
+        socket.create_connection((host, int(port)), timeout=_CONNECT_TIMEOUT_S).close()
     except (OSError, OverflowError) as error:
         raise _no_cluster(address, error, False) from None
     return True
 
 
-def _no_cluster(address: str, error: Exception, listened: bool) -> NoCluster:
-    """The error to raise when Ray could not connect: Ray's own message, and what to do. `listened`
+def _no_cluster(address: str, error: Exception, port_open: bool) -> NoCluster:
+    """The error to raise when Ray could not connect: Ray's own message, and advice. `port_open`
     says whether something listens at the address."""
     where = "on this machine" if address == "auto" else f"at {redact_url(address)}"
     reason = redact_text(str(error), address).strip() or type(error).__name__
-    if _OTHER_VERSION in reason:
+    if _VERSION_MISMATCH in reason:
         return NoCluster(
             f"the Ray cluster {where} runs other versions: {reason}\n"
             "Use exactly the same versions of Ray and Python as the cluster."
         )
     if isinstance(error, RayError):  # an AuthenticationError, which Ray has since 2.52
         return NoCluster(f"the Ray cluster {where} refuses this process: {reason}")
-    if listened:  # up to 2.60, Ray does not say that the token is wrong or missing
+    if port_open:  # up to 2.60, Ray does not say that the token is wrong or missing
         return NoCluster(
             f"no Ray cluster {where}: {reason}\n"
             "A process listens at that address. If it is a cluster with token authentication, set "

@@ -1,6 +1,6 @@
-"""Plans the recovery of an island: from what its survivors hold, computes whether it can and may be
-recovered, and what may be lost. `recovery` asks the survivors, and carries out the plan.
-"""
+"""Plans the recovery of an island: computes from the holdings of its survivors whether it can and
+may be recovered, and which data may be lost. `recovery` asks the survivors, and carries out the
+plan."""
 
 from __future__ import annotations
 
@@ -19,10 +19,10 @@ from paxos_ray.wire.signing import recovery_count
 
 DEAD, SILENT = "dead", "silent"
 
-Statements = Mapping[str, Holdings]
-"""What each survivor holds, by its id."""
+Survivors = Mapping[str, Holdings]
+"""The holdings of each survivor, by its id."""
 
-_LIVES = (
+_MAJORITY_ALIVE = (
     "a majority of the parliament is alive and answers, so nothing is lost: wait until it has "
     "elected a leader and replaced the dead citizens"
 )
@@ -68,7 +68,7 @@ class Prospect:
     - `goes_on_after`: the position of the last entry that the recovered island takes over.
     - `registered`: how many of the last of these entries are accepted, but not known to be
       committed.
-    - `losses`: what may be lost; empty if nothing that was acknowledged is.
+    - `losses`: a description of each possible loss; empty if no acknowledged write can be lost.
     - `lives`: whether a majority of the parliament is alive and answers.
     - `refused`: why the island cannot or must not be recovered; None if it can.
     """
@@ -87,8 +87,8 @@ class Prospect:
 
     @property
     def decided(self) -> str | None:
-        """Which entries the recovery commits that were not known to be committed; None if there are
-        none."""
+        """A sentence on the entries that the recovery commits although they were not known to be
+        committed; None if there are none."""
         if not self.registered:
             return None
         return (
@@ -99,74 +99,82 @@ class Prospect:
     @property
     def silent(self) -> tuple[str, ...]:
         """The ids of the missing citizens that may come back."""
-        return tuple(each.id for each in self.missing if each.how == SILENT)
+        return tuple(citizen.id for citizen in self.missing if citizen.how == SILENT)
 
 
-def newest(statements: Statements) -> dict[str, Holdings]:
-    """What the citizens of the latest island hold: earlier recoveries may have left others."""
-    there = {id: said for id, said in statements.items() if said.government is not None}
-    there = {id: said for id, said in there.items() if not said.restoring}
-    if not there:
+def of_latest_island(survivors: Survivors) -> dict[str, Holdings]:
+    """The survivors of the latest island. Earlier recoveries may have left citizens of others."""
+    members = {
+        id: holdings for id, holdings in survivors.items() if holdings.government is not None
+    }
+    members = {id: holdings for id, holdings in members.items() if not holdings.restoring}
+    if not members:
         return {}
-    last = max(recovery_count(said.identity.republic) for said in there.values())
-    return {id: s for id, s in there.items() if recovery_count(s.identity.republic) == last}
+    last = max(recovery_count(holdings.identity.republic) for holdings in members.values())
+    return {
+        id: holdings
+        for id, holdings in members.items()
+        if recovery_count(holdings.identity.republic) == last
+    }
 
 
-def best(statements: Statements) -> str | None:
+def most_advanced(survivors: Survivors) -> str | None:
     """The id of the citizen with the most advanced state; None if none has a state."""
 
     def rank(id: str) -> tuple[Position, bool, str]:
-        return statements[id].applied, not statements[id].altered, id
+        return survivors[id].applied, not survivors[id].altered, id
 
-    able = [id for id, said in statements.items() if said.has_state]
-    return max(able, key=rank, default=None)
+    stateful = [id for id, holdings in survivors.items() if holdings.has_state]
+    return max(stateful, key=rank, default=None)
 
 
-def last_committed(statements: Statements) -> Position:
+def last_committed(survivors: Survivors) -> Position:
     """The position of the latest committed entry that a citizen knows."""
-    return max(said.top for said in statements.values())
+    return max(holdings.top for holdings in survivors.values())
 
 
-def consider(
-    name: str, statements: Statements, silent: Sequence[str], abandon_silent: bool
+def plan_recovery(
+    name: str, survivors: Survivors, silent: Sequence[str], abandon_silent: bool
 ) -> Prospect:
     """The prospect for the island `name`.
 
-    `statements` is what each survivor holds, by id. It is not empty, and all are of one cluster id.
+    `survivors` is not empty, and all of them have the same cluster id.
     `silent` are the ids of the citizens that do not answer and are not known to be dead."""
-    top = last_committed(statements)
+    top = last_committed(survivors)
     government = max(
-        (said.government for said in statements.values() if said.government is not None),
+        (holdings.government for holdings in survivors.values() if holdings.government is not None),
         key=lambda government: government.position,
     )
-    registers = [said.register for said in statements.values()]
+    registers = [holdings.register for holdings in survivors.values()]
     governments = (government, *pending(registers, top))
-    there = tuple(
-        id for id, s in statements.items() if _votes(governments, id, s) and not s.retired
+    voters = tuple(
+        id
+        for id, holdings in survivors.items()
+        if _votes(governments, id, holdings) and not holdings.retired
     )
-    altered = any(said.altered for said in statements.values())  # their states may differ
-    lives = not altered and _can_elect(governments, statements, there)
-    heir = best(statements)
+    altered = any(holdings.altered for holdings in survivors.values())  # their states may differ
+    lives = not altered and _can_elect(governments, survivors, voters)
+    heir = most_advanced(survivors)
     accepted = inherited_entries(registers, top) if heir is not None else ()
     seated = (*government.parliament, *government.constituents)
-    order = (*seated, *sorted(statements.keys() - {*seated}))
+    order = (*seated, *sorted(survivors.keys() - {*seated}))
     return Prospect(
         name=name,
-        republic=next(iter(statements.values())).identity.republic,
+        republic=next(iter(survivors.values())).identity.republic,
         government=government,
-        survivors=tuple(_survivor(government, statements[id]) for id in order if id in statements),
-        missing=_missing(governments, statements, silent),
+        survivors=tuple(_survivor(government, survivors[id]) for id in order if id in survivors),
+        missing=_missing(governments, survivors, silent),
         heir=heir,
         goes_on_after=(accepted[-1].position if accepted else top) if heir is not None else None,
         registered=len(accepted),
-        losses=_losses(governments, statements),
+        losses=_losses(governments, survivors),
         lives=lives,
-        refused=_LIVES if lives else _refusal(() if abandon_silent else silent, heir),
+        refused=_MAJORITY_ALIVE if lives else _refusal(() if abandon_silent else silent, heir),
     )
 
 
-def _votes(governments: Sequence[Government], id: str, said: Holdings) -> bool:
-    return any(government.lists(id, said.identity.cookie) for government in governments)
+def _votes(governments: Sequence[Government], id: str, holdings: Holdings) -> bool:
+    return any(government.lists(id, holdings.identity.cookie) for government in governments)
 
 
 def _refusal(silent: Sequence[str], heir: str | None) -> str | None:
@@ -183,33 +191,38 @@ def _refusal(silent: Sequence[str], heir: str | None) -> str | None:
 
 
 def _can_elect(
-    governments: Sequence[Government], statements: Statements, there: Sequence[str]
+    governments: Sequence[Government], survivors: Survivors, voters: Sequence[str]
 ) -> bool:
-    """Whether the citizens in `there` can elect a leader.
+    """Whether the citizens in `voters` can elect a leader.
 
     They also can if the dead make a pending change of government impossible, and the new leader may
     cancel it. For that, all citizens that may have committed the change must be there."""
-    if can_elect(governments, there):
+    if can_elect(governments, voters):
         return True
-    ruling = governments[0]
-    top = last_committed(statements)
-    found = (said.register and uncommitted_part(said.register, top) for said in statements.values())
-    highest = max((r for r in found if r is not None), key=lambda r: r.ballot, default=None)
-    if highest is None or not can_elect([ruling], there):
+    current = governments[0]
+    top = last_committed(survivors)
+    registers = (
+        holdings.register and uncommitted_part(holdings.register, top)
+        for holdings in survivors.values()
+    )
+    highest = max((r for r in registers if r is not None), key=lambda r: r.ballot, default=None)
+    if highest is None or not can_elect([current], voters):
         return False
-    return possible_committers(ruling, highest) <= set(there)
+    return possible_committers(current, highest) <= set(voters)
 
 
-def _losses(governments: Sequence[Government], statements: Statements) -> tuple[str, ...]:
+def _losses(governments: Sequence[Government], survivors: Survivors) -> tuple[str, ...]:
     losses = []
-    ruling = governments[0]
-    state = max((s.applied for s in statements.values() if s.has_state), default=None)
-    top = last_committed(statements)
-    there = [id for id, said in statements.items() if _votes(governments, id, said)]
-    if not holds_all_acknowledged(governments, there):
-        if any(id in ruling.majority for id in there):
+    current = governments[0]
+    state = max(
+        (holdings.applied for holdings in survivors.values() if holdings.has_state), default=None
+    )
+    top = last_committed(survivors)
+    voters = [id for id, holdings in survivors.items() if _votes(governments, id, holdings)]
+    if not holds_all_acknowledged(governments, voters):
+        if any(id in current.majority for id in voters):
             losses.append(
-                f"everything that a government after {ruling.position} has acknowledged, if there "
+                f"everything that a government after {current.position} has acknowledged, if there "
                 "was one: the missing citizens could have elected it without the survivors"
             )
         else:
@@ -217,7 +230,7 @@ def _losses(governments: Sequence[Government], statements: Statements) -> tuple[
                 f"everything that was acknowledged after {top}: only the missing citizens had it, "
                 "so its amount is unknown"
             )
-    if any(said.retired for said in statements.values()):
+    if any(holdings.retired for holdings in survivors.values()):
         losses.append(
             "everything that was acknowledged after an earlier recovery, whose island is lost, too"
         )
@@ -226,31 +239,31 @@ def _losses(governments: Sequence[Government], statements: Statements) -> tuple[
             f"entries after {state}, if the logs of the survivors have a gap there: a survivor "
             "without the state has later ones"
         )
-    heir = best(statements)
-    if heir is not None and statements[heir].altered:
-        losses.append(f"calls whose outcome has changed, first: {statements[heir].altered}")
+    heir = most_advanced(survivors)
+    if heir is not None and survivors[heir].altered:
+        losses.append(f"calls whose outcome has changed, first: {survivors[heir].altered}")
     return tuple(losses)
 
 
-def _survivor(government: Government, said: Holdings) -> Survivor:
+def _survivor(government: Government, holdings: Holdings) -> Survivor:
     return Survivor(
-        id=said.identity.id,
-        seat=seat(government, said.identity.id),
-        pid=said.pid,
-        node_id=said.node,
-        committed=said.top,
-        registered=None if said.register is None else said.register.entries[-1].position,
-        applied=said.applied if said.has_state else None,
+        id=holdings.identity.id,
+        seat=seat(government, holdings.identity.id),
+        pid=holdings.pid,
+        node_id=holdings.node,
+        committed=holdings.top,
+        registered=None if holdings.register is None else holdings.register.entries[-1].position,
+        applied=holdings.applied if holdings.has_state else None,
     )
 
 
 def _missing(
-    governments: Sequence[Government], statements: Statements, silent: Sequence[str]
+    governments: Sequence[Government], survivors: Survivors, silent: Sequence[str]
 ) -> tuple[Missing, ...]:
     missing = {}
     for government in governments:
         for id in (*government.parliament, *government.constituents):
-            if id not in statements and id not in missing:
+            if id not in survivors and id not in missing:
                 node = str(government.citizens[id].properties.get("node", ""))
                 how = SILENT if id in silent else DEAD
                 missing[id] = Missing(id, seat(governments[0], id), node, how)

@@ -1,50 +1,124 @@
-"""Starts the first citizen of an island with the state in a backup or an archive.
+"""Restores an island: reads a backup or an archive, and starts the first citizen with its state.
 
 The island gets its coordinator, and so its clients, only when that citizen has the state and all
-large values, and has stored them. A restore that is interrupted before leaves a mark on the nodes,
-and perhaps that citizen and its file. None of these has anything that was acknowledged, so the next
-restore replaces them.
-"""
+large values, and has stored them. A restore that is interrupted before that leaves a mark on the
+nodes, and perhaps that citizen and its file. None of these contains an acknowledged write, so the
+next restore replaces them."""
 
 from __future__ import annotations
 
 import contextlib
 import sys
-import time
 from collections.abc import Iterator
+from datetime import datetime
+from functools import partial
+from pathlib import Path
 
 import ray
 
+from paxos_ray.citizen.snapshots.chunks import SnapshotWriter, in_store
 from paxos_ray.client.interfaces import CallFailed
 from paxos_ray.coordinator.membership.stored_files import (
-    ENDING_S,
-    FILES_POLL_INTERVAL_S,
     list_files,
     run_on_nodes,
 )
 from paxos_ray.coordinator.relaying.members import Member, find
-from paxos_ray.island.large_values import stored_values
+from paxos_ray.core.log import Entry
+from paxos_ray.core.position import Position
+from paxos_ray.core.retirement import EPOCH, next_epoch
+from paxos_ray.island.large_values import (
+    FOLDER,
+    stored_values,
+)
 from paxos_ray.island.recovery import marker
-from paxos_ray.island.state_copy import PATIENCE_S
-from paxos_ray.island.stored import survey_unused
+from paxos_ray.island.restart import await_names_released, list_unused_files
+from paxos_ray.island.state_copy import ANSWER_TIMEOUT_S
+from paxos_ray.storage.archive import LOG, folders
+from paxos_ray.storage.archive_search import find_restore_point, read_log_after
+from paxos_ray.storage.archive_values import values_in
+from paxos_ray.storage.backup import KIND, BackupFile
+from paxos_ray.storage.container import Container
 from paxos_ray.storage.directory import delete_lock, delete_unfinished, mark_restore
 from paxos_ray.storage.inventory import is_unfinished
+from paxos_ray.storage.locations import reading, url_of
+from paxos_ray.storage.paths import PathName
 from paxos_ray.transport.ray_calls import names
-from paxos_ray.wire.errors import NotAdmitted, StorageError, TimedOut, error_line
+from paxos_ray.wire.errors import (
+    NotAdmitted,
+    SecretNeeded,
+    StorageError,
+    TimedOut,
+    WrongSecret,
+    error_line,
+)
 from paxos_ray.wire.large_values import Content
+from paxos_ray.wire.reports import InitialState
 from paxos_ray.wire.settings import CITIZEN, RECOVERY, Settings
-from paxos_ray.wire.signing import Credentials
+from paxos_ray.wire.signing import Credentials, credentials_of
+
+
+def read_state(
+    source: PathName,
+    at: datetime | Position | None,
+    secret: str | bytes | None,
+    credentials: Credentials,
+) -> tuple[InitialState, str]:
+    """Read the state in the backup `source`, or in an archive as of the moment `at`, and sign it
+    with the `credentials` of the new island. `secret` is that of both islands. Returns the first
+    citizen's initial state, and the URL of the folder with the large values.
+
+    Raises `StorageError`, `NotAdmitted`, `InvalidArgument`."""
+    url = url_of(source)
+    is_archive = bool(folders(url))
+    if not is_archive and Path(url).is_dir():
+        raise StorageError(url, "there is no archive in this folder")
+    if not is_archive and at is not None:
+        raise StorageError(
+            url, "this is a backup, which has only one state, not an archive: leave `at` out"
+        )
+    point = find_restore_point(url, at) if is_archive else None
+    url, values_folder = (url, url + FOLDER) if point is None else (point.state.url, values_in(url))
+    with reading(url) as path, BackupFile(path, url) as file:
+        origin = credentials_of(file.backup.island, secret).under(file.republic)
+        _check_signature(origin, KIND.what, file)
+        snapshot = SnapshotWriter(credentials)
+        for part in file.content():
+            snapshot.write(part)
+        snapshot.finish()
+        top, last_government = file.backup.position, file.backup.position.government
+    entries: list[Entry] = []
+    outcomes = None
+    if point is not None:
+        entries, outcomes = read_log_after(point, partial(_check_signature, origin, LOG))
+        last_government = point.number
+        top = entries[-1].position if entries else top
+    # There may have been elections since.
+    number = next_epoch([last_government, top.government]) + EPOCH
+    state = in_store(snapshot.followed_by(tuple(entries)))
+    return InitialState(state, (), number, top, outcomes, restoring=True), values_folder
+
+
+def _check_signature(origin: Credentials, purpose: str, file: Container) -> None:
+    """Raise `NotAdmitted` or `StorageError` unless the file is signed with the credentials
+    `origin`."""
+    signed = file.proof != file.text
+    if signed and not origin.secret:
+        raise SecretNeeded("the island that was backed up has a secret: pass it")
+    if origin.secret and not signed:
+        raise WrongSecret("the island that was backed up has no secret: pass none")
+    if origin.verify(purpose, file.proof) != file.text:
+        file.fail()
 
 
 @contextlib.contextmanager
-def marked(name: str, settings: Settings, shared: bool) -> Iterator[None]:
-    """A context in which the island's directory is marked as that of an unfinished restore. After
-    an error, it is as before. Raises `StorageError` if an island is stored there."""
+def marked_unfinished(name: str, settings: Settings, shared: bool) -> Iterator[None]:
+    """A context in which the island's directory is marked as that of an unfinished restore. An
+    error undoes all changes to it. Raises `StorageError` if an island is stored there."""
     directory = settings.storage
     if directory is None:
         yield
         return
-    files = survey_unused(name, settings, shared)
+    files = list_unused_files(name, settings, shared)
     if files and not is_unfinished(files):
         raise StorageError(
             directory,
@@ -57,9 +131,9 @@ def marked(name: str, settings: Settings, shared: bool) -> Iterator[None]:
         yield
     except Exception:
         with contextlib.suppress(Exception):  # then the mark stays
-            left = list_files(directory)[1]
-            if is_unfinished(left):
-                run_on_nodes(delete_unfinished, [file.path for file in left])
+            leftovers = list_files(directory)[1]
+            if is_unfinished(leftovers):
+                run_on_nodes(delete_unfinished, [file.path for file in leftovers])
                 run_on_nodes(delete_lock, directory)
             if not files:
                 run_on_nodes(mark_restore, directory, False)
@@ -70,35 +144,35 @@ def marked(name: str, settings: Settings, shared: bool) -> Iterator[None]:
 def finish(name: str, first: Member, folder: str) -> list[Content]:
     """Give the first citizen the large values in `folder`, and have it store its state. Returns
     the values that it got. Raises `StorageError`, `TimedOut`."""
-    given = []
+    sent = []
     try:
         _, contents, keys = first.citizen.lacking_values.remote(sys.maxsize).get()
-        lacking = {Content(*each): named for each, named in zip(contents, keys, strict=True)}
+        lacking = {
+            Content(*fields): own_keys for fields, own_keys in zip(contents, keys, strict=True)
+        }
         for value in stored_values(name, folder, lacking):
             for number, piece in enumerate(value.pieces()):
                 first.keep_piece(tuple(value.content), number, piece).get()
-            given.append(value.content)
+            sent.append(value.content)
         first.citizen.finish_restore.remote().get()
     except CallFailed as error:
         raise TimedOut(
             f"island {name!r}: its first citizen ended: {error_line(error, -1)}"
         ) from None
-    return given
+    return sent
 
 
-def end_interrupted(name: str, credentials: Credentials) -> None:
+def kill_interrupted(name: str, credentials: Credentials) -> None:
     """Kill the citizen that an interrupted restore has left on the cluster, if there is one. Raises
     `RecoveryRefused` if the island is being started."""
-    there = names(name)
-    if not there or not all(each.startswith(CITIZEN) for each in there):
+    actors = names(name)
+    if not actors or not all(actor.startswith(CITIZEN) for actor in actors):
         return
     ending = {RECOVERY}
     with marker(name):
         for member in find(name, credentials):
             with contextlib.suppress(CallFailed, NotAdmitted):
-                if member.citizen.testify.remote(None).get(PATIENCE_S).restoring:
+                if member.citizen.testify.remote(None).get(ANSWER_TIMEOUT_S).restoring:
                     ray.kill(member.handle)
                     ending.add(CITIZEN + member.id)
-    deadline = time.monotonic() + ENDING_S
-    while ending.intersection(names(name)) and time.monotonic() < deadline:
-        time.sleep(FILES_POLL_INTERVAL_S)
+    await_names_released(name, ending)

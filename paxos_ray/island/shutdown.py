@@ -1,7 +1,6 @@
-"""Shuts down an island, and no other one, although another island may take its name at any moment.
-So the actors are looked up by name first, then it is checked that they belong to this island, and
-then they are killed by the same handles.
-"""
+"""Shuts down an island without harming another one that takes its name at any moment. The actors
+are first looked up by name, then checked to belong to this island, and then killed through the same
+handles."""
 
 from __future__ import annotations
 
@@ -16,6 +15,7 @@ import ray
 
 from paxos_ray.client.interfaces import CallFailed, Link, NoAnswer, ProcessEnded
 from paxos_ray.core.position import Position
+from paxos_ray.retry import Deadline
 from paxos_ray.transport.lookup import STRANGER, root_at, roots_of
 from paxos_ray.transport.peer import Peer
 from paxos_ray.transport.ray_calls import call_ray, find_named, names
@@ -27,109 +27,122 @@ from paxos_ray.wire.signing import Credentials
 
 log = logging.getLogger("paxos_ray")
 
-_AGAIN_S = 0.02
-_SOON_S = 0.5
-_PAUSE_S = 5.0  # then writes go on by themselves, should the program that shuts down be killed
-_QUIET_S = 2.0  # for all citizens to apply the last entry
+_POLL_INTERVAL_S = 0.02
+_ANSWER_TIMEOUT_S = 0.5
+_PAUSE_S = 5.0  # writes resume after this time, in case this process is killed
+_QUIESCE_TIMEOUT_S = 2.0  # for all citizens to apply the last entry
 _PAUSES = 8  # citizens that know this feature level can pause writes
-_SAVES = 3  # the log can still grow by an election
+_MAX_SAVE_ATTEMPTS = 3  # the log can still grow by an election
 
 
-def save_all(link: Link, progress: Progress, deadline: float) -> None:
-    """If the island is stored, stop its log, and have all citizens store their states as of its
-    end. Then the next start has nothing to replay, so it can use another Python and other modules.
-    What is not done by the `deadline` (monotonic time) is left out, with a warning."""
+def save_all(link: Link, progress: Progress, deadline: Deadline) -> None:
+    """If the island is stored, pause its writes, and have all citizens write a checkpoint at the
+    end of the log. The next launch then has nothing to replay, so it can use another Python and
+    other modules. Logs a warning if that is not done by the `deadline`."""
     if progress.settings.storage is None:
         return
-    listed = () if progress.government is None else progress.government.acclimated
-    found = [link.citizen(id) for id in progress.living if id in listed]
-    citizens = [citizen for citizen in found if citizen is not None]
-    pausing: list[Any] = []
+    caught_up = () if progress.government is None else progress.government.acclimated
+    peers = [link.citizen(id) for id in progress.living if id in caught_up]
+    citizens = [peer for peer in peers if peer is not None]
+    if not _FinalCheckpoint(citizens, deadline).write():
+        log.warning(
+            "island %s: not all citizens have stored their final state, so the next launch replays "
+            "a part of the log: it needs the same Python and modules",
+            progress.settings.island,
+        )
 
-    def ask(method: str, limit_s: float) -> dict[Any, Any]:
-        """The answers of the citizens that give one in time. Writes are paused meanwhile."""
-        until = min(deadline, time.monotonic() + limit_s)
-        arguments = () if method == "save" else (None,)
-        calls = {each: getattr(each, method).remote(*arguments) for each in citizens}
+
+class _FinalCheckpoint:
+    """The checkpoint that these citizens write at a shutdown, while their writes are paused."""
+
+    def __init__(self, citizens: list[Any], deadline: Deadline) -> None:
+        self._citizens = citizens
+        self._deadline = deadline
+        self._pausable: list[Any] = []
+
+    def write(self) -> bool:
+        """Returns whether all citizens have written a checkpoint at the end of the log."""
+        introductions = self._ask_all(_QUIESCE_TIMEOUT_S, "introduce", None)
+        self._pausable = [peer for peer, it in introductions.items() if it.level >= _PAUSES]
+        for _ in range(_MAX_SAVE_ATTEMPTS if self._pausable else 1):
+            quiet_by = Deadline(_QUIESCE_TIMEOUT_S)
+            while self._pausable and len(self._log_ends()) > 1 and not quiet_by.expired:
+                time.sleep(_POLL_INTERVAL_S)
+            saved = list(self._ask_all(math.inf, "save").values())
+            all_answered = len(saved) == len(self._citizens)
+            if all_answered and len({*saved, *self._log_ends()}) == 1:
+                return True
+            if None in saved or not all_answered:
+                break
+        return False
+
+    def _log_ends(self) -> set[Position]:
+        """The positions up to which the citizens have applied, committed and accepted the log."""
+        answers: Collection[Holdings] = self._ask_all(_QUIESCE_TIMEOUT_S, "testify", None).values()
+        accepted = {held.register.entries[-1].position for held in answers if held.register}
+        return accepted.union(*((held.applied, held.top) for held in answers))
+
+    def _ask_all(self, limit_s: float, method: str, *arguments: Any) -> dict[Any, Any]:
+        """Call a method of all citizens, and return the answers that come in time, by citizen.
+        Keeps writes paused meanwhile."""
+        deadline = Deadline(self._deadline.left_s(at_most=limit_s))
+        calls = {peer: getattr(peer, method).remote(*arguments) for peer in self._citizens}
         answers = {}
         for citizen, call in calls.items():
             with contextlib.suppress(CallFailed, NotAdmitted):
                 while citizen not in answers:
-                    for each in pausing:
-                        each.pause_writes.remote(_PAUSE_S)
+                    for peer in self._pausable:
+                        peer.pause_writes.remote(_PAUSE_S)
                     try:
-                        answers[citizen] = call.get(_SOON_S)
+                        answers[citizen] = call.get(_ANSWER_TIMEOUT_S)
                     except NoAnswer:
-                        if time.monotonic() > until:
+                        if deadline.expired:
                             raise
         return answers
-
-    pausing += [each for each, it in ask("introduce", _QUIET_S).items() if it.level >= _PAUSES]
-    for _ in range(_SAVES if pausing else 1):
-        quiet_by = time.monotonic() + _QUIET_S
-        while pausing and len(_ends(ask("testify", _QUIET_S))) > 1 and time.monotonic() < quiet_by:
-            time.sleep(_AGAIN_S)
-        saved = list(ask("save", math.inf).values())
-        if len(saved) == len(citizens) and len({*saved, *_ends(ask("testify", _QUIET_S))}) == 1:
-            return
-        if None in saved or len(saved) < len(citizens):
-            break
-    log.warning(
-        "island %s: not all citizens have stored their final state, so the next launch replays a "
-        "part of the log: it needs the same Python and modules",
-        progress.settings.island,
-    )
-
-
-def _ends(answers: Mapping[Any, Holdings]) -> set[Position]:
-    """How far these citizens have applied the log, committed it, and accepted it."""
-    holdings = answers.values()
-    accepted = {each.register.entries[-1].position for each in holdings if each.register}
-    return accepted.union(*((each.applied, each.top) for each in holdings))
 
 
 def kill_actors(
     island: str,
     coordinator: Peer,
     timeout_s: float,
-    finish: Callable[[], None] | None = None,
+    final_flush: Callable[[], None] | None = None,
 ) -> None:
     """Kill all actors of the island to which this `coordinator` belongs, and wait until Ray has
     released their names. Returns at once if there are none, even if another island has the name
-    `island` now. When nobody can write any more, `finish` is called, and only then the citizens are
-    killed. Raises `TimedOut`, `RayNotInitialised`."""
-    deadline = time.monotonic() + timeout_s
+    `island` now. When nobody can write any more, `final_flush` is called, and only then the
+    citizens are killed. Raises `TimedOut`, `RayNotInitialised`."""
+    deadline = Deadline(timeout_s)
     killed: set[str] = set()  # by their ids
-    while there := names(island):
-        actors = {name: each for name in there if (each := find_named(name, island)) is not None}
-        own, doubtful = _tell_apart(island, coordinator, actors, killed)
-        if finish is not None:
-            callers = {COORDINATOR, DEPUTY} & {*own, *doubtful}
-            if callers:
-                own = [name for name in own if name in callers]
+    while listed := names(island):
+        actors = {name: actor for name in listed if (actor := find_named(name, island)) is not None}
+        own, unknown = _find_own_actors(island, coordinator, actors, killed)
+        if final_flush is not None:
+            relays = {COORDINATOR, DEPUTY} & {*own, *unknown}
+            if relays:
+                own = [name for name in own if name in relays]
             else:
-                finish()
-                finish = None
+                final_flush()
+                final_flush = None
         # The coordinator comes first, since it would replace the others.
         for name in sorted(own, key=lambda name: (name != COORDINATOR, name != DEPUTY)):
             if name != RECOVERY:  # a recovery ends by itself when it finds no citizens
                 with contextlib.suppress(ValueError):
                     call_ray(ray.kill, actors[name])
                 killed.add(actor_id(actors[name]))
-        ending = [name for name in there if name not in actors]  # Ray lists them a little longer
-        left = ", ".join(sorted({*own, *doubtful, *ending}))
+        ending = [name for name in listed if name not in actors]  # Ray lists them a little longer
+        left = ", ".join(sorted({*own, *unknown, *ending}))
         if not left:
             return
-        if time.monotonic() > deadline:
+        if deadline.expired:
             raise TimedOut(f"island {island!r}: these actors are still running: {left}")
-        time.sleep(_AGAIN_S)
+        time.sleep(_POLL_INTERVAL_S)
 
 
-def _tell_apart(
+def _find_own_actors(
     island: str, coordinator: Peer, actors: Mapping[str, Any], killed: Collection[str]
 ) -> tuple[list[str], list[str]]:
-    """The names of the actors that belong to the island of this coordinator, and of those that do
-    not say whether they do.
+    """The names of the actors that belong to the island of this coordinator, and of those for which
+    that is unknown.
 
     The coordinator is looked up after the other actors. A new island launches its coordinator
     first. So the coordinator that is found now had the name when the others were looked up, and
@@ -138,20 +151,20 @@ def _tell_apart(
     if holder is None:
         if actor_id(coordinator) in killed and RECOVERY not in actors:
             return list(actors), []  # a new island would have launched its coordinator first
-        return _ask(actors, coordinator.credentials, killed, alone=True)
+        return _ask_citizens(actors, coordinator.credentials, killed, no_coordinator=True)
     ours = _is_ours(holder, coordinator)
     if ours:
         return list(actors), []
     if ours is None:
         return [], list(actors)
-    return _ask(actors, coordinator.credentials, killed, alone=False)
+    return _ask_citizens(actors, coordinator.credentials, killed, no_coordinator=False)
 
 
 def _is_ours(holder: Any, coordinator: Peer) -> bool | None:
     """Whether the coordinator `holder` belongs to the same island; None if it does not answer."""
     known = actor_id(holder) == actor_id(coordinator)
     try:
-        root = root_at(holder, coordinator.credentials, _SOON_S)
+        root = root_at(holder, coordinator.credentials, _ANSWER_TIMEOUT_S)
     except NotAdmitted:
         return known
     except ProcessEnded:  # Ray will soon release its name
@@ -161,16 +174,20 @@ def _is_ours(holder: Any, coordinator: Peer) -> bool | None:
     return known or root == coordinator.credentials.root
 
 
-def _ask(
-    actors: Mapping[str, Any], credentials: Credentials, killed: Collection[str], alone: bool
+def _ask_citizens(
+    actors: Mapping[str, Any],
+    credentials: Credentials,
+    killed: Collection[str],
+    no_coordinator: bool,
 ) -> tuple[list[str], list[str]]:
-    """The same result as `_tell_apart`, from the answers of the citizens. `alone` says that no
-    coordinator has the name. Then the actors that are no citizens belong to the citizens."""
-    citizens = {name: each for name, each in actors.items() if name.startswith(CITIZEN)}
-    roots = roots_of(citizens, credentials, _SOON_S)
+    """The same result as `_find_own_actors`, from the answers of the citizens. `no_coordinator`
+    says that no coordinator has the name. The remaining actors then belong to the same island as
+    the citizens."""
+    citizens = {name: actor for name, actor in actors.items() if name.startswith(CITIZEN)}
+    roots = roots_of(citizens, credentials, _ANSWER_TIMEOUT_S)
     own = [name for name, root in roots.items() if root == credentials.root != STRANGER]
     own += [n for n in citizens if actor_id(actors[n]) in killed and n not in own]
-    if not alone or not credentials.root:
+    if not no_coordinator or not credentials.root:
         return own, []
     silent = [name for name in citizens if name not in roots and name not in own]
     if len(own) + len(silent) == len(citizens):

@@ -1,9 +1,8 @@
-"""`Island.singleton`: one actor of a class, which Ray keeps alive, and never two at work.
+"""`Island.singleton`: an actor that Ray keeps alive, and of which two instances never run at once.
 
-Ray restarts the actor when its process or node is lost. But Ray can take a node for lost that goes
-on working. So the actor holds a lock of the island while it exists, and ends itself when it can no
-longer be sure to hold it. Its successor begins when it has the lock.
-"""
+Ray restarts the actor when its process or node is lost. But Ray can declare a node lost that is
+still working. So the actor holds a lock of the island while it exists, and ends itself when it can
+no longer be sure that it holds it. Its successor starts when it has the lock."""
 
 from __future__ import annotations
 
@@ -40,22 +39,22 @@ from paxos_ray.wire.errors import (
 )
 from paxos_ray.wire.settings import namespace
 
-NAME = "singleton "
-"""Begins the names of the actor and of its lock."""
+NAME_PREFIX = "singleton "
+"""The prefix of the names of the actor and of its lock."""
 
 LEASE_MS = 10_000
-"""How long the lock outlives a process that renews it no more; less if sessions are shorter."""
+"""How long the lock outlives its last renewal; less if sessions are shorter."""
 
-RENEWALS = 4
+RENEWALS_PER_LEASE = 4
 """How often the lock is renewed in that time."""
 
-PART = 0.8
-"""A process that could not renew the lock for this part of the time ends itself. The rest is for
-clocks that run at different speeds."""
+LEASE_FRACTION = 0.8
+"""A process that could not renew the lock for this fraction of the lease ends itself. The rest
+allows for clock drift."""
 
 _OWN_OPTIONS = frozenset(("name", "namespace", "lifetime", "get_if_exists"))
-_ASK_S = 2.0
-_STARTS_S = 30.0  # the limit for a look at the process of a predecessor
+_LOCK_TIMEOUT_S = 2.0
+_PROCESS_CHECK_TIMEOUT_S = 30.0  # to check whether a predecessor's process has ended
 _STDERR = 2
 
 
@@ -69,7 +68,8 @@ def singleton(
     options: Mapping[str, Any],
     session_ms: int,
 ) -> Any:
-    """See `Island.singleton`. `island` is the name of the island whose `objects` these are."""
+    """Do the work of `Island.singleton`. `island` is the name of the island whose `objects` these
+    are."""
     if isinstance(cls, ActorClass):
         raise InvalidArgument(
             "singleton takes a plain class, without @ray.remote; pass the options of the actor as "
@@ -77,22 +77,24 @@ def singleton(
         )
     if not isinstance(cls, type):
         raise InvalidArgument(f"singleton takes a class, not {cls!r}")
-    taken = _OWN_OPTIONS.intersection(options)
-    if taken:
-        raise InvalidArgument(f"ray_options cannot contain {', '.join(sorted(taken))}")
-    present = find_named(NAME + name, island)
-    if present is not None:
-        return present
+    reserved = _OWN_OPTIONS.intersection(options)
+    if reserved:
+        raise InvalidArgument(f"ray_options cannot contain {', '.join(sorted(reserved))}")
+    existing = find_named(NAME_PREFIX + name, island)
+    if existing is not None:
+        return existing
     signature(_constructor(cls)).bind(None, *args, **kwargs)  # raises TypeError, as Ray would
-    chosen = {"max_restarts": -1, **options}
-    start = Start(objects, NAME + name, may_restart=bool(chosen["max_restarts"]))
-    lock, lease_ms = objects.lock(NAME + name), min(LEASE_MS, session_ms)
+    actor_options = {"max_restarts": -1, **options}
+    start = Start(objects, NAME_PREFIX + name, may_restart=bool(actor_options["max_restarts"]))
+    lock, lease_ms = objects.lock(NAME_PREFIX + name), min(LEASE_MS, session_ms)
     remote: Any = ray.remote(_guarded(cls, lock, lease_ms, start))
-    if chosen.get("scheduling_strategy") is None and "placement_group" not in chosen:
-        chosen["scheduling_strategy"] = "DEFAULT"  # it must outlive the caller's placement group
+    if actor_options.get("scheduling_strategy") is None and "placement_group" not in actor_options:
+        actor_options["scheduling_strategy"] = (
+            "DEFAULT"  # it must outlive the caller's placement group
+        )
     actor = remote.options(
-        **chosen,
-        name=NAME + name,
+        **actor_options,
+        name=NAME_PREFIX + name,
         namespace=namespace(island),
         lifetime="detached",
         get_if_exists=True,
@@ -101,37 +103,37 @@ def singleton(
 
 
 def _guarded(cls: Any, lock: Lock, lease_ms: int, start: Start) -> type:
-    """The class, whose instances wait for the lock before they are initialised. Its constructor
-    takes the result of `start.store`.
+    """A subclass of `cls` whose instances wait for the lock before they are initialised. Its
+    constructor takes the result of `start.store`.
 
     The class is pickled by value, and names the functions of this module that it calls. Singletons
     of earlier releases need `_hold` and `_initialise` under these names to restart."""
 
     def prepare(self: Any, passed: Arguments | None) -> Arguments:
-        with ThreadPoolExecutor(1) as apart:  # this thread may run an event loop
-            apart.submit(start.pause).result()
-            self.fencing_token = apart.submit(_hold, lock, lease_ms).result()
-            return apart.submit(start.load, passed).result()
+        with ThreadPoolExecutor(1) as executor:  # this thread may run an event loop
+            executor.submit(start.pause).result()
+            self.fencing_token = executor.submit(_hold, lock, lease_ms).result()
+            return executor.submit(start.load, passed).result()
 
-    own = _constructor(cls)
-    if iscoroutinefunction(own):
+    constructor = _constructor(cls)
+    if iscoroutinefunction(constructor):
 
         async def initialise(self: Any, passed: Arguments | None) -> None:
             with start.attempt():
                 args, kwargs = prepare(self, passed)
-                await own(self, *args, **kwargs)
+                await constructor(self, *args, **kwargs)
 
     else:
 
         def initialise(self: Any, passed: Arguments | None) -> None:  # type: ignore[misc]
             with start.attempt():
                 args, kwargs = prepare(self, passed)
-                own(self, *args, **kwargs)
+                constructor(self, *args, **kwargs)
 
     initialise.__name__ = "__init__"
-    about = {each: getattr(cls, each) for each in ("__doc__", "__module__", "__qualname__")}
+    attributes = {key: getattr(cls, key) for key in ("__doc__", "__module__", "__qualname__")}
     return new_class(
-        cls.__name__, (cls,), {}, lambda names: names.update(about, __init__=initialise)
+        cls.__name__, (cls,), {}, lambda names: names.update(attributes, __init__=initialise)
     )
 
 
@@ -146,47 +148,47 @@ def _initialise(self: Any) -> None:
 def _hold(lock: Lock, lease_ms: int) -> int:
     """Wait for the lock, and keep it until this process ends. Returns the fencing token."""
     label = [ray.get_runtime_context().get_node_id(), *process_identity(os.getpid())]
-    renew_s = lease_ms / 1_000 / RENEWALS
+    renew_s = lease_ms / 1_000 / RENEWALS_PER_LEASE
     while True:
         _release_dead(lock)
         with contextlib.suppress(TimedOut, OutcomeUnknown, Overloaded, NotHeld):
             token = lock.acquire(timeout_s=renew_s, lease_ms=lease_ms, label=label)
             _renew(lock, token, lease_ms)
             break
-    keep = partial(_keep, lock, token, lease_ms)
-    threading.Thread(target=keep, name=lock.name, daemon=True).start()
+    renew = partial(_keep_renewing, lock, token, lease_ms)
+    threading.Thread(target=renew, name=lock.name, daemon=True).start()
     return token
 
 
-def _keep(lock: Lock, token: int, lease_ms: int) -> None:
+def _keep_renewing(lock: Lock, token: int, lease_ms: int) -> None:
     while True:
-        time.sleep(lease_ms / 1_000 / RENEWALS)
+        time.sleep(lease_ms / 1_000 / RENEWALS_PER_LEASE)
         try:
             _renew(lock, token, lease_ms)
         except (IslandShutDown, NotHeld):
             os._exit(1)  # in the second case there is a successor, or will soon be one
-        except Exception:  # noqa: BLE001 - until the time is up, whatever is wrong
+        except Exception:  # noqa: BLE001 - retried until the lease runs out, whatever the error
             continue
 
 
 def _renew(lock: Lock, token: int, lease_ms: int) -> None:
-    """Renew the lease, and set the time at which this process ends without another renewal. That is
-    watched by a thread that needs no interpreter lock."""
+    """Renew the lease, and set the time at which this process ends without another renewal. A
+    thread that needs no interpreter lock enforces that."""
     began = time.monotonic()
-    lock.renew(token, lease_ms, timeout_s=lease_ms / 1_000 / RENEWALS)
-    left_s = began + PART * lease_ms / 1_000 - time.monotonic()
+    lock.renew(token, lease_ms, timeout_s=lease_ms / 1_000 / RENEWALS_PER_LEASE)
+    left_s = began + LEASE_FRACTION * lease_ms / 1_000 - time.monotonic()
     faulthandler.dump_traceback_later(max(0.001, left_s), exit=True, file=_STDERR)
 
 
 def _release_dead(lock: Lock) -> None:
-    """If the holder's process has ended for sure, take the lock from it, without waiting for the
+    """If the holder's process has certainly ended, take the lock from it, without waiting for the
     end of its lease."""
     with contextlib.suppress(TimedOut, OutcomeUnknown, Overloaded, RayError):
-        holder = lock.holder(timeout_s=_ASK_S)
+        holder = lock.holder(timeout_s=_LOCK_TIMEOUT_S)
         if holder is None or not isinstance(holder[1], list):
             return
         token, (node, *process), *_ = holder
-        there = NodeAffinitySchedulingStrategy(node, soft=False)
-        look = as_remote(process_identity).options(num_cpus=0, scheduling_strategy=there)
-        if ray.get(look.remote(process[0]), timeout=_STARTS_S) != process:
-            lock.revoke(token, timeout_s=_ASK_S)
+        on_node = NodeAffinitySchedulingStrategy(node, soft=False)
+        task = as_remote(process_identity).options(num_cpus=0, scheduling_strategy=on_node)
+        if ray.get(task.remote(process[0]), timeout=_PROCESS_CHECK_TIMEOUT_S) != process:
+            lock.revoke(token, timeout_s=_LOCK_TIMEOUT_S)

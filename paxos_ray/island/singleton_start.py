@@ -1,5 +1,5 @@
-"""What a singleton needs to start again: arguments that outlive the program that gave them, and
-further attempts after its constructor has raised. Ray provides neither."""
+"""The two things that a singleton needs to restart and Ray does not provide: arguments that outlive
+the program that passed them, and retries after its constructor has raised."""
 
 from __future__ import annotations
 
@@ -15,6 +15,7 @@ import ray
 
 from paxos_ray.handles.island_objects import IslandObjects
 from paxos_ray.machines.errors import InvalidArguments, format_error
+from paxos_ray.retry import Backoff
 from paxos_ray.transport.object_refs import Arguments, warn_of_nested
 from paxos_ray.transport.ray_calls import call_ray
 from paxos_ray.transport.worker_process import was_restarted
@@ -34,8 +35,7 @@ number of failures in a row, and whether the constructor has ever succeeded."""
 FIRST_ATTEMPTS = 3
 """A constructor that has never succeeded is given up after this many attempts."""
 
-_FIRST_PAUSE_S = 0.25
-_LONGEST_PAUSE_S = 30.0
+_BACKOFF = Backoff(0.25, 30.0)
 _FAILURES_TTL_MS = 3_600_000
 _TIMEOUT_S = 30.0
 _STORE_TIMEOUT_S = 600.0
@@ -43,8 +43,8 @@ _STORE_TIMEOUT_S = 600.0
 
 class Start:
     """The steps around the constructor of one singleton, called `name`. It is pickled with the
-    actor's class, so a later release must accept these attributes. `may_restart` says whether Ray
-    restarts the actor."""
+    actor's class, so later releases must keep its name, methods and attributes. `may_restart` says
+    whether Ray restarts the actor."""
 
     def __init__(self, objects: IslandObjects, name: str, may_restart: bool) -> None:
         self._objects, self._name, self._may_restart = objects, name, may_restart
@@ -54,12 +54,12 @@ class Start:
         """The arguments to pass through Ray, with ObjectRefs replaced by their values. None if they
         are large, and were stored on the island instead."""
         args = tuple(map(_value_of, args))
-        kwargs = {name: _value_of(each) for name, each in kwargs.items()}
+        kwargs = {name: _value_of(value) for name, value in kwargs.items()}
         try:
             packed = PackedValue((args, kwargs))
         except Exception as error:
-            why = f"the arguments of {self._name} cannot be pickled: {format_error(error)}"
-            raise TypeError(why) from error
+            reason = f"the arguments of {self._name} cannot be pickled: {format_error(error)}"
+            raise TypeError(reason) from error
         if packed.content.size <= INLINE_BYTES:
             with suppress(InvalidArguments):  # Ray itself can pass the handles of Ray Client
                 warn_of_nested(self._name, packed.pickle, args, kwargs)
@@ -86,7 +86,7 @@ class Start:
         """Wait after failed starts, twice as long after each."""
         record = self._objects.map(FAILURES).get(self._key, timeout_s=_TIMEOUT_S)
         if record is not None:
-            time.sleep(min(_LONGEST_PAUSE_S, _FIRST_PAUSE_S * 2 ** min(record[0] - 1, 10)))
+            time.sleep(_BACKOFF.delay_s(record[0] - 1))
 
     @contextmanager
     def attempt(self) -> Iterator[None]:
@@ -114,7 +114,7 @@ class Start:
         except IslandShutDown:
             return False
         except Exception:  # noqa: BLE001 - trouble with the island must not end the singleton
-            time.sleep(_FIRST_PAUSE_S)
+            time.sleep(_BACKOFF.first_s)
             return True
         return bool(has_run or count + 1 < FIRST_ATTEMPTS)
 

@@ -13,7 +13,7 @@ from paxos_ray.wire.reports import CitizenReport, Divergence, IslandReport, conf
 from paxos_ray.wire.settings import Autoscale, Limits
 from paxos_ray.wire.urls import redacted_repr
 
-LATE_S = 10.0
+MAX_ARCHIVE_LAG_S = 10.0
 """An archive that is further behind causes an alarm."""
 
 
@@ -25,7 +25,8 @@ class CitizenStatus:
     - `acclimated`: whether it has caught up, so that it can vote.
     - `alive`: whether it answered. If not, it can also be slow or cut off.
     - `node_id`, `address`, `pid`: its node, and its process there.
-    - `role`: `writer`, `recorder`, `proposer`, `exiled` or `retired`: what its Legislator does now.
+    - `role`: `writer`, `recorder`, `proposer`, `exiled` or `retired`: its Legislator's current
+      role.
     - `top`: the last committed position that it knows.
     - `minimum`: the trim point of its log.
     - `applied`: the position up to which its state has applied the log.
@@ -33,16 +34,16 @@ class CitizenStatus:
     - `log_entries`, `log_heft`: the entries in its log, and the bytes of their bodies.
     - `log_weight`: the memory that the log takes, in bytes.
     - `queued`, `queue_weight`: the proposals that wait at the leader, and their bytes.
-    - `stream_from`, `stream_weight`: a log stream can start after this position; the bytes kept for
-      it.
+    - `stream_from`, `stream_weight`: the earliest position after which a log stream can start, and
+      the bytes kept for streams.
     - `events_from`, `event_weight`: the same for a watch.
     - `storage_file`, `storage_bytes`: the citizen's file on its node, and its size in bytes; None
       if the island is not stored.
     - `storage_lag`: how many entries of its log are not in the file yet.
-    - `checkpoint`: the position of the state that is in the file. None: there is none yet, and the
-      file has the whole log.
-    - `archived`, `archive_lag_s`, `archive_problem`: only of the citizen that writes the archive;
-      see `IslandStatus.archive`.
+    - `checkpoint`: the position of the state that is in the file. None if there is none yet; the
+      file then has the whole log.
+    - `archived`, `archive_lag_s`, `archive_problem`: set only for the citizen that writes the
+      archive; see `IslandStatus.archive`.
     - `sessions`: how many sessions of clients are open.
     - `reads`: how many reads it has answered without the leader, since its process was started.
     - `storage_writes`: how often it has written to its disk since then.
@@ -88,8 +89,9 @@ class CitizenStatus:
 
 @dataclass(frozen=True, slots=True)
 class CoordinatorStatus:
-    """The coordinator: its process and node; how many `calls` it is waiting for; how many bytes the
-    calls of clients take (`weight`); how many of those it has `refused` since it started."""
+    """The status of the coordinator: its process and node, the number of unanswered `calls`, the
+    bytes that the calls of clients take (`weight`), and the number of calls that it has `refused`
+    since it started."""
 
     pid: int
     node_id: str
@@ -121,8 +123,8 @@ class NodeStatus:
 class ArchiveStatus:
     """The archive of an island.
 
-    - `url`: where it is. The `repr` hides its credentials.
-    - `position`: it has everything up to this position of the log; None if that is not known.
+    - `url`: its location. The `repr` hides its credentials.
+    - `position`: the log is archived up to this position; None if that is not known.
     - `lag_s`: by how many seconds it is behind; None if no citizen writes it now.
     - `problem`: why it cannot be written; None if it can.
     """
@@ -207,7 +209,7 @@ def seat(government: Government, id: str) -> str:
     return "constituent" if id in government.constituents else "none"
 
 
-def compose(name: str, report: IslandReport) -> IslandStatus:
+def status_from_report(name: str, report: IslandReport) -> IslandStatus:
     """The status of the island `name`, from the report of its coordinator."""
     progress = confirmed_progress(report)  # coordinators of earlier releases do not confirm it
     government = progress.government
@@ -235,7 +237,7 @@ def compose(name: str, report: IslandReport) -> IslandStatus:
         alarms=(
             *_stuck_alarms(citizens),
             *_divergence_alarms(report.divergences),
-            *_alarms(citizens, coordinator, limits),
+            *_memory_alarms(citizens, coordinator, limits),
             *_archive_alarms(archive),
         ),
         nodes=_nodes(report, citizens),
@@ -252,8 +254,8 @@ def _archive(url: str | None, citizens: Iterable[CitizenStatus]) -> ArchiveStatu
         return None
     for citizen in citizens:
         if citizen.archive_lag_s is not None:
-            told = citizen.archived, citizen.archive_lag_s, citizen.archive_problem
-            return ArchiveStatus(url, *told)
+            fields = citizen.archived, citizen.archive_lag_s, citizen.archive_problem
+            return ArchiveStatus(url, *fields)
     return ArchiveStatus(url)
 
 
@@ -270,7 +272,7 @@ def _stuck_alarms(citizens: Iterable[CitizenStatus]) -> Iterator[str]:
 
 def _divergence_alarms(divergences: Iterable[Divergence]) -> Iterator[str]:
     """A line for each object whose replicas have disagreed."""
-    latest = {each.object: each.position for each in divergences}
+    latest = {divergence.object: divergence.position for divergence in divergences}
     if len(latest) > 1:
         latest.pop("", None)  # sessions keep the answers of methods, so they differ with an object
     for name, position in latest.items():
@@ -288,55 +290,55 @@ def _archive_alarms(archive: ArchiveStatus | None) -> Iterator[str]:
         return
     if archive.problem is not None:
         yield f"the archive cannot be written: {archive.problem}"
-    if archive.lag_s is not None and archive.lag_s > LATE_S:
-        yield f"the archive is {archive.lag_s:,.0f} s behind: what is newer is not in it"
+    if archive.lag_s is not None and archive.lag_s > MAX_ARCHIVE_LAG_S:
+        yield f"the archive is {archive.lag_s:,.0f} s behind: it lacks the latest writes"
 
 
-def _alarms(
+def _memory_alarms(
     citizens: Iterable[CitizenStatus], coordinator: CoordinatorStatus, limits: Limits
 ) -> Iterator[str]:
     """A line for each memory limit that is nearly reached."""
-    held: list[tuple[str, int | None, int]] = [
+    usage: list[tuple[str, int | None, int]] = [
         ("the calls of clients at the coordinator", coordinator.weight, limits.coordinator_bytes)
     ]
     for citizen in citizens:
-        held.append((f"the log of {citizen.id}", citizen.log_weight, limits.log_bytes))
-        held.append((f"the queue of {citizen.id}", citizen.queue_weight, limits.queue_bytes))
-    for what, weight, limit in held:
+        usage.append((f"the log of {citizen.id}", citizen.log_weight, limits.log_bytes))
+        usage.append((f"the queue of {citizen.id}", citizen.queue_weight, limits.queue_bytes))
+    for subject, weight, limit in usage:
         if weight is not None and weight >= limits.alarm * limit:
-            yield f"{what}: {weight:,} bytes; the limit is {limit:,}"
+            yield f"{subject}: {weight:,} bytes; the limit is {limit:,}"
 
 
 def _nodes(report: IslandReport, citizens: tuple[CitizenStatus, ...]) -> tuple[NodeStatus, ...]:
     known = {node.id: node for node in report.nodes}
-    homes = {citizen.node_id or "": citizen.address or "" for citizen in citizens}
+    addresses = {citizen.node_id or "": citizen.address or "" for citizen in citizens}
     voters = {c.id: c.node_id for c in citizens if c.seat != "constituent"}
-    shown = []
-    for id in sorted({*known, *homes}, key=lambda id: (homes.get(id) is None, id)):
-        left = [voter for voter, home in voters.items() if home != id]
+    statuses = []
+    for id in sorted({*known, *addresses}, key=lambda id: (addresses.get(id) is None, id)):
+        other_voters = [voter for voter, node_id in voters.items() if node_id != id]
         node = known.get(id)
-        shown.append(
+        statuses.append(
             NodeStatus(
                 id=id,
-                address=homes.get(id, "") if node is None else node.address,
+                address=addresses.get(id, "") if node is None else node.address,
                 zone="" if node is None else node.zone,
                 alive=node is not None,
                 citizens=tuple(citizen.id for citizen in citizens if citizen.node_id == id),
                 coordinator=id == report.node,
-                vital=len(left) <= len(voters) // 2,
+                vital=len(other_voters) <= len(voters) // 2,
                 draining=node is not None and node.draining,
             )
         )
-    return tuple(shown)
+    return tuple(statuses)
 
 
 def _citizen(government: Government, id: str, report: CitizenReport | None) -> CitizenStatus:
-    place, acclimated = seat(government, id), id in government.acclimated
+    own_seat, acclimated = seat(government, id), id in government.acclimated
     if report is None:
-        home = government.citizens[id].properties.get("node")
-        return CitizenStatus(id, place, acclimated, alive=False, node_id=home)
-    told = {_STATUS_NAMES.get(name, name): value for name, value in report._asdict().items()}
-    return CitizenStatus(seat=place, acclimated=acclimated, alive=True, **told)
+        node_id = government.citizens[id].properties.get("node")
+        return CitizenStatus(id, own_seat, acclimated, alive=False, node_id=node_id)
+    fields = {_STATUS_NAMES.get(name, name): value for name, value in report._asdict().items()}
+    return CitizenStatus(seat=own_seat, acclimated=acclimated, alive=True, **fields)
 
 
 keep_names(__name__)

@@ -1,10 +1,9 @@
-"""What islands have stored on the nodes of the cluster: `stored_islands` lists and checks it, and
-`erase` deletes it."""
+"""The files that islands have stored on the nodes of the cluster: `stored_islands` lists and checks
+them, and `erase` deletes them."""
 
 from __future__ import annotations
 
 import contextlib
-import sys
 import time
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, replace
@@ -20,12 +19,14 @@ from paxos_ray.coordinator.membership.stored_files import (
 )
 from paxos_ray.core.position import Position
 from paxos_ray.island.checks import check_name, storage_root
-from paxos_ray.island.control import display
+from paxos_ray.island.progress import display
 from paxos_ray.island.ray_cluster import TaskFailed, start
 from paxos_ray.island.recovery import marker
+from paxos_ray.island.restart import await_names_released, format_missing_voters
 from paxos_ray.island.status import seat
-from paxos_ray.island.stored import whereabouts
 from paxos_ray.recording.files import safe_name
+from paxos_ray.retry import Deadline
+from paxos_ray.storage.file import citizen_id_of
 from paxos_ray.storage.inventory import RestartPlan, StoredCitizen, distinct_files, plan_restart
 from paxos_ray.storage.listing import Findings, browse, delete, examine
 from paxos_ray.storage.paths import PathName
@@ -41,11 +42,11 @@ class StoredFile:
     - `path`, `size`: the file on its node, and its size in bytes.
     - `node_id`, `address`: the node.
     - `citizen`: the id of the citizen.
-    - `seat`: its seat in the last government, as in `CitizenStatus`. With `none`, the island goes
-      on without this citizen, and does not need the file. None if the file was not read.
+    - `seat`: its seat in the last government, as in `CitizenStatus`. With `none`, the island
+      continues without this citizen, and does not need the file. None if the file was not read.
     - `top`: the end of the log in the file.
     - `checkpoint`: the position of the stored state. None: the state is made from the whole log.
-    - `problem`: why the citizen cannot start again from the file, and which of its large values a
+    - `problem`: why the citizen cannot restart from the file, and which of its large values a
       check has found damaged; None if nothing is wrong.
     """
 
@@ -62,14 +63,13 @@ class StoredFile:
 
 @dataclass(frozen=True, slots=True)
 class StoredIsland:
-    """What the nodes of the cluster have stored of the island `name`.
+    """The files of the island `name` on the nodes of the cluster.
 
     - `running`: whether an island of this name runs on the cluster. Its files are not read then:
       `Island.status` describes them.
     - `files`: the files of its citizens.
     - `missing`: the ids of voters that have no file here, or none that can be used.
-    - `problem`: why `launch` cannot start the island again without a loss; None if it can.
-    """
+    - `problem`: why `launch` cannot restart the island without a loss; None if it can."""
 
     name: str
     running: bool
@@ -90,42 +90,41 @@ def stored_islands(
     check: bool = False,
     progress: bool | None = None,
 ) -> list[StoredIsland]:
-    """The islands that were launched with this directory as `storage`, by what the nodes of the
-    cluster have there. With `name`, only the island of that name; an empty list if there is none.
+    """List the islands that have files in the directory `storage` on the nodes of the cluster. With
+    `name`, only the island of that name; an empty list if there is none.
 
-    With `check`, all files of islands that are not running are read whole, also those of large
-    values, to find damage. This can take long. `progress` says whether to show progress on stderr,
-    by default if that is a terminal.
+    With `check`, all files of islands that are not running are read in full, including those of
+    large values, to find damage. This can take long. `progress` says whether to show progress on
+    stderr, by default if that is a terminal.
 
     Raises `StorageError` if a directory cannot be read, and with `check` if the island `name` is
     running; `RayNotInitialised`, `InvalidArgument`."""
     directory, running = str(storage_root(storage)), islands()
     if name is not None and check_name(name) in running and check:
-        raise _is_running(name, directory)
+        raise _running_error(name, directory)
     described = []
-    shown = sys.stderr.isatty() if progress is None else progress
-    with display("checking", check and shown) as tell:
-        for island, files in _find(directory, running, name).items():
+    with display("checking", progress if check else False) as report:
+        for island, files in _find_files(directory, running, name).items():
             if check and island not in running:
                 with _reserved(island, directory):
-                    described.append(_checked(island, files, tell))
+                    described.append(_check_files(island, files, report))
             else:
                 described.append(_describe(island, files, island in running))
     return described
 
 
 def erase(name: str, storage: PathName) -> StoredIsland:
-    """Delete what the nodes of the cluster have stored of the island `name` in the directory
-    `storage`. Its state is lost. Return what was deleted.
+    """Delete the files of the island `name` in the directory `storage`, on all nodes of the
+    cluster. Its state is lost. Returns a description of the deleted files.
 
     Nodes that are away keep their files: `missing` in the result has the voters whose files were
-    not found. Raises `UnknownIsland` if nothing is stored, and `StorageError` if the island is
+    not found. Raises `UnknownIsland` if there are no files, and `StorageError` if the island is
     running or a file cannot be deleted; `RayNotInitialised`, `InvalidArgument`."""
     name, directory = check_name(name), str(storage_root(storage))
     with _reserved(name, directory):
-        found = _find(directory, (), name)
+        found = _find_files(directory, (), name)
         if not found:
-            known = ", ".join(_find(directory, islands())) or "none"
+            known = ", ".join(_find_files(directory, islands())) or "none"
             raise UnknownIsland(f"no island {name!r} is stored in {directory}; known: {known}")
         files = found[name]
         for file in files:
@@ -136,23 +135,23 @@ def erase(name: str, storage: PathName) -> StoredIsland:
     return erased
 
 
-def _find(
+def _find_files(
     directory: str, running: Sequence[str], name: str | None = None
 ) -> dict[str, list[StoredCitizen]]:
     """The files of each stored island, or of the one with this name. Those of islands that are
     `running` are not read. If processes that are ending still use some, waits for that."""
     only = None if name is None else safe_name(name)
-    deadline = time.monotonic() + ENDING_S
+    deadline = Deadline(ENDING_S)
     while True:
         files: dict[str, list[StoredCitizen]] = {}
-        there = run_on_nodes(browse, directory, only, tuple(map(safe_name, running)))
-        for node, places in there.items():
-            for folder, place in places.items():
-                own = [file._replace(node=node.id) for file in place.citizens]
-                files.setdefault(unquote(folder), []).extend(own)
+        by_node = run_on_nodes(browse, directory, only, tuple(map(safe_name, running)))
+        for node, directories in by_node.items():
+            for folder, listing in directories.items():
+                located = [file._replace(node=node.id) for file in listing.citizens]
+                files.setdefault(unquote(folder), []).extend(located)
         found = {island: distinct_files(files[island]) for island in sorted(files)}
-        used = any(file.used for those in found.values() for file in those)
-        if not used or time.monotonic() > deadline:
+        used = any(file.used for island_files in found.values() for file in island_files)
+        if not used or deadline.expired:
             return found
         time.sleep(FILES_POLL_INTERVAL_S)
 
@@ -163,30 +162,28 @@ def _reserved(name: str, directory: str) -> Iterator[None]:
     try:
         with marker(name):
             if set(names(name)) - {RECOVERY}:
-                raise _is_running(name, directory)
+                raise _running_error(name, directory)
             yield
     except RecoveryRefused:
         raise StorageError(directory, f"island {name!r} is being started") from None
-    deadline = time.monotonic() + ENDING_S
-    while RECOVERY in names(name) and time.monotonic() < deadline:
-        time.sleep(FILES_POLL_INTERVAL_S)
+    await_names_released(name, {RECOVERY})
 
 
-def _is_running(name: str, directory: str) -> StorageError:
+def _running_error(name: str, directory: str) -> StorageError:
     return StorageError(directory, f"island {name!r} is running: shut it down first")
 
 
-def _checked(
-    name: str, files: Sequence[StoredCitizen], tell: Callable[[str], None]
+def _check_files(
+    name: str, files: Sequence[StoredCitizen], report: Callable[[str], None]
 ) -> StoredIsland:
-    """Read these files whole, and describe them with what is wrong. Each node reads one at a
+    """Read these files in full, and describe them with their problems. Each node reads one at a
     time."""
-    nodes = {file.node: [each for each in files if each.node == file.node] for file in files}
+    nodes = {file.node: [other for other in files if other.node == file.node] for file in files}
     checked: list[StoredCitizen] = []
     findings: list[Findings] = []
-    for together in zip_longest(*nodes.values()):
-        tell(f"{name}, {len(checked)} of {len(files)} files")
-        present = [file for file in together if file is not None]
+    for batch in zip_longest(*nodes.values()):
+        report(f"{name}, {len(checked)} of {len(files)} files")
+        present = [file for file in batch if file is not None]
         tasks = [start(examine, file.path, node_id=file.node, num_cpus=0) for file in present]
         for file, task in zip(present, tasks, strict=True):
             try:
@@ -195,13 +192,16 @@ def _checked(
                 findings.append(Findings(f"it could not be read: {error}"))
             checked.append(file._replace(problem=findings[-1].problem or file.problem))
     island = _describe(name, checked, False)  # a damaged value keeps no citizen from starting
-    intact = {id for each in findings for id in each.intact}
+    intact = {id for result in findings for id in result.intact}
     pairs = zip(island.files, findings, strict=True)
-    return replace(island, files=tuple(_with_values(file, each, intact) for file, each in pairs))
+    return replace(
+        island, files=tuple(_with_damaged_values(file, result, intact) for file, result in pairs)
+    )
 
 
-def _with_values(file: StoredFile, findings: Findings, intact: set[str]) -> StoredFile:
-    """Add a citizen's damaged large values to its problem. Some citizen has those in `intact`."""
+def _with_damaged_values(file: StoredFile, findings: Findings, intact: set[str]) -> StoredFile:
+    """Add a citizen's damaged large values to its problem. `intact` has the ids of the values of
+    which some citizen has an intact copy."""
     problems = [] if file.problem is None else [file.problem]
     for id, path in findings.damaged:
         outlook = (
@@ -214,14 +214,14 @@ def _with_values(file: StoredFile, findings: Findings, intact: set[str]) -> Stor
 
 
 def _describe(name: str, files: Sequence[StoredCitizen], running: bool) -> StoredIsland:
-    found, problem = None, None
+    plan, problem = None, None
     if not running:
         try:
-            found = plan_restart(name, files)
+            plan = plan_restart(name, files)
         except StorageError as error:
             problem = error.why
         else:
-            problem = _lack(found)
+            problem = _restart_problem(plan)
     addresses = {node.id: node.address for node in placement.living_nodes()}
     described = tuple(
         StoredFile(
@@ -229,29 +229,30 @@ def _describe(name: str, files: Sequence[StoredCitizen], running: bool) -> Store
             file.size,
             file.node,
             addresses.get(file.node, ""),
-            Path(file.path).name.rpartition("-")[0],
-            _seat(file, found),
+            citizen_id_of(file.path),
+            _seat(file, plan),
             file.top if file.id else None,
             file.checkpoint,
             file.problem,
         )
         for file in files
     )
-    return StoredIsland(name, running, described, () if found is None else found.missing, problem)
+    return StoredIsland(name, running, described, () if plan is None else plan.missing, problem)
 
 
-def _lack(found: RestartPlan | None) -> str | None:
-    """Why the island cannot start again from its files; None if it can."""
-    if found is None:
+def _restart_problem(plan: RestartPlan | None) -> str | None:
+    """Why the island cannot restart from its files; None if it can."""
+    if plan is None:
         return "none of its files can be used"
-    if found.enough:
+    if plan.enough:
         return None
-    return f"too few of its voters have a file that can be used; missing: {whereabouts(found)}"
+    missing = format_missing_voters(plan)
+    return f"too few of its voters have a file that can be used; missing: {missing}"
 
 
-def _seat(file: StoredCitizen, found: RestartPlan | None) -> str | None:
+def _seat(file: StoredCitizen, plan: RestartPlan | None) -> str | None:
     if not file.id:
         return None
-    if found is None or file not in found.returning:
+    if plan is None or file not in plan.returning:
         return "none" if file.problem is None else None
-    return seat(found.government, file.id)
+    return seat(plan.government, file.id)

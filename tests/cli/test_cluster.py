@@ -180,7 +180,7 @@ class TestTasks:
 
     def test_a_slow_task_times_out(self) -> None:
         task = start(_slow, num_cpus=0)
-        with pytest.raises(TimedOut, match="it is running on"):
+        with pytest.raises(TimedOut, match="it is still running"):
             task.result(timeout_s=0.1)
         assert not task.ready()
 

@@ -56,7 +56,7 @@ def test_an_island_goes_on_from_its_archive(name: str, tmp_path: Path) -> None:
 
     (span,) = archived(url)
     assert span.island == name
-    with pytest.raises(StorageError, match="has the archive of another island"):
+    with pytest.raises(StorageError, match="contains the archive of another island"):
         launch(name, archive=url, secret=secret)
     with pytest.raises(InvalidArgument, match="future"):
         restore(f"{name} then", url, at="2999-12-31")
@@ -111,7 +111,7 @@ def test_a_node_that_can_only_read_the_archive_is_named(
 
     settings = Settings(archive=str(tmp_path / "archive"))
     archive.check_archive(settings)
-    monkeypatch.setattr(archive, "failures", on_a_node)
+    monkeypatch.setattr(archive, "failing_nodes", on_a_node)
     with pytest.raises(StorageError, match=r"10\.0\.0\.7 .* but not write \(Access Denied\)"):
         archive.check_archive(settings)
     assert not list(tmp_path.iterdir())

@@ -72,7 +72,7 @@ def test_what_is_no_backup_launches_nothing(name: str, tmp_path: Path) -> None:
     with pytest.raises(StorageError, match="there is no archive in this folder"):
         restore(name, tmp_path)
     (tmp_path / "file").touch()
-    with pytest.raises(StorageError, match="a backup has one state"):
+    with pytest.raises(StorageError, match="which has only one state"):
         restore(name, tmp_path / "file", at="5/1")
     assert name not in islands()
 

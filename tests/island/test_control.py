@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from types import SimpleNamespace
 from typing import Any
 
@@ -10,12 +9,13 @@ import pytest
 
 from paxos_ray import Autoscale, Superseded
 from paxos_ray.island.control import Control
+from paxos_ray.retry import Deadline
 from paxos_ray.wire.settings import TargetSize
 
 RULES = Autoscale(2, 9, 100.0)
 
 
-def agree(answers: list[TargetSize], last: TargetSize) -> tuple[TargetSize, list[int]]:
+def set_target(answers: list[TargetSize], last: TargetSize) -> tuple[TargetSize, list[int]]:
     """Set the target to seven citizens, while the coordinator returns `answers`. Returns the target
     that was agreed on, and after which versions it was requested."""
     versions: list[int] = []
@@ -28,7 +28,7 @@ def agree(answers: list[TargetSize], last: TargetSize) -> tuple[TargetSize, list
     coordinator = SimpleNamespace(want=SimpleNamespace(remote=want))
     client = SimpleNamespace(island="rome", coordinator=coordinator, check=lambda: None)
     control = Control(client)  # type: ignore[arg-type]
-    return control.agree("want", last, time.monotonic() + 60, 7, ()), versions
+    return control.set_target("want", last, Deadline(60), 7, ()), versions
 
 
 @pytest.mark.parametrize(
@@ -46,7 +46,7 @@ def agree(answers: list[TargetSize], last: TargetSize) -> tuple[TargetSize, list
 def test_a_target_replaces_one_earlier_target(
     answers: list[TargetSize], last: TargetSize, versions: list[int]
 ) -> None:
-    target, asked = agree(answers, last)
+    target, asked = set_target(answers, last)
     assert (target.citizens, target.autoscale) == (7, None)
     assert asked == versions
 
@@ -55,4 +55,4 @@ def test_a_target_replaces_one_earlier_target(
 def test_a_target_that_may_have_been_superseded_is_not_requested_again(later: TargetSize) -> None:
     """The response was lost, or the coordinator has returned the latest target instead."""
     with pytest.raises(Superseded, match="6 citizens"):
-        agree([later, TargetSize(4, 7)], TargetSize(1, 3))
+        set_target([later, TargetSize(4, 7)], TargetSize(1, 3))

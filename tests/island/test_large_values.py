@@ -40,14 +40,14 @@ def test_a_backup_has_the_values_of_keys_that_are_being_overwritten(
         monkeypatch.setattr(backup, step, overwrite)
 
     models.put("v1", "first")
-    overwrite_before("_donor")
-    overwrite_before("_write")
+    overwrite_before("_find_donor")
+    overwrite_before("_write_files")
     overwrite_before("save")
     made = island.backup(tmp_path / "backup")
     assert made.lost_values == ()
     island.shutdown()
     restored = paxos_ray.restore(name, made.url)
-    assert restored.large_map("models").get("v1") == "_write"
+    assert restored.large_map("models").get("v1") == "_write_files"
 
 
 def test_lost_values_are_named_and_block_nothing(

@@ -23,8 +23,7 @@ from paxos_ray import (
     launch,
     recover,
 )
-from paxos_ray.island import launch as launching
-from paxos_ray.island import recovery
+from paxos_ray.island import launcher, recovery
 from paxos_ray.island.control import Control
 from paxos_ray.wire.settings import COORDINATOR, namespace
 from tests.island.test_recovery import await_lost, kill_but
@@ -97,7 +96,7 @@ def test_launch_waits_for_an_island_that_is_being_recovered(
 def test_an_island_without_a_coordinator_is_not_replaced_by_an_empty_one(
     name: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(launching, "_ENDING_S", 0.5)
+    monkeypatch.setattr(launcher, "_SHUTDOWN_S", 0.5)
     assert get(name).counter("count").increment(1, timeout_s=SOON_S) == 1
     ray.kill(ray.get_actor(COORDINATOR, namespace=namespace(name)))
     with pytest.raises(NameTaken, match="recover"):

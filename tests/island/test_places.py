@@ -82,7 +82,7 @@ def outcome(*mounts: str, shared: bool = False) -> str:
     with warnings.catch_warnings(record=True) as warned:
         warnings.simplefilter("always")
         try:
-            checks.check_places(places, Settings(storage="/data/shop"), shared)
+            checks.check_storage_directories(places, Settings(storage="/data/shop"), shared)
         except StorageError as error:
             return f"refused: {error.why}"
     return "; ".join(f"{each.category.__name__}: {each.message}" for each in warned)

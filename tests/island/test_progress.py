@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from paxos_ray.island.control import MANY, summary
+from paxos_ray.island.progress import GROUP_FROM, summary
 from paxos_ray.wire.reports import Progress
 from paxos_ray.wire.settings import Settings, TargetSize
 from tests.core.harness import government
@@ -23,10 +23,12 @@ def test_the_summary_has_the_numbers_and_the_work_under_way() -> None:
 
 
 def test_many_citizens_in_the_same_state_are_counted() -> None:
-    few = [f"{n} is being launched" for n in range(MANY - 1)]
+    few = [f"{n} is being launched" for n in range(GROUP_FROM - 1)]
     assert told(*few).endswith("; ".join(few))
     many = [*few, "last is being launched", "f installs the state"]
-    assert told(*many).endswith(f"; {MANY} citizens: each is being launched; f installs the state")
+    assert told(*many).endswith(
+        f"; {GROUP_FROM} citizens: each is being launched; f installs the state"
+    )
 
 
 def test_the_summary_before_there_is_a_leader() -> None:

@@ -28,7 +28,7 @@ from paxos_ray import (
 from paxos_ray.citizen.recovery import precedes
 from paxos_ray.coordinator.relaying.members import find
 from paxos_ray.island import recovery
-from paxos_ray.island.recovery import _end_relays, marker
+from paxos_ray.island.recovery import _kill_relays, marker
 from paxos_ray.simulation import records, replay
 from paxos_ray.transport.ray_calls import names
 from paxos_ray.wire.settings import CITIZEN
@@ -183,7 +183,7 @@ def test_the_most_advanced_survivor_is_the_heir(name: str) -> None:
 @pytest.fixture
 def impatient(monkeypatch: pytest.MonkeyPatch) -> None:
     """Wait at most 4 s for a silent citizen."""
-    monkeypatch.setattr(recovery, "PATIENCE_S", 4.0)
+    monkeypatch.setattr(recovery, "ANSWER_TIMEOUT_S", 4.0)
 
 
 @pytest.mark.usefixtures("impatient")
@@ -225,13 +225,13 @@ def test_a_recovery_is_refused_if_a_silent_citizen_returns_in_time(
     os.kill(pids[2], signal.SIGSTOP)
     os.kill(pids[0], signal.SIGKILL)
 
-    def end_relays(*arguments: Any) -> None:
-        _end_relays(*arguments)
+    def kill_relays(*arguments: Any) -> None:
+        _kill_relays(*arguments)
         os.kill(pids[2], signal.SIGCONT)
 
     try:
         await_lost(counter)
-        monkeypatch.setattr("paxos_ray.island.recovery._end_relays", end_relays)
+        monkeypatch.setattr("paxos_ray.island.recovery._kill_relays", kill_relays)
         with pytest.raises(RecoveryRefused, match="a majority of the parliament is alive"):
             recover(name, accept_loss=True, abandon_silent=True)
     finally:

@@ -15,7 +15,7 @@ from paxos_ray.core import Ballot, Entry
 from paxos_ray.core.log import Log
 from paxos_ray.core.messages import Register
 from paxos_ray.island import recovery
-from paxos_ray.island.recovery_plan import Prospect, consider, newest
+from paxos_ray.island.recovery_plan import Prospect, of_latest_island, plan_recovery
 from paxos_ray.wire.reports import Holdings, Identity
 from paxos_ray.wire.settings import Settings, TargetSize
 
@@ -74,7 +74,7 @@ def registered(
 def comes_to(
     *statements: Holdings, silent: tuple[str, ...] = (), abandon: bool = False
 ) -> Prospect:
-    return consider("shop", {t.identity.id: t for t in statements}, silent, abandon)
+    return plan_recovery("shop", {t.identity.id: t for t in statements}, silent, abandon)
 
 
 def test_a_single_survivor_is_the_heir() -> None:
@@ -197,10 +197,10 @@ def test_without_a_state_there_is_nothing_to_recover_from() -> None:
 
 def test_only_survivors_with_the_newest_cluster_id_count() -> None:
     waiting = says("z", None)
-    assert newest({"z": waiting}) == {}
+    assert of_latest_island({"z": waiting}) == {}
     old, new = says("b"), says("h", republic="rome+1-x")
-    assert newest({"b": old, "z": waiting}) == {"b": old}
-    assert newest({"b": old, "h": new, "z": waiting}) == {"h": new}
+    assert of_latest_island({"b": old, "z": waiting}) == {"b": old}
+    assert of_latest_island({"b": old, "h": new, "z": waiting}) == {"h": new}
 
 
 def test_the_order_of_cluster_ids() -> None:
@@ -298,7 +298,7 @@ def test_all_entries_that_continue_the_newest_state_are_kept(
         for id, (first, last, holds) in zip(ids, survivors, strict=True):
             members[id] = Kept(first, last)
             final[id] = says(id, FIVE, top=at(last), **holds)
-        found, estate, _ = recovery._collect("shop", members, final, [])
+        found, estate, _ = recovery._collect_state("shop", members, final, [])
         first, last = goes_over
         assert found.heir is not None and final[found.heir].applied == at(first)
         assert estate.snapshot == [members[found.heir]]

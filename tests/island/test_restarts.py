@@ -176,7 +176,7 @@ def test_two_clusters_do_not_share_a_directory(name: str, tmp_path: Path, monkey
     launch(name, storage=tmp_path).counter("visits").increment(1)
     (tmp_path / other).symlink_to(tmp_path / name)
     before = files(tmp_path, name)
-    monkeypatch.setattr(sys.modules["paxos_ray.island.launch"], "await_files", lambda *_: None)
+    monkeypatch.setattr("paxos_ray.island.launcher.await_files", lambda *_: None)
     with pytest.raises(StorageError, match="another island"):
         launch(other, storage=tmp_path, timeout_s=SOON_S)
     assert other not in islands() and files(tmp_path, name) == before
@@ -206,7 +206,7 @@ paxos_ray.restore(name, backup, 1, storage=storage)
 @pytest.mark.parametrize(
     "moment",
     [
-        ("paxos_ray.island.backup", "BackupFile", "1"),
+        ("paxos_ray.island.restoring", "BackupFile", "1"),
         ("paxos_ray.island.large_values", "read_bytes", "2"),
     ],
     ids=["state", "values"],

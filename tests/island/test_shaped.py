@@ -15,7 +15,7 @@ from paxos_ray.coordinator.membership import membership
 from paxos_ray.coordinator.relaying.members import Member
 from paxos_ray.coordinator.relaying.router import Router
 from paxos_ray.island.control import Control
-from paxos_ray.island.status import compose
+from paxos_ray.island.status import status_from_report
 from paxos_ray.wire.reports import IslandReport, Progress
 from paxos_ray.wire.settings import Settings, TargetSize
 from tests.coordinator.relaying.test_router import Silent
@@ -33,14 +33,14 @@ def test_a_voter_that_hangs_is_named_and_delays_a_renewal(monkeypatch: pytest.Mo
         router = Router("island", Settings())
         router.government = GOVERNMENT
         router.members.update({id: Member(id, Silent()) for id in "abcd"})
-        population = membership.Membership(router, TARGET)
+        members = membership.Membership(router, TARGET)
         router.members["d"].hung_at = 1.0  # it has no vote
-        assert population.shaped
+        assert members.shaped
         router.members["c"].hung_at = 1.0
-        assert (population.shaped, population.describe()) == (False, ["c does not answer"])
-        population.renew("a")
-        population._move(list("abcd"))
-        assert population._moving is None
+        assert (members.shaped, members.describe()) == (False, ["c does not answer"])
+        members.renew("a")
+        members._move(list("abcd"))
+        assert members._moving is None
         router.close()
 
     asyncio.run(run())
@@ -65,13 +65,13 @@ def control_with(*answering: str) -> Control:
 
 
 def test_waiting_for_the_shape_ends_only_when_all_voters_answer() -> None:
-    assert control_with("abd", "abc").await_shape("scale", TARGET, SOON_S, False) == GOVERNMENT
+    assert control_with("abd", "abc").await_target("scale", TARGET, SOON_S, False) == GOVERNMENT
     with pytest.raises(TimedOut, match="c does not answer"):
-        control_with("abd").await_shape("scale", TARGET, 0.01, False)
+        control_with("abd").await_target("scale", TARGET, 0.01, False)
 
 
 def test_the_status_is_not_shaped_if_voters_have_not_answered() -> None:
-    status = compose("shop", control_with("").ask("list_files"))
+    status = status_from_report("shop", control_with("").ask("survey"))
     assert not status.shaped and "a does not answer" in status.underway
 
 

@@ -62,7 +62,7 @@ class Cluster:
         monkeypatch.setattr(ray, "get_actor", self._get_actor)
         monkeypatch.setattr(ray, "kill", self._kill)
         monkeypatch.setattr(ray.util, "list_named_actors", self._list)
-        monkeypatch.setattr(ending, "_SOON_S", 0.01)
+        monkeypatch.setattr(ending, "_ANSWER_TIMEOUT_S", 0.01)
 
     def launch(self, republic: str, citizens: int = 2) -> Peer:
         names = [COORDINATOR, DEPUTY, *(f"{CITIZEN}{republic}{n}" for n in range(citizens))]

@@ -11,7 +11,6 @@ import logging
 import os
 import shutil
 import sys
-import time
 from collections.abc import Callable
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -24,6 +23,7 @@ import ray
 import paxos_ray
 from paxos_ray import Island, IslandStatus
 from paxos_ray.island.shutdown import kill_actors, save_all
+from paxos_ray.retry import Deadline
 from paxos_ray.storage import archive, backup
 from paxos_ray.storage.file import FORMAT, SUFFIX, CitizenFile
 from tests.released import client
@@ -101,7 +101,7 @@ def write(folder: Path, backups: Path, archives: Path) -> None:
         await_status(island, lambda status: status.archive.position is not None)
         first(island)
         island.settled(SOON_S)
-        deadline = time.monotonic() + SOON_S
+        deadline = Deadline(SOON_S)
         save_all(island._client.link, island._control.progress(deadline), deadline)
         then(island)
         digest = island.settled(SOON_S).citizens[0].digest

@@ -1,0 +1,279 @@
+"""The steps of `launch`: attaches to a running island, restarts a stored one, restores one from a
+backup, or creates a new one."""
+
+from __future__ import annotations
+
+import contextlib
+import time
+import uuid
+import warnings
+from collections.abc import Callable
+from dataclasses import dataclass, replace
+from datetime import datetime
+from functools import partial
+from typing import Any
+
+from paxos_ray.client.client import Client
+from paxos_ray.coordinator.coordinator import create
+from paxos_ray.coordinator.membership import placement
+from paxos_ray.coordinator.membership.joining import FOUNDER
+from paxos_ray.core.position import Position
+from paxos_ray.island import checks, restoring
+from paxos_ray.island.archive import check_archive
+from paxos_ray.island.control import RETRY_DELAY_S, Control, with_grace
+from paxos_ray.island.island import Island, attach
+from paxos_ray.island.large_values import spread_values
+from paxos_ray.island.progress import summary
+from paxos_ray.island.recovery import first_identity, launch_first, marker
+from paxos_ray.island.restart import (
+    await_files,
+    for_next_launch,
+    killed_on_error,
+    start_error,
+    started,
+    without_coordinator,
+)
+from paxos_ray.island.shutdown import kill_actors
+from paxos_ray.retry import Deadline
+from paxos_ray.storage.inventory import RestartPlan
+from paxos_ray.transport.ray_calls import names
+from paxos_ray.transport.registry import client as get_client
+from paxos_ray.transport.registry import connect
+from paxos_ray.wire.errors import (
+    IslandShutDown,
+    NameTaken,
+    NotStored,
+    RecoveryRefused,
+    StorageError,
+    TimedOut,
+    UnknownIsland,
+)
+from paxos_ray.wire.reports import Progress
+from paxos_ray.wire.settings import (
+    CITIZEN,
+    COORDINATOR,
+    RECOVERY,
+    Settings,
+    TargetSize,
+)
+from paxos_ray.wire.signing import Credentials, credentials_of
+from paxos_ray.wire.urls import redact_url
+
+_SHUTDOWN_S = 5.0  # a shutdown kills the citizens within this time after the coordinator
+_CLEANUP_TIMEOUT_S = 10.0  # to kill the actors of a failed launch
+
+
+@dataclass(frozen=True, slots=True)
+class Launcher:
+    """One launch of an island, with the checked arguments of `launch`. After an error, no processes
+    are left."""
+
+    name: str
+    secret: str | bytes | None
+    settings: Settings
+    target: TargetSize
+    allow_shared: bool
+    deadline: Deadline
+    progress: bool | None
+    accept_loss: bool
+    restore_from: tuple[str, datetime | Position | None] | None
+    """The backup to restore, or the archive and the moment in it; None if nothing is restored."""
+
+    def run(self, *, default_cpus: bool, get_if_exists: bool) -> Island:
+        """Start the island, and return it when it has its target size. With `get_if_exists`, return
+        a running one instead. With `default_cpus`, each citizen reserves the cluster's default."""
+        name = self.name
+        with contextlib.suppress(RecoveryRefused):
+            restoring.kill_interrupted(name, credentials_of(name, self.secret))
+        while True:
+            existing = (
+                _attach_if_exists(name, self.secret, self.deadline) if get_if_exists else None
+            )
+            if existing is not None:
+                island, running_settings = existing
+                self._warn_if_not_stored(running_settings)
+                return island
+            try:
+                actors = names(name)
+                if RECOVERY in actors:
+                    raise _name_taken(name, "is being recovered on this cluster")
+                if COORDINATOR in actors:
+                    raise _name_taken(name, "runs on this cluster already")
+                launcher = self
+                if default_cpus:
+                    settings = replace(self.settings, num_cpus=placement.default_share())
+                    launcher = replace(self, settings=settings)
+                checks.check_cluster(launcher.settings, self.target)
+                return (
+                    launcher.start()
+                    if self.restore_from is None
+                    else launcher.restore(*self.restore_from)
+                )
+            except RecoveryRefused:
+                if not get_if_exists:
+                    raise _name_taken(name, "is being started on this cluster") from None
+            except NameTaken:  # another process may have just launched it: check again
+                if not get_if_exists:
+                    raise
+
+    def _warn_if_not_stored(self, running: Settings) -> None:
+        """Warn if the island, whose settings are `running`, lacks the requested storage or
+        archive."""
+        for option in ("storage", "archive"):
+            requested, actual = getattr(self.settings, option), getattr(running, option)
+            if requested not in (None, actual):
+                where = "has none" if actual is None else f"has {redact_url(actual)}"
+                warnings.warn(
+                    f"island {self.name!r} is running already and stays unchanged: you have "
+                    f"asked for {option} in {redact_url(requested)}, and it {where}. Shut it down "
+                    "first to change that",
+                    NotStored,
+                    stacklevel=4,
+                )
+
+    def start(self) -> Island:
+        """Restart the stored island of this name, or create a new one."""
+        name, settings = self.name, self.settings
+        credentials = credentials_of(name, self.secret)
+        if settings.storage is not None:
+            with marker(name):
+                stored = await_files(name, settings, credentials, self.allow_shared, self.deadline)
+                if stored is not None:
+                    seats = len(stored.government.parliament)
+                    checks.check_shrinking(name, self.target.citizens, seats, settings)
+                    check_archive(settings, stored.republic)
+                    client = self._restart(stored, credentials.under(stored.republic))
+            if stored is not None:
+                return self._await_target(client)
+        check_archive(settings)
+        republic = uuid.uuid4().hex
+        credentials = credentials.under(republic)
+        coordinator = self._create_coordinator(republic, credentials)
+        client = get_client(name, credentials, coordinator)
+        # Other clients learn this limit from the coordinator.
+        client.flow_control.widen(settings.limits.client_bytes)
+        return self._await_target(client, new=True)
+
+    def _restart(self, stored: RestartPlan, credentials: Credentials) -> Client:
+        """Start the processes of a stored island."""
+        settings, target = for_next_launch(self.settings, stored), self.target
+        with started(self.name, stored, settings, target, credentials, self.deadline):
+            place = placement.for_coordinator(self.name, settings.num_cpus)
+            create(self.name, stored.republic, settings, target, place, credentials)
+            return connect(self.name, credentials)
+
+    def restore(self, source: str, moment: datetime | Position | None) -> Island:
+        """Start the first citizen with the state in a backup, or in an archive at some moment, and
+        a coordinator, which adds the others. See `restoring`."""
+        name, settings = self.name, self.settings
+        check_archive(settings, source=source)
+        republic = uuid.uuid4().hex
+        credentials = credentials_of(name, self.secret).under(republic)
+        identity = first_identity(republic, self.accept_loss)
+        with marker(name):
+            if any(actor != RECOVERY for actor in names(name)):
+                raise _name_taken(name, "runs on this cluster already")
+            with restoring.marked_unfinished(name, settings, self.allow_shared):
+                state, folder = restoring.read_state(source, moment, self.secret, credentials)
+                first = launch_first(
+                    name, credentials, identity, settings, self.target, None, state, self.deadline
+                )
+                with killed_on_error(name, [first]):
+                    values = restoring.finish(name, first, folder)
+            with killed_on_error(name, [first]):
+                self._create_coordinator(republic, credentials)
+            client = connect(name, credentials)
+        return self._await_target(client, then=partial(spread_values, client, folder, values))
+
+    def _create_coordinator(self, republic: str, credentials: Credentials) -> Any:
+        """Create the coordinator. Raises `NameTaken`."""
+        name, settings = self.name, self.settings
+        place = placement.for_coordinator(name, settings.num_cpus)
+        try:
+            return create(name, republic, settings, self.target, place, credentials)
+        except ValueError:
+            raise _name_taken(name, "runs on this cluster already") from None
+
+    def _await_target(
+        self, client: Client, new: bool = False, then: Callable[[], None] | None = None
+    ) -> Island:
+        """Wait until the island has its target size, and call `then`. A `new` island is founded
+        first. After an error, the island's actors are killed."""
+        control = Control(client)
+
+        def poll(news: int) -> Progress:
+            progress = control.progress(with_grace(self.deadline), news)
+            _check_founder(progress)
+            return progress
+
+        try:
+            if new:
+                control.ask("found", self.deadline)
+            task = f"launch of island {self.name!r}"
+            control.await_target(task, self.target, self.deadline.left_s(), self.progress, poll)
+            if then is not None:
+                then()
+        except BaseException:
+            with contextlib.suppress(Exception):
+                kill_actors(self.name, client.coordinator, _CLEANUP_TIMEOUT_S)
+            raise
+        return Island(self.name, client)
+
+
+def _check_founder(progress: Progress) -> None:
+    """Raise the `StorageError` with which the first citizen has failed to start, if it has. The
+    coordinator does not try again after such an error."""
+    for line in progress.underway if progress.government is None else ():
+        if line.startswith(f"{FOUNDER} could not be started: "):
+            reason = line.partition("; each citizen needs")[0]
+            if isinstance(error := start_error(FOUNDER, reason), StorageError):
+                raise error
+
+
+def _name_taken(name: str, reason: str) -> NameTaken:
+    return NameTaken(
+        f"an island named {name!r} {reason}: attach to it, or launch it with get_if_exists "
+        "(--get-if-exists)"
+    )
+
+
+# -- an existing island ----------------------------------------------------------------------
+
+
+def _attach_if_exists(
+    name: str, secret: str | bytes | None, deadline: Deadline
+) -> tuple[Island, Settings] | None:
+    """The island `name` with its settings, once its launch has succeeded; None if there is none.
+    Raises `TimedOut`.
+
+    Raises `NameTaken` if there are citizens without a coordinator: a new island of this name would
+    hide their data."""
+    shutdown_over = Deadline(_SHUTDOWN_S)
+    while True:
+        state = "is being recovered"
+        try:
+            island = attach(name, secret=secret)
+            progress: Progress = island.ask("progress", deadline.at)
+            if _is_founded(progress):
+                return island, progress.settings
+            state = f"is still being launched: {summary(progress)}"
+        except (UnknownIsland, IslandShutDown):  # perhaps its launch has just failed
+            actors = names(name)
+            if not any(actor.startswith((CITIZEN, COORDINATOR, RECOVERY)) for actor in actors):
+                return None
+            if COORDINATOR in actors or RECOVERY in actors:
+                shutdown_over = Deadline(_SHUTDOWN_S)
+            elif shutdown_over.expired:
+                raise without_coordinator(name) from None
+        if deadline.expired:
+            raise TimedOut(f"island {name!r} {state}")
+        time.sleep(RETRY_DELAY_S)
+
+
+def _is_founded(progress: Progress) -> bool:
+    """Whether the parliament has reached its floor. Until then the launch can still fail, and all
+    writes would be lost."""
+    seats = 0 if progress.government is None else len(progress.government.parliament)
+    return seats >= min(
+        progress.settings.parliament_floor, progress.settings.seats(progress.target.citizens)
+    )

@@ -1,0 +1,239 @@
+"""Restarts a stored island: finds the files of its citizens on the nodes of the cluster, and starts
+a process on the node of each file. The citizens then elect a leader as after any other pause."""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+import time
+import uuid
+from collections.abc import Iterator, Sequence, Set
+from dataclasses import replace
+from pathlib import Path
+
+import ray
+from ray.exceptions import RayError
+
+from paxos_ray.citizen.persistence import PROOF
+from paxos_ray.client.interfaces import CallFailed
+from paxos_ray.coordinator.membership.stored_files import (
+    ENDING_S,
+    FILES_POLL_INTERVAL_S,
+    list_files,
+    run_on_node,
+    start_again,
+)
+from paxos_ray.coordinator.relaying.members import Member
+from paxos_ray.island.checks import check_storage_directories
+from paxos_ray.machines.classes.deployed_class import PYTHON
+from paxos_ray.retry import Deadline
+from paxos_ray.storage.archive_writer import folder_to_continue
+from paxos_ray.storage.file import USED, citizen_id_of, decode_options
+from paxos_ray.storage.inventory import RestartPlan, StoredCitizen, plan_restart
+from paxos_ray.storage.listing import fault
+from paxos_ray.transport.ray_calls import actors_of, names
+from paxos_ray.wire.errors import (
+    IslandError,
+    MissingFiles,
+    NameTaken,
+    StorageError,
+    TimedOut,
+    WrongSecret,
+    error_line,
+)
+from paxos_ray.wire.settings import CITIZEN, Settings, TargetSize
+from paxos_ray.wire.signing import Credentials
+
+log = logging.getLogger("paxos_ray")
+
+_LAUNCH_NUMBER_DIGITS = 8  # a launch's id begins with its number; the rest is random
+
+
+def list_unused_files(name: str, settings: Settings, shared: bool) -> list[StoredCitizen]:
+    """The files in the directory of an island that is about to start. Raises `StorageError` if the
+    directory is unsuitable, and `NameTaken` if citizens on this cluster still use their files."""
+    assert settings.storage is not None
+    directories, files = list_files(settings.storage, create_for=settings.num_cpus)
+    check_storage_directories(directories, settings, shared)
+    if any(file.used for file in files) and actors_of(name, CITIZEN):
+        raise without_coordinator(name)
+    return files
+
+
+def without_coordinator(name: str) -> NameTaken:
+    """The error for launching an island that has only citizens left."""
+    return NameTaken(
+        f"an island named {name!r} exists, but has lost its coordinator for good: "
+        "recover it with paxos_ray.recover or `paxos-ray recover`"
+    )
+
+
+def await_files(
+    name: str, settings: Settings, credentials: Credentials, shared: bool, deadline: Deadline
+) -> RestartPlan | None:
+    """The plan for restarting the island; None if it has no files. While voters are missing, waits
+    for nodes that may still join. Raises `MissingFiles`, `StorageError`, `NotAdmitted`,
+    `NameTaken`."""
+    while True:
+        plan = plan_restart(name, list_unused_files(name, settings, shared))
+        if plan is None or plan.enough:
+            _check_secret(plan, credentials)
+            return plan
+        damaged = {citizen_id_of(file.path) for file in plan.unusable if not file.used}
+        if deadline.expired or damaged.issuperset(plan.missing):
+            raise _missing_files_error(name, plan)
+        time.sleep(FILES_POLL_INTERVAL_S)
+
+
+def latest_options(plan: RestartPlan) -> tuple[Settings, TargetSize] | None:
+    """The settings of the island's last launch, and its last target size; None if no file has them
+    intact."""
+    options = filter(None, (decode_options(file.about) for file in plan.returning))
+    return max(options, key=lambda pair: (pair[0].launch, pair[1]), default=None)
+
+
+def for_next_launch(settings: Settings, plan: RestartPlan | None) -> Settings:
+    """Add the launch id, Python version and archive folder to the settings of a stored island.
+    `plan` is None for its first launch. Raises `StorageError` if its archive cannot be read."""
+    options = None if plan is None else latest_options(plan)
+    last_launch = "" if options is None else options[0].launch
+    number = int(last_launch[:_LAUNCH_NUMBER_DIGITS] or 0) + 1
+    launch = f"{number:0{_LAUNCH_NUMBER_DIGITS}}{uuid.uuid4().hex[:8]}"
+    folder = None
+    # An island with too few files is recovered, which gives it a new cluster id and a new folder.
+    if plan is not None and plan.enough and settings.archive is not None:
+        reach = max(file.reach for file in plan.returning)
+        folder = (
+            folder_to_continue(settings.archive, plan.republic, last_launch, reach),
+            plan.republic,
+        )
+    return replace(settings, launch=launch, python=PYTHON, archive_folder=folder)
+
+
+def _check_secret(plan: RestartPlan | None, credentials: Credentials) -> None:
+    for file in () if plan is None else plan.returning:
+        if credentials.secret and not file.proof:
+            raise WrongSecret("the island was stored without a secret: pass none")
+        credentials.under(file.republic).verify(PROOF, file.proof)
+
+
+def _missing_files_error(name: str, plan: RestartPlan) -> MissingFiles:
+    directory = Path((*plan.returning, *plan.stale)[0].path).parent
+    unusable = "".join(f"{file.path}: {file.problem}. " for file in plan.unusable)
+    return MissingFiles(
+        f"island {name!r} is stored in {directory}, but too few of its voters have a file that can "
+        f"be used; missing: {format_missing_voters(plan)}. {unusable}"
+        "Wait until their nodes have joined the cluster. If they never come back, recover the "
+        f"island with `paxos-ray recover {name} --storage {directory.parent}`"
+    )
+
+
+def format_missing_voters(plan: RestartPlan) -> str:
+    """The ids of the missing voters, with the addresses of the nodes that they were on."""
+    citizens = plan.government.citizens
+    addresses = {
+        id: citizens[id].properties.get("address") for id in plan.missing if id in citizens
+    }
+    return ", ".join(f"{id} ({addresses[id]})" if addresses.get(id) else id for id in plan.missing)
+
+
+@contextlib.contextmanager
+def started(
+    name: str,
+    plan: RestartPlan,
+    settings: Settings,
+    target: TargetSize,
+    credentials: Credentials,
+    deadline: Deadline,
+    keep_running: bool = True,
+    recovering: bool = False,
+) -> Iterator[None]:
+    """A context in which the citizens of the `plan` run. At its end they are killed, which loses
+    nothing, unless `keep_running` is set and there was no error. A citizen whose file turns out to
+    be damaged counts as missing. If `recovering`, no majority is needed, and replayed calls may
+    have other outcomes than before.
+
+    Raises `TimedOut`, `StorageError`, `MissingFiles`."""
+    members: list[Member] = []
+    with killed_on_error(name, members):
+        members.extend(
+            start_again(name, file, settings, target, credentials, recovering)
+            for file in plan.returning
+        )
+        pairs = zip(plan.returning, members, strict=True)
+        files = [_await_start(name, file, member, deadline) for file, member in pairs]
+        remaining = plan_restart(name, [*files, *plan.unusable])
+        assert remaining is not None
+        if not remaining.enough and not recovering:
+            raise _missing_files_error(name, remaining)
+        for file in remaining.unusable:
+            if not file.unfinished:
+                log.warning("island %s starts without %s: %s", name, file.path, file.problem)
+        yield
+    if not keep_running:
+        _kill(name, members)
+
+
+def _await_start(
+    name: str, file: StoredCitizen, member: Member, deadline: Deadline
+) -> StoredCitizen:
+    """Wait until the citizen runs. Returns its file, with the problem if it is damaged. Raises
+    `StorageError` or `TimedOut` if it does not start for another reason."""
+    try:
+        member.citizen.introduce.remote(None).get(deadline.left_s(at_least=0.1))
+    except CallFailed as error:
+        ray.kill(member.handle)
+        damage = _find_damage(file) if not deadline.expired else None
+        if damage is None:
+            raise start_error(
+                f"island {name!r}: citizen {file.id}", error_line(error, -1)
+            ) from None
+        return file._replace(problem=damage)
+    return file
+
+
+def _find_damage(file: StoredCitizen) -> str | None:
+    """The damage in the file of a citizen whose process is ending; None if none is found."""
+    deadline = Deadline(ENDING_S)
+    with contextlib.suppress(RayError):
+        while not deadline.expired:
+            problem: str | None = ray.get(run_on_node(file.node, fault, file.path))
+            if problem != USED:
+                return problem
+            time.sleep(FILES_POLL_INTERVAL_S)
+    return None
+
+
+def start_error(citizen: str, last_line: str) -> StorageError | TimedOut:
+    """The error for a citizen that did not start. Ray gives the error of a constructor only as
+    text: `last_line` is its last line."""
+    _, is_storage, message = last_line.partition(f"{StorageError.__name__}: ")
+    if is_storage:
+        path, _, reason = message.partition(": ")
+        return StorageError(path, reason)
+    return TimedOut(f"{citizen} did not start: {last_line}")
+
+
+@contextlib.contextmanager
+def killed_on_error(name: str, members: Sequence[Member]) -> Iterator[None]:
+    """A context that kills these citizens if it ends with an error."""
+    try:
+        yield
+    except BaseException:
+        _kill(name, members)
+        raise
+
+
+def _kill(name: str, members: Sequence[Member]) -> None:
+    """Kill these citizens, and wait until Ray has released their names."""
+    with contextlib.suppress(IslandError, RayError):  # Ray may have been shut down
+        for member in members:
+            ray.kill(member.handle)
+        await_names_released(name, {CITIZEN + member.id for member in members})
+
+
+def await_names_released(island: str, actors: Set[str]) -> None:
+    """Wait until Ray has released the names of these killed actors, but at most `ENDING_S`."""
+    deadline = Deadline(ENDING_S)
+    while not actors.isdisjoint(names(island)) and not deadline.expired:
+        time.sleep(FILES_POLL_INTERVAL_S)
