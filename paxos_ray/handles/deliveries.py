@@ -15,8 +15,8 @@ from paxos_ray.handles.typed import UnreadableValue
 from paxos_ray.handles.waiting import Steps, ask
 from paxos_ray.machines.errors import NotHeld, format_error
 from paxos_ray.machines.level import FIRST, Feature
+from paxos_ray.machines.values.argument_kinds import V
 from paxos_ray.machines.values.checks import Duration, milliseconds
-from paxos_ray.machines.values.limits import V
 
 log = logging.getLogger("paxos_ray")
 

@@ -6,7 +6,7 @@ from typing import Generic
 
 from paxos_ray.handles.standard import Change, Query, StandardObject
 from paxos_ray.machines.standard.list import List as Machine
-from paxos_ray.machines.values.limits import V
+from paxos_ray.machines.values.argument_kinds import V
 
 
 class List(StandardObject, Generic[V]):

@@ -14,8 +14,8 @@ from paxos_ray.handles.follower import BeginAgain, Follower, Following
 from paxos_ray.handles.typed import Convert, UnreadableValue
 from paxos_ray.handles.watch import Watch
 from paxos_ray.machines.replica.registry import RETIRED
+from paxos_ray.machines.values.argument_kinds import V
 from paxos_ray.machines.values.checks import Duration, integer
-from paxos_ray.machines.values.limits import V
 from paxos_ray.wire.errors import TimedOut
 
 _AT_ONCE = 10_000  # changes that are applied together

@@ -11,8 +11,8 @@ from paxos_ray.handles.scan import scan_pages
 from paxos_ray.handles.standard import Change, Query, StandardObject
 from paxos_ray.machines.standard.map import Map as Machine
 from paxos_ray.machines.standard.page_limit import PAGE_ENTRIES
+from paxos_ray.machines.values.argument_kinds import V
 from paxos_ray.machines.values.checks import Duration
-from paxos_ray.machines.values.limits import V
 from paxos_ray.released_names import keep_names
 
 

@@ -21,8 +21,8 @@ from paxos_ray.handles.typed import Convert
 from paxos_ray.machines import Context
 from paxos_ray.machines.errors import InvalidArguments, TooLarge
 from paxos_ray.machines.standard.map import Map as Machine
+from paxos_ray.machines.values.argument_kinds import V
 from paxos_ray.machines.values.checks import Duration
-from paxos_ray.machines.values.limits import V
 
 D = TypeVar("D")
 

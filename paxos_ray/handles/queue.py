@@ -32,8 +32,8 @@ from paxos_ray.handles.standard import Call, Change, Query
 from paxos_ray.handles.waiting import Steps, answer_to, ask, send, wait, wait_async
 from paxos_ray.machines.errors import OperationFailed, QueueFull
 from paxos_ray.machines.standard.queue import Queue as Machine
+from paxos_ray.machines.values.argument_kinds import V
 from paxos_ray.machines.values.checks import Duration
-from paxos_ray.machines.values.limits import V
 from paxos_ray.released_names import keep_names
 from paxos_ray.wire.errors import NoQuorum, OutcomeUnknown, TimedOut
 

@@ -12,8 +12,8 @@ from paxos_ray.handles.standard import Change, P, Query, R, StandardObject
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.standard.page_limit import PAGE_BYTES, PAGE_ENTRIES
 from paxos_ray.machines.standard.set import Set as Machine
+from paxos_ray.machines.values.argument_kinds import V
 from paxos_ray.machines.values.checks import Duration
-from paxos_ray.machines.values.limits import V
 
 
 class _Page(Query[P, R]):

@@ -35,10 +35,10 @@ from paxos_ray.handles.watch import Watchable
 from paxos_ray.machines import FIRST, Context, Operation, Standard
 from paxos_ray.machines.errors import InvalidArguments
 from paxos_ray.machines.level import Feature
-from paxos_ray.machines.standard.base import MethodSpec as Told
 from paxos_ray.machines.standard.base import qualified
+from paxos_ray.machines.standard.method_spec import MethodSpec as Told
+from paxos_ray.machines.values.argument_kinds import V
 from paxos_ray.machines.values.checks import Duration
-from paxos_ray.machines.values.limits import V
 
 if TYPE_CHECKING:
     from paxos_ray.handles.value_type import ValueType

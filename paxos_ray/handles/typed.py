@@ -11,7 +11,7 @@ from types import NoneType, UnionType
 from typing import Any, TypeVar, Union, get_args, get_origin
 
 from paxos_ray.client.response import Response
-from paxos_ray.machines.values.limits import V
+from paxos_ray.machines.values.argument_kinds import V
 from paxos_ray.released_names import keep_names
 from paxos_ray.wire.errors import PaxosError, TimedOut
 

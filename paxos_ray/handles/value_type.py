@@ -20,7 +20,7 @@ from pydantic_core import to_jsonable_python
 from paxos_ray.handles.typed import UnreadableValue
 from paxos_ray.machines.errors import InvalidArguments, format_error
 from paxos_ray.machines.values.checks import native
-from paxos_ray.machines.values.limits import same
+from paxos_ray.machines.values.digest import same
 from paxos_ray.machines.values.scalar_types import ATOMS, EXTENDED, normalized
 from paxos_ray.wire.errors import InvalidArgument
 

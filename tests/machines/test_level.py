@@ -27,6 +27,7 @@ from paxos_ray.machines import (
     encode_raise,
 )
 from paxos_ray.machines.errors import InvalidSnapshot
+from paxos_ray.machines.level import Feature
 from paxos_ray.machines.values.digest import run_steps
 
 OLD_DIGEST = "164f3159f2a87c0367236351f474972f7fe160510457ffe332a8cce5b5ed7fa0"
@@ -210,3 +211,9 @@ def test_the_first_release_loads_a_snapshot_and_makes_the_same_digests() -> None
         check=True,
     )
     assert json.loads(done.stdout) == replica.digests()
+
+
+def test_each_feature_has_a_known_level_that_is_a_plain_integer() -> None:
+    levels = [level for name, level in vars(Feature).items() if name.isupper()]
+    assert {type(level) for level in levels} == {int}, "levels are stored and sent"
+    assert set(levels) == set(range(FIRST + 1, LEVEL + 1))

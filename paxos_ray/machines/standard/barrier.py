@@ -7,8 +7,11 @@ from typing import Any, NamedTuple
 from paxos_ray.core.position import Position
 from paxos_ray.machines.context import Context
 from paxos_ray.machines.errors import ConfiguredOtherwise, NotHeld
-from paxos_ray.machines.standard.base import BySession, Standard, change, natural, query, session_of
-from paxos_ray.machines.values.limits import FLAG, NATURAL, PLAIN, POSITIVE, is_plain, maybe, shown
+from paxos_ray.machines.standard.base import BySession, Standard, natural, session_of
+from paxos_ray.machines.standard.method_spec import change, query
+from paxos_ray.machines.values.argument_kinds import FLAG, NATURAL, PLAIN, POSITIVE, maybe
+from paxos_ray.machines.values.limits import is_plain
+from paxos_ray.machines.values.reprs import describe_number
 
 CANCELLED, OPENED, WAITING, INSIDE, PASSED = "cancelled", "opened", "waiting", "inside", "passed"
 
@@ -69,7 +72,8 @@ class Barrier(Standard):
         parties that wait have named another number."""
         if self._waiting and parties != self._parties:
             raise ConfiguredOtherwise(
-                f"the barrier waits for {shown(self._parties)} parties, not {shown(parties)}"
+                f"the barrier waits for {describe_number(self._parties)} parties, "
+                f"not {describe_number(parties)}"
             )
         self._parties = parties
         self._last = ticket = self._last + 1
@@ -88,7 +92,7 @@ class Barrier(Standard):
         party that stays is then inside. Raises `NotHeld` for a ticket of another session, and for
         one that was never issued."""
         if not 0 < ticket <= self._last:
-            raise NotHeld(f"there was never a ticket {shown(ticket)}")
+            raise NotHeld(f"there was never a ticket {describe_number(ticket)}")
         party = self._waiting.get(ticket) or self._inside.get(ticket)
         if party is not None and party.session != context.session:
             raise NotHeld(f"ticket {ticket} belongs to another session")
@@ -103,7 +107,7 @@ class Barrier(Standard):
         Raises `NotHeld` if no party of this session is inside with this ticket."""
         party = self._inside.get(ticket)
         if party is None:
-            raise NotHeld(f"no party is inside with ticket {shown(ticket)}")
+            raise NotHeld(f"no party is inside with ticket {describe_number(ticket)}")
         if party.session != context.session:
             raise NotHeld(f"ticket {ticket} belongs to another session")
         return self._leave(context, ticket), party.gathering

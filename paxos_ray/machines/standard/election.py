@@ -5,10 +5,10 @@ from __future__ import annotations
 from typing import Any
 
 from paxos_ray.machines.context import Context
-from paxos_ray.machines.standard.base import change, query
+from paxos_ray.machines.standard.method_spec import change, query
 from paxos_ray.machines.standard.permits import Grants
+from paxos_ray.machines.values.argument_kinds import NATURAL, PLAIN, POSITIVE, maybe
 from paxos_ray.machines.values.checks import Duration
-from paxos_ray.machines.values.limits import NATURAL, PLAIN, POSITIVE, maybe
 
 ELECTED = "elected"
 

@@ -10,8 +10,9 @@ from paxos_ray.machines.context import Context
 from paxos_ray.machines.errors import NotHeld
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.paging.paged_map import Pages
-from paxos_ray.machines.standard.base import BySession, Standard, at_once, change
-from paxos_ray.machines.values.limits import NATURAL
+from paxos_ray.machines.standard.base import BySession, Standard, at_once
+from paxos_ray.machines.standard.method_spec import change
+from paxos_ray.machines.values.argument_kinds import NATURAL
 
 CANCELLED, GRANTED, GONE, WAITING = "cancelled", "granted", "gone", "waiting"
 """The states of a number, and the answers of `cancel`."""

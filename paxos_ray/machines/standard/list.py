@@ -10,9 +10,12 @@ from paxos_ray.machines.errors import OutOfRange
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.paging.deferred_free import release
 from paxos_ray.machines.paging.paged_map import Pages
-from paxos_ray.machines.standard.base import Standard, change, query
-from paxos_ray.machines.values.limits import INTEGER, PLAIN, SEVERAL, V, all_plain, maybe, shown
+from paxos_ray.machines.standard.base import Standard
+from paxos_ray.machines.standard.method_spec import change, query
+from paxos_ray.machines.values.argument_kinds import INTEGER, PLAIN, SEVERAL, V, maybe
+from paxos_ray.machines.values.limits import all_plain
 from paxos_ray.machines.values.paged_snapshot import Frozen, thaw
+from paxos_ray.machines.values.reprs import describe_number
 
 
 class List(Standard, Generic[V]):
@@ -133,7 +136,7 @@ class List(Standard, Generic[V]):
         length = len(self._rows)
         if not -length <= index < length:
             has = f"the list has {length:,} values" if length else "the list is empty"
-            raise OutOfRange(f"there is nothing at index {shown(index)}: {has}")
+            raise OutOfRange(f"there is nothing at index {describe_number(index)}: {has}")
         return self._first + index + (length if index < 0 else 0)
 
     def _remove(self, context: Context, index: int) -> V:

@@ -7,10 +7,10 @@ from typing import Any
 
 from paxos_ray.machines.context import Context
 from paxos_ray.machines.level import Feature
-from paxos_ray.machines.standard.base import change, query, since
+from paxos_ray.machines.standard.method_spec import change, query, since
 from paxos_ray.machines.standard.permits import Held
+from paxos_ray.machines.values.argument_kinds import FLAG, PLAIN, POSITIVE, maybe
 from paxos_ray.machines.values.checks import Duration
-from paxos_ray.machines.values.limits import FLAG, PLAIN, POSITIVE, maybe
 
 
 class Lock(Held):

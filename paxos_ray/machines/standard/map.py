@@ -10,34 +10,34 @@ from paxos_ray.machines.context import MANY_EVENTS, Context
 from paxos_ray.machines.errors import InvalidArguments, WrongValue
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.paging.paged_map import Pages
-from paxos_ray.machines.standard.base import (
-    at_once,
-    change,
-    first,
-    natural,
-    query,
-    since,
-    stamp_after,
-)
-from paxos_ray.machines.standard.compares import Row, check_compare, holds
+from paxos_ray.machines.standard.base import at_once, first, natural, stamp_after
 from paxos_ray.machines.standard.key_index import KeyIndex, SessionKeyIndex
-from paxos_ray.machines.standard.map_entries import Cut, Entries, Step, checked_rows, forget
+from paxos_ray.machines.standard.map_entries import (
+    Cut,
+    Entries,
+    Row,
+    Step,
+    check_compare,
+    checked_rows,
+    forget,
+    holds,
+)
+from paxos_ray.machines.standard.method_spec import change, query, since
 from paxos_ray.machines.standard.page_limit import PAGE_BYTES, PAGE_ENTRIES, within_bytes
-from paxos_ray.machines.values.checks import Duration
-from paxos_ray.machines.values.limits import (
+from paxos_ray.machines.values.argument_kinds import (
     FLAG,
     INTEGER,
-    MAX_DEPTH,
     NATURAL,
     PLAIN,
     POSITIVE,
     TEXT,
     ArgumentKind,
     V,
-    is_plain,
     maybe,
-    same,
 )
+from paxos_ray.machines.values.checks import Duration
+from paxos_ray.machines.values.digest import same
+from paxos_ray.machines.values.limits import MAX_DEPTH, is_plain
 from paxos_ray.machines.values.paged_snapshot import Frozen, thaw
 from paxos_ray.machines.values.sizes import check_answer
 

@@ -17,18 +17,13 @@ from typing import Any, ClassVar, NamedTuple
 from paxos_ray.machines.context import Context
 from paxos_ray.machines.errors import InvalidArguments, NotHeld
 from paxos_ray.machines.paging.paged_map import Pages
-from paxos_ray.machines.standard.base import (
-    change,
-    first,
-    natural,
-    query,
-    session_of,
-    stamp_after,
-    whole_ms,
-)
+from paxos_ray.machines.standard.base import first, natural, session_of, stamp_after, whole_ms
 from paxos_ray.machines.standard.leases import GONE, WAITING, LeasedObject
+from paxos_ray.machines.standard.method_spec import change, query
+from paxos_ray.machines.values.argument_kinds import NATURAL, POSITIVE, maybe
 from paxos_ray.machines.values.checks import Duration
-from paxos_ray.machines.values.limits import NATURAL, POSITIVE, is_plain, maybe, shown
+from paxos_ray.machines.values.limits import is_plain
+from paxos_ray.machines.values.reprs import describe_number
 
 
 class Grant(NamedTuple):
@@ -88,7 +83,8 @@ class Grants(LeasedObject):
         """
         if permits > self._limit:
             raise InvalidArguments(
-                f"there are only {shown(self._limit)} permits, not {shown(permits)}"
+                f"there are only {describe_number(self._limit)} permits, "
+                f"not {describe_number(permits)}"
             )
         at_once = not self.waiting and self.fits(permits)
         if not at_once and not wait:
@@ -191,7 +187,7 @@ class Grants(LeasedObject):
             raise NotHeld(f"number {number} is still waiting")
         if number <= self._last:
             raise NotHeld(f"number {number} is no longer held")
-        raise NotHeld(f"there was never a number {shown(number)}")
+        raise NotHeld(f"there was never a number {describe_number(number)}")
 
     def _hold(self, number: int, waiter: Waiter, stamp: int) -> None:
         session, permits, lease_ms, label = waiter

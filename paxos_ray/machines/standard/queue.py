@@ -7,31 +7,22 @@ from typing import Any, Final
 from paxos_ray.machines.context import Context
 from paxos_ray.machines.errors import NotHeld, QueueFull
 from paxos_ray.machines.level import Feature
-from paxos_ray.machines.standard.base import (
-    BySession,
-    change,
-    natural,
-    query,
-    session_of,
-    since,
-    whole_ms,
-)
+from paxos_ray.machines.standard.base import BySession, natural, session_of, whole_ms
 from paxos_ray.machines.standard.leases import GONE, WAITING
+from paxos_ray.machines.standard.method_spec import change, query, since
 from paxos_ray.machines.standard.queue_jobs import DEAD, Jobs, ready_at
-from paxos_ray.machines.values.checks import Duration
-from paxos_ray.machines.values.limits import (
+from paxos_ray.machines.values.argument_kinds import (
     DELAY,
     FLAG,
     INTEGER,
-    MAX_DEPTH,
     NATURAL,
     PLAIN,
     POSITIVE,
     V,
-    is_plain,
     maybe,
-    size_of,
 )
+from paxos_ray.machines.values.checks import Duration
+from paxos_ray.machines.values.limits import MAX_DEPTH, is_plain, size_of
 
 # The three numbers below are part of `Feature.KEPT_REQUESTS`: with other values, a log would replay
 # differently.

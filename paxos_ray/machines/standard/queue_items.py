@@ -12,28 +12,27 @@ from paxos_ray.machines.paging.deferred_free import release
 from paxos_ray.machines.paging.paged_map import Pages
 from paxos_ray.machines.standard.base import (
     at_once,
-    change,
     first,
     natural,
-    query,
     session_of,
     stamp_after,
     whole_ms,
 )
 from paxos_ray.machines.standard.leases import GONE, WAITING, LeasedObject
-from paxos_ray.machines.values.checks import Duration
-from paxos_ray.machines.values.limits import (
+from paxos_ray.machines.standard.method_spec import change, query
+from paxos_ray.machines.values.argument_kinds import (
     FLAG,
     INTEGER,
     NATURAL,
     PLAIN,
     POSITIVE,
     V,
-    is_plain,
     maybe,
-    shown,
 )
+from paxos_ray.machines.values.checks import Duration
+from paxos_ray.machines.values.limits import is_plain
 from paxos_ray.machines.values.paged_snapshot import Frozen, thaw
+from paxos_ray.machines.values.reprs import describe_number
 
 TAKEN = "taken"
 
@@ -106,7 +105,9 @@ class Items(LeasedObject, Generic[V]):
         another number."""
         if self._configured:
             if self._limit != limit:
-                raise ConfiguredOtherwise(f"the limit is {shown(self._limit)}, not {shown(limit)}")
+                raise ConfiguredOtherwise(
+                    f"the limit is {describe_number(self._limit)}, not {describe_number(limit)}"
+                )
             return False
         self.resize(context, limit)
         return True
@@ -367,9 +368,8 @@ class Items(LeasedObject, Generic[V]):
             raise NotHeld(f"delivery {number} belongs to another session")
         if number in self.waiting:
             raise NotHeld(f"ticket {number} is still waiting")
-        raise NotHeld(
-            f"delivery {shown(number)} {'has ended' if number <= self._last else 'never existed'}"
-        )
+        state = "has ended" if number <= self._last else "never existed"
+        raise NotHeld(f"delivery {describe_number(number)} {state}")
 
     def serve(self, context: Context) -> None:
         """Give the items that are ready to the requests that wait, in order."""

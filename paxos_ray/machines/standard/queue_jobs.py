@@ -8,11 +8,11 @@ from typing import Any
 from paxos_ray.machines.context import Context
 from paxos_ray.machines.errors import InvalidArguments, QueueFull
 from paxos_ray.machines.level import Feature
-from paxos_ray.machines.standard.base import change, first, natural, query, since, stamp_after
+from paxos_ray.machines.standard.base import first, natural, stamp_after
 from paxos_ray.machines.standard.leases import GONE
+from paxos_ray.machines.standard.method_spec import change, query, since
 from paxos_ray.machines.standard.queue_items import TAKEN, Item, Items
-from paxos_ray.machines.values.checks import Duration
-from paxos_ray.machines.values.limits import (
+from paxos_ray.machines.values.argument_kinds import (
     DELAY,
     FLAG,
     INTEGER,
@@ -21,10 +21,11 @@ from paxos_ray.machines.values.limits import (
     POSITIVE,
     SEVERAL,
     V,
-    is_plain,
     maybe,
-    shown,
 )
+from paxos_ray.machines.values.checks import Duration
+from paxos_ray.machines.values.limits import is_plain
+from paxos_ray.machines.values.reprs import describe_number
 
 DEAD, REMOVED = "dead", "removed"
 
@@ -72,7 +73,7 @@ class Jobs(Items[V]):
         due = ready_at(context, delay_ms)
         if self._limit is not None and self.size() + len(values) > self._limit:
             raise QueueFull(
-                f"the queue has {self.size()} of {shown(self._limit)} items: no room for "
+                f"the queue has {self.size()} of {describe_number(self._limit)} items: no room for "
                 f"{len(values)}"
             )
         ids = [self._put(context, value, priority, due) for value in values]

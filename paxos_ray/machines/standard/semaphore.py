@@ -6,10 +6,11 @@ from typing import Any
 
 from paxos_ray.machines.context import Context
 from paxos_ray.machines.errors import ConfiguredOtherwise
-from paxos_ray.machines.standard.base import change, query
+from paxos_ray.machines.standard.method_spec import change, query
 from paxos_ray.machines.standard.permits import Held
+from paxos_ray.machines.values.argument_kinds import FLAG, PLAIN, POSITIVE, maybe
 from paxos_ray.machines.values.checks import Duration
-from paxos_ray.machines.values.limits import FLAG, PLAIN, POSITIVE, maybe, shown
+from paxos_ray.machines.values.reprs import describe_number
 
 
 class Semaphore(Held):
@@ -37,7 +38,8 @@ class Semaphore(Held):
         if self._configured:
             if self._limit != permits:
                 raise ConfiguredOtherwise(
-                    f"there are {shown(self._limit)} permits, not {shown(permits)}"
+                    f"there are {describe_number(self._limit)} permits, "
+                    f"not {describe_number(permits)}"
                 )
             return False
         self.resize(context, permits)

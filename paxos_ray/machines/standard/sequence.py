@@ -5,8 +5,9 @@ from __future__ import annotations
 from typing import Any
 
 from paxos_ray.machines.context import Context
-from paxos_ray.machines.standard.base import Standard, change, natural, query
-from paxos_ray.machines.values.limits import NATURAL, POSITIVE
+from paxos_ray.machines.standard.base import Standard, natural
+from paxos_ray.machines.standard.method_spec import change, query
+from paxos_ray.machines.values.argument_kinds import NATURAL, POSITIVE
 
 
 class Sequence(Standard):

@@ -9,10 +9,12 @@ from paxos_ray.machines.context import MANY_EVENTS, Context
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.paging.deferred_free import release
 from paxos_ray.machines.paging.paged_map import Pages
-from paxos_ray.machines.standard.base import Standard, change, first, natural, query
+from paxos_ray.machines.standard.base import Standard, first, natural
+from paxos_ray.machines.standard.method_spec import change, query
 from paxos_ray.machines.standard.page_limit import within_bytes
+from paxos_ray.machines.values.argument_kinds import NATURAL, PLAIN, POSITIVE, SEVERAL, V, maybe
 from paxos_ray.machines.values.digest import canonical
-from paxos_ray.machines.values.limits import NATURAL, PLAIN, POSITIVE, SEVERAL, V, all_plain, maybe
+from paxos_ray.machines.values.limits import all_plain
 from paxos_ray.machines.values.paged_snapshot import Frozen, thaw
 
 _THEMSELVES = frozenset((int, str))

@@ -15,11 +15,14 @@ from typing import Any
 
 from paxos_ray.machines.errors import InvalidArguments
 from paxos_ray.machines.values.checks import native
-from paxos_ray.machines.values.limits import MAX_BYTES, MAX_DEPTH, MAX_PARTS, shown, size_of
-from paxos_ray.machines.values.scalar_types import ATOMS, normalized
+from paxos_ray.machines.values.limits import MAX_BYTES, MAX_DEPTH, MAX_PARTS, size_of
+from paxos_ray.machines.values.reprs import describe_key
+from paxos_ray.machines.values.scalar_types import ATOMS, EXTENDED, is_normalized, normalized
 
-_SHORT = 40
-"""How many characters of a key an error shows."""
+MAX_EVENT_DEPTH = 100
+"""The maximum nesting of a published value."""
+
+_COLLECTIONS = frozenset((list, tuple, dict, set, frozenset))
 
 _INSTEAD = {
     "to_dict": "use its .to_dict()",  # pandas
@@ -56,6 +59,47 @@ def converted(value: Any, name: str, depth: int = MAX_DEPTH) -> tuple[Any, bool]
             f"{MAX_BYTES >> 20} MiB"
         )
     return made, size[3]
+
+
+def copy_for_event(value: Any, name: str, extended: bool) -> Any:
+    """A copy of a value that an object publishes; errors call it `name`.
+
+    With `extended`, from feature level 2 on, it may contain dates, times, decimals and UUIDs, and
+    numbers of other types, such as numpy's, become Python's own. Raises `InvalidArguments`.
+    """
+    if type(value) is tuple and ATOMS.issuperset(map(type, value)):
+        return value
+    try:
+        return _copy(value, MAX_EVENT_DEPTH, extended)
+    except TypeError as error:
+        if extended:
+            return converted(value, name, MAX_EVENT_DEPTH)[0]
+        # This text must not change: at level 1 a method may catch the error and store its text.
+        raise InvalidArguments(f"what is published is a plain value: {error}") from None
+
+
+def _copy(value: Any, depth: int, extended: bool) -> Any:
+    """Copy a plain value. Raises `TypeError` for anything else, or if it is nested deeper than
+    `depth`."""
+    kind = type(value)
+    if kind in ATOMS or (extended and kind in EXTENDED and is_normalized(value)):
+        return value
+    if kind is bytearray:
+        return value.copy()
+    if not depth:
+        raise TypeError("it is nested too deeply")
+    if kind not in _COLLECTIONS:
+        raise TypeError(f"{kind.__name__} is not a plain value")
+    depth -= 1
+    # calling this function for each number and text, too, would take several times as long
+    if kind is dict:
+        return {
+            key if type(key) in ATOMS else _copy(key, depth, extended): each
+            if type(each) in ATOMS
+            else _copy(each, depth, extended)
+            for key, each in value.items()
+        }
+    return kind([each if type(each) in ATOMS else _copy(each, depth, extended) for each in value])
 
 
 class _TooMuch(Exception):
@@ -114,7 +158,7 @@ class _Conversion:
         try:
             return self.convert(value, depth)
         except _Refused as refused:
-            refused.place = "" if of else f"[{_shortened(place)}]{refused.place}"
+            refused.place = "" if of else f"[{describe_key(place)}]{refused.place}"
             refused.of = of or refused.of
             raise
 
@@ -145,11 +189,3 @@ def _instead(value: Any) -> str:
     if dataclasses.is_dataclass(value) and not isinstance(value, type):
         return "use dataclasses.asdict()"
     return "use list()" if isinstance(value, Iterable) else _VALUES
-
-
-def _shortened(key: Any) -> str:
-    """A key in an error's text: short, and the same in every process."""
-    if type(key) not in ATOMS:
-        return type(key).__name__
-    text = shown(key) if type(key) is int else repr(key)
-    return text if len(text) <= _SHORT else f"{text[:_SHORT]}…"

@@ -89,6 +89,16 @@ def canonical(value: Any) -> bytes:
     raise TypeError(f"{kind.__name__} is not a plain value")
 
 
+def same(one: Any, other: Any) -> bool:
+    """Whether two values are equal, with equal types throughout: True does not equal 1 here."""
+    kind = type(one)
+    if kind is not type(other):
+        return False
+    if kind is int or kind is str or kind is bytes:
+        return bool(one == other)
+    return canonical(one) == canonical(other)
+
+
 def _framed(tag: bytes, content: bytes) -> bytes:
     return b"%c%d:%b" % (tag, len(content), content)
 

@@ -1,24 +1,12 @@
-"""The kinds of arguments of standard objects, the limits of values, and equality."""
+"""Checks that a value is plain and within the limits of depth, parts and bytes."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from decimal import Decimal
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any
 
-from paxos_ray.machines.values.digest import canonical
 from paxos_ray.machines.values.scalar_types import EXTENDED, is_normalized, write
-
-if TYPE_CHECKING:
-    from typing_extensions import TypeVar
-
-    V = TypeVar("V", default=Any)
-    """The type of the values in a collection. In the signature of a machine's method, it marks what
-    a handle with `of` converts; the machine itself only sees plain values."""
-else:  # a default needs Python 3.13, and only type checkers use it
-    from typing import TypeVar
-
-    V = TypeVar("V")
 
 MAX_DEPTH = 50
 """How deep a value may be nested, so that comparing it does not reach Python's recursion limit."""
@@ -42,15 +30,6 @@ Size = tuple[int, int, int, bool]
 another of the `extended` types."""
 
 
-class ArgumentKind(NamedTuple):
-    """A kind of argument: its name in errors, the check, and how deep its values may be nested (0
-    for numbers, texts and flags)."""
-
-    says: str
-    fits: Callable[[Any], bool]
-    depth: int = 0
-
-
 def is_plain(value: Any, depth: int = MAX_DEPTH) -> bool:
     """Whether it is a plain value (see `Machine`) within the limits."""
     return type(value) in _ATOMS or size_of(value, depth) is not None
@@ -69,51 +48,6 @@ def size_of(value: Any, depth: int = MAX_DEPTH) -> Size | None:
 def all_plain(values: Iterable[Any]) -> bool:
     """Whether all are plain values within the limits."""
     return _ATOMS.issuperset(map(type, values)) or all(map(is_plain, values))
-
-
-def same(one: Any, other: Any) -> bool:
-    """Whether two values are equal, with equal types throughout: True does not equal 1 here."""
-    kind = type(one)
-    if kind is not type(other):
-        return False
-    if kind is int or kind is str or kind is bytes:
-        return bool(one == other)
-    return canonical(one) == canonical(other)
-
-
-def shown(number: int | None) -> str:
-    """A number in an error's text: short, and the same in every process, as Python's limit for
-    decimal text can be set for each."""
-    if number is None or abs(number) < 10**18:
-        return str(number)
-    return f"an integer of {number.bit_length()} bits"
-
-
-def maybe(kind: ArgumentKind) -> ArgumentKind:
-    """The same kind, or None."""
-    fits = kind.fits
-    return ArgumentKind(f"{kind.says} or None", lambda value: value is None or fits(value))
-
-
-TEXT = ArgumentKind("text", lambda value: type(value) is str)
-INTEGER = ArgumentKind("an integer", lambda value: type(value) is int)
-POSITIVE = ArgumentKind("a positive integer", lambda value: type(value) is int and value > 0)
-NATURAL = ArgumentKind("an integer, not below 0", lambda value: type(value) is int and value >= 0)
-DELAY = ArgumentKind(
-    "a whole number of milliseconds, not below 0", lambda value: type(value) is int and value >= 0
-)
-FLAG = ArgumentKind("True or False", lambda value: type(value) is bool)
-PLAIN = ArgumentKind(
-    f"a plain value, nested at most {MAX_DEPTH} deep, of at most {MAX_PARTS:,} parts and "
-    f"{MAX_BYTES >> 20} MiB",
-    is_plain,
-    MAX_DEPTH,
-)
-SEVERAL = ArgumentKind(
-    f"a list of plain values, {PLAIN.says.partition(', ')[2]}",
-    lambda value: type(value) in (list, tuple) and is_plain(value),
-    MAX_DEPTH,
-)
 
 
 def _flat_size(value: Any) -> int | None:

@@ -1,8 +1,17 @@
-"""Values as text, for error messages and reports."""
+"""Values as text, for error messages and reports.
+
+The `describe_…` functions return short texts that are the same in every process. These are part of
+replicated errors, so they change only with a feature level.
+"""
 
 from __future__ import annotations
 
 from typing import Any
+
+from paxos_ray.machines.values.scalar_types import ATOMS
+
+_MAX_KEY_CHARACTERS = 40
+_LARGE_NUMBER = 10**18  # each process can set its own limit for the length of decimal text
 
 
 def safe_repr(value: Any, max_length: int | None = None) -> str:
@@ -13,3 +22,26 @@ def safe_repr(value: Any, max_length: int | None = None) -> str:
     except BaseException:  # noqa: BLE001 - a user's class may raise anything
         text = f"<{type(value).__qualname__}>"
     return text if max_length is None or len(text) <= max_length else f"{text[: max_length - 1]}…"
+
+
+def describe_number(number: int | None) -> str:
+    """The number in decimal, or its size in bits if it is large."""
+    if number is None or abs(number) < _LARGE_NUMBER:
+        return str(number)
+    return f"an integer of {number.bit_length()} bits"
+
+
+def describe_argument(argument: Any) -> str:
+    """A wrong argument: its value if it is None, a flag or a small integer, else its type."""
+    kind = type(argument)
+    if argument is None or kind is bool or (kind is int and abs(argument) < _LARGE_NUMBER):
+        return str(argument)
+    return kind.__name__
+
+
+def describe_key(key: Any) -> str:
+    """A key or an index: the beginning of its `repr`, or its type if it has parts."""
+    if type(key) not in ATOMS:
+        return type(key).__name__
+    text = describe_number(key) if type(key) is int else repr(key)
+    return text if len(text) <= _MAX_KEY_CHARACTERS else f"{text[:_MAX_KEY_CHARACTERS]}…"

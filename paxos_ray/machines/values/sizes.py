@@ -1,7 +1,7 @@
 """Estimates the memory of plain values, and limits the size of answers.
 
-The estimates decide which calls are refused, so they are the same in every process, and change only
-with a feature level.
+`heft_of` decides which calls are refused, so it is the same in every process, and changes only with
+a feature level.
 """
 
 from __future__ import annotations
@@ -12,6 +12,7 @@ from typing import Any
 
 from paxos_ray.machines.errors import TooLarge
 from paxos_ray.machines.level import Feature
+from paxos_ray.machines.values.limits import MAX_DEPTH, size_of
 
 VALUE_BYTES = 56
 """The approximate bytes of a value, without its content."""
@@ -43,6 +44,22 @@ def heft_of(value: Any, most: float = inf) -> int:
         if heft > most:
             break
     return heft
+
+
+def memory_of(value: Any) -> int:
+    """The approximate bytes of a plain value, for limits within one process. Unlike `heft_of`, it
+    counts the digits of large integers and decimals."""
+    kind = type(value)
+    if kind in _STRINGS:
+        return VALUE_BYTES + len(value)
+    if kind in _FIXED_SIZE and kind is not int:
+        return VALUE_BYTES
+    nested = kind is dict or kind in _COLLECTIONS  # `size_of` counts no bytes in a single value
+    size = size_of(value if nested else (value,), 2 * MAX_DEPTH)
+    if size is None:  # beyond the limits of one value, as several arguments together can be
+        return heft_of(value)
+    parts, content_bytes, *_ = size
+    return parts * VALUE_BYTES + content_bytes
 
 
 def check_answer(value: Any, level: int) -> None:

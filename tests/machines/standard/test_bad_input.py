@@ -17,8 +17,8 @@ from paxos_ray.machines import (
     UnknownMethod,
     from_reply,
 )
-from paxos_ray.machines.values.digest import digest
-from paxos_ray.machines.values.limits import MAX_BYTES, MAX_DEPTH, MAX_PARTS, is_plain, same
+from paxos_ray.machines.values.digest import digest, same
+from paxos_ray.machines.values.limits import MAX_BYTES, MAX_DEPTH, MAX_PARTS, is_plain
 from tests.machines.standard.twins import SESSIONS, Twins
 
 TOKEN = [-1, True, None, "1", 1.0]

@@ -14,8 +14,7 @@ import pytest
 
 from paxos_ray.core.position import Position
 from paxos_ray.machines import InvalidArguments, Map, Queue, Semaphore
-from paxos_ray.machines.context import copy_for_event
-from paxos_ray.machines.values.convert import converted
+from paxos_ray.machines.values.convert import converted, copy_for_event
 from paxos_ray.machines.values.limits import MAX_BYTES, MAX_DEPTH, MAX_PARTS, is_plain
 
 try:

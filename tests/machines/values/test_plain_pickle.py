@@ -16,7 +16,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from paxos_ray.machines import Malformed
-from paxos_ray.machines.values.limits import same
+from paxos_ray.machines.values.digest import same
 from paxos_ray.machines.values.plain_pickle import dumps, loads
 
 extended = (

@@ -13,8 +13,7 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from paxos_ray.machines.values.digest import canonical
-from paxos_ray.machines.values.limits import same
+from paxos_ray.machines.values.digest import canonical, same
 from paxos_ray.machines.values.scalar_types import (
     equal_text,
     is_normalized,

@@ -1,0 +1,56 @@
+"""The kinds of arguments that methods of standard objects declare, each with its check."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+from paxos_ray.machines.values.limits import MAX_BYTES, MAX_DEPTH, MAX_PARTS, is_plain
+
+if TYPE_CHECKING:
+    from typing_extensions import TypeVar
+
+    V = TypeVar("V", default=Any)
+    """The type of the values in a collection. In the signature of a machine's method, it marks what
+    a handle with `of` converts; the machine itself only sees plain values."""
+else:  # a default needs Python 3.13, and only type checkers use it
+    from typing import TypeVar
+
+    V = TypeVar("V")
+
+
+class ArgumentKind(NamedTuple):
+    """A kind of argument: its name in errors, the check, and how deep its values may be nested (0
+    for numbers, texts and flags)."""
+
+    says: str
+    fits: Callable[[Any], bool]
+    depth: int = 0
+
+
+def maybe(kind: ArgumentKind) -> ArgumentKind:
+    """The same kind, or None."""
+    fits = kind.fits
+    return ArgumentKind(f"{kind.says} or None", lambda value: value is None or fits(value))
+
+
+# The descriptions are part of replicated errors: they change only with a feature level.
+TEXT = ArgumentKind("text", lambda value: type(value) is str)
+INTEGER = ArgumentKind("an integer", lambda value: type(value) is int)
+POSITIVE = ArgumentKind("a positive integer", lambda value: type(value) is int and value > 0)
+NATURAL = ArgumentKind("an integer, not below 0", lambda value: type(value) is int and value >= 0)
+DELAY = ArgumentKind(
+    "a whole number of milliseconds, not below 0", lambda value: type(value) is int and value >= 0
+)
+FLAG = ArgumentKind("True or False", lambda value: type(value) is bool)
+PLAIN = ArgumentKind(
+    f"a plain value, nested at most {MAX_DEPTH} deep, of at most {MAX_PARTS:,} parts and "
+    f"{MAX_BYTES >> 20} MiB",
+    is_plain,
+    MAX_DEPTH,
+)
+SEVERAL = ArgumentKind(
+    f"a list of plain values, {PLAIN.says.partition(', ')[2]}",
+    lambda value: type(value) in (list, tuple) and is_plain(value),
+    MAX_DEPTH,
+)
