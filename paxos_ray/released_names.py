@@ -24,7 +24,7 @@ actors.audit                wire.reports                        Divergence
 actors.authority            wire.signing                        Authority=Credentials
 actors.autoscale            wire.settings                       Autoscale
 actors.board                wire.messages                       Want=EventRequest
-actors.citizen              citizen.citizen                     Citizen
+actors.citizen              citizen.legacy_methods              Citizen=FormerCitizen
 actors.citizen              wire.reports                        Introduction Portrait=CitizenReport
 actors.clients              transport.registry                  client=connect
 actors.cluster              island.ray_cluster                  Cluster NoCluster Task TaskFailed
@@ -50,7 +50,7 @@ actors.growing              wire.fields                         fit_model=model_
 actors.guard                transport.rpc                       pack_answer unpack
 actors.handles              handles.counter                     Counter
 actors.handles              island.legacy_handles               _counter=counter
-actors.heritage             citizen.recovery                    Forebear=Retiring
+actors.heritage             citizen.legacy_methods              Forebear=FormerCitizen
 actors.heritage             wire.reports                        Estate=InitialState Identity
 actors.heritage             wire.reports                        Statement=Holdings
 actors.island               island.island                       Island attach
@@ -93,10 +93,12 @@ actors.wire                 wire.messages                       Result=CallResul
 actors.wire                 wire.messages                       Roster=ReplicaRoster
 actors.wire                 wire.messages                       Round=PulseRequest Turn=TurnResult
 chaos.verdict               chaos.checks                        Check
-citizen.copying             citizen.snapshots.transfer          Copying
-citizen.earlier             citizen.legacy_methods              Earlier
-citizen.reporting           citizen.status                      Reporting
-citizen.storing             citizen.persistence                 Storing
+citizen.archiving           citizen.legacy_methods              Archiving=FormerCitizen
+citizen.copying             citizen.legacy_methods              Copying=FormerCitizen
+citizen.earlier             citizen.legacy_methods              Earlier=FormerCitizen
+citizen.large_values        citizen.legacy_methods              KeepingValues=FormerCitizen
+citizen.reporting           citizen.legacy_methods              Reporting=FormerCitizen
+citizen.storing             citizen.legacy_methods              Storing=FormerCitizen
 client.answer               client.ready_response               Answer
 machines.barrier            machines.standard.barrier           Barrier
 machines.counter            machines.standard.counter           Counter

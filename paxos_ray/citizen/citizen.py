@@ -1,347 +1,277 @@
-"""A citizen: a Legislator and the replica that follows its log, as a plain synchronous Ray actor.
+"""A citizen: a Legislator and the replica that follows its log. `actor` makes a Ray actor of it.
 
-It calls no other process. Each method makes one or a few calls to the Legislator, and returns the
-result. The actor is restarted only if the island is stored: a process that has forgotten its
-promises must not vote.
+A citizen is passive: a coordinator calls it, and carries its messages to other citizens. A write
+takes three calls:
+
+1. `take_calls` of the leader enqueues it, and returns a pulse: a request for each recipient.
+2. `receive` of each recipient returns a reply.
+3. `take_replies` of the leader commits and applies the write, and returns its result.
+
+Everything else is the job of the citizen's parts, which share a `CitizenState`.
 """
 
 from __future__ import annotations
 
-import logging
-import os
-import threading
 import time
 from collections.abc import Callable, Sequence
 from typing import Any
 
-import ray
-
-from paxos_ray.citizen.archiving import Archiving
-from paxos_ray.citizen.clock import TimeoutClock
+from paxos_ray.citizen.archive_duty import start_archiver
+from paxos_ray.citizen.clock import WallClock
 from paxos_ray.citizen.gc_tuning import tune_gc
-from paxos_ray.citizen.large_values import KeepingValues
-from paxos_ray.citizen.legacy_methods import Earlier
-from paxos_ray.citizen.maintenance import Maintenance
-from paxos_ray.citizen.pending_calls import GivenCalls, sealed
-from paxos_ray.citizen.persistence import Storing
-from paxos_ray.citizen.pulses import Pulses
-from paxos_ray.citizen.recorder import RecordingLock
-from paxos_ray.citizen.recovery import Retiring
-from paxos_ray.citizen.snapshots.installer import SnapshotInstaller
-from paxos_ray.citizen.snapshots.sender import SnapshotSender
-from paxos_ray.citizen.snapshots.transfer import Copying
-from paxos_ray.citizen.status import PROBES, Reporting
-from paxos_ray.citizen.wall_clock import WallClock
+from paxos_ray.citizen.pending_calls import PendingCalls
+from paxos_ray.citizen.persistence import Persistence
+from paxos_ray.citizen.recovery import Recovery, start_as_founder
+from paxos_ray.citizen.snapshots.transfer import SnapshotTransfer
+from paxos_ray.citizen.state import CitizenState
+from paxos_ray.citizen.status import StatusReporter
+from paxos_ray.citizen.value_service import ValueService
 from paxos_ray.citizen.watchdog import watchdog
-from paxos_ray.core import Entry, Position, Pulse
+from paxos_ray.core import Position, Pulse
 from paxos_ray.core import government as core
 from paxos_ray.core.messages import THROTTLED, Outcome, Receipt
-from paxos_ray.machines import LEVEL, Replica, encode_pass, encode_raise, encode_runs
+from paxos_ray.machines import LEVEL, encode_pass, encode_raise, encode_runs
 from paxos_ray.machines.classes.deployed_class import PYTHON
-from paxos_ray.released_names import keep_names
 from paxos_ray.serving.applied_log import AppliedLog
-from paxos_ray.serving.event_feed import WATCH_GROUP, EventFeed
 from paxos_ray.serving.leader_reads import LeaderReads, ReplicaAccess
-from paxos_ray.serving.log_tail import LogTail
-from paxos_ray.serving.queries import QUERY_GROUP, ReplicaQueries
-from paxos_ray.transport.ray_internals import own_address
+from paxos_ray.serving.queries import ReplicaQueries
 from paxos_ray.wire import messages
-from paxos_ray.wire.codec import (
-    VERSION,
-    seal,
-    unseal,
-    version_of,
-    write_version,
-)
+from paxos_ray.wire.codec import VERSION, seal, unseal, version_of, write_version
 from paxos_ray.wire.errors import WrongVersion
 from paxos_ray.wire.fields import BASELINE_VERSION
 from paxos_ray.wire.messages import Bundle, RelayedCall, TurnResult
-from paxos_ray.wire.reports import (
-    Identity,
-    InitialState,
-    LineAddress,
-)
+from paxos_ray.wire.reports import Identity, InitialState
 from paxos_ray.wire.settings import Settings, TargetSize
 from paxos_ray.wire.signing import NO_SECRET, Credentials
 
-log = logging.getLogger("paxos_ray")
+ABANDONED_AFTER_MS = 20
+"""A pulse that has no replies after this time is also given to another coordinator that asks."""
 
-_AT_ONCE_BYTES = 1 << 18  # of entries: applying so many bytes of small calls takes 0.1 s
-_TICK_MS = 5  # while calls keep coming, timeouts are looked at only so often
-_LOADING_MS = 24 * 3_600_000  # for large states; `Joining` notices citizens that make no progress
+_MAX_PULSES = 64  # that wait for replies
+_TICK_INTERVAL_MS = 5  # between two checks of timeouts, while calls keep coming
 
 
-class Citizen(Reporting, Copying, Retiring, Storing, Archiving, KeepingValues, Earlier):
-    """The methods of the actor, see `CitizenActor`. The island works by `turn`, `give`, `receive`
-    and `settle`; the others are for installing snapshots, for readers, and for status."""
+class Citizen:
+    """One citizen. The founder of a recovered island starts with an `initial` state.
+
+    In the methods that return a `TurnResult`, `owner` identifies the calling coordinator, and
+    `known` is the number of the latest government that it knows."""
 
     def __init__(
         self,
         identity: Identity,
         settings: Settings,
         target: TargetSize,
-        estate: InitialState | None = None,
+        initial: InitialState | None = None,
         credentials: Credentials = NO_SECRET,
         version: int = VERSION,
     ) -> None:
         tune_gc()
         write_version(version if version > VERSION else None)  # in tests only
-        self._credentials = credentials
-        self._lock = RecordingLock()
-        self._clock = TimeoutClock(self._lock)
-        self._now = self._clock.now()  # as of the present call
-        self._ticked = self._now - _TICK_MS
-        self._identity = identity
-        self._settings = settings
-        self._target = target
-        self._node = str(ray.get_runtime_context().get_node_id())
-        self._door = own_address()
-        self._line: LineAddress | None = None
-        self._keeping = Maintenance(self._lock)
-        limits = settings.limits
-        self._chronicle = AppliedLog(
-            Replica(), LogTail(limits.stream_bytes), EventFeed(limits.event_bytes), self._lock.flush
-        )
-        self._keeping.adopt(self._chronicle.replica)
-        self._digesting = threading.Lock()
-        self._snapshots = SnapshotSender(credentials, self._applied_since)
-        self._loading = SnapshotInstaller(
-            *(self._lock, credentials, self._upon, self._following, self._take_over),
-            self._begin_copy,
-        )
-        self._pulses = Pulses(settings.timeout_ms)
-        self._calls = GivenCalls()
-        self._watchdog = watchdog()
-        self._coordinated = False  # whether a coordinator has called
+        state = self.state = CitizenState(identity, settings, target, credentials)
+        self._lock, self._clock, self._legislator = state.lock, state.clock, state.legislator
+        self._now = self._clock.now()  # the time of the present call
+        self._ticked_at = self._now - _TICK_INTERVAL_MS
         self._paused_until = 0.0  # see `pause_writes`
-        self._followed: Position | None = None  # the top of the log, if all of it was applied
-        self._legislator = self._lock.legislator(
-            settings.record,
-            identity.id,
-            identity.cookie,
-            settings.storage is not None,
-            parliament_size=settings.parliament_size,
-            parliament_floor=settings.parliament_floor,
-            ping=settings.ping_ms,
-            timeout=settings.timeout_ms,
-            acclimation=_LOADING_MS,
-            batch_bytes=_AT_ONCE_BYTES,
-            catch_up_bytes=_AT_ONCE_BYTES,
-            queue_bytes=settings.limits.queue_bytes,
-            log_bytes=settings.limits.log_bytes,
-            seed=int.from_bytes(os.urandom(6), "big"),
-        )
+        self._applied_top: Position | None = None  # the top of the log, if all of it is applied
+        self._pulses = PendingPulses(settings.timeout_ms)
+        self._calls = PendingCalls()
         self._wall_clock = WallClock(self._legislator, self._clock, identity.republic)
-        state = ReplicaAccess(
-            self._lock, lambda: self._chronicle.replica, self._stateful, limits.answer_bytes
+        access = ReplicaAccess(
+            self._lock,
+            lambda: state.applied_log.replica,
+            lambda: state.legislator.stateful,
+            settings.limits.answer_bytes,
         )
-        self._answers = LeaderReads(state, self._calls.results)
-        self._onlookers = ReplicaQueries(state, lambda: self._legislator.government)
+        self._leader_reads = LeaderReads(access, self._calls.results)
+        self.replica_queries = ReplicaQueries(access, lambda: state.legislator.government)
+        method_watchdog = watchdog()  # before the stored log is replayed
         with self._lock:
-            if self._open_disk():
-                self._resume()
-            elif identity.founder:
-                self._found(estate)
-                # There are no other citizens yet, and the first calls may need the level.
-                raised = encode_raise(LEVEL, (identity.id,))
-                self._legislator.enqueue(self._clock.now(), identity.republic, raised)
-            else:
-                self._legislator.join(self._clock.now(), identity.republic, identity.cookie)
-            self._apply()
-        file = None if self._disk is None else self._disk.file.path
-        self._keep_values(file, settings.storage_sync)
-        self._restoring = estate is not None and estate.restoring
-        if estate is not None and not estate.restoring:
-            self._store_inherited()
-        self._settle()
-        self._clock.begin()
-        self._begin_archive()
+            storage = settings.storage
+            self.persistence = None if storage is None else Persistence(state, storage)
+            self._disk = None if self.persistence is None else self.persistence.disk
+            self._start(initial)
+        self.snapshots = SnapshotTransfer(state, self.persistence, self._adopt)
+        self.large_values = ValueService(
+            state, None if self._disk is None else self._disk.file.path
+        )
+        self.recovery = Recovery(state, self.persistence, initial)
+        self.flush()
+        self._clock.start()
+        self.archiver = start_archiver(state, self.large_values)
+        self.status = StatusReporter(
+            state, self.replica_queries, method_watchdog, self.persistence, self.archiver
+        )
 
-    # -- rounds, see `coordinator.relaying.rounds`
-    # ----------------------------------------------------
+    def _start(self, initial: InitialState | None) -> None:
+        """Start the Legislator: from this citizen's file, as a founder, or as a newcomer."""
+        identity = self.state.identity
+        if self.persistence is not None and self.persistence.is_restart:
+            self.persistence.resume()
+        elif identity.founder:
+            start_as_founder(self.state, initial)
+            # There are no other citizens yet, and the first calls may need the level.
+            raise_level = encode_raise(LEVEL, (identity.id,))
+            self._legislator.enqueue(self._clock.now(), identity.republic, raise_level)
+        else:
+            self._legislator.join(self._clock.now(), identity.republic, identity.cookie)
+        self._apply()
+
+    # -- rounds, see `coordinator.relaying.router` --------------------------------------------
+
+    def take_calls(
+        self,
+        owner: str,
+        known: int,
+        calls: bytes | None = None,
+        relays: bool = True,
+        version: int = BASELINE_VERSION,
+    ) -> TurnResult:
+        """Enqueue these sealed calls, and check the timeouts. If the caller `relays` pulses, the
+        result has the next one, with requests in this `version` of messages."""
+
+        def work() -> Bundle | None:
+            self._input(owner, calls)
+            if relays:
+                return self._next_pulse(owner, version)
+            self._apply()
+            return None
+
+        return self._run_turn(owner, known, work)
 
     def receive(
-        self, request: bytes | None, answer: Callable[[bytes], None] | None = None
+        self, request: bytes | None, respond: Callable[[bytes], None] | None = None
     ) -> bytes | None:
         """Process a request of another citizen, and return the reply. None, a lost request, gets
         None.
 
-        If `answer` is given, it gets the reply earlier: before committed entries are applied, for
+        If `respond` is given, it gets the reply earlier: before committed entries are applied, for
         which the sender need not wait."""
         if request is None:
             return None
         with self._lock:
-            self._now, self._coordinated = self._clock.now(), True
+            self._now, self.state.has_coordinator = self._clock.now(), True
             reply = self._legislator.receive(self._now, unseal(request))
-            answered = seal(reply, version=version_of(request))
+            sealed = seal(reply, version=version_of(request))
             if self._disk is None:
-                if answer is not None:
+                if respond is not None:
                     self._lock.flush()  # the record must have the request before the reply leaves
-                    answer(answered)
+                    respond(sealed)
                 self._apply()
-                return answered
+                return sealed
             self._disk.follow(self._legislator)
-        self._settle()
-        if answer is not None:
-            answer(answered)
+        self.flush()
+        if respond is not None:
+            respond(sealed)
         with self._lock:
             self._apply()
-        return answered
+        return sealed
 
-    def turn(
-        self,
-        owner: str,
-        known: int,
-        calls: bytes | None = None,
-        carries: bool = True,
-        version: int = BASELINE_VERSION,
-    ) -> bytes:
-        """Take these calls, and do what is due. Returns a `TurnResult`, with the next pulse if the
-        caller `carries` it. Its requests are in this version of messages."""
-        turn = self._take_calls(owner, known, calls, carries, version)
-        if self._disk is not None:
-            self._disk.write_soon()  # while the others write theirs
-        return sealed(turn)
-
-    def _take_calls(
-        self,
-        owner: str,
-        known: int,
-        calls: bytes | None = None,
-        carries: bool = True,
-        version: int = BASELINE_VERSION,
-    ) -> TurnResult:
-        def work() -> Bundle | None:
-            self._input(owner, calls)
-            if carries:
-                return self._next(owner, version)
-            self._apply()
-            return None
-
-        return self._conclude(owner, known, work)
-
-    def sent(self, owner: str, key: str, known: int, replies: dict[str, bytes | None]) -> bytes:
-        """Process the replies to a pulse that a `TurnResult` contained; lost ones are None. Returns
-        a `TurnResult`."""
-        return sealed(self._take_replies(owner, key, known, replies))
-
-    def _take_replies(
+    def take_replies(
         self, owner: str, key: str, known: int, replies: dict[str, bytes | None]
     ) -> TurnResult:
+        """Process the replies to the pulse with this key, by recipient. Lost ones are None."""
+
         def work() -> Bundle | None:
             legislator = self._legislator
             before = legislator.government
             pulse = self._pulses.pop(key)
             if pulse is not None:
-                answers = {id: _reply(reply) for id, reply in replies.items()}
-                legislator.sent(self._now, pulse, answers)
+                unsealed = {id: _unseal_reply(reply) for id, reply in replies.items()}
+                legislator.sent(self._now, pulse, unsealed)
                 self._apply()
             # A leader that has handed over tells its successor, which does not know it yet.
-            handed = before is not legislator.government and self._handed_over(before)
-            return self._next(owner) if handed or legislator.collapsed else None
+            handed_over = before is not legislator.government and self._handed_over(before)
+            return self._next_pulse(owner) if handed_over or legislator.collapsed else None
 
-        self._settle()  # this citizen is one of those that must accept its entries
-        return self._conclude(owner, known, work)
+        self.flush()  # this citizen is one of those that must accept its entries
+        return self._run_turn(owner, known, work)
 
-    def unreachable(self, owner: str, known: int, ids: tuple[str, ...]) -> bytes:
-        """Ray reports that these citizens are dead. Returns a `TurnResult`."""
-        return sealed(self._take_deaths(owner, known, ids))
+    def take_deaths(self, owner: str, known: int, ids: tuple[str, ...]) -> TurnResult:
+        """Process a coordinator's report that these citizens are dead or unreachable."""
 
-    def _take_deaths(self, owner: str, known: int, ids: tuple[str, ...]) -> TurnResult:
         def work() -> Bundle | None:
             for id in ids:
                 self._legislator.unreachable(self._now, id)
                 self._apply()
-            return self._next(owner)
+            return self._next_pulse(owner)
 
-        return self._conclude(owner, known, work)
+        return self._run_turn(owner, known, work)
 
-    def hand_over(self, id: str) -> None:
-        """See `Legislator.hand_over`. The next `turn` makes the change."""
+    def flush(self) -> None:
+        """Wait until the disk has everything that replies depend on. The caller must not hold the
+        lock."""
+        if self._disk is not None and not self._disk.may_reply:
+            self._disk.flush()
+
+    def _run_turn(self, owner: str, known: int, work: Callable[[], Bundle | None]) -> TurnResult:
+        """Call `work` with the lock held, and return a result with the pulse that it returns. A
+        stored citizen first waits until its disk has everything that the result depends on."""
+        disk = self._disk
         with self._lock:
             self._now = self._clock.now()
-            self._legislator.hand_over(self._now, id)
-            self._apply()
-
-    @ray.method(concurrency_group=PROBES)
-    def pause_writes(self, seconds: float) -> None:
-        """As leader, add nothing to the log for this time: the island is being shut down."""
-        self._paused_until = time.monotonic() + seconds
-
-    @property
-    def _paused(self) -> bool:
-        return self._paused_until > 0 and time.monotonic() < self._paused_until
-
-    # -- for readers --------------------------------------------------------------------------
-
-    def extract(self, since: Position, entries: int, size: int) -> bytes:
-        """See `AppliedLog.extract`."""
+            bundle = work()
+            if disk is None or disk.may_send:
+                return self._turn_result(owner, known, bundle)
+        disk.flush()
         with self._lock:
-            return self._chronicle.extract(since, entries, size)
-
-    @ray.method(concurrency_group=WATCH_GROUP)
-    def watch(self, who: str, wants: bytes, limit_s: float) -> bytes:
-        """See `AppliedLog.watch`."""
-        return self._chronicle.watch(who, wants, limit_s)
-
-    @ray.method(concurrency_group=QUERY_GROUP)
-    def look(self, request: bytes) -> bytes:
-        """Answer queries from this citizen's state, see `ReplicaQueries.look`."""
-        return self._onlookers.look(request)
-
-    def answered(self) -> int:
-        """How many such queries this citizen has answered."""
-        return self._onlookers.answered
+            self._apply()
+            return self._turn_result(owner, known, bundle)
 
     # -- calls to the leader ------------------------------------------------------------------
 
     def _input(self, owner: str, calls: bytes | None) -> None:
+        """Check the timeouts, and give these sealed calls to the Legislator."""
         legislator = self._legislator
-        if self._now - self._ticked >= (1 if calls is None else _TICK_MS):
-            self._ticked = self._now
+        if self._now - self._ticked_at >= (1 if calls is None else _TICK_INTERVAL_MS):
+            self._ticked_at = self._now
             self._tick()
-        # why the log takes no more entries in this round
-        full = "the island is being shut down" if self._paused else ""
+        # Why the log takes no more entries in this round.
+        why_full = "the island is being shut down" if self._paused else ""
         for call in () if calls is None else unseal(calls):
-            if full and call.kind == messages.WRITE:
-                self._calls.ended(owner, call.number, messages.FULL, full)
+            if why_full and call.kind == messages.WRITE:
+                self._calls.add_result(owner, call.number, messages.FULL, why_full)
                 continue
-            receipt = self._ask(call)
+            receipt = self._submit(call)
             if receipt.why in THROTTLED:
-                full = receipt.why
-                self._calls.ended(owner, call.number, messages.FULL, full)
+                why_full = receipt.why
+                self._calls.add_result(owner, call.number, messages.FULL, why_full)
             elif receipt.ticket is not None:
-                self._calls.accepted(owner, call, receipt.ticket, receipt.why)
-                if legislator.top is not self._followed:  # an only voter commits at once
+                self._calls.on_accepted(owner, call, receipt.ticket, receipt.why)
+                if legislator.top is not self._applied_top:  # an only voter commits at once
                     self._apply()
             else:
                 leads = legislator.inspect().role == "writer"  # others would refuse it, too
                 status = messages.REFUSED if leads else messages.RETRY
-                self._calls.ended(owner, call.number, status, receipt.why or "")
+                self._calls.add_result(owner, call.number, status, receipt.why or "")
 
     def _tick(self) -> None:
-        """Do what is due."""
-        legislator, self._coordinated = self._legislator, True
+        """Run the periodic work: timeouts, checkpoints, and entries that advance the clocks."""
+        state, legislator = self.state, self._legislator
+        state.has_coordinator = True
         legislator.tick(self._now)
         self._apply()
-        self._snapshots.expire()
-        self._save_in_time()
-        replica = self._chronicle.replica
+        self.snapshots.sender.expire()
+        if self.persistence is not None:
+            self.persistence.checkpoint_if_due()
+        replica = state.applied_log.replica
         if not self._paused and replica.needs_clock() and self._wall_clock.correct(self._now):
             self._apply()
         writes = self._leads and not self._paused
-        if writes and self._keeping.is_due(replica, self._now):
-            # an entry that only lets log time pass
-            legislator.enqueue(self._now, self._identity.republic, encode_pass())
+        if writes and state.maintenance.is_due(replica, self._now):
+            # An entry that only lets log time pass, so that timers fire and leases expire.
+            legislator.enqueue(self._now, state.identity.republic, encode_pass())
             self._apply()
 
-    def _ask(self, call: RelayedCall) -> Receipt:
-        legislator, republic, payload = self._legislator, self._identity.republic, call.payload
+    def _submit(self, call: RelayedCall) -> Receipt:
+        """Give one call to the Legislator."""
+        state, legislator, payload = self.state, self._legislator, call.payload
+        republic = state.identity.republic
         match call.kind:
             case messages.WRITE:
-                lasts = self._disk is not None or self._archiver is not None
-                replica = self._chronicle.replica  # a restored one may name another Python
-                if (lasts or replica.python) and replica.must_say_python:
+                is_durable = self._disk is not None or self.archiver is not None
+                replica = state.applied_log.replica  # a restored one may name another Python
+                if (is_durable or replica.python) and replica.must_say_python:
                     legislator.enqueue(self._now, republic, encode_runs(PYTHON))
                     self._apply()
                 if replica.needs_clock(payload) and self._wall_clock.correct(self._now):
@@ -357,27 +287,30 @@ class Citizen(Reporting, Copying, Retiring, Storing, Archiving, KeepingValues, E
                 return legislator.emigrate(self._now, payload)
         raise AssertionError(call)
 
+    # -- applying the log ---------------------------------------------------------------------
+
     def _apply(self) -> None:
-        """Apply what is committed, and answer the calls that are decided. Needed after every call
-        to the Legislator that commits, because the next one may trim the log."""
-        legislator = self._legislator
+        """Apply the committed entries, and answer the calls that are decided. Needed after every
+        call to the Legislator that commits, because the next one may trim the log."""
+        legislator, persistence = self._legislator, self.persistence
         outcomes: Sequence[Outcome] = legislator.outcomes()
         top = legislator.top
-        if self._disk is not None:
-            outcomes, top = self._counting(outcomes, top)
-        if not outcomes and top is self._followed:
+        if persistence is not None:
+            outcomes, top = persistence.durable_part(outcomes, top)
+        if not outcomes and top is self._applied_top:
             return
-        reads = self._calls.decided(outcomes)
-        self._follow(top)
-        if self._disk is not None:
-            self._tell_stored()
-        self._onlookers.applied()
+        reads = self._calls.on_decided(outcomes)
+        self._apply_up_to(top)
+        if persistence is not None:
+            persistence.report_stored(self._now)
+        self.replica_queries.applied()
         for owner, call in reads:
-            self._calls.results[owner].append(self._answers.read(call, owner))
+            self._calls.results[owner].append(self._leader_reads.read(call, owner))
 
-    def _follow(self, top: Position | None) -> None:
+    def _apply_up_to(self, top: Position | None) -> None:
         """Apply the log up to `top`, unless this citizen waits for a snapshot."""
-        replica = self._chronicle.replica
+        applied_log, maintenance = self.state.applied_log, self.state.maintenance
+        replica = applied_log.replica
         if top is None or top <= replica.applied or not self._legislator.stateful:
             return
         entries = self._legislator.log.after(replica.applied)
@@ -385,25 +318,19 @@ class Citizen(Reporting, Copying, Retiring, Storing, Archiving, KeepingValues, E
         for entry in entries:
             if entry.position > top:
                 break
-            replies = self._perform(entry)
+            replies, is_audit = applied_log.perform(entry)
+            if self.persistence is not None:
+                self.persistence.record.append(entry, replica.failures.now)
+            if is_audit:
+                maintenance.audit(replica, entry.position)
             if replies is not None:
-                self._calls.applied(entry.position, replies, replica.level)
-        self._followed = top
-        self._keeping.applied(self._now)
+                self._calls.on_applied(entry.position, replies, replica.level)
+        self._applied_top = top
+        maintenance.applied(self._now)
 
-    def _perform(self, entry: Entry) -> bytes | None:
-        """Apply an entry, and keep it for readers of the log. Returns the replies, if there are
-        any."""
-        replies, audit = self._chronicle.perform(entry)
-        if self._record is not None:
-            self._record.append(entry, self._chronicle.replica.failures.now)
-        if audit:
-            self._keeping.audit(self._chronicle.replica, entry.position)
-        return replies
+    # -- the result of a turn -----------------------------------------------------------------
 
-    # -- pulses and turns ---------------------------------------------------------------------
-
-    def _next(self, owner: str, version: int = BASELINE_VERSION) -> Bundle | None:
+    def _next_pulse(self, owner: str, version: int = BASELINE_VERSION) -> Bundle | None:
         """The next pulse, for the coordinator `owner`."""
         pulse = self._legislator.outbox()
         self._apply()
@@ -412,60 +339,135 @@ class Citizen(Reporting, Copying, Retiring, Storing, Archiving, KeepingValues, E
             pulse = self._pulses.abandoned(owner, self._now)
         if pulse is None:
             return None
-        self._pulses.keep(pulse.id, pulse, self._now, owner)
-        return self._bundle(pulse.id, pulse, version)
+        self._pulses.add(pulse.id, pulse, self._now, owner)
+        return bundle_of(pulse.id, pulse, version)
 
-    def _bundle(self, key: str, pulse: Pulse, version: int = BASELINE_VERSION) -> Bundle:
-        requests = [(to, seal(request, False, version)) for to, request in pulse.envelopes]
-        return Bundle(key, tuple(requests))
-
-    def _turn(self, owner: str, known: int, bundle: Bundle | None) -> TurnResult:
+    def _turn_result(self, owner: str, known: int, bundle: Bundle | None) -> TurnResult:
         legislator = self._legislator
         government = legislator.government
         number = 0 if government is None else government.number
-        results, news = self._calls.take(owner), government if number > known else None
+        results, news = self._calls.take_results(owner), government if number > known else None
         wakeup_ms = None if bundle is not None else self._wakeup_ms()
         urgent = legislator.collapsed or legislator.hurries
-        donor = None if legislator.stateful or self._loading.busy else legislator.donor
-        top, republic = legislator.top, self._identity.republic
-        full = self._disk is not None and self._disk.full
+        donor = None if legislator.stateful or self.snapshots.installer.busy else legislator.donor
+        top, republic = legislator.top, self.state.identity.republic
+        disk_full = self._disk is not None and self._disk.full
         return TurnResult(
-            results, number, news, wakeup_ms, urgent, donor, top, bundle, republic, full
+            results, number, news, wakeup_ms, urgent, donor, top, bundle, republic, disk_full
         )
 
     def _wakeup_ms(self) -> int | None:
+        """The time until this citizen needs its next turn; None if it needs none."""
         wakeup = self._legislator.wakeup
         if wakeup is not None and wakeup <= self._now:  # after each write: to announce the commit
             return 0
-        now = self._clock.now()
+        state, now = self.state, self._clock.now()
         writes = self._leads and not self._paused
-        waits_ms = self._keeping.waits_ms(self._chronicle.replica, now) if writes else None
-        wakeups = (None if wakeup is None else max(0, wakeup - now), waits_ms)
-        return min((each for each in wakeups if each is not None), default=None)
+        expiry_ms = state.maintenance.waits_ms(state.applied_log.replica, now) if writes else None
+        delays_ms = (None if wakeup is None else max(0, wakeup - now), expiry_ms)
+        return min((delay_ms for delay_ms in delays_ms if delay_ms is not None), default=None)
 
     @property
     def _leads(self) -> bool:
         legislator = self._legislator
-        return legislator.leader == self._identity.id and not legislator.collapsed
+        return legislator.leader == self.state.identity.id and not legislator.collapsed
+
+    @property
+    def _paused(self) -> bool:
+        return self._paused_until > 0 and time.monotonic() < self._paused_until
 
     def _handed_over(self, before: core.Government | None) -> bool:
-        return before is not None and before.leader == self._identity.id != self._legislator.leader
+        own_id = self.state.identity.id
+        return before is not None and before.leader == own_id != self._legislator.leader
 
-    # -- state --------------------------------------------------------------------------------
+    # -- other requests -----------------------------------------------------------------------
 
-    def _stateful(self) -> bool:
-        return self._legislator.stateful
+    def read_log(self, since: Position, max_entries: int, max_bytes: int) -> bytes:
+        """The applied entries after `since`, for a log stream, as a sealed `LogExtract`."""
+        with self._lock:
+            return self.state.applied_log.extract(since, max_entries, max_bytes)
 
-    def _listed(self, government: core.Government | None) -> bool:
-        return government is not None and government.lists(self._identity.id, self._identity.cookie)
+    def await_events(self, client: str, requests: bytes, limit_s: float) -> bytes:
+        """The events for a client's sealed `EventRequest`s. Waits for some, without the lock."""
+        return self.state.applied_log.watch(client, requests, limit_s)
+
+    def hand_over(self, id: str) -> None:
+        """Let the citizen `id` lead instead of this one. The next turn makes the change."""
+        with self._lock:
+            self._now = self._clock.now()
+            self._legislator.hand_over(self._now, id)
+            self._apply()
+
+    def pause_writes(self, seconds: float) -> None:
+        """As leader, add nothing to the log for this time: the island is being shut down."""
+        self._paused_until = time.monotonic() + seconds
+
+    def install_snapshot(self, owner: str, known: int, pieces: list[Any]) -> TurnResult:
+        """Begin to install another citizen's snapshot, from its pieces or references to them. No
+        turn asks for another snapshot in the meantime."""
+        with self._lock:
+            has_state = self._legislator.stateful
+        if not has_state:
+            self.snapshots.installer.begin(pieces)
+        return self._run_turn(owner, known, lambda: self._next_pulse(owner))
+
+    def _adopt(self, applied_log: AppliedLog) -> None:
+        """Continue with a state that was installed from a snapshot. The caller holds the lock."""
+        self._now, self._applied_top = self._clock.now(), None
+        self.state.applied_log = applied_log
+        self.state.maintenance.adopt(applied_log.replica)
+        self._legislator.acclimate(self._clock.now())
+        self._apply()
 
 
-def _reply(sealed: bytes | None) -> Any:
+class PendingPulses:
+    """The pulses that coordinators have taken, until their replies come. Those that have timed out
+    are dropped: each can hold a large part of the log. Times are in ms of the citizen's clock."""
+
+    def __init__(self, timeout_ms: int) -> None:
+        self._timeout_ms = timeout_ms
+        self._pulses: dict[str, tuple[int, Pulse]] = {}  # key -> when it was taken, and the pulse
+        self._latest = "", ""  # the key of the latest pulse, and the coordinator that has it
+
+    def add(self, key: str, pulse: Pulse, now: int, owner: str) -> None:
+        """Keep a pulse by this key. The coordinator `owner` has taken it."""
+        self._latest = key, owner
+        pulses = self._pulses
+        pulses[key] = (now, pulse)
+        expired_at = now - self._timeout_ms
+        while (oldest := next(iter(pulses))) != key:
+            if len(pulses) <= _MAX_PULSES and pulses[oldest][0] > expired_at:
+                break
+            del pulses[oldest]
+
+    def abandoned(self, owner: str, now: int) -> Pulse | None:
+        """The latest pulse, if another coordinator than `owner` has taken it, and has returned no
+        replies for `ABANDONED_AFTER_MS`. That one may have died. If not, the pulse arrives twice,
+        which does no harm."""
+        key, taker = self._latest
+        taken_at, pulse = self._pulses.get(key, (now, None))
+        return pulse if taker != owner and now - taken_at >= ABANDONED_AFTER_MS else None
+
+    def get(self, key: str) -> Pulse | None:
+        """The pulse with this key; None if it was dropped."""
+        _, pulse = self._pulses.get(key, (0, None))
+        return pulse
+
+    def pop(self, key: str) -> Pulse | None:
+        """Remove and return the pulse with this key; None if it was dropped."""
+        _, pulse = self._pulses.pop(key, (0, None))
+        return pulse
+
+
+def bundle_of(key: str, pulse: Pulse, version: int = BASELINE_VERSION) -> Bundle:
+    """A pulse as a coordinator carries it: its requests are sealed in this version of messages."""
+    requests = [(to, seal(request, False, version)) for to, request in pulse.envelopes]
+    return Bundle(key, tuple(requests))
+
+
+def _unseal_reply(sealed: bytes | None) -> Any:
     """The reply of another citizen. It counts as lost if this release cannot read it."""
     try:
         return unseal(sealed)
     except WrongVersion:
         return None
-
-
-keep_names(__name__)

@@ -1,80 +1,86 @@
-"""The clock for a citizen's timeouts. It does not count time in which a citizen was busy.
-
-The Legislator considers a citizen lost that has not been heard of for some time. But a citizen that
-was busy with a long piece of work could not receive anything itself. And the coordinator may know
-that another citizen is alive, but busy. Such times do not count here. Log time is derived from this
-clock, so it is a little slow then, and leases last a little longer.
-"""
+"""The clocks of a citizen: one for its timeouts, and the wall clock in the replicated state."""
 
 from __future__ import annotations
 
+import os
 import threading
 import time
 import weakref
 from contextlib import AbstractContextManager
 
+from paxos_ray.core import Legislator
+from paxos_ray.machines.operations import SEED_BYTES, encode_clock
+
 BEAT_MS = 100
 """How often a thread checks whether the citizen can receive calls."""
 
-LATE_MS = 300
+BUSY_AFTER_MS = 300
 """If the check was impossible for longer than this, the citizen was busy."""
+
+MAX_DRIFT_MS = 50
+"""The wall clock in the log is corrected when it differs from the leader's by more than this."""
 
 
 class TimeoutClock:
-    """A clock in milliseconds that never goes back. `lock` is the citizen's: while a thread holds
-    it, the citizen receives no calls."""
+    """A clock in milliseconds that never goes back, and leaves out time in which a citizen was
+    busy. `lock` is the citizen's: while a thread holds it, the citizen receives no calls.
+
+    The Legislator considers a citizen lost that has been silent for some time. But a citizen that
+    was busy with a long piece of work could not receive anything itself. And the coordinator may
+    know that another citizen is alive, but busy. Such times do not count here. Log time is derived
+    from this clock, so it is a little slow then, and leases last a little longer."""
 
     def __init__(self, lock: AbstractContextManager[None]) -> None:
-        self._own = threading.Lock()
-        self._last = self._heard = self._counted = _ms()
-        self._excused = 0
-        self._began = False
-        self.lock = lock
+        self.citizen_lock = lock
+        self._lock = threading.Lock()
+        self._latest = self._read_at = self._excluded_until = _ms()
+        self._excluded_ms = 0
+        self._is_started = False
 
-    def begin(self) -> None:
+    def start(self) -> None:
         """Start the thread that detects long pieces of work."""
-        self._began = True
-        with self._own:
-            self._heard = _ms()
+        self._is_started = True
+        with self._lock:
+            self._read_at = _ms()
         threading.Thread(target=_beat, args=(weakref.ref(self),), name="clock", daemon=True).start()
 
     def now(self) -> int:
-        """The time since an arbitrary moment. The caller must hold the lock."""
-        with self._own:
-            self._heard = ms = self._heed()
-            if ms - self._excused > self._last:
-                self._last = ms - self._excused
-            return self._last
+        """The time since an arbitrary moment. The caller must hold the citizen's lock."""
+        with self._lock:
+            self._read_at = ms = self._exclude_own_work()
+            if ms - self._excluded_ms > self._latest:
+                self._latest = ms - self._excluded_ms
+            return self._latest
 
-    def excuse(self, past_ms: int) -> None:
+    def exclude(self, past_ms: int) -> None:
         """Do not count the last `past_ms` milliseconds: another citizen was busy, and this one may
         be waiting for it."""
-        with self._own:
-            ms = self._heed()
-            self._excuse(ms - past_ms, ms)
+        with self._lock:
+            ms = self._exclude_own_work()
+            self._exclude(ms - past_ms, ms)
 
     def busy_ms(self) -> int:
-        """How long the citizen has been busy with one piece of work."""
-        return max(0, _ms() - self._heard - BEAT_MS) if self._began else 0
+        """How long one piece of work has held the citizen's lock; 0 if that is normal."""
+        return max(0, _ms() - self._read_at - BEAT_MS) if self._is_started else 0
 
-    def _heed(self) -> int:
+    def _exclude_own_work(self) -> int:
         """Exclude a long piece of work of this citizen. This comes before any other exclusion,
         since they must be in order. Returns the present time."""
         ms = _ms()
-        if self._began and ms - self._heard > LATE_MS:
-            self._excuse(self._heard + BEAT_MS, ms)
+        if self._is_started and ms - self._read_at > BUSY_AFTER_MS:
+            self._exclude(self._read_at + BEAT_MS, ms)
         return ms
 
-    def _excuse(self, since: int, until: int) -> None:
+    def _exclude(self, since: int, until: int) -> None:
         """Do not count the time from `since` to `until`, without the part that is excluded
         already."""
-        self._excused += max(0, until - max(since, self._counted))
-        self._counted = max(self._counted, until)
+        self._excluded_ms += max(0, until - max(since, self._excluded_until))
+        self._excluded_until = max(self._excluded_until, until)
 
 
-def _beat(known: weakref.ref[TimeoutClock]) -> None:
-    while (clock := known()) is not None:
-        with clock.lock:
+def _beat(reference: weakref.ref[TimeoutClock]) -> None:
+    while (clock := reference()) is not None:
+        with clock.citizen_lock:
             clock.now()
         del clock
         time.sleep(BEAT_MS / 1000)
@@ -82,3 +88,33 @@ def _beat(known: weakref.ref[TimeoutClock]) -> None:
 
 def _ms() -> int:
     return time.monotonic_ns() // 1_000_000
+
+
+class WallClock:
+    """Keeps the wall clock of the replicated state, `context().now`, close to the leader's. Writes
+    the `SetClock` entries of a citizen while it leads: one in each government, and another whenever
+    log time has drifted from its wall clock."""
+
+    def __init__(self, legislator: Legislator, clock: TimeoutClock, republic: str) -> None:
+        self._legislator = legislator
+        self._clock = clock
+        self._republic = republic
+        self._government = 0  # in which the last entry was queued
+        self._offset_ms = 0
+
+    def correct(self, now: int) -> bool:
+        """Queue an entry if one is needed, and return whether it was. `now` is the time of the
+        present call to the Legislator. The caller must hold the citizen's lock."""
+        government = self._legislator.government
+        log_time = self._legislator.log_time(self._clock.now())  # read together with the wall clock
+        if government is None or log_time is None:
+            return False
+        offset_ms = time.time_ns() // 1_000_000 - log_time
+        drift_ms = abs(offset_ms - self._offset_ms)
+        if government.number == self._government and drift_ms <= MAX_DRIFT_MS:
+            return False
+        body = encode_clock(offset_ms, os.urandom(SEED_BYTES))
+        if self._legislator.enqueue(now, self._republic, body).ticket is None:
+            return False
+        self._government, self._offset_ms = government.number, offset_ms
+        return True

@@ -2,13 +2,13 @@
 
 **Garbage collection.** To find unused objects with reference cycles, Python searches all objects at
 once, while nothing else runs. That takes 100 ms per million lists, dicts or instances. When a full
-collection has taken longer than `LONG_S`, all present objects are excluded from later ones
-(`gc.freeze`). The price: if such an object is part of a reference cycle, it stays in memory until
-the process ends. All other objects are freed as usual, and so are cycles of newer objects. Standard
-objects have no cycles. If an object of a user's class drops many parts that refer to each other, it
-should cut the references first (`part.parent = None`).
+collection has taken longer than `SLOW_COLLECTION_S`, all present objects are excluded from later
+ones (`gc.freeze`). The price: if such an object is part of a reference cycle, it stays in memory
+until the process ends. All other objects are freed as usual, and so are cycles of newer objects.
+Standard objects have no cycles. If an object of a user's class drops many parts that refer to each
+other, it should cut the references first (`part.parent = None`).
 
-**Large values** are freed in steps, in a separate thread: see `machines.release`.
+**Large values** are freed in steps, in a separate thread: see `machines.paging.deferred_free`.
 
 **Threads.** A thread that loads or pickles a state works for a long time. Threads that answer calls
 need the interpreter lock several times per call. They get it after 1 ms, instead of Python's 5 ms.
@@ -29,59 +29,59 @@ import ray
 from paxos_ray.machines.paging.deferred_free import Large, set_release_handler
 from paxos_ray.serving.pauses import Pacer
 
-LONG_S = 0.01
+SLOW_COLLECTION_S = 0.01
 """If a full collection takes more CPU time than this, later ones exclude the present objects."""
 
-SWITCH_S = 0.001
+SWITCH_INTERVAL_S = 0.001
 """How long a thread waits until the working thread must release the interpreter lock."""
 
-_FULL = 2
+_OLDEST_GENERATION = 2
 
 
-class Collections:
-    """Called by Python at the begin and the end of each garbage collection."""
+class FreezeAfterSlowCollection:
+    """Freezes all objects after a slow full collection. An entry of `gc.callbacks`."""
 
     def __init__(self) -> None:
         self._began = 0.0
 
-    def __call__(self, phase: str, about: Mapping[str, int]) -> None:
-        """See `gc.callbacks`."""
-        if about["generation"] < _FULL:
+    def __call__(self, phase: str, info: Mapping[str, int]) -> None:
+        """Python calls this at the start and the end of each collection."""
+        if info["generation"] < _OLDEST_GENERATION:
             return
         if phase == "start":
             self._began = time.thread_time()
-        elif time.thread_time() - self._began > LONG_S:
+        elif time.thread_time() - self._began > SLOW_COLLECTION_S:
             gc.freeze()
 
 
-def releaser() -> Callable[[Large], None]:
+def start_release_thread() -> Callable[[Large], None]:
     """Start a thread that frees large values. Returns the function that gives it one."""
-    given: SimpleQueue[Large] = SimpleQueue()
+    queue: SimpleQueue[Large] = SimpleQueue()
 
     def free() -> None:
         pause = Pacer()
         while True:
-            large = given.get()
+            large = queue.get()
             while large.let_go():
                 pause()
 
     threading.Thread(target=free, name="release", daemon=True).start()
-    return given.put
+    return queue.put
 
 
 @cache
 def tune_gc() -> None:
-    """Set all of this up, once, if this is the process of a Ray actor. Other processes may have
+    """Apply these settings, once, if this is the process of a Ray actor. Other processes may have
     other users, and stay as they are."""
-    if not in_actor():
+    if not is_ray_worker():
         return
-    gc.callbacks.append(Collections())
+    gc.callbacks.append(FreezeAfterSlowCollection())
     gc.freeze()  # the imported modules stay in use
-    set_release_handler(releaser())
-    sys.setswitchinterval(SWITCH_S)
+    set_release_handler(start_release_thread())
+    sys.setswitchinterval(SWITCH_INTERVAL_S)
 
 
-def in_actor() -> bool:
+def is_ray_worker() -> bool:
     """Whether this is a worker process of Ray."""
     mode: object = ray.get_runtime_context().worker.mode
     return mode == ray.WORKER_MODE

@@ -41,10 +41,10 @@ class RecordingLock:
     def wait_until_free(self, limit_s: float) -> bool:
         """Wait until no thread holds the lock, at most `limit_s` seconds. Returns whether that
         happened."""
-        free = self._lock.acquire(timeout=limit_s)
-        if free:
+        is_free = self._lock.acquire(timeout=limit_s)
+        if is_free:
             self._lock.release()
-        return free
+        return is_free
 
     def flush(self) -> None:
         """Write everything recorded so far. Call this before the process ends without releasing the
@@ -52,7 +52,7 @@ class RecordingLock:
         if self._recorder is not None:
             self._recorder.flush()
 
-    def legislator(
+    def create_legislator(
         self, directory: str | None, id: str, cookie: str, stored: bool, **options: Any
     ) -> Legislator:
         """Create a Legislator. If `directory` is given, it records there; a citizen that is

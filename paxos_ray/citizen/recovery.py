@@ -1,5 +1,5 @@
-"""A citizen's part in a recovery: it reports what it holds, and retires; or it starts as the first
-citizen of the recovered island. See `core.retirement` for the rules, and `island.recovery` for the
+"""A citizen's part in a recovery: it reports its state and log, and retires; or it starts as the
+founder of the recovered island. See `core.retirement` for the rules, and `island.recovery` for the
 procedure."""
 
 from __future__ import annotations
@@ -9,128 +9,129 @@ import os
 import uuid
 from collections.abc import Sequence
 
-from paxos_ray.citizen.clock import TimeoutClock
-from paxos_ray.citizen.recorder import RecordingLock
-from paxos_ray.citizen.replay import explain, explain_difference
+from paxos_ray.citizen.persistence import Persistence
+from paxos_ray.citizen.replay import explain_difference, explain_unusable_state
 from paxos_ray.citizen.snapshots.chunks import SnapshotReader
-from paxos_ray.core import Entry, Legislator, Position
+from paxos_ray.citizen.state import CitizenState
+from paxos_ray.core import Entry, Position
 from paxos_ray.machines import ClassNeeded, InvalidSnapshot
-from paxos_ray.released_names import keep_names
-from paxos_ray.serving.applied_log import AppliedLog
 from paxos_ray.wire.errors import InvalidArgument, StorageError
-from paxos_ray.wire.reports import Holdings, Identity, InitialState, RayAddress
-from paxos_ray.wire.settings import Settings, TargetSize
-from paxos_ray.wire.signing import Credentials, recovery_count, root_of
+from paxos_ray.wire.reports import Holdings, InitialState
+from paxos_ray.wire.signing import recovery_count, root_of
 
 log = logging.getLogger("paxos_ray")
 
 
-class Retiring:
-    """The methods of a citizen for recovery."""
+class Recovery:
+    """Answers the calls of a recovery. For the founder of a recovered island, it also stores the
+    `initial` state, and may raise `StorageError`; a restore from a backup does so only in
+    `finish_restore`."""
 
-    _lock: RecordingLock
-    _clock: TimeoutClock
-    _identity: Identity
-    _settings: Settings
-    _target: TargetSize
-    _node: str
-    _door: RayAddress | None
-    _chronicle: AppliedLog
-    _legislator: Legislator
-    _credentials: Credentials
-    _altered: str
-    _restoring: bool
-    _bequests = 0
+    def __init__(
+        self, state: CitizenState, persistence: Persistence | None, initial: InitialState | None
+    ) -> None:
+        self._state = state
+        self._persistence = persistence
+        self._retirements = 0  # how often this citizen was asked to retire
+        self._restoring = initial is not None
+        if initial is not None and not initial.restoring:
+            self.finish_restore()
 
-    def testify(self, final: str | None) -> Holdings:
-        """What this citizen holds. If `final` is its cluster id, it also retires: from then on it
-        accepts, promises and commits nothing.
+    def report_holdings(self, retire_from: str | None) -> Holdings:
+        """Describe this citizen's state and log. If `retire_from` is its cluster id, it also
+        retires: from then on it accepts, promises and commits nothing.
 
-        Raises `InvalidArgument` if `final` is another cluster id. So a late call to an old island
-        does not retire citizens of the recovered one."""
-        if final is not None and final != self._identity.republic:
+        Raises `InvalidArgument` if `retire_from` is another cluster id. So a late call to an old
+        island does not retire citizens of the recovered one."""
+        state = self._state
+        if retire_from is not None and retire_from != state.identity.republic:
             raise InvalidArgument(
-                f"this citizen belongs to cluster id {self._identity.republic}, not {final}"
+                f"this citizen belongs to cluster id {state.identity.republic}, not {retire_from}"
             )
-        with self._lock:
-            legislator = self._legislator
-            if final is not None:
-                self._bequests += 1
-                legislator.retire(self._clock.now())
-            seen = legislator.inspect()
+        with state.lock:
+            if retire_from is not None:
+                self._retirements += 1
+                state.legislator.retire(state.clock.now())
+            view = state.legislator.inspect()
             return Holdings(
-                identity=self._identity,
+                identity=state.identity,
                 pid=os.getpid(),
-                node=self._node,
-                settings=self._settings,
-                target=self._target,
-                government=seen.government,
-                top=seen.top or Position(0, 0),
-                applied=self._chronicle.replica.applied,
-                stateful=seen.stateful,
-                register=seen.register,
-                seen=max(seen.details["seen"], seen.promised.number),
-                retirements=self._bequests,
+                node=state.node,
+                settings=state.settings,
+                target=state.target,
+                government=view.government,
+                top=view.top or Position(0, 0),
+                applied=state.applied_log.replica.applied,
+                stateful=view.stateful,
+                register=view.register,
+                seen=max(view.details["seen"], view.promised.number),
+                retirements=self._retirements,
                 in_pieces=True,
-                altered=self._altered,
+                altered="" if self._persistence is None else self._persistence.altered,
                 restoring=self._restoring,
             )
 
-    def committed(self, since: Position) -> tuple[Entry, ...] | None:
+    def committed_entries(self, since: Position) -> tuple[Entry, ...] | None:
         """The committed entries after the position `since`; None if some of them were trimmed."""
-        with self._lock:
-            entries = self._legislator.log.after(since)
+        with self._state.lock:
+            entries = self._state.legislator.log.after(since)
         return None if entries is None else tuple(entries)
 
-    def _found(self, inherited: InitialState | None) -> None:
-        """Start as the first citizen of a new island, or of a recovered one, which continues with
-        the state and the entries that are `inherited`."""
-        identity = self._identity
-        now, address = self._clock.now(), "" if self._door is None else self._door[0]
-        properties = {"node": self._node, "pid": os.getpid(), "address": address}
-        if inherited is None:
-            self._legislator.bootstrap(now, identity.republic, properties)
-            return
-        replica, reader = (
-            self._chronicle.replica,
-            SnapshotReader(inherited.snapshot, self._credentials),
-        )
-        try:
-            replica.restore(reader.next())
-            self._chronicle.restart()
-            entries = (*reader.following(), *inherited.entries)
-            replica.check(entries)
-        except (ClassNeeded, InvalidSnapshot) as error:
-            raise StorageError("the state", explain(error)) from None
-        for difference in self._chronicle.replay(entries, inherited.outcomes or {}):
-            if not identity.accepts_loss:
-                otherwise = "pass accept_loss=True (--accept-loss)"
-                raise StorageError("the log", explain_difference(difference, otherwise))
-            log.warning("%s", difference)
-        if replica.applied < inherited.upto:
-            raise LookupError(
-                f"the entries of the survivors end at {replica.applied}, not at {inherited.upto}"
-            )
-        number = inherited.number
-        self._legislator.refound(
-            now, identity.republic, properties, replica.applied, replica.last_stamp, number
+    def finish_restore(self) -> None:
+        """Store the initial state of this founder, which has all its large values by now. Raises
+        `StorageError`."""
+        if self._persistence is not None:
+            self._persistence.store_initial_state()
+        self._restoring = False
+
+
+def start_as_founder(state: CitizenState, initial: InitialState | None) -> None:
+    """Start the Legislator of an island's first citizen. A recovered island continues with the
+    `initial` state and entries. The caller holds the lock."""
+    republic, now = state.identity.republic, state.clock.now()
+    address = "" if state.ray_address is None else state.ray_address[0]
+    properties = {"node": state.node, "pid": os.getpid(), "address": address}
+    if initial is None:
+        state.legislator.bootstrap(now, republic, properties)
+        return
+    _restore(state, initial)
+    replica = state.applied_log.replica
+    state.legislator.refound(
+        now, republic, properties, replica.applied, replica.last_stamp, initial.number
+    )
+
+
+def _restore(state: CitizenState, initial: InitialState) -> None:
+    """Restore the snapshot of a survivor, and apply the entries that follow it."""
+    applied_log, replica = state.applied_log, state.applied_log.replica
+    reader = SnapshotReader(initial.snapshot, state.credentials)
+    try:
+        replica.restore(reader.next())
+        applied_log.restart()
+        entries = (*reader.following(), *initial.entries)
+        replica.check(entries)
+    except (ClassNeeded, InvalidSnapshot) as error:
+        raise StorageError("the state", explain_unusable_state(error)) from None
+    for difference in applied_log.replay(entries, initial.outcomes or {}):
+        if not state.identity.accepts_loss:
+            how_to_accept = "pass accept_loss=True (--accept-loss)"
+            raise StorageError("the log", explain_difference(difference, how_to_accept))
+        log.warning("%s", difference)
+    if replica.applied < initial.upto:
+        raise LookupError(
+            f"the entries of the survivors end at {replica.applied}, not at {initial.upto}"
         )
 
 
-def successor_id(republics: Sequence[tuple[str, int]]) -> str:
-    """A new cluster id for the recovered island. `republics` has the cluster id of each survivor,
+def successor_id(survivors: Sequence[tuple[str, int]]) -> str:
+    """A new cluster id for the recovered island. `survivors` has the cluster id of each survivor,
     and how often that survivor was asked to retire. The new id has a higher number than any that an
     earlier recovery can have used."""
-    last = max(
-        recovery_count(republic) + max(1, retirements) for republic, retirements in republics
-    )
-    return f"{root_of(republics[0][0])}+{last}-{uuid.uuid4().hex[:8]}"
+    number = max(recovery_count(republic) + max(1, asked) for republic, asked in survivors)
+    return f"{root_of(survivors[0][0])}+{number}-{uuid.uuid4().hex[:8]}"
 
 
 def precedes(republic: str, other: str) -> bool:
     """Whether the island with the cluster id `other` was recovered from that with `republic`,
     directly or in several steps."""
     return root_of(republic) == root_of(other) and recovery_count(republic) < recovery_count(other)
-
-
-keep_names(__name__)

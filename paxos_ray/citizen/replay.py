@@ -1,4 +1,4 @@
-"""Replays a citizen's stored log, and says why if a state cannot be brought back as it was."""
+"""Replays a citizen's stored log, and explains why a state cannot be restored."""
 
 from __future__ import annotations
 
@@ -15,58 +15,63 @@ from paxos_ray.storage.file import CitizenFile, StoredLog
 from paxos_ray.storage.journal import DiskChange
 from paxos_ray.wire.errors import StorageError
 
-_INSTALL = "install the modules that its class uses on all nodes, as they were, and try again"
+_ADVICE = "install the modules that its class uses on all nodes, as they were, and try again"
 
 
 def read_with_applied(file: CitizenFile, record: AppliedRecord) -> StoredLog:
     """Read the file. Accepted entries that the citizen had applied are committed, though the file
     may not say so yet. It does afterwards, so that they are replayed before the citizen starts."""
-    found = file.read()
-    if found.register is None:
-        return found
+    stored = file.read()
+    if stored.register is None:
+        return stored
     outcomes = record.outcomes()
-    applied = [each for each in found.register.entries if (each.position, each.stamp) in outcomes]
-    if not applied or tuple(applied) != found.register.entries[: len(applied)]:
-        return found
+    accepted = stored.register.entries
+    applied = [entry for entry in accepted if (entry.position, entry.stamp) in outcomes]
+    if not applied or tuple(applied) != accepted[: len(applied)]:
+        return stored
     top = applied[-1].position
     file.write(
-        [DiskChange(0, None, applied, top, uncommitted_part(found.register, top), found.promised)]
+        [DiskChange(0, None, applied, top, uncommitted_part(stored.register, top), stored.promised)]
     )
     return file.read()
 
 
-def replay(
-    path: Path, state: AppliedLog, entries: Sequence[Entry], record: AppliedRecord, lenient: bool
+def replay_log(
+    path: Path,
+    applied_log: AppliedLog,
+    entries: Sequence[Entry],
+    record: AppliedRecord,
+    lenient: bool,
 ) -> str:
     """Apply the log of the file at `path`. If a call has another outcome than the `record` says,
     raises `StorageError`; or, if `lenient`, returns how the first such call differs."""
-    applied, outcomes, altered = state.replica.applied, record.outcomes(), ""
-    for difference in state.replay(entries, outcomes):
+    applied, outcomes, altered = applied_log.replica.applied, record.outcomes(), ""
+    for difference in applied_log.replay(entries, outcomes):
         if not lenient:
             name, storage = unquote(path.parent.name), path.parent.parent
-            otherwise = f"run `paxos-ray recover {name} --storage {storage}`"
-            raise StorageError(path, explain_difference(difference, otherwise))
+            how_to_accept = f"run `paxos-ray recover {name} --storage {storage}`"
+            raise StorageError(path, explain_difference(difference, how_to_accept))
         altered = altered or difference
     for entry in () if altered else entries:
         if entry.position > applied and (entry.position, entry.stamp) not in outcomes:
-            record.append(entry, state.failed(entry.position) or {})
+            record.append(entry, applied_log.failed(entry.position) or {})
     return altered
 
 
-def explain(error: Exception) -> str:
-    """Why a stored state cannot be used, and what to do."""
+def explain_unusable_state(error: Exception) -> str:
+    """The message for a stored state that cannot be restored, with advice."""
     unloadable = isinstance(error, InvalidSnapshot) and error.__cause__ is not None
-    return _one_line(f"{error}. Nothing is lost: {_INSTALL}" if unloadable else str(error))
+    return _one_line(f"{error}. Nothing is lost: {_ADVICE}" if unloadable else str(error))
 
 
-def explain_difference(difference: str, otherwise: str) -> str:
-    """The same for a call with another outcome. `otherwise` says how to accept that."""
+def explain_difference(difference: str, how_to_accept: str) -> str:
+    """The message for a call that has another outcome in the replay, with advice."""
     return _one_line(
-        f"{difference}. Nothing is lost: {_INSTALL}. After a shutdown they can be changed. To go on"
-        f" without such calls, {otherwise}"
+        f"{difference}. Nothing is lost: {_ADVICE}. After a shutdown they can be changed. To go on"
+        f" without such calls, {how_to_accept}"
     )
 
 
 def _one_line(text: str) -> str:
-    """Of an error in an actor's constructor, the caller reads only the last line."""
+    """Join the lines: of an error in an actor's constructor, callers read only the last one."""
     return " ".join(text.splitlines())

@@ -14,27 +14,29 @@ from paxos_ray.storage.archive_values import ArchivedValues, PieceSource
 from paxos_ray.wire.large_values import REFERENCES_MAP, Content
 
 RETRY_INTERVAL_S = 2.0
-"""How often values are tried again that this citizen lacked."""
+"""The time between two attempts to archive a value that this citizen lacks."""
 
 
 class ValueArchiver:
-    """`mentioned` returns the values that the citizen's state mentions, and `own` has its
-    copies. `others` returns the other voters, which are asked for a value that it lacks: nobody
-    brings it one whose key is overwritten soon. `open` comes first. All methods raise
-    `StorageError`."""
+    """Writes large values to the archive at `url`. Call `open` first. All methods raise
+    `StorageError`.
+
+    `referenced` returns the values that the citizen's state refers to, and `own` reads its copies.
+    `others` returns the other voters, which are asked for a value that it lacks: the coordinator
+    does not bring it one whose key is overwritten soon."""
 
     def __init__(
         self,
         url: str,
-        mentioned: Callable[[], Collection[Content]],
+        referenced: Callable[[], Collection[Content]],
         own: PieceSource,
         others: Callable[[], Sequence[PieceSource]] = tuple,
     ) -> None:
-        self._url, self._mentioned, self._own, self._others = url, mentioned, own, others
+        self._url, self._referenced, self._own, self._others = url, referenced, own, others
         self._archived: ArchivedValues
         self._backlog: list[Content] = []
         self._lacking: list[Content] = []  # the coordinator will bring them, unless they are lost
-        self._asked_for: set[Content] = set()  # lacking values that the others do not have either
+        self._unavailable: set[Content] = set()  # lacking values that the others do not have either
         self._retried_at = 0.0
 
     @property
@@ -43,10 +45,10 @@ class ValueArchiver:
         return bool(self._backlog)
 
     def open(self) -> None:
-        """Find out which of the mentioned values the archive lacks."""
+        """Find out which of the referenced values the archive lacks."""
         self._archived = ArchivedValues(self._url)
-        self._backlog = [each for each in self._mentioned() if not self._archived.keep(each)]
-        self._lacking, self._asked_for = [], set()
+        self._backlog = [value for value in self._referenced() if not self._archived.keep(value)]
+        self._lacking, self._unavailable = [], set()
 
     def add(self, entries: Sequence[Entry]) -> None:
         """Write the values that these entries put, before the entries themselves are written."""
@@ -67,15 +69,15 @@ class ValueArchiver:
     def prune(self, earliest: datetime) -> None:
         """Delete the values that no moment since `earliest` needs, and look for missing ones."""
         self.open()
-        self._archived.prune({content.id for content in self._mentioned()}, earliest)
+        self._archived.prune({content.id for content in self._referenced()}, earliest)
 
     def _write(self, content: Content) -> None:
         archived = self._archived
         if archived.keep(content) or archived.write(content, self._own):
             return
-        others = () if content in self._asked_for else self._others()
+        others = () if content in self._unavailable else self._others()
         if not any(archived.write(content, source) for source in others):
-            self._asked_for.add(content)
+            self._unavailable.add(content)
             self._lacking.append(content)
 
 

@@ -1,9 +1,9 @@
 """The large values that a citizen keeps: in the object store of Ray, or in files if the island is
 stored. See `wire.large_values`.
 
-The map that mentions the values is part of the replicated state. A value that it does not mention
-is deleted, but not while somebody uses it: a client sends a value before it mentions it, and reads
-one that may be replaced meanwhile.
+The map that refers to the values is part of the replicated state. A value without a reference is
+deleted, but not while it is in use: a client sends a value before it writes the reference, and
+reads one that may be replaced meanwhile.
 
 A copy counts only after it was compared with its digest. That gives a checksum for each piece, with
 which the piece is compared whenever it is read. A damaged copy counts as missing, so the
@@ -29,8 +29,8 @@ from paxos_ray.wire.large_values import Content, digest_of
 
 log = logging.getLogger("paxos_ray")
 
-UNUSED_S = 60.0
-"""A value is deleted after it was neither mentioned nor used for this time, in seconds."""
+UNUSED_TIMEOUT_S = 60.0
+"""A value is deleted after it was neither referenced nor used for this time, in seconds."""
 
 VERIFY_INTERVAL_S = 24 * 3_600.0
 """How often a copy that seems unchanged is compared with its digest again."""
@@ -38,8 +38,8 @@ VERIFY_INTERVAL_S = 24 * 3_600.0
 _UNREADABLE = (OSError, LookupError, RayError)
 
 
-class Pieces(Protocol):
-    """Where the pieces are. See `ValueFiles`."""
+class PieceStore(Protocol):
+    """Stores the pieces of large values. `ValueFiles` documents the methods."""
 
     # ruff: noqa: D102
     def ids(self) -> list[str]: ...
@@ -101,8 +101,8 @@ class ObjectStore:
 
 
 @dataclass(slots=True, eq=False)
-class _Copy:
-    """What is known of this citizen's copy of a value. Times are monotonic."""
+class _LocalCopy:
+    """The state of this citizen's copy of a value. Times are monotonic."""
 
     present: bool = False  # it is complete, and not known to be damaged
     checksums: tuple[int, ...] = ()  # of its pieces, if it is verified
@@ -117,17 +117,17 @@ class _Copy:
 class LargeValues:
     """The values of one citizen. Can be used by several threads."""
 
-    def __init__(self, pieces: Pieces) -> None:
+    def __init__(self, pieces: PieceStore) -> None:
         self._pieces = pieces
         self._lock = threading.Lock()
         self._copies = {
-            id: _Copy(present=pieces.version(id) is not None, used_at=time.monotonic())
+            id: _LocalCopy(present=pieces.version(id) is not None, used_at=time.monotonic())
             for id in pieces.ids()
         }
 
     def hold(self, content: Content, number: int, piece: bytes) -> bool:
-        """Keep a piece. Returns whether the value is complete. Raises `StorageError` if there is no
-        room for it, and then drops the other pieces."""
+        """Store a piece. Returns whether the value is complete. Raises `StorageError` if there is
+        no room for it, and then drops the other pieces."""
         copy = self._use(content.id)
         with copy.lock:
             if self.has(content):
@@ -142,7 +142,7 @@ class LargeValues:
                 checksums = _checksums(content, self._pieces.written(content))
                 if checksums:
                     self._pieces.complete(content)
-                    self._note(content, copy, checksums)
+                    self._note_verified(content, copy, checksums)
                 else:
                     log.warning("the large value %s has arrived damaged: ignored", content.id)
             except BaseException:
@@ -168,25 +168,25 @@ class LargeValues:
         self._verify(content, copy)
         return None
 
-    def scrub(self, mentioned: Iterable[Content]) -> None:
+    def scrub(self, referenced: Iterable[Content]) -> None:
         """Verify the copies of these values that have changed, or were not verified lately."""
-        for content in mentioned:
+        for content in referenced:
             if copy := self._copies.get(content.id):
                 if copy.verified_at < time.monotonic() - VERIFY_INTERVAL_S:
                     self._verify(content, copy)
                 self._verified(content, copy)
 
-    def lacking(self, mentioned: Iterable[Content]) -> list[Content]:
-        """Those of the mentioned values that are not complete here, or are known to be damaged.
-        Deletes values that were neither mentioned nor used lately."""
-        contents = {content.id: content for content in mentioned}
+    def lacking(self, referenced: Iterable[Content]) -> list[Content]:
+        """Those of the referenced values that are not complete here, or are known to be damaged.
+        Deletes values that were neither referenced nor used lately."""
+        contents = {content.id: content for content in referenced}
         now = time.monotonic()
         with self._lock:
             for id, copy in list(self._copies.items()):
                 if id in contents:
                     copy.used_at = now
-                unused = copy.used_at < now - UNUSED_S
-                stalled = copy.arrived and copy.arrived_at < now - UNUSED_S
+                unused = copy.used_at < now - UNUSED_TIMEOUT_S
+                stalled = copy.arrived and copy.arrived_at < now - UNUSED_TIMEOUT_S
                 if (unused or stalled) and copy.lock.acquire(blocking=False):
                     try:
                         self._abandon(id, copy)
@@ -198,20 +198,20 @@ class LargeValues:
             present = {id for id, copy in self._copies.items() if copy.present}
         return [content for id, content in contents.items() if id not in present]
 
-    def _use(self, id: str) -> _Copy:
+    def _use(self, id: str) -> _LocalCopy:
         with self._lock:
-            copy = self._copies.setdefault(id, _Copy())
+            copy = self._copies.setdefault(id, _LocalCopy())
             copy.used_at = time.monotonic()
             return copy
 
-    def _abandon(self, id: str, copy: _Copy) -> None:
+    def _abandon(self, id: str, copy: _LocalCopy) -> None:
         copy.arrived.clear()
         self._pieces.abandon(id)
 
     def _version(self, content: Content) -> Hashable:
         return self._pieces.version(content.id), content.piece_bytes
 
-    def _verified(self, content: Content, copy: _Copy) -> tuple[int, ...]:
+    def _verified(self, content: Content, copy: _LocalCopy) -> tuple[int, ...]:
         """The checksums of the value's pieces; none if there is no intact copy."""
         if copy.version != self._version(content):
             with copy.lock:
@@ -219,7 +219,7 @@ class LargeValues:
                     self._verify(content, copy)
         return copy.checksums
 
-    def _verify(self, content: Content, copy: _Copy) -> None:
+    def _verify(self, content: Content, copy: _LocalCopy) -> None:
         """Compare the copy with its digest. If it is missing or damaged, try its spares."""
         with copy.lock:
             try:
@@ -229,7 +229,7 @@ class LargeValues:
                 if checksums:
                     self._abandon(content.id, copy)
                     self._pieces.make_private(content)
-                self._note(content, copy, checksums)
+                self._note_verified(content, copy, checksums)
             except _UNREADABLE as error:
                 if copy.present:
                     log.warning("the large value %s cannot be read: %s", content.id, error)
@@ -243,7 +243,9 @@ class LargeValues:
             log.warning("this citizen's copy of the large value %s is damaged", content.id)
         return checksums
 
-    def _note(self, content: Content, copy: _Copy, checksums: tuple[int, ...]) -> None:
+    def _note_verified(
+        self, content: Content, copy: _LocalCopy, checksums: tuple[int, ...]
+    ) -> None:
         copy.present, copy.checksums = bool(checksums), checksums
         copy.version, copy.verified_at = self._version(content), time.monotonic()
 

@@ -64,8 +64,8 @@ class Citizen:
             return self.archiver.report()
 
     def is_even(self) -> bool:
-        told = self.report()
-        return bool(told["archived"] == self.state.applied and told["archive_lag_s"] == 0)
+        report = self.report()
+        return bool(report["archived"] == self.state.applied and report["archive_lag_s"] == 0)
 
 
 def restored(url: str) -> Position:
@@ -78,8 +78,8 @@ def restored(url: str) -> Position:
 @pytest.fixture(autouse=True)
 def _quick(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(archiver, "INTERVAL_S", 0.01)
-    monkeypatch.setattr(archiver, "PATIENCE_S", 0.05)
-    monkeypatch.setattr(archiver, "_MOST_S", 0.2)
+    monkeypatch.setattr(archiver, "GAP_GRACE_S", 0.05)
+    monkeypatch.setattr(archiver, "_MAX_RETRY_DELAY_S", 0.2)
 
 
 @pytest.fixture
@@ -109,8 +109,8 @@ def test_after_a_gap_the_state_is_written_until_that_succeeds(
     until(lambda: running.report()["archive_problem"])
     assert restored(str(tmp_path)) == (1, 5)
     while len(tried) < 4:
-        told = running.report()
-        assert told["archive_lag_s"] > 0 or len(tried) == 4
+        report = running.report()
+        assert report["archive_lag_s"] > 0 or len(tried) == 4
         running.write(1)
         time.sleep(0.01)
     until(running.is_even)

@@ -1,4 +1,4 @@
-"""The `Citizen` class without its actor: invalid messages are refused and change nothing."""
+"""A citizen without its actor: invalid messages are refused and change nothing."""
 
 from __future__ import annotations
 
@@ -15,10 +15,11 @@ from typing import Any
 import pytest
 import ray
 
-from paxos_ray.citizen.citizen import Citizen, Identity
-from paxos_ray.citizen.pulses import ABANDONED_MS
+from paxos_ray.citizen import legacy_methods
+from paxos_ray.citizen.citizen import ABANDONED_AFTER_MS
+from paxos_ray.citizen.endpoints import CitizenEndpoints
 from paxos_ray.citizen.snapshots import sender
-from paxos_ray.citizen.snapshots.sender import KEPT, UNFETCHED_S
+from paxos_ray.citizen.snapshots.sender import FETCH_TIMEOUT_S, MAX_REQUESTS
 from paxos_ray.core import Entry, Legislator, Position, government
 from paxos_ray.core.log import ENTRY_HEFT, NOTHING
 from paxos_ray.core.messages import Denied, Received, Request
@@ -32,11 +33,11 @@ from paxos_ray.machines import (
 )
 from paxos_ray.machines.replica.event_buffer import FoundEvents
 from paxos_ray.machines.values.digest import digest
-from paxos_ray.serving import applied_log as chronicle
+from paxos_ray.serving import applied_log
 from paxos_ray.wire.codec import MARK, VERSION, seal, unseal
 from paxos_ray.wire.errors import WrongVersion
 from paxos_ray.wire.messages import READ, WRITE, EventRequest, LogExtract, RelayedCall, TurnResult
-from paxos_ray.wire.reports import InitialState
+from paxos_ray.wire.reports import Identity, InitialState
 from paxos_ray.wire.settings import Limits, Settings, TargetSize
 
 pytestmark = pytest.mark.usefixtures("cluster")
@@ -45,49 +46,49 @@ OWNER = "coordinator"
 SOON_S = 60.0
 
 
-def citizen(id: str, republic: str = "republic", founder: bool = False) -> Citizen:
+def citizen(id: str, republic: str = "republic", founder: bool = False) -> CitizenEndpoints:
     cookie = republic if founder else f"{id}'s cookie"
-    return Citizen(Identity(id, republic, cookie, founder), Settings(), TargetSize(1, 3))
+    return CitizenEndpoints(Identity(id, republic, cookie, founder), Settings(), TargetSize(1, 3))
 
 
 def turn(sealed: bytes) -> TurnResult:
-    said = unseal(sealed)
-    assert isinstance(said, TurnResult)
-    return said
+    answer = unseal(sealed)
+    assert isinstance(answer, TurnResult)
+    return answer
 
 
-def embark(leader: Citizen, id: str) -> TurnResult:
+def embark(leader: CitizenEndpoints, id: str) -> TurnResult:
     newcomer = government.Citizen(id=id, cookie=f"{id}'s cookie")
     return turn(leader.turn(OWNER, 0, seal([RelayedCall(1, "embark", newcomer)])))
 
 
-def request_to(newcomer: Citizen, id: str = "b") -> tuple[Citizen, bytes]:
+def request_to(newcomer: CitizenEndpoints, id: str = "b") -> tuple[CitizenEndpoints, bytes]:
     """Return a leader that has added the newcomer, and its first request with entries for that
     citizen."""
     leader = citizen("leader", founder=True)
-    said = embark(leader, id)
+    answer = embark(leader, id)
     while True:
-        while said.bundle is None:
-            said = turn(leader.turn(OWNER, 0))
-        ((to, request),) = said.bundle.envelopes
+        while answer.bundle is None:
+            answer = turn(leader.turn(OWNER, 0))
+        ((to, request),) = answer.bundle.envelopes
         assert to == id
         if unseal(request).entries:
             return leader, request
-        said = turn(leader.sent(OWNER, said.bundle.key, 0, {id: newcomer.receive(request)}))
+        answer = turn(leader.sent(OWNER, answer.bundle.key, 0, {id: newcomer.receive(request)}))
 
 
-def state_of(citizen: Citizen) -> Any:
-    portrait = citizen.portray(digest=True)
-    return portrait._replace(role="")
+def state_of(citizen: CitizenEndpoints) -> Any:
+    report = citizen.portray(digest=True)
+    return report._replace(role="")
 
 
 def test_a_request_is_answered() -> None:
     newcomer = citizen("b")
     _, request = request_to(newcomer)
     assert isinstance(unseal(newcomer.receive(request)), Received)
-    said = turn(newcomer.turn(OWNER, 0))
-    assert said.government is not None
-    assert said.donor == "leader"
+    answer = turn(newcomer.turn(OWNER, 0))
+    assert answer.government is not None
+    assert answer.donor == "leader"
 
 
 @pytest.mark.parametrize(
@@ -142,26 +143,26 @@ def test_replies_to_an_unknown_pulse_are_ignored() -> None:
     before = state_of(leader)
     forged = {"b": seal("received")}
     turn(leader.sent(OWNER, "no such key", 0, forged))
-    turn(leader.settle(seal((OWNER, "no such key", None, (), 0)), b"junk"))
+    turn(legacy_methods.settle(leader.citizen, seal((OWNER, "no such key", None, (), 0)), b"junk"))
     assert state_of(leader) == before
     assert isinstance(unseal(newcomer.receive(request)), Received)
 
 
 def test_a_citizen_that_is_not_the_leader_answers_retry() -> None:
     other = citizen("b")
-    said = turn(other.turn(OWNER, 0, seal([RelayedCall(7, WRITE, encode_open(1000))])))
-    assert [(result.number, result.status) for result in said.results] == [(7, "retry")]
+    answer = turn(other.turn(OWNER, 0, seal([RelayedCall(7, WRITE, encode_open(1000))])))
+    assert [(result.number, result.status) for result in answer.results] == [(7, "retry")]
 
 
 def test_a_leader_with_a_full_log_refuses_writes_and_answers_reads() -> None:
     limits = Limits(log_bytes=ENTRY_HEFT + 64 + 1)  # full with the government and one entry
     identity = Identity("leader", "republic", "republic", True)
-    leader = Citizen(identity, Settings(limits=limits), TargetSize(1, 1))
+    leader = CitizenEndpoints(identity, Settings(limits=limits), TargetSize(1, 1))
     embark(leader, "b")  # which keeps the log from being trimmed
     bodies = [RelayedCall(number, WRITE, encode_open(1000)) for number in (1, 2, 3)]
-    said = turn(leader.turn(OWNER, 0, seal([*bodies, RelayedCall(4, READ, seal([]))])))
-    told = {result.number: result.status for result in said.results}
-    assert told == {1: "full", 2: "full", 3: "full", 4: "done"}
+    answer = turn(leader.turn(OWNER, 0, seal([*bodies, RelayedCall(4, READ, seal([]))])))
+    statuses = {result.number: result.status for result in answer.results}
+    assert statuses == {1: "full", 2: "full", 3: "full", 4: "done"}
     before = state_of(leader)
     again = turn(leader.turn(OWNER, 0, seal(bodies)))
     assert {result.status for result in again.results} == {"full"}
@@ -208,7 +209,7 @@ def test_the_log_is_readable_from_an_installed_snapshot_on() -> None:
 def test_results_go_to_the_coordinator_that_asked() -> None:
     leader = citizen("leader", founder=True)
     calls = seal([RelayedCall(1, WRITE, encode_open(1000))])
-    leader.give(seal(("one", "key", calls, ("b",), 0)))
+    legacy_methods.give(leader.citizen, seal(("one", "key", calls, ("b",), 0)))
     assert turn(leader.turn("another", 0)).results == ()
     assert [result.status for result in turn(leader.turn("one", 0)).results] == ["done"]
 
@@ -217,10 +218,10 @@ def test_a_pulse_that_a_dead_coordinator_has_taken_goes_to_its_deputy(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     newcomer, leader, now = citizen("b"), citizen("leader", founder=True), 1 << 50
-    monkeypatch.setattr(leader._clock, "now", lambda: now)
+    monkeypatch.setattr(leader.citizen.state.clock, "now", lambda: now)
     taken = embark(leader, "b").bundle
     assert taken is not None
-    now += ABANDONED_MS - 1
+    now += ABANDONED_AFTER_MS - 1
     assert turn(leader.turn("deputy", 0)).bundle is None, "the coordinator may be at work"
     now += 1
     assert turn(leader.turn(OWNER, 0)).bundle is None, "it has the pulse already"
@@ -234,8 +235,6 @@ def test_a_pulse_that_a_dead_coordinator_has_taken_goes_to_its_deputy(
 
 
 def test_an_invalid_snapshot_is_not_installed() -> None:
-    import ray
-
     newcomer = citizen("b")
     _, request = request_to(newcomer)
     newcomer.receive(request)
@@ -251,13 +250,13 @@ def test_the_latest_target_size_is_remembered() -> None:
     assert b.introduce(TargetSize(2, 5)).target == TargetSize(3, 7)
 
 
-def fetched(donor: Citizen, number: int) -> Any:
+def fetched(donor: CitizenEndpoints, number: int) -> Any:
     while not isinstance(snapshot := donor.fetch(number), list):
         pass
     return snapshot
 
 
-def await_loaded(newcomer: Citizen) -> None:
+def await_loaded(newcomer: CitizenEndpoints) -> None:
     """Wait until the newcomer has installed its snapshot, or has given up."""
     while newcomer.loading().doing:
         pass
@@ -265,29 +264,29 @@ def await_loaded(newcomer: Citizen) -> None:
 
 def test_a_leader_provides_several_snapshots_at_once() -> None:
     leader = citizen("leader", founder=True)
-    numbers = [leader.freeze() for _ in range(KEPT)]
+    numbers = [leader.freeze() for _ in range(MAX_REQUESTS)]
     for number in numbers:
         assert fetched(leader, number)
         with pytest.raises(LookupError):
             leader.fetch(number)
 
 
-def acquainted(newcomer: Citizen, id: str = "b") -> Citizen:
+def leader_of(newcomer: CitizenEndpoints, id: str = "b") -> CitizenEndpoints:
     """Return a leader that has added the newcomer, which has received that change."""
     leader, request = request_to(newcomer, id)
-    said = turn(leader.sent(OWNER, "none", 0, {}))
-    while said.bundle is None:
-        said = turn(leader.turn(OWNER, 0))
+    answer = turn(leader.sent(OWNER, "none", 0, {}))
+    while answer.bundle is None:
+        answer = turn(leader.turn(OWNER, 0))
     newcomer.receive(request)
     return leader
 
 
-def carry(leader: Citizen, newcomer: Citizen, id: str = "b") -> None:
+def carry(leader: CitizenEndpoints, newcomer: CitizenEndpoints, id: str = "b") -> None:
     """Deliver the leader's messages to the newcomer until there are no more."""
-    said = turn(leader.turn(OWNER, 0))
-    while said.bundle is not None:
-        replies = {to: newcomer.receive(request) for to, request in said.bundle.envelopes}
-        said = turn(leader.sent(OWNER, said.bundle.key, 0, replies))
+    answer = turn(leader.turn(OWNER, 0))
+    while answer.bundle is not None:
+        replies = {to: newcomer.receive(request) for to, request in answer.bundle.envelopes}
+        answer = turn(leader.sent(OWNER, answer.bundle.key, 0, replies))
 
 
 def test_a_citizen_answers_while_it_installs_a_large_snapshot(
@@ -302,12 +301,12 @@ def test_a_citizen_answers_while_it_installs_a_large_snapshot(
 
     monkeypatch.setattr(Replica, "restore", slowly)
     newcomer = citizen("b")
-    leader = acquainted(newcomer)
+    leader = leader_of(newcomer)
     with ThreadPoolExecutor() as threads:
         try:
             references = fetched(leader, leader.freeze(in_pieces=True))
-            given = threads.submit(newcomer.restore, OWNER, 0, references)
-            assert turn(given.result(SOON_S)).donor is None, "it is being given the state"
+            restoring = threads.submit(newcomer.restore, OWNER, 0, references)
+            assert turn(restoring.result(SOON_S)).donor is None, "it is being given the state"
             assert newcomer.loading().doing
             turn(
                 leader.turn(
@@ -327,7 +326,7 @@ def test_a_citizen_answers_while_it_installs_a_large_snapshot(
 def test_requests_soon_after_each_other_share_a_snapshot() -> None:
     """The second request also gets the entries that were written since the first."""
     newcomer = citizen("b")
-    leader = acquainted(newcomer)
+    leader = leader_of(newcomer)
     first = leader.freeze(in_pieces=True)
     turn(leader.turn(OWNER, 0, seal([RelayedCall(1, WRITE, encode_open(1000))])))
     carry(leader, newcomer)
@@ -343,9 +342,9 @@ def test_requests_soon_after_each_other_share_a_snapshot() -> None:
 def test_a_snapshot_is_not_shared_if_later_entries_are_gone() -> None:
     leader = citizen("leader", founder=True)
     first = leader.freeze(in_pieces=True)
-    leader._chronicle.tail.restart(Position(9, 9))
+    leader.citizen.state.applied_log.tail.restart(Position(9, 9))
     second = leader.freeze(in_pieces=True)
-    assert fetched(leader, first), "who asked first needs nothing else"
+    assert fetched(leader, first), "the first request needs no later entries"
     with pytest.raises(LookupError):
         fetched(leader, second)
     assert fetched(leader, leader.freeze(in_pieces=True))
@@ -355,13 +354,13 @@ def test_a_snapshot_that_nobody_fetches_is_deleted(monkeypatch: pytest.MonkeyPat
     """The citizen that requested it may have died."""
     leader = citizen("leader", founder=True)
     number = leader.freeze()
-    while leader._snapshots._made[number].references is None:
+    while leader.citizen.snapshots.sender._requests[number].references is None:
         pass
-    later = time.monotonic() + UNFETCHED_S + 1
+    later = time.monotonic() + FETCH_TIMEOUT_S + 1
     turn(leader.turn(OWNER, 0))
-    assert leader._snapshots._made, "it is not yet too late"
+    assert leader.citizen.snapshots.sender._requests, "it is not yet too late"
     monkeypatch.setattr(sender, "time", SimpleNamespace(monotonic=lambda: later))
-    leader._ticked -= 1  # a turn in the same millisecond would do nothing
+    leader.citizen._ticked_at -= 1  # a turn in the same millisecond would do nothing
     turn(leader.turn(OWNER, 0))
     with pytest.raises(LookupError):
         leader.fetch(number)
@@ -384,20 +383,18 @@ def test_a_citizen_continues_while_it_computes_a_digest(
     leader = citizen("leader", founder=True)
     with ThreadPoolExecutor() as threads:
         try:
-            portrayed = threads.submit(leader.portray, True)
+            reporting = threads.submit(leader.portray, True)
             while not begun.exists():
                 time.sleep(0.01)
             turn(threads.submit(leader.turn, OWNER, 0).result(SOON_S))
             assert leader.portray(False).digest is None
         finally:
             may_end.touch()
-        assert portrayed.result(SOON_S).digest == digest({"": "made"})
+        assert reporting.result(SOON_S).digest == digest({"": "made"})
 
 
 def test_after_a_recovery_a_watch_learns_that_earlier_events_are_gone() -> None:
     """A recovered citizen has the state, but not the events that led to it."""
-    import ray
-
     replica, entries = Replica(), []
 
     def append(body: bytes) -> Position:
@@ -407,24 +404,24 @@ def test_after_a_recovery_a_watch_learns_that_earlier_events_are_gone() -> None:
         return entries[-1].position
 
     session = append(encode_open(10**6))
-    told = [
+    positions = [
         append(encode_batch(session, n, n - 1, [("m", "map.put", (f"k{n}", n))])) for n in (1, 2, 3)
     ]
-    estate = InitialState([ray.put(seal(replica.snapshot()))], (), 1_000_000)
+    initial = InitialState([ray.put(seal(replica.snapshot()))], (), 1_000_000)
     identity = Identity("h", "rome+1-x", "rome+1-x", True)
-    heir = Citizen(identity, Settings(), TargetSize(2, 1), estate)
-    for after, verdict in ((told[0], "gone"), (told[-1], "held")):
-        wants = seal([tuple(EventRequest(after, "m", None, 10**6))])
-        (found,) = [FoundEvents(*each) for each in unseal(heir.watch("w", wants, 0.0))]
+    founder = CitizenEndpoints(identity, Settings(), TargetSize(2, 1), initial)
+    for after, verdict in ((positions[0], "gone"), (positions[-1], "held")):
+        requests = seal([tuple(EventRequest(after, "m", None, 10**6))])
+        (found,) = [FoundEvents(*each) for each in unseal(founder.watch("w", requests, 0.0))]
         assert found.verdict == verdict
-    extract = LogExtract(*unseal(heir.extract(told[0], 10, 10**6)))
-    assert extract.verdict == "gone", "as whoever reads the log is"
+    extract = LogExtract(*unseal(founder.extract(positions[0], 10, 10**6)))
+    assert extract.verdict == "gone", "a log stream learns the same"
 
 
 def test_a_recovery_from_a_shared_snapshot_is_complete() -> None:
     donor = citizen("donor", founder=True)
 
-    def given() -> list[Any]:
+    def snapshot() -> list[Any]:
         number, until = donor.freeze(True), time.monotonic() + SOON_S
         while not isinstance(references := donor.fetch(number), list):
             assert time.monotonic() < until
@@ -434,29 +431,27 @@ def test_a_recovery_from_a_shared_snapshot_is_complete() -> None:
     turn(donor.turn(OWNER, 0, seal([RelayedCall(1, WRITE, encode_open(10**6))])))
     session = donor.portray(False).applied
     for count in range(3):
-        given()  # as for a newcomer; later requests share this snapshot
+        snapshot()  # as for a newcomer; later requests share this snapshot
         body = encode_batch(session, count + 1, count, [("c", "increment", (1,))])
         turn(donor.turn(OWNER, 0, seal([RelayedCall(2 + count, WRITE, body)])))
     upto = donor.portray(False).applied
     identity = Identity("h", "republic+1-x", "republic+1-x", True)
-    heir = Citizen(
-        identity, Settings(), TargetSize(2, 1), InitialState(given(), (), 1_000_000, upto)
+    founder = CitizenEndpoints(
+        identity, Settings(), TargetSize(2, 1), InitialState(snapshot(), (), 1_000_000, upto)
     )
-    said = turn(heir.turn(OWNER, 0, seal([RelayedCall(1, READ, seal([("c", "value", ())]))])))
-    (answer,) = said.results
-    assert isinstance(answer.value, bytes)
-    assert decode_replies(unseal(answer.value).replies)[0].value == 3
+    answer = turn(founder.turn(OWNER, 0, seal([RelayedCall(1, READ, seal([("c", "value", ())]))])))
+    (result,) = answer.results
+    assert isinstance(result.value, bytes)
+    assert decode_replies(unseal(result.value).replies)[0].value == 3
 
 
 def test_a_recovery_from_an_incomplete_snapshot_is_refused() -> None:
-    import ray
-
     replica = Replica()
     replica.apply(Entry(Position(1, 1), NOTHING, 0, encode_open(10**6)))
-    estate = InitialState([ray.put(seal(replica.snapshot()))], (), 1_000_000, Position(1, 2))
+    initial = InitialState([ray.put(seal(replica.snapshot()))], (), 1_000_000, Position(1, 2))
     identity = Identity("h", "rome+1-x", "rome+1-x", True)
     with pytest.raises(LookupError, match="end at 1/1, not at 1/2"):
-        Citizen(identity, Settings(), TargetSize(2, 1), estate)
+        CitizenEndpoints(identity, Settings(), TargetSize(2, 1), initial)
 
 
 def test_an_invalid_read_does_not_affect_others() -> None:
@@ -468,8 +463,8 @@ def test_an_invalid_read_does_not_affect_others() -> None:
         RelayedCall(1, READ, good),
         *(RelayedCall(2 + n, READ, each) for n, each in enumerate(bad)),
     ]
-    said = turn(leader.turn(OWNER, 0, seal([*calls, RelayedCall(9, READ, good)])))
-    results = {result.number: result for result in said.results}
+    answer = turn(leader.turn(OWNER, 0, seal([*calls, RelayedCall(9, READ, good)])))
+    results = {result.number: result for result in answer.results}
     statuses = [results[number].status for number in sorted(results)]
     assert statuses == ["done", *["refused"] * len(bad), "done"]
     assert isinstance(results[2].value, WrongVersion)
@@ -477,7 +472,7 @@ def test_an_invalid_read_does_not_affect_others() -> None:
 
 def test_a_process_that_has_applied_half_an_entry_ends(monkeypatch: pytest.MonkeyPatch) -> None:
     ended: list[bool] = []
-    monkeypatch.setattr(chronicle, "end_process", lambda: ended.append(True))
+    monkeypatch.setattr(applied_log, "end_process", lambda: ended.append(True))
     leader = citizen("leader", founder=True)
     (result,) = turn(
         leader.turn(OWNER, 0, seal([RelayedCall(1, WRITE, encode_open(10**6))]))

@@ -26,7 +26,7 @@ class Scene:
 def scene(monkeypatch: pytest.MonkeyPatch) -> Iterator[Scene]:
     scene = Scene(monkeypatch)
     with scene.lock:
-        scene.clock.begin()
+        scene.clock.start()
         yield scene
 
 
@@ -37,7 +37,7 @@ def test_time_in_which_a_citizen_was_busy_does_not_count(scene: Scene) -> None:
 
 def test_the_citizen_s_own_busy_time_is_excluded_before_that_of_others(scene: Scene) -> None:
     scene.ms = 5_000
-    scene.clock.excuse(400)  # by another thread, before the citizen reads the clock
+    scene.clock.exclude(400)  # by another thread, before the citizen reads the clock
     assert scene.clock.now() == BEAT_MS
     scene.ms = 5_200
     assert scene.clock.now() == BEAT_MS + 200
@@ -46,8 +46,8 @@ def test_the_citizen_s_own_busy_time_is_excluded_before_that_of_others(scene: Sc
 def test_time_is_excused_only_once(scene: Scene) -> None:
     for scene.ms in range(0, 1_001, 200):
         scene.clock.now()
-    scene.clock.excuse(600)
-    scene.clock.excuse(500)
+    scene.clock.exclude(600)
+    scene.clock.exclude(500)
     assert scene.clock.now() == 1_000, "time does not go back"
     scene.ms = 1_250
     scene.clock.now()

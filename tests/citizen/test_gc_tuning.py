@@ -11,19 +11,23 @@ import pytest
 import ray
 
 from paxos_ray.citizen import gc_tuning
-from paxos_ray.citizen.gc_tuning import Collections, in_actor, releaser
+from paxos_ray.citizen.gc_tuning import (
+    FreezeAfterSlowCollection,
+    is_ray_worker,
+    start_release_thread,
+)
 from paxos_ray.machines.paging.paged_map import PAGE, Pages
 
 SOON_S = 60.0
 
 
 @pytest.fixture
-def collections() -> Iterator[Collections]:
-    """A `Collections` that is registered with the garbage collector during a test."""
-    made = Collections()
-    gc.callbacks.append(made)
-    yield made
-    gc.callbacks.remove(made)
+def collections() -> Iterator[FreezeAfterSlowCollection]:
+    """A `FreezeAfterSlowCollection` that is registered with the garbage collector during a test."""
+    callback = FreezeAfterSlowCollection()
+    gc.callbacks.append(callback)
+    yield callback
+    gc.callbacks.remove(callback)
     gc.unfreeze()
 
 
@@ -32,21 +36,21 @@ def collections() -> Iterator[Collections]:
 def test_after_a_long_collection_objects_are_frozen(
     long_s: float, frozen: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(gc_tuning, "LONG_S", long_s)
+    monkeypatch.setattr(gc_tuning, "SLOW_COLLECTION_S", long_s)
     gc.collect()
     assert (gc.get_freeze_count() > 0) is frozen
 
 
 @pytest.mark.usefixtures("collections")
 def test_a_collection_of_young_objects_freezes_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(gc_tuning, "LONG_S", -1.0)
+    monkeypatch.setattr(gc_tuning, "SLOW_COLLECTION_S", -1.0)
     gc.collect(1)
     assert gc.get_freeze_count() == 0
 
 
 def test_released_pages_are_freed() -> None:
     pages = Pages((key, key) for key in range(3 * PAGE))
-    releaser()(pages)
+    start_release_thread()(pages)
     deadline = time.monotonic() + SOON_S
     while len(pages):
         assert time.monotonic() < deadline
@@ -54,7 +58,7 @@ def test_released_pages_are_freed() -> None:
 
 @pytest.mark.usefixtures("cluster")
 def test_only_processes_of_ray_are_recognised_as_such() -> None:
-    """`in_actor` relies on behaviour that Ray does not document."""
-    asked: Any = ray.remote(num_cpus=0)(in_actor)
+    """`is_ray_worker` relies on behaviour that Ray does not document."""
+    asked: Any = ray.remote(num_cpus=0)(is_ray_worker)
     assert ray.get(asked.remote(), timeout=SOON_S)
-    assert not in_actor()
+    assert not is_ray_worker()

@@ -92,7 +92,7 @@ def test_what_is_not_mentioned_is_deleted_when_nobody_uses_it(
     values.hold(half.content, 0, next(half.pieces()))
     assert values.lacking([kept.content]) == []
     assert values.has(other.content), "its key may be about to come, or somebody reads it"
-    monkeypatch.setattr(value_store, "UNUSED_S", 0.0)
+    monkeypatch.setattr(value_store, "UNUSED_TIMEOUT_S", 0.0)
     assert values.lacking([kept.content]) == []
     assert not values.has(other.content)
     assert values.has(kept.content)
@@ -110,7 +110,7 @@ def test_a_value_stays_for_a_while_after_its_last_key(
     give(values, value)
     now[0] += 3_600
     values.lacking([value.content])
-    now[0] += value_store.UNUSED_S - 1
+    now[0] += value_store.UNUSED_TIMEOUT_S - 1
     values.lacking([])
     assert file(tmp_path, "a", value).exists()
     now[0] += 2

@@ -10,7 +10,7 @@ import pytest
 
 from paxos_ray import StorageError
 from paxos_ray.citizen import persistence
-from paxos_ray.citizen.citizen import Citizen
+from paxos_ray.citizen.endpoints import CitizenEndpoints
 from paxos_ray.machines import encode_open
 from paxos_ray.wire.codec import seal
 from paxos_ray.wire.messages import WRITE, RelayedCall
@@ -27,7 +27,7 @@ def test_an_older_checkpoint_does_not_replace_a_newer_one(
     """One is still being written in the background when the island is shut down."""
     monkeypatch.setattr(persistence, "was_restarted", lambda: False)  # this is no actor
     identity = Identity("founder", "republic", "republic", founder=True)
-    citizen = Citizen(identity, Settings(storage=str(tmp_path)), TargetSize(1, 1))
+    citizen = CitizenEndpoints(identity, Settings(storage=str(tmp_path)), TargetSize(1, 1))
     begun, go_on, write = threading.Event(), threading.Event(), persistence.seal_into
 
     def slowly(*arguments: Any) -> None:
@@ -37,7 +37,7 @@ def test_an_older_checkpoint_does_not_replace_a_newer_one(
         write(*arguments)
 
     monkeypatch.setattr(persistence, "seal_into", slowly)
-    older = threading.Thread(target=citizen._checkpoint)
+    older = threading.Thread(target=citizen.citizen.persistence._checkpoint)
     older.start()
     assert begun.wait(SOON_S)
     citizen.turn("coordinator", 0, seal([RelayedCall(1, WRITE, encode_open(1000))]))
@@ -47,8 +47,7 @@ def test_an_older_checkpoint_does_not_replace_a_newer_one(
     go_on.set()
     older.join(SOON_S)
     newer.join(SOON_S)
-    assert citizen._disk is not None
-    assert citizen._disk.file.head().checkpoint == citizen._chronicle.replica.applied
+    assert citizen.citizen.persistence.disk.file.head().checkpoint == citizen.portray(False).applied
 
 
 @pytest.mark.usefixtures("cluster")
@@ -57,13 +56,13 @@ def test_an_island_is_not_recovered_without_room_for_its_state(
 ) -> None:
     """Otherwise the survivors' files would be deleted, and the state be in memory only."""
     monkeypatch.setattr(persistence, "was_restarted", lambda: False)
-    old = Citizen(Identity("a", "old", "old", founder=True), Settings(), TargetSize(1, 1))
+    old = CitizenEndpoints(Identity("a", "old", "old", founder=True), Settings(), TargetSize(1, 1))
     number = old.freeze()
-    estate = InitialState(until(lambda: old.fetch(number)), (), 1_000_000)
+    initial = InitialState(until(lambda: old.fetch(number)), (), 1_000_000)
     monkeypatch.setattr("shutil.disk_usage", lambda _: (1 << 40, 1 << 40, 0))
     identity = Identity("founder", "old+1", "old+1", founder=True)
     with pytest.raises(StorageError, match="the disk is full"):
-        Citizen(identity, Settings(storage=str(tmp_path)), TargetSize(1, 1), estate)
+        CitizenEndpoints(identity, Settings(storage=str(tmp_path)), TargetSize(1, 1), initial)
     assert not list(tmp_path.glob("*.citizen*"))
 
 
@@ -73,12 +72,12 @@ def test_a_checkpoint_without_a_thread_is_made_later(
 ) -> None:
     monkeypatch.setattr(persistence, "was_restarted", lambda: False)
     identity = Identity("founder", "republic", "republic", founder=True)
-    citizen = Citizen(identity, Settings(storage=str(tmp_path)), TargetSize(1, 1))
-    saved = threading.Event()
-    monkeypatch.setattr(citizen, "_try_checkpoint", saved.set)
-    monkeypatch.setattr(type(citizen._disk), "is_due", True)
+    citizen = CitizenEndpoints(identity, Settings(storage=str(tmp_path)), TargetSize(1, 1))
+    saved, stored = threading.Event(), citizen.citizen.persistence
+    monkeypatch.setattr(stored, "_try_checkpoint", saved.set)
+    monkeypatch.setattr(type(stored.disk), "is_due", True)
     with monkeypatch.context() as patched:
         patched.setattr(threading.Thread, "start", no_thread)
-        citizen._save_in_time()
-    citizen._save_in_time()
+        stored.checkpoint_if_due()
+    stored.checkpoint_if_due()
     assert saved.wait(SOON_S)

@@ -15,7 +15,7 @@ import ray
 
 import paxos_ray
 from paxos_ray import Island, LargeMap, StorageError, ValueLost
-from paxos_ray.citizen import large_values
+from paxos_ray.wire import large_values
 from tests.support.soon import await_status, is_whole, until
 
 LIMIT_S = 120.0

@@ -123,11 +123,11 @@ def test_the_deputy_is_called_by_a_line_at_once(name: str) -> None:
 
 
 def test_only_a_large_state_goes_through_rays_store(name: str) -> None:
-    def break_the_store(citizen: Any, broken: bool) -> None:
+    def break_the_store(actor: Any, broken: bool) -> None:
         if broken:
-            citizen._snapshots.fetch = None
+            actor.citizen.snapshots.sender.fetch = None
         else:
-            del citizen._snapshots.fetch
+            del actor.citizen.snapshots.sender.fetch
 
     island = launch(name, secret="sixteen letters!")
     donors = actors_of(name, CITIZEN).values()

@@ -12,13 +12,14 @@ from pathlib import Path
 import pytest
 
 from paxos_ray import CannotRecord, InvalidArgument, islands, launch
-from paxos_ray.citizen.citizen import Citizen, Identity
 from paxos_ray.citizen.clock import TimeoutClock
+from paxos_ray.citizen.endpoints import CitizenEndpoints
 from paxos_ray.core import Entry
 from paxos_ray.machines import Replica, encode_open
 from paxos_ray.simulation import Recorder, RecordExists, RecordFile, records, replay
 from paxos_ray.wire.codec import seal, unseal
 from paxos_ray.wire.messages import WRITE, RelayedCall
+from paxos_ray.wire.reports import Identity
 from paxos_ray.wire.settings import Settings, TargetSize
 from tests.island.test_survival import Load, kill
 from tests.support.soon import await_status, is_whole
@@ -71,12 +72,12 @@ def test_an_island_is_not_launched_if_it_cannot_be_recorded(name: str, tmp_path:
 # -- a single citizen, outside an actor ------------------------------------------------------
 
 
-def founder(directory: Path) -> Citizen:
+def founder(directory: Path) -> CitizenEndpoints:
     identity = Identity("founder", "republic", "republic", founder=True)
-    return Citizen(identity, Settings(record=str(directory)), TargetSize(1, 3))
+    return CitizenEndpoints(identity, Settings(record=str(directory)), TargetSize(1, 3))
 
 
-def ask(citizen: Citizen, number: int) -> list[tuple[int, str]]:
+def ask(citizen: CitizenEndpoints, number: int) -> list[tuple[int, str]]:
     calls = seal([RelayedCall(number, WRITE, encode_open(1000))])
     said = unseal(citizen.turn("coordinator", 0, calls))
     return [(result.number, result.status) for result in said.results]
@@ -140,7 +141,7 @@ def test_a_process_ends_though_its_record_cannot_be_flushed(
     """If memory is short for an entry, it may be short for the record, too. The process must end
     all the same, since its state may differ from the others'."""
     monkeypatch.setattr(
-        TimeoutClock, "begin", lambda self: None
+        TimeoutClock, "start", lambda self: None
     )  # its thread would raise the error, too
     citizen, ended = founder(tmp_path), []
     ask(citizen, 1)

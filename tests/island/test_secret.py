@@ -25,7 +25,6 @@ from paxos_ray import (
     recover,
 )
 from paxos_ray.citizen.actor import CitizenActor
-from paxos_ray.citizen.citizen import Citizen
 from paxos_ray.coordinator.coordinator import Coordinator, CoordinatorActor
 from paxos_ray.coordinator.deputy import Deputy, DeputyActor
 from paxos_ray.machines import encode_open
@@ -42,7 +41,7 @@ SECRET = "correct horse battery staple"
 OTHER = b"incorrect horse battery staple"
 NAME = "secret"
 
-KINDS: dict[str, type] = {CITIZEN: Citizen, COORDINATOR: Coordinator, DEPUTY: Deputy}
+KINDS: dict[str, type] = {CITIZEN: CitizenActor, COORDINATOR: Coordinator, DEPUTY: Deputy}
 DOORS = [
     (kind, name)
     for kind, actor in KINDS.items()

@@ -1,4 +1,4 @@
-"""A program of release 0.3.0 can use the actors that this release launches.
+"""Programs of release 0.3.0 and later can use the actors that this release launches.
 
 Ray gives a program that looks up an actor the pickled class, with a wrapper for each method. If the
 program cannot load that, its calls fail. So the pickle must not name a method that is new."""
@@ -15,11 +15,13 @@ import pytest
 from ray import cloudpickle
 
 from paxos_ray.citizen.actor import CitizenActor
+from paxos_ray.citizen.endpoints import CONCURRENCY_GROUPS
 from paxos_ray.coordinator.coordinator import CoordinatorActor
-from paxos_ray.coordinator.relaying.members import CONCURRENCY_GROUPS
 from paxos_ray.transport.ray_calls import as_remote
 
-(WHEEL,) = Path(__file__).with_name("0.3.0").glob("*.whl")
+WHEELS = [
+    path for path in sorted(Path(__file__).parent.glob("*/*.whl")) if path.parent.name >= "0.3"
+]
 
 LOAD = """
 import pickle, sys, paxos_ray
@@ -33,8 +35,9 @@ pickle.load(sys.stdin.buffer)
     [(CitizenActor, CONCURRENCY_GROUPS), (CoordinatorActor,)],
     ids=["citizen", "coordinator"],
 )
-def test_the_earlier_release_loads_the_class(actor, tmp_path: Path) -> None:
-    with zipfile.ZipFile(WHEEL) as wheel:
+@pytest.mark.parametrize("path", WHEELS, ids=lambda path: path.parent.name)
+def test_the_earlier_release_loads_the_class(actor, path: Path, tmp_path: Path) -> None:
+    with zipfile.ZipFile(path) as wheel:
         wheel.extractall(tmp_path)
     loaded = subprocess.run(
         [sys.executable, "-c", LOAD, str(tmp_path)],

@@ -14,6 +14,7 @@ from fsspec.implementations.memory import MemoryFileSystem
 
 from paxos_ray import Position, StorageError
 from paxos_ray.citizen import archiver
+from paxos_ray.machines.level import Feature
 from paxos_ray.machines.operations import encode_batch, encode_pass
 from paxos_ray.storage import archive, archive_writer
 from paxos_ray.storage.archive import spans
@@ -234,7 +235,7 @@ def test_there_are_no_parts_beside_citizens_of_an_earlier_release(
     url: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     citizen = Driven(url, monkeypatch)
-    citizen.state.level = archiver.PARTS - 1
+    citizen.state.level = Feature.ARCHIVE_PARTS - 1
     citizen.run(3, 1)
     assert kinds(url) == {"begin": 1, "log": 3, "mark": 3}
 

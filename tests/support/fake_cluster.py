@@ -1,6 +1,6 @@
 """Relays and citizens in one process, without Ray and with simulated time.
 
-The engines and citizens are the real ones. Calls take as long as a test says, and waiting takes no
+The routers and citizens are the real ones. Calls take as long as a test says, and waiting takes no
 real time.
 """
 
@@ -16,24 +16,22 @@ from typing import Any
 
 import pytest
 
-from paxos_ray.citizen import citizen as citizens
-from paxos_ray.citizen import clock
+from paxos_ray.citizen import clock, state
 from paxos_ray.citizen.actor import CitizenActor
-from paxos_ray.citizen.citizen import Citizen, Identity
 from paxos_ray.coordinator.relaying.members import Member
 from paxos_ray.coordinator.relaying.router import Router
-from paxos_ray.core.government import Citizen as Record
-from paxos_ray.core.government import Government
+from paxos_ray.core.government import Citizen, Government
 from paxos_ray.machines import encode_open
 from paxos_ray.wire import messages
 from paxos_ray.wire.codec import seal
+from paxos_ray.wire.reports import Identity
 from paxos_ray.wire.settings import Settings, TargetSize
 
 SWEEP_S = 1.0
 CALL_S = 0.002
 
 
-class _Hands(selectors.SelectSelector):
+class _TimeSelector(selectors.SelectSelector):
     """A selector without I/O: instead of waiting, it advances the clock."""
 
     now = 0.0
@@ -48,11 +46,11 @@ class SimulatedLoop(asyncio.SelectorEventLoop):
     """An event loop with simulated time, which passes only when nothing else is left to do."""
 
     def __init__(self) -> None:
-        self._hands = _Hands()
-        super().__init__(self._hands)
+        self._time = _TimeSelector()
+        super().__init__(self._time)
 
     def time(self) -> float:
-        return self._hands.now
+        return self._time.now
 
 
 class Reference:
@@ -68,8 +66,9 @@ class Reference:
 class Actor:
     """A citizen that handles one call at a time."""
 
-    def __init__(self, citizen: Citizen) -> None:
-        self.citizen = citizen
+    def __init__(self, endpoints: CitizenActor) -> None:
+        self.endpoints = endpoints
+        self.citizen = endpoints.citizen
         self.lock = asyncio.Lock()
 
 
@@ -101,13 +100,13 @@ class Handle:
         return (await call)[number]
 
     async def _call(self, name: str, arguments: tuple[Any, ...]) -> Any:
-        given = [await each if isinstance(each, Reference) else each for each in arguments]
+        values = [await each if isinstance(each, Reference) else each for each in arguments]
         await asyncio.sleep(self._way_s())
         if name == "probe":
             result = None
         else:
             async with self._actor.lock:
-                result = getattr(self._actor.citizen, name)(*given)
+                result = getattr(self._actor.endpoints, name)(*values)
         await asyncio.sleep(self._way_s())
         return result
 
@@ -138,7 +137,7 @@ class FakeCluster:
     def __init__(self) -> None:
         self.settings = Settings()
         self.actors: dict[str, Actor] = {}
-        self._engines: list[Router] = []
+        self._routers: list[Router] = []
         self._tasks: list[asyncio.Task[None]] = []
 
     async def open(self) -> None:
@@ -155,7 +154,7 @@ class FakeCluster:
         router = Router("island", self.settings)
         for id in self.actors:
             self.introduce(router, id, way_s)
-        self._engines.append(router)
+        self._routers.append(router)
         self._tasks.append(asyncio.ensure_future(self._sweep(router)))
         router.schedule(router.members["a"], 0.0)
         await until(router, lambda government: True)
@@ -165,7 +164,7 @@ class FakeCluster:
         """Add a citizen, launched by that relay. No other relay knows it."""
         self._add(id)
         self.introduce(router, id)
-        await router.ask(messages.EMBARK, Record(id=id, cookie=f"{id}'s"))
+        await router.ask(messages.EMBARK, Citizen(id=id, cookie=f"{id}'s"))
         await until(router, lambda government: id in government.acclimated)
 
     def introduce(
@@ -175,21 +174,20 @@ class FakeCluster:
 
     def leave(self, router: Router) -> None:
         """Stop that relay."""
-        self._tasks.pop(self._engines.index(router)).cancel()
-        self._engines.remove(router)
+        self._tasks.pop(self._routers.index(router)).cancel()
+        self._routers.remove(router)
         router.close()
 
     def close(self) -> None:
-        for router in list(self._engines):
+        for router in list(self._routers):
             self.leave(router)
 
     def _add(self, id: str) -> None:
         founder = id == "a"
         identity = Identity(id, "republic", "republic" if founder else f"{id}'s", founder)
-        citizen = CitizenActor(identity, self.settings, TargetSize(1, 3))
-        citizen._snapshots = Snapshots()  # type: ignore[assignment]
-        citizen._loading.start = lambda work: work()
-        self.actors[id] = Actor(citizen)
+        actor = self.actors[id] = Actor(CitizenActor(identity, self.settings, TargetSize(1, 3)))
+        actor.citizen.snapshots.sender = Snapshots()  # type: ignore[assignment]
+        actor.citizen.snapshots.installer.start = lambda work: work()
 
     async def _sweep(self, router: Router) -> None:
         while True:
@@ -197,10 +195,10 @@ class FakeCluster:
             router.sweep()
 
 
-async def until(router: Router, told: Callable[[Government], bool]) -> None:
-    """Wait until the relay knows a government for which `told` is true."""
+async def until(router: Router, predicate: Callable[[Government], bool]) -> None:
+    """Wait until the relay knows a government that satisfies `predicate`."""
     heard = router.changed.rung
-    while router.government is None or not told(router.government):
+    while router.government is None or not predicate(router.government):
         heard = await router.changed.heard(heard, SWEEP_S)
 
 
@@ -225,15 +223,15 @@ async def longest_write(router: Router, for_s: float) -> float:
 def simulated_loop(monkeypatch: pytest.MonkeyPatch) -> Iterator[SimulatedLoop]:
     """The event loop to run everything in. Ray is replaced, and random numbers come from a seed."""
     loop = SimulatedLoop()
-    there = SimpleNamespace(get_node_id=lambda: "node")
-    ray = SimpleNamespace(get_runtime_context=lambda: there)
-    monkeypatch.setattr(citizens, "ray", ray)
+    context = SimpleNamespace(get_node_id=lambda: "node")
+    ray = SimpleNamespace(get_runtime_context=lambda: context)
+    monkeypatch.setattr(state, "ray", ray)
     store = SimpleNamespace(get=lambda held, timeout: held)
     monkeypatch.setattr("paxos_ray.citizen.snapshots.chunks.ray", store)
     monkeypatch.setattr("ray.is_initialized", lambda: True)  # all callees are in this process
-    monkeypatch.setattr(citizens, "own_address", lambda: None)
+    monkeypatch.setattr(state, "own_address", lambda: None)
     monkeypatch.setattr(clock, "_ms", lambda: int(loop.time() * 1000))
-    monkeypatch.setattr(clock.TimeoutClock, "begin", lambda _: None)  # no work here takes long
+    monkeypatch.setattr(clock.TimeoutClock, "start", lambda _: None)  # no work here takes long
     monkeypatch.setattr("os.urandom", random.Random(1).randbytes)
     try:
         yield loop

@@ -21,6 +21,7 @@ from pydantic import BaseModel
 
 from paxos_ray import Position, launch
 from paxos_ray.citizen import citizen
+from paxos_ray.citizen.endpoints import CitizenEndpoints
 from paxos_ray.coordinator.coordinator import Coordinator
 from paxos_ray.coordinator.deputy import Deputy
 from paxos_ray.coordinator.relaying.members import launch as launch_citizen
@@ -149,7 +150,7 @@ def test_an_unknown_field_is_ignored(message: Any, version: int) -> None:
     assert unseal(said) == message
 
 
-ACTORS = (citizen.Citizen, Coordinator, Deputy)
+ACTORS = (citizen.Citizen, CitizenEndpoints, Coordinator, Deputy)
 REQUESTS = [
     each for each in vars(messages).values() if messages.Request in getattr(each, "__bases__", ())
 ]

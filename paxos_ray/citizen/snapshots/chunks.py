@@ -31,14 +31,14 @@ SNAPSHOT = "snapshot"
 PIECE = "piece of a snapshot"
 """The purpose in the signature of a piece."""
 
-SIZE = 4 << 20
+PIECE_BYTES = 4 << 20
 """The size of a piece in bytes."""
 
 SMALL_BYTES = 1 << 20
-"""A snapshot of at most so many bytes can be sent by lines. Its pieces stay bytes until references
-are needed, see `in_store`."""
+"""The size up to which a snapshot can be sent by lines. The pieces of such a snapshot stay bytes
+until references are needed, see `in_store`."""
 
-ARRIVES_S = 60.0
+PIECE_TIMEOUT_S = 60.0
 """How long to wait for a piece. Its node may have been lost."""
 
 _LABEL = struct.Struct("<16sQ")
@@ -60,25 +60,25 @@ class SnapshotWriter:
         self._pause = Pacer()
         # An unsigned piece begins with this id. It must not look like a signed one, which begins
         # with a mark.
-        self._state = b"\0" + os.urandom(15)
+        self._snapshot_id = b"\0" + os.urandom(15)
         self._references: list[Any] = []
         self._parts: list[bytes | memoryview] = []
         self._size = 0
 
     def write(self, part: Any) -> int:
         """Add a part of the pickle. Returns its length."""
-        left = memoryview(part if isinstance(part, bytes) else bytes(part))
-        self.written += len(left)
-        while self.in_pieces and self._size + len(left) >= SIZE:
-            room = SIZE - self._size
-            self._parts.append(left[:room])
-            left = left[room:]
+        rest = memoryview(part if isinstance(part, bytes) else bytes(part))
+        self.written += len(rest)
+        while self.in_pieces and self._size + len(rest) >= PIECE_BYTES:
+            room = PIECE_BYTES - self._size
+            self._parts.append(rest[:room])
+            rest = rest[room:]
             self._references.append(self._put(self._parts, len(self._references)))
             self._parts, self._size = [], 0
             self._pause()
-        if left:
-            self._parts.append(left)
-            self._size += len(left)
+        if rest:
+            self._parts.append(rest)
+            self._size += len(rest)
         self._pause()
         return len(part)
 
@@ -98,7 +98,7 @@ class SnapshotWriter:
     def _put(self, parts: Sequence[bytes | memoryview], number: int) -> Any:
         if not self.in_pieces:
             return ray.put(self._credentials.sign(SNAPSHOT, *parts))  # type: ignore[arg-type]
-        label = _LABEL.pack(self._state, number)
+        label = _LABEL.pack(self._snapshot_id, number)
         piece = self._credentials.sign(PIECE, label, *parts)  # type: ignore[arg-type]
         return piece if max(self.written, len(piece)) <= SMALL_BYTES else ray.put(piece)
 
@@ -108,24 +108,24 @@ def in_store(pieces: Sequence[Any]) -> list[Any]:
     return [ray.put(piece) if type(piece) is bytes else piece for piece in pieces]
 
 
-class _Joined(io.RawIOBase):
+class _PieceFile(io.RawIOBase):
     """A file with the content of all `pieces`."""
 
     def __init__(self, pieces: Iterator[memoryview]) -> None:
         self._pieces = pieces
-        self._left = memoryview(b"")
-        self.count = 0
+        self._rest = memoryview(b"")
+        self.read_bytes = 0
 
     def readable(self) -> bool:
         return True
 
     def readinto(self, buffer: Any) -> int:
-        while not self._left and (piece := next(self._pieces, None)) is not None:
-            self._left = piece
-        part = self._left[: len(buffer)]
+        while not self._rest and (piece := next(self._pieces, None)) is not None:
+            self._rest = piece
+        part = self._rest[: len(buffer)]
         buffer[: len(part)] = part
-        self._left = self._left[len(part) :]
-        self.count += len(part)
+        self._rest = self._rest[len(part) :]
+        self.read_bytes += len(part)
         return len(part)
 
 
@@ -133,12 +133,12 @@ class PieceReader:
     """Unpickles a state from its pieces. It has only one of them in memory at a time."""
 
     def __init__(self, pieces: Iterator[memoryview]) -> None:
-        self._file = io.BufferedReader(_Joined(pieces))
+        self._file = io.BufferedReader(_PieceFile(pieces))
 
     @property
     def read_bytes(self) -> int:
-        """About how much has been read."""
-        return self._file.raw.count
+        """About how many bytes have been read."""
+        return self._file.raw.read_bytes
 
     def next(self) -> Any:
         """The next object in the snapshot. Raises `WrongVersion`, and errors of unpickling."""
@@ -169,20 +169,20 @@ class SnapshotReader(PieceReader):
         self._references = list(references)
         self._count = len(references)
         self._copy = copy
-        self.pieces = self._all(credentials)
+        self.pieces = self._verified_pieces(credentials)
         """The contents of the pieces, for a caller that does not unpickle them."""
         super().__init__(self.pieces)
 
     @property
-    def share(self) -> float:
-        """The share that has been read, from 0 to 1."""
+    def fraction_read(self) -> float:
+        """The fraction of the pieces that has been read, from 0 to 1."""
         return 1 - len(self._references) / max(1, self._count)
 
-    def _all(self, credentials: Credentials) -> Iterator[memoryview]:
+    def _verified_pieces(self, credentials: Credentials) -> Iterator[memoryview]:
         if self._count == 1:
             yield self._copied(memoryview(credentials.verify(SNAPSHOT, self._take())))
             return
-        state = None
+        snapshot_id = None
         for number in range(self._count):
             piece = self._take()
             # Earlier releases write ids that can look like the mark of a signed piece.
@@ -190,10 +190,10 @@ class SnapshotReader(PieceReader):
                 piece = credentials.verify(PIECE, piece)
             piece = memoryview(piece)
             if len(piece) < _LABEL.size:
-                raise InvalidArgument("this is no piece of a snapshot")
+                raise InvalidArgument("malformed piece of a snapshot")
             label = _LABEL.unpack(piece[: _LABEL.size])
-            state = label[0] if state is None else state
-            if label != (state, number):
+            snapshot_id = label[0] if snapshot_id is None else snapshot_id
+            if label != (snapshot_id, number):
                 raise InvalidArgument(
                     "the pieces belong to different snapshots or are out of order"
                 )
@@ -206,4 +206,4 @@ class SnapshotReader(PieceReader):
 
     def _take(self) -> object:
         piece = self._references.pop(0)
-        return piece if type(piece) is bytes else ray.get(piece, timeout=ARRIVES_S)
+        return piece if type(piece) is bytes else ray.get(piece, timeout=PIECE_TIMEOUT_S)

@@ -25,23 +25,23 @@ from paxos_ray.wire.signing import Credentials
 
 log = logging.getLogger("paxos_ray")
 
-BRIEF_S = 0.02
+MAX_LOCKED_S = 0.02
 """The last entries are applied with the citizen's lock held, if that takes at most this long."""
 
-PATIENT_ROUNDS = 50
-"""If the log grows as fast as it is applied, `BRIEF_S` is doubled after this many rounds."""
+ROUNDS_PER_DOUBLING = 50
+"""If the log grows as fast as it is applied, `MAX_LOCKED_S` is doubled after this many rounds."""
 
 
 class SnapshotInstaller:
     """Installs snapshots at one citizen, one at a time.
 
-    - `lock`: the lock of the citizen. It is held for calls of `following` and `take_over`.
-    - `upon`: creates the applied log for a new state.
-    - `following`: returns the log's entries after a position; None if the log does not continue
+    - `lock`: the lock of the citizen. It is held for calls of `entries_after` and `on_installed`.
+    - `create_log`: creates the applied log for a new state.
+    - `entries_after`: returns the log's entries after a position; None if the log does not continue
       from it.
-    - `take_over`: gets the new state, with its applied log, when it is up to date.
+    - `on_installed`: gets the new state, with its applied log, when it is up to date.
     - `begin_copy`: returns the file object that gets a copy of the snapshot; None: it is not
-      copied. `take_over` finds it in `copied`, with the position of the state in it.
+      copied. `on_installed` finds it in `copied`, with the position of the state in it.
     """
 
     copied: tuple[CheckpointWriter, Position] | None = None
@@ -50,58 +50,58 @@ class SnapshotInstaller:
         self,
         lock: AbstractContextManager[None],
         credentials: Credentials,
-        upon: Callable[[Replica], AppliedLog],
-        following: Callable[[Position], Sequence[Entry] | None],
-        take_over: Callable[[AppliedLog], None],
+        create_log: Callable[[Replica], AppliedLog],
+        entries_after: Callable[[Position], Sequence[Entry] | None],
+        on_installed: Callable[[AppliedLog], None],
         begin_copy: Callable[[], CheckpointWriter | None] = lambda: None,
     ) -> None:
         self.start: Callable[[Callable[[], None]], None] = _in_thread
         """Runs the work in the background. Tests replace it."""
         self._lock = lock
         self._credentials = credentials
-        self._upon = upon
-        self._following = following
-        self._take_over = take_over
+        self._create_log = create_log
+        self._entries_after = entries_after
+        self._on_installed = on_installed
         self._begin_copy = begin_copy
-        self._doing = ""
+        self._activity = ""
         self._reader: SnapshotReader | None = None
         self._failures = 0
-        self._why = ""
+        self._last_error = ""
 
     @property
     def busy(self) -> bool:
         """Whether a snapshot is being installed."""
-        return bool(self._doing)
+        return bool(self._activity)
 
     @property
-    def stage(self) -> InstallProgress:
+    def progress(self) -> InstallProgress:
         """The progress of the installation, and earlier failures."""
-        reader, doing = self._reader, self._doing
+        reader, activity = self._reader, self._activity
         if reader is not None:
-            doing = f"{doing}: {reader.share:.0%}"
-        return InstallProgress(doing, self._failures, self._why)
+            activity = f"{activity}: {reader.fraction_read:.0%}"
+        return InstallProgress(activity, self._failures, self._last_error)
 
     def begin(self, references: Sequence[Any]) -> None:
         """Install the snapshot in these Ray objects. Does nothing if another one is being
         installed."""
-        if self._doing:
+        if self._activity:
             return
-        self._doing = "installs the state"
-        left = list(references)
-        self.start(lambda: self._load(left))
+        self._activity = "installs the state"
+        unread = list(references)
+        self.start(lambda: self._install(unread))
 
     # -- in the background thread -------------------------------------------------------------
 
-    def _load(self, references: list[Any]) -> None:
+    def _install(self, references: list[Any]) -> None:
         try:
             replica, entries = self._read(references)
             self._catch_up(replica, entries)
         except Exception as error:  # noqa: BLE001 - invalid input can raise nearly anything
             self._failures += 1
-            self._why = f"{type(error).__name__}: {error}".partition("\n")[0]
-            log.warning("a snapshot could not be installed: %s", self._why)
+            self._last_error = f"{type(error).__name__}: {error}".partition("\n")[0]
+            log.warning("a snapshot could not be installed: %s", self._last_error)
         finally:
-            self._reader, self.copied, self._doing = None, None, ""
+            self._reader, self.copied, self._activity = None, None, ""
 
     def _read(self, references: list[Any]) -> tuple[Replica, Sequence[Entry]]:
         copy = self._begin_copy()
@@ -116,27 +116,27 @@ class SnapshotInstaller:
         return replica, entries
 
     def _catch_up(self, replica: Replica, entries: Sequence[Entry]) -> None:
-        self._reader, self._doing = None, "catches up with the log"
-        chronicle = self._upon(replica)
-        each_s, rounds = BRIEF_S, 0
+        self._reader, self._activity = None, "catches up with the log"
+        applied_log = self._create_log(replica)
+        per_entry_s, rounds = MAX_LOCKED_S, 0
         while True:
             began = time.perf_counter()
             for entry in entries:
-                chronicle.perform(entry)
+                applied_log.perform(entry)
             if entries:
-                each_s = (time.perf_counter() - began) / len(entries)
+                per_entry_s = (time.perf_counter() - began) / len(entries)
             rounds += 1
-            brief_s = BRIEF_S * 2 ** (rounds // PATIENT_ROUNDS)
+            max_locked_s = MAX_LOCKED_S * 2 ** (rounds // ROUNDS_PER_DOUBLING)
             with self._lock:
-                following = self._following(replica.applied)
-                if following is None:
+                newer = self._entries_after(replica.applied)
+                if newer is None:
                     raise LookupError("the log does not continue from this snapshot")
-                if len(following) * each_s <= brief_s:
-                    for entry in following:
-                        chronicle.perform(entry)
-                    self._take_over(chronicle)
+                if len(newer) * per_entry_s <= max_locked_s:
+                    for entry in newer:
+                        applied_log.perform(entry)
+                    self._on_installed(applied_log)
                     return
-            entries = following
+            entries = newer
 
 
 def _in_thread(work: Callable[[], None]) -> None:

@@ -17,37 +17,36 @@ from paxos_ray.wire.signing import NO_SECRET, Credentials
 
 log = logging.getLogger("paxos_ray")
 
-KEPT = 8
-"""How many requests are kept at a time. As many citizens are launched at once, and each needs
-one."""
+MAX_REQUESTS = 8
+"""The number of requests that are kept. Each citizen that is being launched needs one."""
 
-UNFETCHED_S = 120.0
+FETCH_TIMEOUT_S = 120.0
 """How long a finished snapshot is kept for its requester, which normally fetches it in a second."""
 
-SHARED_S = 5.0
+SHARE_WINDOW_S = 5.0
 """How long a snapshot is kept for further citizens, after it was finished or last requested."""
 
 
 @dataclass(slots=True)
 class _Snapshot:
-    """A snapshot at the position `applied`. `done` is set when it is `whole` or has failed.
+    """A snapshot at the position `applied`. `done` is set when it `is_complete` or has failed.
     `wanted_at` is when that was, or when it was last requested."""
 
     applied: Position
     writer: SnapshotWriter
     wanted_at: float
     done: threading.Event = field(default_factory=threading.Event)
-    whole: bool = False
+    is_complete: bool = False
 
 
 @dataclass(slots=True)
-class _Asked:
-    """A request for a snapshot. `references` are those of its pieces, when it is ready since
-    `at`."""
+class _Request:
+    """A request for a snapshot. `references` are those of its pieces, when it is ready, which it
+    has been since `ready_at`."""
 
     snapshot: _Snapshot
     references: list[Any] | None = None
-    at: float = 0.0
+    ready_at: float = 0.0
 
 
 class SnapshotSender:
@@ -55,28 +54,28 @@ class SnapshotSender:
     fetched.
 
     Requests that come soon after each other share a snapshot. The later ones also get the entries
-    that were applied after it. `since` returns the entries after a position; None if they were
-    dropped."""
+    that were applied after it. `entries_since` returns the entries after a position; None if they
+    were dropped."""
 
     def __init__(
         self,
         credentials: Credentials = NO_SECRET,
-        since: Callable[[Position], Sequence[Entry] | None] = lambda _: None,
+        entries_since: Callable[[Position], Sequence[Entry] | None] = lambda _: None,
     ) -> None:
         self._credentials = credentials
-        self._since = since
-        self._made: dict[int, _Asked] = {}  # by number
-        self._last: _Snapshot | None = None  # the latest that can be shared
+        self._entries_since = entries_since
+        self._requests: dict[int, _Request] = {}  # by number
+        self._shared: _Snapshot | None = None  # the latest that can be shared
         self._count = 0
 
     def share(self) -> int | None:
         """Request a snapshot that was made for another citizen. Returns the number to `fetch` it
         by; None if there is none."""
-        snapshot = self._last
+        snapshot = self._shared
         if snapshot is None:
             return None
         snapshot.wanted_at = time.monotonic()
-        return self._add(snapshot, lambda: self._join(snapshot))
+        return self._add(snapshot, lambda: self._await_shared(snapshot))
 
     def freeze(self, copy: object, applied: Position = NOTHING, in_pieces: bool = False) -> int:
         """Make a snapshot of `copy`, a copy of the state at the position `applied`, in a new
@@ -86,9 +85,9 @@ class SnapshotSender:
             applied, SnapshotWriter(self._credentials, in_pieces), time.monotonic()
         )
         if in_pieces:
-            self._last = snapshot
+            self._shared = snapshot
         copies = [copy]
-        return self._add(snapshot, lambda: self._make(snapshot, copies))
+        return self._add(snapshot, lambda: self._serialize(snapshot, copies))
 
     def fetch(self, number: int) -> list[Any] | int | None:
         """A list of references to the pieces of the snapshot. After that, the request is deleted,
@@ -97,73 +96,73 @@ class SnapshotSender:
         While the snapshot is not ready, returns how many bytes of it are, or None if it is in one
         piece. Raises `LookupError` if it has failed, has expired or was fetched already.
         """
-        asked = self._made[number]
-        if asked.references is None:
-            writer = asked.snapshot.writer
+        request = self._requests[number]
+        if request.references is None:
+            writer = request.snapshot.writer
             return writer.written if writer.in_pieces else None
-        del self._made[number]
-        return in_store(asked.references)
+        del self._requests[number]
+        return in_store(request.references)
 
     def fetch_small(self, number: int) -> list[bytes] | int | None:
         """As `fetch`, but returns the pieces themselves. None if the snapshot is too large for
         that: then `fetch` still has it."""
-        asked = self._made[number]
-        pieces, written = asked.references, asked.snapshot.writer.written
+        request = self._requests[number]
+        pieces, written = request.references, request.snapshot.writer.written
         if pieces is None:
             return written if written <= SMALL_BYTES else None
         if not all(type(piece) is bytes for piece in pieces):
             return None
-        del self._made[number]
+        del self._requests[number]
         return pieces
 
     def expire(self) -> None:
         """Delete snapshots that were not fetched in time. To be called regularly."""
         now = time.monotonic()
-        for number, asked in list(self._made.items()):
-            if asked.references is not None and asked.at < now - UNFETCHED_S:
-                self._made.pop(number, None)
-        last = self._last
-        if last is not None and last.done.is_set() and last.wanted_at < now - SHARED_S:
-            self._last = None
+        for number, request in list(self._requests.items()):
+            if request.references is not None and request.ready_at < now - FETCH_TIMEOUT_S:
+                self._requests.pop(number, None)
+        shared = self._shared
+        if shared is not None and shared.done.is_set() and shared.wanted_at < now - SHARE_WINDOW_S:
+            self._shared = None
 
     # -- inside -------------------------------------------------------------------------------
 
     def _add(self, snapshot: _Snapshot, wait: Callable[[], Sequence[Entry] | None]) -> int:
         """Add a request for this snapshot. Returns its number. In a new thread, `wait` waits for
         the snapshot, and returns the entries that follow it; None if it cannot be used."""
-        asked = _Asked(snapshot)
+        request = _Request(snapshot)
         self._count += 1
         number = self._count
-        self._made[number] = asked
-        self._made.pop(number - KEPT, None)
+        self._requests[number] = request
+        self._requests.pop(number - MAX_REQUESTS, None)
 
         def run() -> None:
             try:
                 following = wait()
                 if following is not None:
-                    asked.at = time.monotonic()
-                    asked.references = snapshot.writer.followed_by(tuple(following))
+                    request.ready_at = time.monotonic()
+                    request.references = snapshot.writer.followed_by(tuple(following))
             finally:
-                if asked.references is None:
-                    self._made.pop(number, None)
-                    if self._last is snapshot:
-                        self._last = None
+                if request.references is None:
+                    self._requests.pop(number, None)
+                    if self._shared is snapshot:
+                        self._shared = None
 
         threading.Thread(target=run, name=f"snapshot {number}", daemon=True).start()
         return number
 
-    def _make(self, snapshot: _Snapshot, copies: list[object]) -> Sequence[Entry]:
+    def _serialize(self, snapshot: _Snapshot, copies: list[object]) -> Sequence[Entry]:
         try:
             seal_into(snapshot.writer, copies.pop())
             snapshot.writer.finish()
-            snapshot.whole = True
+            snapshot.is_complete = True
         finally:
             snapshot.wanted_at = time.monotonic()
             snapshot.done.set()
         return ()
 
-    def _join(self, snapshot: _Snapshot) -> Sequence[Entry] | None:
+    def _await_shared(self, snapshot: _Snapshot) -> Sequence[Entry] | None:
         """Wait for a shared snapshot. Returns None if it has failed, or if entries after it were
         dropped."""
         snapshot.done.wait()
-        return self._since(snapshot.applied) if snapshot.whole else None
+        return self._entries_since(snapshot.applied) if snapshot.is_complete else None

@@ -13,7 +13,7 @@ import math
 from collections.abc import Callable, Iterable
 
 from paxos_ray.citizen.recovery import precedes
-from paxos_ray.citizen.snapshots.sender import KEPT
+from paxos_ray.citizen.snapshots.sender import MAX_REQUESTS
 from paxos_ray.coordinator.membership import placement
 from paxos_ray.coordinator.membership.joining import Joining
 from paxos_ray.coordinator.membership.placement import Nodes, Pace
@@ -33,7 +33,7 @@ log = logging.getLogger("paxos_ray")
 
 _LOOK_S = 0.5
 _AFTER_DEATH_S = 1.0
-_STARTS = KEPT  # launches at the same time: Ray starts few processes at a time, and each can expire
+_STARTS = MAX_REQUESTS  # launches at a time: Ray starts few processes at once, and each can expire
 _SPARE = 4  # this many lost citizens are replaced at once
 _SEEK_SOON_S = 0.5  # between the first two searches for the files of a stored island
 _SEEK_S = 5.0  # the longest time between two of them: each starts a task on every node

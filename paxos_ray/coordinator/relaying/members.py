@@ -14,11 +14,8 @@ import ray
 from ray.exceptions import ActorDiedError, RayError
 
 from paxos_ray.citizen.actor import CitizenActor
-from paxos_ray.citizen.large_values import KEEPERS, VALUES
-from paxos_ray.citizen.status import PROBES
+from paxos_ray.citizen.endpoints import CONCURRENCY_GROUPS
 from paxos_ray.core.position import Position
-from paxos_ray.serving.event_feed import WATCH_GROUP, WATCH_THREADS
-from paxos_ray.serving.queries import QUERY_GROUP, QUERY_THREADS
 from paxos_ray.transport.peer import Peer, PendingCall
 from paxos_ray.transport.ray_calls import (
     actors_of,
@@ -34,15 +31,6 @@ from paxos_ray.wire.errors import NotAdmitted
 from paxos_ray.wire.reports import Identity, InitialState, Introduction
 from paxos_ray.wire.settings import CITIZEN, Settings, TargetSize, namespace
 from paxos_ray.wire.signing import NO_SECRET, Credentials
-
-CONCURRENCY_GROUPS = (
-    (PROBES, 1),
-    (WATCH_GROUP, WATCH_THREADS),
-    (QUERY_GROUP, QUERY_THREADS),
-    (VALUES, KEEPERS),
-)
-"""The number of threads that a citizen has for each kind of call that must not wait for pulses."""
-
 
 _AGAIN_S = 1.0
 _GONE_S = 0.5

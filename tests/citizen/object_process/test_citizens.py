@@ -83,4 +83,4 @@ def test_an_island_keeps_working_while_its_object_moves_to_separate_processes(
 
 
 def replicas(stage: FakeCluster) -> list[Replica]:
-    return [actor.citizen._chronicle.replica for actor in stage.actors.values()]
+    return [actor.citizen.state.applied_log.replica for actor in stage.actors.values()]

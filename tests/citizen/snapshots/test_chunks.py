@@ -24,7 +24,7 @@ def store(monkeypatch: pytest.MonkeyPatch) -> None:
     """Replace Ray's object store: each value is its own reference. Pieces are small."""
     store = SimpleNamespace(put=lambda held: held, get=lambda held, timeout: held)
     monkeypatch.setattr(pieces, "ray", store)
-    monkeypatch.setattr(pieces, "SIZE", 1_000)
+    monkeypatch.setattr(pieces, "PIECE_BYTES", 1_000)
 
 
 def written(credentials: Credentials, state: object = STATE) -> SnapshotWriter:
@@ -39,11 +39,11 @@ def test_a_snapshot_is_read_as_it_was_written(credentials: Credentials) -> None:
     references = written(credentials).followed_by("more")
     assert max(map(len, references)) < 1_100
     reader = SnapshotReader(references, credentials)
-    assert reader.share == 0
+    assert reader.fraction_read == 0
     assert reader.next() == STATE
-    assert 0.9 < reader.share < 1
+    assert 0.9 < reader.fraction_read < 1
     assert reader.next() == "more"
-    assert reader.share == 1
+    assert reader.fraction_read == 1
 
 
 @pytest.mark.parametrize("credentials", [NO_SECRET, SECRET])
@@ -68,7 +68,7 @@ def test_no_random_id_makes_an_unsigned_snapshot_look_signed(
 
 def test_unsigned_pieces_of_earlier_releases_can_begin_with_the_mark() -> None:
     writer = SnapshotWriter(NO_SECRET)
-    writer._state = MARKED * 16
+    writer._snapshot_id = MARKED * 16
     seal_into(writer, STATE)
     writer.finish()
     assert SnapshotReader(writer.followed_by(()), NO_SECRET).next() == STATE

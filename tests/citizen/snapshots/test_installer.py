@@ -11,7 +11,7 @@ import pytest
 
 from paxos_ray.citizen.snapshots import chunks as pieces
 from paxos_ray.citizen.snapshots import installer as loading
-from paxos_ray.citizen.snapshots.installer import BRIEF_S, SnapshotInstaller
+from paxos_ray.citizen.snapshots.installer import MAX_LOCKED_S, SnapshotInstaller
 from paxos_ray.core import Position
 from paxos_ray.machines import Replica
 from paxos_ray.wire.codec import seal
@@ -69,8 +69,8 @@ def test_the_lock_is_held_only_briefly_however_much_there_is_to_apply(
     stage = Stage(monkeypatch, behind, grows=0.5)
     stage.load()
     assert len(stage.taken) == 1
-    assert max(stage.held_s) <= BRIEF_S
-    assert stage.loading.stage == ("", 0, "")
+    assert max(stage.held_s) <= MAX_LOCKED_S
+    assert stage.loading.progress == ("", 0, "")
 
 
 def test_a_citizen_catches_up_with_a_log_that_grows_as_fast_as_it_applies_it(
@@ -88,4 +88,4 @@ def test_another_snapshot_is_needed_if_the_next_entries_are_gone(
     stage.load()
     assert not stage.taken
     assert not stage.loading.busy
-    assert stage.loading.stage.failures == 1
+    assert stage.loading.progress.failures == 1

@@ -7,7 +7,6 @@ from typing import Any
 
 import pytest
 
-from paxos_ray.citizen.citizen import Citizen
 from paxos_ray.coordinator.relaying.members import Member
 from paxos_ray.coordinator.relaying.router import Router
 from paxos_ray.wire.settings import TargetSize
@@ -47,7 +46,7 @@ def test_a_snapshot_is_sent_in_pieces_if_both_citizens_support_that(
         await stage.open()
         router = await stage.enter()
         for id in stage.actors:
-            stage.actors[id].citizen._snapshots = slow  # type: ignore[assignment]
+            stage.actors[id].citizen.snapshots.sender = slow  # type: ignore[assignment]
             _introduce(stage, router, id, releases[0])
         introduce = stage.introduce
 
@@ -68,5 +67,5 @@ def test_a_snapshot_is_sent_in_pieces_if_both_citizens_support_that(
 
 
 def _introduce(stage: FakeCluster, router: Router, id: str, release: str) -> None:
-    said = Citizen.introduce(stage.actors[id].citizen, TargetSize(1, 3))
+    said = stage.actors[id].citizen.status.introduce(TargetSize(1, 3))
     router.members[id].introduction = said._replace(in_pieces=release == "new")

@@ -1,0 +1,91 @@
+"""Sets up a citizen's archiver. Each citizen has one, and one of them is on duty."""
+
+from __future__ import annotations
+
+from datetime import timedelta
+from functools import partial
+
+import ray
+from ray.exceptions import RayError
+
+from paxos_ray.citizen.archiver import Archiver
+from paxos_ray.citizen.state import CitizenState
+from paxos_ray.citizen.value_archiver import ValueArchiver
+from paxos_ray.citizen.value_service import ValueService
+from paxos_ray.storage.archive import LOG, archiving_citizen
+from paxos_ray.storage.archive_values import PieceSource
+from paxos_ray.storage.archive_writer import ArchiveWriter
+from paxos_ray.storage.container import Container
+from paxos_ray.transport.ray_calls import find_named
+from paxos_ray.transport.rpc import pack
+from paxos_ray.wire.large_values import Content
+from paxos_ray.wire.settings import CITIZEN, Settings
+from paxos_ray.wire.signing import Credentials
+
+_PIECE_TIMEOUT_S = 10.0  # for a piece of a large value from another citizen
+
+
+def start_archiver(state: CitizenState, large_values: ValueService) -> Archiver | None:
+    """Start the archiver of this citizen. Returns None if the island has no archive."""
+    settings, republic = state.settings, state.identity.republic
+    url = settings.archive
+    if url is None:
+        return None
+    credentials = state.credentials.under(republic)
+    other_voters = partial(_other_voters, state, credentials)
+    archiver = Archiver(
+        _create_writer(url, settings, republic, credentials),
+        timedelta(seconds=settings.keep_s),
+        state.lock,
+        lambda: state.applied_log,
+        partial(_is_on_duty, state),
+        ValueArchiver(url, large_values.referenced, large_values.store.piece, other_voters),
+    )
+    archiver.start()
+    return archiver
+
+
+def _is_on_duty(state: CitizenState) -> bool:
+    """Whether this citizen is to write the archive. Nothing is written before a coordinator has
+    called: until then the launch may still be given up."""
+    government = state.legislator.government
+    if government is None or not state.legislator.stateful or not state.has_coordinator:
+        return False
+    return state.identity.id == archiving_citizen(government)
+
+
+def _create_writer(
+    url: str, settings: Settings, republic: str, credentials: Credentials
+) -> ArchiveWriter:
+    """The writer for a citizen of this island. Its files are signed like backups."""
+
+    def check(file: Container) -> None:
+        if credentials.verify(LOG, file.proof) != file.text:
+            file.fail()
+
+    place = settings.launch, settings.archive_folder
+    return ArchiveWriter(url, settings.island, republic, credentials.sign, check, *place)
+
+
+def _other_voters(state: CitizenState, credentials: Credentials) -> list[PieceSource]:
+    """For each other voter, a function that reads pieces of large values from it."""
+    with state.lock:
+        government = state.legislator.government
+    voters = () if government is None else government.parliament
+    others = [id for id in voters if id != state.identity.id]
+    return [partial(_read_piece, state.settings.island, id, credentials) for id in others]
+
+
+def _read_piece(
+    island: str, id: str, credentials: Credentials, content: Content, number: int
+) -> bytes | None:
+    """A piece of a large value from another citizen; None if it has none, or does not answer."""
+    citizen = find_named(CITIZEN + id, island)
+    if citizen is None:
+        return None
+    signed = pack(credentials, "read_piece", (tuple(content), number))
+    try:
+        piece: bytes | None = ray.get(citizen.read_piece.remote(signed), timeout=_PIECE_TIMEOUT_S)
+    except RayError:
+        return None
+    return piece

@@ -1,0 +1,186 @@
+"""The remote methods of a citizen: their names, their threads, and the parts that serve them.
+
+Other releases call these methods, so their names and arguments never change. `actor` adds the
+signatures."""
+
+# The part that a method calls documents it.
+# ruff: noqa: D102
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any
+
+import ray
+
+from paxos_ray.citizen.citizen import Citizen
+from paxos_ray.citizen.pending_calls import seal_turn
+from paxos_ray.core import Entry, Position
+from paxos_ray.serving.event_feed import WATCH_GROUP, WATCH_THREADS
+from paxos_ray.serving.queries import QUERY_GROUP, QUERY_THREADS
+from paxos_ray.wire.fields import BASELINE_VERSION
+from paxos_ray.wire.large_values import Content
+from paxos_ray.wire.reports import CitizenReport, Digests, Holdings, InstallProgress, Introduction
+from paxos_ray.wire.settings import TargetSize
+
+PROBE_GROUP = "probes"
+VALUE_GROUP = "values"
+
+CONCURRENCY_GROUPS = (
+    (PROBE_GROUP, 1),
+    (WATCH_GROUP, WATCH_THREADS),
+    (QUERY_GROUP, QUERY_THREADS),
+    (VALUE_GROUP, 2),
+)
+"""The number of threads that a citizen has for each kind of call that must not wait for pulses."""
+
+
+class CitizenEndpoints:
+    """Creates a `Citizen` with these arguments, and passes each remote call to one of its parts.
+
+    It must get no private methods, see `legacy_methods`."""
+
+    def __init__(self, *arguments: Any) -> None:
+        self.citizen = Citizen(*arguments)
+        self._credentials = self.citizen.state.credentials
+
+    # -- rounds: all but `receive` and `hand_over` return a sealed `TurnResult` ---------------
+
+    def turn(
+        self,
+        owner: str,
+        known: int,
+        calls: bytes | None = None,
+        relays: bool = True,
+        version: int = BASELINE_VERSION,
+    ) -> bytes:
+        result = self.citizen.take_calls(owner, known, calls, relays, version)
+        if self.citizen.persistence is not None:
+            self.citizen.persistence.disk.write_soon()  # while the recipients write theirs
+        return seal_turn(result)
+
+    def receive(self, request: bytes | None) -> bytes | None:
+        return self.citizen.receive(request)
+
+    def sent(self, owner: str, key: str, known: int, replies: dict[str, bytes | None]) -> bytes:
+        return seal_turn(self.citizen.take_replies(owner, key, known, replies))
+
+    def unreachable(self, owner: str, known: int, ids: tuple[str, ...]) -> bytes:
+        return seal_turn(self.citizen.take_deaths(owner, known, ids))
+
+    def hand_over(self, id: str) -> None:
+        self.citizen.hand_over(id)
+
+    # -- reads, log streams and watches of clients --------------------------------------------
+
+    @ray.method(concurrency_group=QUERY_GROUP)
+    def look(self, request: bytes) -> bytes:
+        return self.citizen.replica_queries.look(request)
+
+    def extract(self, since: Position, max_entries: int, max_bytes: int) -> bytes:
+        return self.citizen.read_log(since, max_entries, max_bytes)
+
+    @ray.method(concurrency_group=WATCH_GROUP)
+    def watch(self, client: str, requests: bytes, limit_s: float) -> bytes:
+        return self.citizen.await_events(client, requests, limit_s)
+
+    # -- failure detection --------------------------------------------------------------------
+
+    @ray.method(concurrency_group=PROBE_GROUP)
+    def probe(self) -> int:
+        """Answer whatever else this process does: on a thread of its own, without the lock."""
+        return self.citizen.state.clock.busy_ms()
+
+    @ray.method(concurrency_group=PROBE_GROUP)
+    def excuse(self, past_ms: int) -> None:
+        self.citizen.state.clock.exclude(past_ms)
+
+    # -- status and audits --------------------------------------------------------------------
+
+    def introduce(self, target: TargetSize | None = None) -> Introduction:
+        return self.citizen.status.introduce(target)
+
+    @ray.method(concurrency_group=WATCH_GROUP)
+    def portray(self, digest: bool) -> CitizenReport:
+        return self.citizen.status.report_status(digest)
+
+    def answered(self) -> int:
+        """The number of reads that this citizen has answered without the leader."""
+        return self.citizen.replica_queries.answered
+
+    def audited(self, position: Position) -> Digests | None:
+        state = self.citizen.state
+        with state.lock:
+            return state.maintenance.audited(position, state.applied_log.replica.applied)
+
+    def checkpoint_objects(self, names: tuple[str, ...]) -> None:
+        state = self.citizen.state
+        with state.lock:
+            state.maintenance.checkpoint(state.applied_log.replica, names)
+
+    # -- snapshots ----------------------------------------------------------------------------
+
+    def freeze(
+        self, in_pieces: bool = False, with_references: bool = False
+    ) -> int | tuple[int, list[tuple[str, Any]]]:
+        return self.citizen.snapshots.begin_snapshot(in_pieces, with_references)
+
+    def fetch(self, number: int) -> list[Any] | int | None:
+        return self.citizen.snapshots.sender.fetch(number)
+
+    def restore(self, owner: str, known: int, pieces: list[Any]) -> bytes:
+        return seal_turn(self.citizen.install_snapshot(owner, known, pieces))
+
+    def loading(self) -> InstallProgress:
+        return self.citizen.snapshots.installer.progress
+
+    # -- large values -------------------------------------------------------------------------
+
+    def keep_piece(self, content: tuple[Any, ...], number: int, piece: bytes | None) -> bool:
+        """`piece` is None if the citizen that was to send it could not."""
+        store = self.citizen.large_values.store
+        return piece is not None and store.hold(Content(*content), number, piece)
+
+    def read_piece(self, content: tuple[Any, ...], number: int) -> bytes | None:
+        return self.citizen.large_values.store.piece(Content(*content), number)
+
+    @ray.method(concurrency_group=VALUE_GROUP)
+    def has_value(self, content: tuple[Any, ...]) -> bool:
+        return self.citizen.large_values.store.has(Content(*content))
+
+    @ray.method(concurrency_group=VALUE_GROUP)
+    def lacking_values(
+        self, limit: int
+    ) -> tuple[int, Sequence[tuple[Any, ...]], Sequence[Sequence[str]]]:
+        return self.citizen.large_values.report_lacking(limit)
+
+    # -- recovery -----------------------------------------------------------------------------
+
+    def testify(self, retire_from: str | None) -> Holdings:
+        return self.citizen.recovery.report_holdings(retire_from)
+
+    def committed(self, since: Position) -> tuple[Entry, ...] | None:
+        return self.citizen.recovery.committed_entries(since)
+
+    def finish_restore(self) -> None:
+        self.citizen.recovery.finish_restore()
+
+    # -- shutdown and removal -----------------------------------------------------------------
+
+    @ray.method(concurrency_group=PROBE_GROUP)
+    def pause_writes(self, seconds: float) -> None:
+        self.citizen.pause_writes(seconds)
+
+    def save(self) -> Position | None:
+        """Returns None if the island is not stored."""
+        persistence = self.citizen.persistence
+        return None if persistence is None else persistence.save()
+
+    def archive(self) -> Position | None:
+        """Returns None if the island has no archive."""
+        archiver = self.citizen.archiver
+        return None if archiver is None else archiver.finish()
+
+    def discard(self) -> None:
+        if self.citizen.persistence is not None:
+            self.citizen.persistence.delete()

@@ -1,0 +1,66 @@
+"""The state that all parts of a citizen share."""
+
+from __future__ import annotations
+
+import os
+
+import ray
+
+from paxos_ray.citizen.clock import TimeoutClock
+from paxos_ray.citizen.maintenance import Maintenance
+from paxos_ray.citizen.recorder import RecordingLock
+from paxos_ray.machines import Replica
+from paxos_ray.serving.applied_log import AppliedLog
+from paxos_ray.serving.event_feed import EventFeed
+from paxos_ray.serving.log_tail import LogTail
+from paxos_ray.transport.ray_internals import own_address
+from paxos_ray.wire.reports import Identity, LineAddress
+from paxos_ray.wire.settings import Settings, TargetSize
+from paxos_ray.wire.signing import Credentials
+
+_BATCH_BYTES = 1 << 18  # of entries in one pulse: applying this many small calls takes 0.1 s
+_ACCLIMATION_MS = 24 * 3_600_000  # for large states; `Joining` notices a lack of progress
+
+
+class CitizenState:
+    """A citizen's Legislator, the replica that follows its log, and the facts about the citizen.
+
+    `lock` guards `legislator`, `applied_log`, `maintenance` and `target`."""
+
+    def __init__(
+        self, identity: Identity, settings: Settings, target: TargetSize, credentials: Credentials
+    ) -> None:
+        self.identity = identity
+        self.settings = settings
+        self.target = target
+        """The island's latest target size. Citizens store it because the coordinator cannot."""
+        self.credentials = credentials
+        self.node = str(ray.get_runtime_context().get_node_id())
+        self.ray_address = own_address()
+        self.line_address: LineAddress | None = None
+        self.has_coordinator = False
+        """Whether a coordinator has called yet."""
+        self.lock = RecordingLock()
+        self.clock = TimeoutClock(self.lock)
+        self.maintenance = Maintenance(self.lock)
+        limits = settings.limits
+        tail, event_feed = LogTail(limits.stream_bytes), EventFeed(limits.event_bytes)
+        self.applied_log = AppliedLog(Replica(), tail, event_feed, self.lock.flush)
+        """Holds the replica. Installing a snapshot replaces it, so parts must not keep it."""
+        self.maintenance.adopt(self.applied_log.replica)
+        self.legislator = self.lock.create_legislator(
+            settings.record,
+            identity.id,
+            identity.cookie,
+            settings.storage is not None,
+            parliament_size=settings.parliament_size,
+            parliament_floor=settings.parliament_floor,
+            ping=settings.ping_ms,
+            timeout=settings.timeout_ms,
+            acclimation=_ACCLIMATION_MS,
+            batch_bytes=_BATCH_BYTES,
+            catch_up_bytes=_BATCH_BYTES,
+            queue_bytes=limits.queue_bytes,
+            log_bytes=limits.log_bytes,
+            seed=int.from_bytes(os.urandom(6), "big"),
+        )

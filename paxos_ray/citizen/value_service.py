@@ -1,0 +1,81 @@
+"""Compares the large values that a citizen has with those that its state refers to. See
+`value_store` for how it keeps them."""
+
+from __future__ import annotations
+
+import threading
+import time
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+from typing import Any
+
+from paxos_ray.citizen.state import CitizenState
+from paxos_ray.citizen.value_store import LargeValues, ObjectStore
+from paxos_ray.machines import Replica
+from paxos_ray.machines.paging.paged_map import Pages
+from paxos_ray.machines.standard.map import Map
+from paxos_ray.storage.large_values import ValueFiles, folder_of
+from paxos_ray.wire.large_values import REFERENCES_MAP, Content, by_content
+
+_SCRUB_PAUSE_FACTOR = 20
+"""The pause after a scrub, as a multiple of its duration, up to `_MAX_SCRUB_PAUSE_S` seconds."""
+
+_MAX_SCRUB_PAUSE_S = 600.0
+
+
+class ValueService:
+    """The large values of a citizen. They are beside its `file`, or in Ray's object store if it has
+    none."""
+
+    def __init__(self, state: CitizenState, file: Path | None) -> None:
+        sync = state.settings.storage_sync
+        self.store = LargeValues(
+            ObjectStore() if file is None else ValueFiles(folder_of(file), sync)
+        )
+        self._state = state
+        self._scrub_lock = threading.Lock()
+
+    def referenced(self) -> dict[Content, list[str]]:
+        """The values that the state refers to, each with its keys in `REFERENCES_MAP`."""
+        with self._state.lock:
+            rows = copy_references(self._state.applied_log.replica)
+        return by_content(references_in(rows))
+
+    def report_lacking(
+        self, limit: int
+    ) -> tuple[int, Sequence[tuple[Any, ...]], Sequence[Sequence[str]]]:
+        """The number of values that the state refers to, at most `limit` of those that this citizen
+        lacks, and the keys of each. Deletes unused values, see `LargeValues.lacking`. A voter also
+        looks for damaged copies, in the background."""
+        state = self._state
+        with state.lock:
+            rows = copy_references(state.applied_log.replica)
+            government = state.legislator.government
+        keys = by_content(references_in(rows))
+        lacking = self.store.lacking(keys)[:limit]
+        votes = government is not None and state.identity.id in government.parliament
+        if keys and votes and self._scrub_lock.acquire(blocking=False):
+            contents = list(keys)
+            threading.Thread(
+                target=self._scrub, args=(contents,), name="scrub", daemon=True
+            ).start()
+        return len(keys), list(map(tuple, lacking)), [keys[content] for content in lacking]
+
+    def _scrub(self, contents: list[Content]) -> None:
+        began = time.monotonic()
+        try:
+            self.store.scrub(contents)
+            time.sleep(min(_MAX_SCRUB_PAUSE_S, _SCRUB_PAUSE_FACTOR * (time.monotonic() - began)))
+        finally:
+            self._scrub_lock.release()
+
+
+def copy_references(replica: Replica) -> Pages[str, Any] | None:
+    """A copy of the entries of `REFERENCES_MAP`. The caller holds the citizen's lock."""
+    references = replica.standard(REFERENCES_MAP, Map)
+    return None if references is None else references.rows()
+
+
+def references_in(rows: Pages[str, Any] | None) -> Iterator[tuple[str, Any]]:
+    """The keys and values in a result of `copy_references`."""
+    return ((key, row[0]) for key, row in (() if rows is None else rows.items()))
