@@ -10,7 +10,7 @@ from paxos_ray.core.lazy import lazy_names
 from paxos_ray.machines.classes.decorators import query as query
 from paxos_ray.machines.classes.decorators import replicated as replicated
 
-# Each of these modules has a function of its own name, which a later import would hide.
+# Not lazy: a later import of the module `context` would hide the function of that name.
 from paxos_ray.machines.context import Context as Context
 from paxos_ray.machines.context import Event as Event
 from paxos_ray.machines.context import Reading as Reading

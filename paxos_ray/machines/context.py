@@ -1,4 +1,5 @@
-"""What a method can know about its place in the log: the same on every citizen."""
+"""The context of a call: its place in the log, time, random numbers, timers and events. All of it
+is the same on every citizen."""
 
 from __future__ import annotations
 
@@ -25,8 +26,9 @@ from paxos_ray.machines.values.scalar_types import ATOMS
 MANY_EVENTS = 10_000
 """If a call publishes more events than this, they are replaced by a single `MISSED`."""
 
-EVENTS_AN_ENTRY = 100_000
-"""Once the calls of one entry have published this many events, so are those of each later call."""
+MAX_EVENTS_PER_ENTRY = 100_000
+"""Once the calls of one entry have published this many events, those of its later calls are
+replaced by `MISSED`, too."""
 
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 
@@ -45,7 +47,7 @@ class _Missed:
 
 
 MISSED = _Missed()
-"""The value of an event that stands for events that were too many."""
+"""The value of the event that replaces a call's events if they are too many."""
 
 
 @formerly_promise
@@ -61,7 +63,7 @@ class Event:
 
 
 class Orders(Protocol):
-    """The timers that a call sets and cancels, see `timers`."""
+    """The timers that a call sets and cancels, see `classes.timers`."""
 
     def add(
         self, name: str, stamp: int, every: int | None, method: object, arguments: tuple[Any, ...]
@@ -81,10 +83,10 @@ class Context:
     """
 
     __slots__ = (
-        "_drawn",
+        "_draws",
         "_events",
-        "_first",
-        "_name",
+        "_first_index",
+        "_object_name",
         "_operations",
         "_replies",
         "clock",
@@ -111,21 +113,22 @@ class Context:
         clock: ClockSetting | None = None,
     ) -> None:
         """For a batch, `object` is None. The number of `replies` so far then tells which of the
-        `operations` is the present one, so that moving on to the next one costs nothing. The first
+        `operations` is the current one, so that moving on to the next one costs nothing. The first
         of them has this `index` in its entry."""
         self.level = level
         self.clock = clock
         self.position = position
         self.stamp = stamp
         self.session = session
-        self._first = index
-        self._name = object
+        self._first_index = index
+        self._object_name = object
         self._events: list[Event] = [] if events is None else events
-        self._drawn: _Drawn | None = None
+        self._draws: _OperationDraws | None = None
         self._operations = operations
         self._replies = replies
         self.orders: Orders | None = None
-        """Takes the orders for timers; None if this is no call of a deployed object."""
+        """Records the timers that the call sets and cancels; None unless the object is a deployed
+        one."""
         self.keyed = False
         """Whether the call has an idempotency key, so that the island keeps its result."""
 
@@ -138,18 +141,22 @@ class Context:
     def index(self) -> int:
         """The index of the operation in its entry. It is negative for calls that no client has
         made."""
-        return self._first + len(self._replies)
+        return self._first_index + len(self._replies)
 
     @property
     def object(self) -> str:
         """The name of the object that the call is applied to."""
-        return self._operations[len(self._replies)][0] if self._name is None else self._name
+        return (
+            self._operations[len(self._replies)][0]
+            if self._object_name is None
+            else self._object_name
+        )
 
     @property
     def random(self) -> Random:
-        """A random generator with the same numbers on every citizen, and others for each operation
-        and object."""
-        drawn = self._draw()
+        """A random generator with the same numbers on every citizen. Each operation and object gets
+        different ones."""
+        drawn = self._operation_draws()
         if drawn.random is None:
             seed = f"{self.position}.{drawn.index} {self.object}".encode("utf-8", "surrogatepass")
             drawn.random = Random(int.from_bytes(sha256(seed).digest(), "big"))
@@ -159,16 +166,16 @@ class Context:
     def now(self) -> datetime:
         """The leader's wall clock when it wrote this entry, in UTC. It is in the log, so it is the
         same on every citizen and in every replay."""
-        offset_ms, _ = self._clock_for("now")
+        offset_ms, _ = self._wall_clock("now")
         return _EPOCH + timedelta(milliseconds=self.stamp + offset_ms)
 
     def uuid(self) -> UUID:
         """A new UUID of version 4, the same on every citizen and in every replay."""
-        _, seed = self._clock_for("uuid")
+        _, seed = self._wall_clock("uuid")
         name = f"{self.fresh_id()} {self.object}".encode("utf-8", "surrogatepass")
         return UUID(bytes=sha256(seed + name).digest()[:16], version=4)
 
-    def _clock_for(self, attribute: str) -> ClockSetting:
+    def _wall_clock(self, attribute: str) -> ClockSetting:
         if self.level < Feature.WALL_CLOCK:
             # The type that citizens of earlier releases raise for the same entry.
             raise AttributeError(
@@ -184,7 +191,7 @@ class Context:
 
     def fresh_id(self) -> str:
         """An id that nothing else in the island gets, such as `"7/4.2-1"`."""
-        drawn = self._draw()
+        drawn = self._operation_draws()
         drawn.ids += 1
         return f"{self.position}.{drawn.index}-{drawn.ids}"
 
@@ -200,21 +207,21 @@ class Context:
         undone, the error is logged, and it is not repeated. If this method raises, there is no
         timer. Raises `UnknownMethod`, `InvalidArguments`, `TooLarge`, and `NoContext` if some
         citizens run a release without timers."""
-        return self._order("after", ms, method, args, name)
+        return self._set_timer("after", ms, method, args, name)
 
     def every(
         self, ms: Duration, method: str | Callable[..., Any], /, *args: Any, name: str | None = None
     ) -> str:
-        """As `after`, but again and again, `ms` milliseconds apart, until it is cancelled. Calls
-        whose time has passed while there were no entries in the log are left out."""
-        return self._order("every", ms, method, args, name)
+        """As `after`, but repeat the call every `ms` milliseconds until the timer is cancelled.
+        Calls whose time has passed while there were no entries in the log are skipped."""
+        return self._set_timer("every", ms, method, args, name)
 
     def cancel(self, name: str) -> None:
         """Cancel this object's timer called `name`, if there is one."""
-        self._orders().cancel(_checked_name(name))
+        self._timer_orders().cancel(_checked_name(name))
 
-    def _order(self, verb: str, ms: Any, method: Any, args: tuple[Any, ...], name: Any) -> str:
-        orders, least = self._orders(), 1 if verb == "every" else 0
+    def _set_timer(self, verb: str, ms: Any, method: Any, args: tuple[Any, ...], name: Any) -> str:
+        orders, least = self._timer_orders(), 1 if verb == "every" else 0
         ms = native(ms)
         if self.level >= Feature.TIMER_DURATIONS:
             try:
@@ -230,7 +237,7 @@ class Context:
         orders.add(timer, self.stamp + ms, ms if least else None, method, args)
         return timer
 
-    def _orders(self) -> Orders:
+    def _timer_orders(self) -> Orders:
         if self.level < Feature.TIMERS:
             raise NoContext(
                 "timers need a newer paxos_ray than some citizens run: install it on every node, "
@@ -240,13 +247,13 @@ class Context:
             raise NoContext("only methods of deployed objects can set timers")
         return self.orders
 
-    def _draw(self) -> _Drawn:
-        if self._drawn is None or self._drawn.index != self.index:
-            self._drawn = _Drawn(self.index)
-        return self._drawn
+    def _operation_draws(self) -> _OperationDraws:
+        if self._draws is None or self._draws.index != self.index:
+            self._draws = _OperationDraws(self.index)
+        return self._draws
 
     def publish(self, event: Any, key: Any = None) -> None:
-        """Send an event to all that watch the object: a copy of a plain value. Raises
+        """Send a copy of `event`, a plain value, to the object's watchers. Raises
         `InvalidArguments`.
 
         Watchers can select events by `key`. Events of a call that raises are dropped. If a call
@@ -257,53 +264,53 @@ class Context:
             event = copy_for_event(event, "the event", self.level >= Feature.EXTENDED_VALUES)
         if type(key) not in ATOMS:
             key = copy_for_event(key, "the key", self.level >= Feature.EXTENDED_VALUES)
-        events, index = self._events, self._first + len(self._replies)
+        events, index = self._events, self._first_index + len(self._replies)
         if events and events[-1].index == index:  # not the first of this call
             if events[-1].value is MISSED:
                 return
             many = len(events) >= MANY_EVENTS and events[-MANY_EVENTS].index == index
-            if many or len(events) >= EVENTS_AN_ENTRY:
+            if many or len(events) >= MAX_EVENTS_PER_ENTRY:
                 self.miss()
                 return
-        name = self._name
+        name = self._object_name
         if name is None:
             name = self.object
         events.append(Event(self.position, index, name, key, event))
 
     def miss(self) -> None:
-        """Drop the events of this call, as there are too many. Those that watch the object are told
-        that they have missed some."""
-        self._forget()
+        """Drop the events of this call, as there are too many. The object's watchers learn that
+        they have missed some."""
+        self._drop_events()
         self._events.append(Event(self.position, self.index, self.object, None, MISSED))
 
     @contextmanager
     def about(self, object: str) -> Iterator[None]:
-        """Within this, the context belongs to `object`, which the operation is creating."""
-        before, self._name = self._name, object
+        """In this block, the context belongs to `object`, which the operation is creating."""
+        before, self._object_name = self._object_name, object
         try:
             yield
         finally:
-            self._name = before
+            self._object_name = before
 
     def withdraw(self) -> None:
-        """Forget the events and random numbers of the present operation, as it has failed."""
-        self._drawn = None
-        self._forget()
+        """Discard the events and random numbers of the current operation, as it has failed."""
+        self._draws = None
+        self._drop_events()
 
-    def _forget(self) -> None:
+    def _drop_events(self) -> None:
         events, index = self._events, self.index
         while events and events[-1].index == index and events[-1].position == self.position:
             events.pop()
 
 
 def _checked_name(name: Any) -> str:
-    found = native(name)
-    if type(found) is not str or not found:
+    text = native(name)
+    if type(text) is not str or not text:
         raise InvalidArguments(f"a timer's name must be a text that is not empty, not {name!r}")
-    return found
+    return text
 
 
-class _Drawn:
+class _OperationDraws:
     """The random generator and ids that one operation has used."""
 
     __slots__ = ("ids", "index", "random")
@@ -316,7 +323,7 @@ class _Drawn:
 
 @formerly_promise
 class Reading:
-    """What a query can know: the position up to which the log is applied, and its stamp in ms of
+    """The context of a query: the position up to which the log is applied, and its stamp in ms of
     log time."""
 
     __slots__ = ("position", "stamp")
@@ -331,7 +338,7 @@ class Reading:
         )
 
 
-_present: ContextVar[Context | Reading | None] = ContextVar("paxos_ray context", default=None)
+_current: ContextVar[Context | Reading | None] = ContextVar("paxos_ray context", default=None)
 
 
 def context() -> Context:
@@ -340,20 +347,20 @@ def context() -> Context:
 
     In a query it only has `position` and `stamp`, those of the last applied entry.
     """
-    present = _present.get()
-    if present is None:
+    current = _current.get()
+    if current is None:
         raise NoContext("context() can only be called in a method of a replicated object")
-    return present  # type: ignore[return-value]
+    return current  # type: ignore[return-value]
 
 
 @contextmanager
-def within(present: Context | Reading) -> Iterator[None]:
-    """Within this, `context()` returns `present`."""
-    token = _present.set(present)
+def within(current: Context | Reading) -> Iterator[None]:
+    """In this block, `context()` returns `current`."""
+    token = _current.set(current)
     try:
         yield
     finally:
-        _present.reset(token)
+        _current.reset(token)
 
 
 TIMERS = Feature.TIMERS

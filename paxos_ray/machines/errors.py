@@ -1,4 +1,8 @@
-"""Errors of the replicated objects: why a call, a body or a snapshot is refused."""
+"""Errors of the replicated objects: why a call, a body or a snapshot is refused.
+
+Sessions store the errors of calls, and methods can catch them. So the texts with which `machines`
+raises them while it applies an entry are replicated, and change only with a feature level.
+"""
 
 from __future__ import annotations
 
@@ -64,11 +68,11 @@ class QueryWrites(MachineError, RuntimeError):
 
 class TooLarge(MachineError, ValueError):
     """The arguments of a call are larger than its class allows, a transaction has too many parts,
-    or an answer is larger than `Limits.answer_bytes`. The message says what to do."""
+    or an answer is larger than `Limits.answer_bytes`. The message suggests a remedy."""
 
 
 class NoContext(PaxosError, RuntimeError):
-    """`context()`, or a part of it, was used where there is none."""
+    """`context()`, or a part of it, was used where it is not available."""
 
 
 class RemoteTraceback(PaxosError):
@@ -117,16 +121,16 @@ class NestedCall(MachineError, RuntimeError):
     the island would wait for itself, and every citizen would make the call."""
 
 
-_TYPED = {error.__name__: error for error in MachineError.__subclasses__()}
+_ERRORS_BY_NAME = {error.__name__: error for error in MachineError.__subclasses__()}
 
 
 def unknown_object(name: str) -> UnknownObject:
-    """The error that there is no object of this name."""
+    """The error for a call of an object that does not exist."""
     return UnknownObject(f"there is no object named {name!r} yet")
 
 
 def format_error(error: BaseException) -> str:
-    """The error's type and text. A user's class may raise while it makes its text."""
+    """The error's type and text. It does not raise if the error's `__str__` does."""
     try:
         return f"{type(error).__name__}: {error}"
     except BaseException:  # noqa: BLE001 - a user's class may raise anything
@@ -141,8 +145,8 @@ def describe(error: Exception) -> tuple[str, str]:
 def from_reply(value: Any) -> MachineError:
     """The exception for the value of an error reply (see `describe`)."""
     name, message = value
-    typed = _TYPED.get(name)
-    return OperationFailed(f"{name}: {message}") if typed is None else typed(message)
+    error_class = _ERRORS_BY_NAME.get(name)
+    return OperationFailed(f"{name}: {message}") if error_class is None else error_class(message)
 
 
 keep_names(__name__)

@@ -1,18 +1,18 @@
 """Feature levels: which calls, values and entries all citizens of an island understand.
 
-What a citizen does with an entry of the log depends on the island's level, which is part of the
+How a citizen applies a log entry depends on the island's level, which is part of the
 replicated state. An entry raises it, once every citizen runs a release that knows the new level;
 so citizens of two releases come to the same state while an island is upgraded. Until then a call
 that needs the new level is refused at its caller, with `UpgradeNeeded`.
 
-| level | since | what it brings |
+| level | since | features |
 |---|---|---|
 | 1 | 0.1.0 | everything that has no level of its own |
 | 2 | 0.2.0 | dates, times, durations, decimals and UUIDs as values; ending a session at once; a method that changes a constant is undone |
-| 3 | 0.3.0 | snapshots have large mappings in pages, and digests add up their entries; a call that does very much is not told as events; one that changes something and answers more than 32 MiB is undone; what expires or goes with a session in great number does so before several entries |
+| 3 | 0.3.0 | snapshots have large mappings in pages, and digests add up their entries; a call with very many events publishes a gap instead; a change whose answer exceeds 32 MiB is undone; mass expiries, also at the end of a session, are spread over several entries |
 | 4 | 0.3.0 | an object can get another class, and keeps its state |
 | 5 | 0.3.0 | objects can have timers; queues have dead items, delays and results; there are lists and sets; sessions can share a lock; counters can be set |
-| 6 | 0.3.0 | citizens keep large values |
+| 6 | 0.3.0 | citizens store large values |
 | 7 | 0.3.0 | an item of a queue can be given back as if it had never been taken |
 | 8 | 0.4.0 | methods have the wall-clock time and UUIDs, and cannot call other objects; upgrades match fields by name and moved classes, and check the arguments of timers |
 | 9 | 0.5.0 | calls can have idempotency keys; items of queues can be removed by their id, and results kept for a time; a delivery that nobody received is no attempt |

@@ -53,7 +53,7 @@ class Change(NamedTuple):
     departed: tuple[str, ...]
 
     def news(self) -> list[tuple[str, tuple[Any, ...]]]:
-        """The same as single events: the name of the hook to call, and its arguments."""
+        """The change as single events: each is the name of a hook, and the hook's arguments."""
         return [
             *(("depart", (id,)) for id in self.departed),
             *(("arrive", (id,)) for id in self.arrived),
@@ -70,21 +70,22 @@ class Listener(Protocol):
         ...
 
     def governed(self, news: str, told: tuple[Any, ...], context: Context) -> None:
-        """There is a new government; `news` and `told` are one of its `Change.news`."""
+        """There is a new government. `news` is the name of a hook and `told` its arguments: one of
+        the events in `Change.news`."""
         ...
 
 
 class Alarmed(Protocol):
-    """A machine that has something to do at certain log times. These methods must not raise."""
+    """A machine with work that is due at certain log times. These methods must not raise."""
 
     def due(self) -> int | None:
-        """The stamp (ms of log time) at which there is something to do, or None.
+        """The stamp (ms of log time) at which the next work is due, or None.
 
         Only calls of this machine may change it.
         """
         ...
 
     def tick(self, context: Context) -> None:
-        """Do what is due. Called before an entry whose stamp is `due()` or later, until nothing is
-        due."""
+        """Do the work that is due. Called before an entry whose stamp is `due()` or later, until
+        nothing is due."""
         ...

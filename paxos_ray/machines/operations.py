@@ -1,7 +1,7 @@
 """Bodies of log entries: operations as bytes.
 
-A body is a pickle of plain values only, see `pickles`. The sender makes it once, and each citizen
-reads it once.
+A body is a pickle of plain values only, see `values.plain_pickle`. The sender makes it once, and
+each citizen reads it once.
 """
 
 from __future__ import annotations
@@ -39,15 +39,15 @@ class Batch(NamedTuple):
 
 
 class Pass(NamedTuple):
-    """Let log time pass, so that what is due is done. With `audit`, each citizen also makes a
-    digest of its state as of this entry."""
+    """Let log time pass, so that leases expire and timers fire. With `audit`, each citizen also
+    makes a digest of its state as of this entry."""
 
     audit: bool
 
 
 class Close(NamedTuple):
-    """End a session now. What it holds is released, as after its expiry. From feature level 2
-    on."""
+    """End a session now. Its locks and other holdings are released, as after its expiry. From
+    feature level 2 on."""
 
     session: Position
 
@@ -85,7 +85,7 @@ def encode_clock(offset_ms: int, seed: bytes) -> bytes:
 
 
 def may_deploy(body: object) -> bool:
-    """Whether a body may deploy an object. It is not decoded, so true can be wrong."""
+    """Whether a body may deploy an object. It is not decoded, so there are false positives."""
     return type(body) is bytes and _DEPLOY in body
 
 
@@ -125,17 +125,17 @@ def encode_batch(
     plain."""
     try:
         government, entry = session
-        listed = list(operations)
+        operation_list = list(operations)
     except (TypeError, ValueError):
         raise Malformed("a session must be a position, and its operations a sequence") from None
-    _check_batch(government, entry, first, acknowledged, listed)
-    body = ("batch", government, entry, first, acknowledged, listed)
-    if len(listed) == 1 and _SIMPLE.issuperset(map(type, listed[0][2])):
-        return pickle.dumps(body, protocol=5)  # the same bytes, sooner
+    _check_batch(government, entry, first, acknowledged, operation_list)
+    body = ("batch", government, entry, first, acknowledged, operation_list)
+    if len(operation_list) == 1 and _SIMPLE_TYPES.issuperset(map(type, operation_list[0][2])):
+        return pickle.dumps(body, protocol=5)  # the same bytes, but faster
     return dumps(body)
 
 
-_SIMPLE: frozenset[type] = frozenset({int, str, bytes, bool, type(None)})
+_SIMPLE_TYPES: frozenset[type] = frozenset({int, str, bytes, bool, type(None)})
 
 
 Body = Open | Batch | Pass | Close | Raise | Runs | SetClock

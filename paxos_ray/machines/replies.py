@@ -18,8 +18,8 @@ class Status(IntEnum):
     an earlier operation of the session is missing. `EXPIRED`: its session is not open, and it is
     unknown whether it was applied before.
 
-    `RESULT` and `RAISED` take the place of `OK` and `ERROR` for objects of users' classes: what the
-    method returned, and what it raised.
+    `RESULT` and `RAISED` take the place of `OK` and `ERROR` for objects of users' classes: the
+    method's result, and its exception.
     """
 
     OK = 0
@@ -39,9 +39,9 @@ class Reply(NamedTuple):
 
     `value` depends on the status; it is None for those that are not listed:
 
-    * `OK`: what the object returned;
+    * `OK`: the object's result;
     * `ERROR`: the error's name and message, see `errors.from_reply`;
-    * `RESULT`: the digest and the pickle of what the method returned. The digest is the same on
+    * `RESULT`: the digest and the pickle of the method's result. The digest is the same on
       every citizen. The pickle need not be, as it differs between shared and equal values;
     * `RAISED`: the exception's digest, name, text, traceback and pickle, which is empty if it has
       none.

@@ -18,7 +18,7 @@ from paxos_ray.machines.errors import InvalidArguments
 def _few(monkeypatch: pytest.MonkeyPatch) -> None:
     contexts = import_module(Context.__module__)  # `machines.context` is the function
     monkeypatch.setattr(contexts, "MANY_EVENTS", 3)
-    monkeypatch.setattr(contexts, "EVENTS_AN_ENTRY", 7)
+    monkeypatch.setattr(contexts, "MAX_EVENTS_PER_ENTRY", 7)
 
 
 def context(events: list[Event], index: int = 0) -> Context:

@@ -1,7 +1,7 @@
 """Frees large objects that are no longer needed, in pieces.
 
 Python frees millions of objects in one go, while no other thread runs. A process whose other
-threads must not wait hands them to a thread that frees them bit by bit.
+threads must not wait hands them to a thread that frees them in pieces.
 """
 
 from __future__ import annotations
@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Protocol
 
-_take: Callable[[Any], None] | None = None
+_handler: Callable[[Any], None] | None = None
 
 
 class Large(Protocol):
@@ -22,12 +22,12 @@ class Large(Protocol):
 
 def release(large: Large) -> None:
     """Free a large object that nothing uses any more."""
-    if _take is not None:
-        _take(large)
+    if _handler is not None:
+        _handler(large)
 
 
-def set_release_handler(take: Callable[[Any], None] | None) -> None:
-    """From now on pass all released objects of this process to `take`, which should call `let_go`
-    of each from time to time in a thread of its own. None: free them at once."""
-    global _take
-    _take = take
+def set_release_handler(handler: Callable[[Any], None] | None) -> None:
+    """From now on pass all released objects of this process to `handler`, which should call
+    `let_go` of each from time to time in a thread of its own. None: free them at once."""
+    global _handler
+    _handler = handler

@@ -18,10 +18,10 @@ from operator import lt
 from typing import Any, Generic, Protocol, TypeVar
 
 PAGE = 512
-"""The most keys in one page."""
+"""The maximum number of keys in one page."""
 
-_FEW = PAGE // 4
-_STEP = PAGE // 4
+_MERGE_BELOW = PAGE // 4
+_KEYS_PER_STEP = PAGE // 4
 _ABSENT: Any = object()
 
 
@@ -42,7 +42,7 @@ class _Page(Generic[K, V]):
     __slots__ = ("keys", "owner", "sum", "values")
 
     def __init__(self, keys: list[K], values: list[V], owner: object) -> None:
-        # tuples after `_settle`; `_own` makes lists of them again
+        # tuples after `_freeze`; `_writable` makes lists of them again
         self.keys: Any = keys
         self.values: Any = values
         self.owner = owner
@@ -52,18 +52,17 @@ class _Page(Generic[K, V]):
 class Pages(Generic[K, V]):
     """The mapping. Its keys can be compared with each other, and do not change."""
 
-    __slots__ = ("_found", "_lasts", "_owner", "_pages", "_size", "_sizes")
+    __slots__ = ("_last_hit", "_last_keys", "_owner", "_pages", "_size", "_sizes")
 
     def __init__(self, items: Iterable[tuple[K, V]] = ()) -> None:
         self._pages: list[_Page[K, V]] = []
-        self._lasts: list[Any] = []  # the last key of each page
+        self._last_keys: list[Any] = []  # the last key of each page
         self._sizes = array("l")  # the number of keys in each page
         self._size = 0
         self._owner = object()
-        # Page and index of the key found last, as a key that was read is often changed next. Before
-        # they are used, it is checked that the key is still there, so nothing else has to update
-        # them.
-        self._found = 0, 0
+        # Page and index of the key found last, as a key that was read is often changed next.
+        # Readers check that the key is still there, so nothing else has to update them.
+        self._last_hit = 0, 0
         for key, value in items:
             self[key] = value
 
@@ -81,65 +80,65 @@ class Pages(Generic[K, V]):
 
     def get(self, key: K, default: Any = None) -> Any:
         """The key's value, or `default`."""
-        lasts = self._lasts
-        at = bisect_left(lasts, key)
-        if at < len(lasts):
-            page = self._pages[at]
+        last_keys = self._last_keys
+        page_index = bisect_left(last_keys, key)
+        if page_index < len(last_keys):
+            page = self._pages[page_index]
             keys = page.keys
-            place = bisect_left(keys, key)
-            if keys[place] == key:
-                self._found = at, place
-                return page.values[place]
+            offset = bisect_left(keys, key)
+            if keys[offset] == key:
+                self._last_hit = page_index, offset
+                return page.values[offset]
         return default
 
     def __setitem__(self, key: K, value: V) -> None:
-        at, place = self._found
-        if at < len(self._pages):
-            page = self._pages[at]
-            if place < len(page.keys) and page.keys[place] == key:
+        page_index, offset = self._last_hit
+        if page_index < len(self._pages):
+            page = self._pages[page_index]
+            if offset < len(page.keys) and page.keys[offset] == key:
                 if page.owner is not self._owner:
-                    page = self._own(at)
-                page.values[place] = value
+                    page = self._writable(page_index)
+                page.values[offset] = value
                 page.sum = None
                 return
-        lasts = self._lasts
-        at = bisect_left(lasts, key)
-        if at == len(lasts):
+        last_keys = self._last_keys
+        page_index = bisect_left(last_keys, key)
+        if page_index == len(last_keys):
             self._append(key, value)
             return
-        page = self._own(at)
-        place = bisect_left(page.keys, key)
-        if page.keys[place] == key:
-            page.values[place] = value
+        page = self._writable(page_index)
+        offset = bisect_left(page.keys, key)
+        if page.keys[offset] == key:
+            page.values[offset] = value
             return
-        page.keys.insert(place, key)
-        page.values.insert(place, value)
-        self._sizes[at] += 1
+        page.keys.insert(offset, key)
+        page.values.insert(offset, value)
+        self._sizes[page_index] += 1
         self._size += 1
         if len(page.keys) > PAGE:
-            self._split(at, PAGE // 2)
+            self._split(page_index, PAGE // 2)
 
     def pop(self, key: K, default: Any = _ABSENT) -> Any:
         """Remove the key, and return its value, or `default`. Raises `KeyError` if there is
         neither."""
-        at, place = self._found
-        if not self._is_at(at, place, key):
-            at, place = self._place(key)
-            if not self._is_at(at, place, key):
+        page_index, offset = self._last_hit
+        if not self._is_at(page_index, offset, key):
+            page_index, offset = self._locate(key)
+            if not self._is_at(page_index, offset, key):
                 if default is _ABSENT:
                     raise KeyError(key)
                 return default
-        page = self._own(at)
-        del page.keys[place]
-        value = page.values.pop(place)
+        page = self._writable(page_index)
+        del page.keys[offset]
+        value = page.values.pop(offset)
         self._size -= 1
         if not page.keys:
-            self._exchange(at, at + 1, [])
+            self._replace_pages(page_index, page_index + 1, [])
             return value
-        self._sizes[at] -= 1
-        self._lasts[at] = page.keys[-1]
-        if len(page.keys) < _FEW:
-            self._join(at)
+        self._sizes[page_index] -= 1
+        self._last_keys[page_index] = page.keys[-1]
+        if len(page.keys) < _MERGE_BELOW:
+            self._merge(page_index)
         return value
 
     def __delitem__(self, key: K) -> None:
@@ -148,7 +147,7 @@ class Pages(Generic[K, V]):
     def first(self) -> tuple[K, V]:
         """The first key and its value. Raises `IndexError` if there is none."""
         page = self._pages[0]
-        self._found = 0, 0  # it is often removed next
+        self._last_hit = 0, 0  # it is often removed next
         return page.keys[0], page.values[0]
 
     def __iter__(self) -> Iterator[K]:
@@ -162,87 +161,88 @@ class Pages(Generic[K, V]):
 
         The mapping must not change meanwhile: take a `copy` if iterating takes long.
         """
-        low, high = self._place(start), self._place(end, len(self._pages))
+        low, high = self._locate(start), self._locate(end, len(self._pages))
         step = -1 if reverse else 1
         pages = range(low[0], min(high[0] + 1, len(self._pages)))
-        for at in pages[::step]:
-            page = self._pages[at]
-            first = low[1] if at == low[0] else 0
-            last = high[1] if at == high[0] else len(page.keys)
-            for place in range(first, last)[::step]:
-                yield page.keys[place], page.values[place]
+        for page_index in pages[::step]:
+            page = self._pages[page_index]
+            first = low[1] if page_index == low[0] else 0
+            last = high[1] if page_index == high[0] else len(page.keys)
+            for offset in range(first, last)[::step]:
+                yield page.keys[offset], page.values[offset]
 
     def position(self, key: K) -> int:
-        """How many keys are below this one."""
-        at, place = self._place(key)
-        return sum(self._sizes[:at]) + place
+        """The number of keys below this one."""
+        page_index, offset = self._locate(key)
+        return sum(self._sizes[:page_index]) + offset
 
     def count(self, start: K | None = None, end: K | None = None) -> int:
-        """How many keys there are from `start` on and below `end` (None: no bound)."""
+        """The number of keys from `start` on and below `end` (None: no bound)."""
         above = self._size if end is None else self.position(end)
         return max(0, above - (0 if start is None else self.position(start)))
 
     def pages(self) -> Iterator[tuple[Sequence[K], Sequence[V]]]:
         """The keys and values of each page, in order. Do not change them."""
         for page in self._pages:
-            _settle(page)
+            _freeze(page)
             yield page.keys, page.values
 
     def extend(self, keys: Sequence[K], values: Sequence[V]) -> None:
         """Set these keys to these values. If the keys are in order and above all others, this is
         fast and makes full pages."""
-        if (self._lasts and keys and not self._lasts[-1] < keys[0]) or not all(
+        if (self._last_keys and keys and not self._last_keys[-1] < keys[0]) or not all(
             map(lt, keys, islice(keys, 1, None))
         ):
             for key, value in zip(keys, values, strict=True):
                 self[key] = value
             return
-        for at in range(0, len(keys), PAGE):
-            part = slice(at, at + PAGE)
+        for start in range(0, len(keys), PAGE):
+            part = slice(start, start + PAGE)
             page = _Page(list(keys[part]), list(values[part]), self._owner)
-            self._exchange(len(self._pages), len(self._pages), [page])
+            self._replace_pages(len(self._pages), len(self._pages), [page])
         self._size += len(keys)
 
     def copy(self) -> Pages[K, V]:
         """A copy with the same values. It may be used in another thread than the original."""
-        made: Pages[K, V] = Pages()
-        made._pages, made._lasts = self._pages.copy(), self._lasts.copy()
-        made._sizes, made._size = self._sizes[:], self._size
+        duplicate: Pages[K, V] = Pages()
+        duplicate._pages, duplicate._last_keys = self._pages.copy(), self._last_keys.copy()
+        duplicate._sizes, duplicate._size = self._sizes[:], self._size
         self._owner = object()  # from now on neither changes a page that both have
-        return made
+        return duplicate
 
     def cut(self, start: K | None = None, end: K | None = None) -> Pages[K, V]:
         """Remove all keys from `start` on and below `end` (None: no bound). Returns them with their
         values.
 
-        If that is large, freeing it may take long: see `release`.
+        Freeing a large result may take long: see `deferred_free.release`.
         """
-        (low, first), (high, last) = self._place(start), self._place(end, len(self._pages))
-        made: Pages[K, V] = Pages()
+        (low, first), (high, last) = self._locate(start), self._locate(end, len(self._pages))
+        removed: Pages[K, V] = Pages()
         if low == high and first < last:
-            page, part = self._own(low), slice(first, last)
-            made.extend(page.keys[part], page.values[part])
+            page, part = self._writable(low), slice(first, last)
+            removed.extend(page.keys[part], page.values[part])
             # never the page's last key, which is not below `end`
             del page.keys[part], page.values[part]
-            self._sizes[low] -= len(made)
+            self._sizes[low] -= len(removed)
         elif low < high:
-            low = 0 if start is None else self._part(start)
-            high = len(self._pages) if end is None else self._part(end)
-            made._exchange(0, 0, self._pages[low:high])
-            made._size = sum(made._sizes)
-            self._exchange(low, high, [])
-        self._size -= made._size
-        for at in (low, low - 1):  # the pages around the cut may be small now
-            if made._size and 0 <= at < len(self._pages) and len(self._pages[at].keys) < _FEW:
-                self._join(at)
-        return made
+            low = 0 if start is None else self._split_before(start)
+            high = len(self._pages) if end is None else self._split_before(end)
+            removed._replace_pages(0, 0, self._pages[low:high])
+            removed._size = sum(removed._sizes)
+            self._replace_pages(low, high, [])
+        self._size -= removed._size
+        if removed._size:
+            for index in (low, low - 1):  # the pages around the cut may be small now
+                if 0 <= index < len(self._pages) and len(self._pages[index].keys) < _MERGE_BELOW:
+                    self._merge(index)
+        return removed
 
     def paste(self, other: Pages[K, V]) -> None:
-        """Put back what `cut` returned. No key here may lie between its keys. `other` cannot be
-        used afterwards, and must not have been copied."""
+        """Put back the keys that `cut` returned. No key here may lie between its keys. `other`
+        cannot be used afterwards, and must not have been copied."""
         if other._pages:
-            at = self._part(other._pages[0].keys[0])
-            self._exchange(at, at, other._pages)
+            page_index = self._split_before(other._pages[0].keys[0])
+            self._replace_pages(page_index, page_index, other._pages)
             self._size += other._size
 
     def let_go(self) -> bool:
@@ -251,7 +251,7 @@ class Pages(Generic[K, V]):
         if not self._pages:
             return False
         self._pages.pop()
-        self._lasts.pop()
+        self._last_keys.pop()
         self._size -= self._sizes.pop()
         return True
 
@@ -264,37 +264,37 @@ class Pages(Generic[K, V]):
         """
         total = 0
         for page in self._pages:
-            known = page.sum
-            if known is None:
-                _settle(page)
-                known = 0
-                for at in range(0, len(page.keys), _STEP):
-                    part = slice(at, at + _STEP)
-                    known += sum(map(of, page.keys[part], page.values[part]))
+            page_sum = page.sum
+            if page_sum is None:
+                _freeze(page)
+                page_sum = 0
+                for start in range(0, len(page.keys), _KEYS_PER_STEP):
+                    part = slice(start, start + _KEYS_PER_STEP)
+                    page_sum += sum(map(of, page.keys[part], page.values[part]))
                     yield
-                page.sum = known
-            total += known
+                page.sum = page_sum
+            total += page_sum
         return total
 
-    def _is_at(self, at: int, place: int, key: K) -> bool:
+    def _is_at(self, page_index: int, offset: int, key: K) -> bool:
         """Whether the key is at this index of this page."""
-        if at >= len(self._pages):
+        if page_index >= len(self._pages):
             return False
-        keys = self._pages[at].keys
-        return place < len(keys) and bool(keys[place] == key)
+        keys = self._pages[page_index].keys
+        return offset < len(keys) and bool(keys[offset] == key)
 
-    def _own(self, at: int) -> _Page[K, V]:
+    def _writable(self, page_index: int) -> _Page[K, V]:
         """The page, ready to be changed: a copy if it is shared."""
-        page = self._pages[at]
+        page = self._pages[page_index]
         if page.owner is not self._owner:
-            page = self._pages[at] = _Page(list(page.keys), list(page.values), self._owner)
+            page = self._pages[page_index] = _Page(list(page.keys), list(page.values), self._owner)
         page.sum = None
         return page
 
-    def _exchange(self, low: int, high: int, pages: list[_Page[K, V]]) -> None:
+    def _replace_pages(self, low: int, high: int, pages: list[_Page[K, V]]) -> None:
         """Replace the pages from `low` on and below `high`."""
         self._pages[low:high] = pages
-        self._lasts[low:high] = [page.keys[-1] for page in pages]
+        self._last_keys[low:high] = [page.keys[-1] for page in pages]
         self._sizes[low:high] = array("l", [len(page.keys) for page in pages])
 
     def _append(self, key: K, value: V) -> None:
@@ -302,55 +302,55 @@ class Pages(Generic[K, V]):
         self._size += 1
         last = len(self._pages) - 1
         if last < 0 or len(self._pages[last].keys) >= PAGE:
-            self._exchange(last + 1, last + 1, [_Page([key], [value], self._owner)])
+            self._replace_pages(last + 1, last + 1, [_Page([key], [value], self._owner)])
             return
-        page = self._own(last)
+        page = self._writable(last)
         page.keys.append(key)
         page.values.append(value)
-        self._lasts[last] = key
+        self._last_keys[last] = key
         self._sizes[last] += 1
 
-    def _split(self, at: int, place: int) -> None:
+    def _split(self, page_index: int, offset: int) -> None:
         """Split a page at an index."""
-        page = self._pages[at]
+        page = self._pages[page_index]
         halves = [
             _Page(list(page.keys[part]), list(page.values[part]), self._owner)
-            for part in (slice(place), slice(place, None))
+            for part in (slice(offset), slice(offset, None))
         ]
-        self._exchange(at, at + 1, halves)
+        self._replace_pages(page_index, page_index + 1, halves)
 
-    def _join(self, at: int) -> None:
-        """Join a small page with a neighbour, if together they leave enough room."""
-        for left in (at, at - 1):
+    def _merge(self, page_index: int) -> None:
+        """Merge a small page with a neighbour, if together they leave enough room."""
+        for left in (page_index, page_index - 1):
             if not 0 <= left < len(self._pages) - 1:
                 continue
             one, other = self._pages[left], self._pages[left + 1]
-            if len(one.keys) + len(other.keys) <= PAGE - _FEW:
+            if len(one.keys) + len(other.keys) <= PAGE - _MERGE_BELOW:
                 keys, values = [*one.keys, *other.keys], [*one.values, *other.values]
-                self._exchange(left, left + 2, [_Page(keys, values, self._owner)])
+                self._replace_pages(left, left + 2, [_Page(keys, values, self._owner)])
                 return
 
-    def _place(self, key: K | None, otherwise: int = 0) -> tuple[int, int]:
-        """The page of the first key that is not below `key`, and its index there. `otherwise` is
+    def _locate(self, key: K | None, default_page: int = 0) -> tuple[int, int]:
+        """The page of the first key that is not below `key`, and its index there. `default_page` is
         the page if `key` is None."""
         if key is None:
-            return otherwise, 0
-        at = bisect_left(self._lasts, key)
-        if at == len(self._lasts):
-            return at, 0
-        return at, bisect_left(self._pages[at].keys, key)
+            return default_page, 0
+        page_index = bisect_left(self._last_keys, key)
+        if page_index == len(self._last_keys):
+            return page_index, 0
+        return page_index, bisect_left(self._pages[page_index].keys, key)
 
-    def _part(self, key: K) -> int:
+    def _split_before(self, key: K) -> int:
         """Split a page so that one begins with the first key that is not below `key`. Returns its
         index."""
-        at, place = self._place(key)
-        if place:
-            self._split(at, place)
-            at += 1
-        return at
+        page_index, offset = self._locate(key)
+        if offset:
+            self._split(page_index, offset)
+            page_index += 1
+        return page_index
 
 
-def _settle(page: _Page[Any, Any]) -> None:
+def _freeze(page: _Page[Any, Any]) -> None:
     """Turn the lists of a page into tuples, as it is unlikely to change soon. Python's garbage
     collector skips tuples of numbers, texts and such tuples; in a list it looks at each element
     every time."""

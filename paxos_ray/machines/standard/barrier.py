@@ -137,26 +137,27 @@ class Barrier(Standard):
 
     @query()
     def opened(self) -> int:
-        """How many gatherings have opened. To wait for gathering n is to wait until this is n or
-        more."""
+        """The number of gatherings that have opened. To wait for gathering n is to wait until this
+        is n or more."""
         return self._opened
 
     @query()
     def parties(self) -> int:
-        """How many parties the present gathering needs; 0 before the first arrives."""
+        """The number of parties that the present gathering needs; 0 before the first arrives."""
         return self._parties
 
     @query()
     def waiting(self) -> list[tuple[int, Any, tuple[int, ...]]]:
         """`(ticket, label, session)` of the parties that wait at the present gathering, in
         order."""
-        return _listed(self._waiting, self._opened + 1)
+        return _parties_of(self._waiting, self._opened + 1)
 
     @query(gathering=maybe(POSITIVE))
     def inside(self, gathering: int | None = None) -> list[tuple[int, Any, tuple[int, ...]]]:
-        """The same for the parties inside, of `gathering`, or of the last one that opened."""
+        """`(ticket, label, session)` of the parties of `gathering` that are inside; by default, of
+        the last gathering that opened."""
         gathering = self._opened if gathering is None else gathering
-        return _listed(self._inside, gathering)
+        return _parties_of(self._inside, gathering)
 
     @query(ticket=NATURAL)
     def state(self, ticket: int) -> str:
@@ -230,7 +231,9 @@ class Barrier(Standard):
         return True
 
 
-def _listed(parties: dict[int, Party], gathering: int) -> list[tuple[int, Any, tuple[int, ...]]]:
+def _parties_of(
+    parties: dict[int, Party], gathering: int
+) -> list[tuple[int, Any, tuple[int, ...]]]:
     return [
         (ticket, party.label, party.session)
         for ticket, party in sorted(parties.items())

@@ -1,4 +1,4 @@
-"""The base class of standard objects, the names of their methods, and what sessions own in them.
+"""The base class of standard objects, the names of their methods, and ownership by sessions.
 
 A method can be called by its name alone, or with its object's kind, as in `"lock.acquire"`. That
 prevents the method of another kind from being called: `put`, for example, is one of maps and of
@@ -24,14 +24,14 @@ REGISTRY = ""
 """The name by which the registry of objects is called."""
 
 MAX_ENDED_PER_ENTRY = 1_000
-"""From `Feature.PAGED_STATE` on, at most this many leases or belongings of a
-session end in an object before one entry. The rest follows before the next ones."""
+"""From `Feature.PAGED_STATE` on, the maximum number of leases, or of a session's holdings, that end
+in an object before one entry. The rest end before the next entries."""
 
 T = TypeVar("T")
 
 
 def qualified(kind: str, method: str) -> str:
-    """The name of a method that only objects of this kind have."""
+    """The method's name with its kind, such as `"lock.acquire"`."""
     return f"{kind}.{method}"
 
 
@@ -51,14 +51,14 @@ def runs_code(operation: Operation) -> bool:
 
 
 class Standard:
-    """A machine (see `Machine`) made of marked methods."""
+    """A machine (see `Machine`) whose methods are declared by the decorators of `method_spec`."""
 
     __slots__ = ()
 
     kind: ClassVar[str]
     """The name of the kind."""
     since: ClassVar[int] = FIRST
-    """The feature level from which on there is the kind."""
+    """The feature level that introduced the kind."""
     changes: ClassVar[dict[str, MethodSpec]] = {}
     """The methods that go through the log, by name."""
     queries: ClassVar[dict[str, MethodSpec]] = {}
@@ -68,8 +68,8 @@ class Standard:
 
     @property
     def owned(self) -> BySession | None:
-        """What belongs to which session. An object with this is not told of the end of a session to
-        which nothing in it belongs."""
+        """The keys that each session owns. An object with this index is not notified of the end of
+        a session that owns nothing in it."""
         return getattr(self, "_owned", None)
 
     def __init_subclass__(cls, **arguments: Any) -> None:
@@ -94,19 +94,19 @@ class Standard:
     def apply(self, method: str, arguments: tuple[Any, ...], context: Context) -> Any:
         """See `Machine.apply`. Raises `UnknownMethod`, `InvalidArguments`, and whatever the method
         raises."""
-        found = self._changes.get(method)
-        if found is None or found.since > context.level:
+        spec = self._changes.get(method)
+        if spec is None or spec.since > context.level:
             raise UnknownMethod(f"a {self.kind} has no method {method!r} that changes it")
-        found.check(arguments)
-        return found.function(self, context, *arguments)
+        spec.check(arguments)
+        return spec.function(self, context, *arguments)
 
     def query(self, method: str, arguments: tuple[Any, ...]) -> Any:
         """See `Machine.query`. Raises `UnknownMethod`, `InvalidArguments`."""
-        found = self._queries.get(method)
-        if found is None:
+        spec = self._queries.get(method)
+        if spec is None:
             raise UnknownMethod(f"a {self.kind} has no method {method!r} that reads it")
-        found.check(arguments)
-        return found.function(self, *arguments)
+        spec.check(arguments)
+        return spec.function(self, *arguments)
 
     def snapshot(self) -> Any:
         """See `Machine.snapshot`."""
@@ -139,7 +139,7 @@ class Standard:
 
 
 class BySession:
-    """What belongs to which session: numbers or texts, in order."""
+    """The keys that each session owns in an object: numbers or texts, in order."""
 
     __slots__ = ("_name", "_owned", "_owners")
 
@@ -150,7 +150,7 @@ class BySession:
         self._name = ""
 
     def add(self, session: tuple[int, ...], key: Any) -> None:
-        """Note that `key` belongs to the session."""
+        """Record that `key` belongs to the session."""
         owned = self._owned.get(session)
         if owned is None:
             self._owned[session] = {key: None}
@@ -160,32 +160,33 @@ class BySession:
             owned[key] = None
 
     def remove(self, session: tuple[int, ...], key: Any) -> None:
-        """Note that `key` no longer belongs to the session."""
+        """Record that `key` no longer belongs to the session."""
         owned = self._owned[session]
         del owned[key]
         if not owned:
             del self._owned[session]
 
     def ending(self, session: tuple[int, ...], context: Context) -> list[Any]:
-        """What to end now of all that belongs to the session, in order; at most
+        """The session's keys that are to end now, in order; at most
         `MAX_ENDED_PER_ENTRY`. Keys must have been added in order."""
-        return sorted(islice(self._owned.get(session, ()), at_once(context)))
+        return sorted(islice(self._owned.get(session, ()), ending_limit(context)))
 
     def __contains__(self, session: tuple[int, ...]) -> bool:
         return session in self._owned
 
     def forget(self, session: tuple[int, ...]) -> None:
-        """The session has ended, and nothing belongs to it: there is nothing to drop."""
+        """Called when a session has ended and owns nothing any more. This index has nothing to drop
+        then."""
 
     def tell(self, owners: Owners, name: str) -> None:
-        """From now on enter `name` in `owners` for each session that something here belongs to."""
+        """From now on enter `name` in `owners` for each session that owns a key here."""
         self._owners, self._name = owners, name
         for session in self._owned:
             owners.setdefault(session, {})[name] = None
 
 
 Owners = dict[tuple[int, ...], dict[str, None]]
-"""The names of the objects in which something belongs, or has belonged, to a session."""
+"""For each session, the names of the objects in which it owns or has owned something."""
 
 
 def whole_ms(duration: Duration | None) -> int | None:
@@ -200,14 +201,14 @@ def stamp_after(context: Context, duration: Duration | None) -> int | None:
     return None if ms is None else context.stamp + ms
 
 
-def at_once(context: Context) -> int | None:
-    """How much may end in an object before one entry; None: everything."""
+def ending_limit(context: Context) -> int | None:
+    """How many leases or holdings may end in an object before one entry; None: all."""
     return MAX_ENDED_PER_ENTRY if context.level >= Feature.PAGED_STATE else None
 
 
-def first(items: Iterable[T], most: int | None) -> Iterator[T]:
-    """The first `most` items; None: all."""
-    return islice(items, None if most is None else min(most, maxsize))
+def first(items: Iterable[T], limit: int | None) -> Iterator[T]:
+    """The first `limit` items; None: all."""
+    return islice(items, None if limit is None else min(limit, maxsize))
 
 
 def natural(value: Any) -> int:

@@ -1,4 +1,7 @@
-"""The replicated counter: an integer without bounds that starts at 0."""
+"""The replicated counter: an integer without bounds that starts at 0.
+
+It checks its arguments by hand, which is faster than the tables of `Standard`.
+"""
 
 from __future__ import annotations
 
@@ -67,6 +70,6 @@ def _integers(method: str, arguments: tuple[Any, ...], count: int) -> tuple[int,
         )
     for argument in arguments:
         if type(argument) is not int:  # not isinstance: a bool is not accepted
-            an = "an integer" if count == 1 else "integers"
-            raise InvalidArguments(f"{method} takes {an}, not {type(argument).__name__}")
+            expected = "an integer" if count == 1 else "integers"
+            raise InvalidArguments(f"{method} takes {expected}, not {type(argument).__name__}")
     return arguments

@@ -15,7 +15,7 @@ ELECTED = "elected"
 
 class Election(Grants):
     """Each candidate gets a number. Once it is elected, that is its *term*, which is higher than
-    those of all leaders before. Use it as a fencing token for what the leader does. See `grants`.
+    those of all leaders before. Use it as a fencing token for the leader's actions.
 
     Events, with the number as key: `("elected", term, value)`, also without a wait; `("proclaimed",
     term, value)`; `("resigned", …)`; `("expired", …)` when the lease is over; `("ended", …)` when
@@ -71,4 +71,4 @@ class Election(Grants):
     def candidates(self, most: int | None = None) -> list[tuple[int, Any, tuple[int, ...]]]:
         """`(ticket, value, session)` of the first `most` candidates, in the order of their
         election."""
-        return [(ticket, value, session) for ticket, value, _, session in self.line(most)]
+        return [(ticket, value, session) for ticket, value, _, session in self.wait_queue(most)]

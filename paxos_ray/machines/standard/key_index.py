@@ -1,4 +1,5 @@
-"""Marks on the keys of a large mapping: when each key expires, and which session it belongs to."""
+"""Secondary indexes of a map's keys. Each gives keys a *mark*: the stamp at which the key expires,
+or the session that owns it."""
 
 from __future__ import annotations
 
@@ -10,10 +11,10 @@ from typing import Any
 
 from paxos_ray.machines.standard.base import Owners
 
-PART = 1_024
-"""The most marks in one part."""
+MAX_PART_SIZE = 1_024
+"""The maximum number of marks in one part."""
 
-_FEW = PART // 4
+_MERGE_BELOW = MAX_PART_SIZE // 4
 
 Pair = tuple[Any, str]
 """A mark and its key. All marks of one `KeyIndex` can be compared with each other."""
@@ -26,51 +27,53 @@ class KeyIndex:
     removed at once: each part holds the marks of a range of keys, in the order of the marks.
     """
 
-    __slots__ = ("_firsts", "_lows", "_parts")
+    __slots__ = ("_firsts", "_low_keys", "_parts")
 
     def __init__(self, pairs: Iterable[Pair] = ()) -> None:
         """`pairs` are in the order of their keys."""
-        self._lows = [""]  # the least key that each part may have
+        self._low_keys = [""]  # the least key that each part may have
         self._parts: list[list[Pair]] = [[]]
         for pair in pairs:
-            if len(self._parts[-1]) >= PART - _FEW:
-                self._lows.append(pair[1])
+            if len(self._parts[-1]) >= MAX_PART_SIZE - _MERGE_BELOW:
+                self._low_keys.append(pair[1])
                 self._parts.append([])
             self._parts[-1].append(pair)
         for part in self._parts:
             part.sort()
-        self._firsts = self._look()  # the first pair of each part that is not empty, in order
+        self._firsts = (
+            self._sorted_firsts()
+        )  # the first pair of each part that is not empty, in order
 
     def __bool__(self) -> bool:
         return bool(self._firsts)
 
     def add(self, mark: Any, key: str) -> None:
         """Mark a key that has no mark."""
-        at = bisect_right(self._lows, key) - 1
-        part, pair = self._parts[at], (mark, key)
-        place = bisect_left(part, pair)
-        part.insert(place, pair)
-        if not place:
+        part_index = bisect_right(self._low_keys, key) - 1
+        part, pair = self._parts[part_index], (mark, key)
+        offset = bisect_left(part, pair)
+        part.insert(offset, pair)
+        if not offset:
             if len(part) > 1:
-                self._forget(part[1])
+                self._remove_first(part[1])
             insort(self._firsts, pair)
-        if len(part) > PART:
-            self._part(sorted(key for _, key in part)[PART // 2])
+        if len(part) > MAX_PART_SIZE:
+            self._split_before(sorted(key for _, key in part)[MAX_PART_SIZE // 2])
 
     def remove(self, mark: Any, key: str) -> None:
         """Remove the mark from a key. Raises `ValueError` if the key has another, or none."""
-        at = bisect_right(self._lows, key) - 1
-        part, pair = self._parts[at], (mark, key)
-        place = bisect_left(part, pair)
-        if place == len(part) or part[place] != pair:
+        part_index = bisect_right(self._low_keys, key) - 1
+        part, pair = self._parts[part_index], (mark, key)
+        offset = bisect_left(part, pair)
+        if offset == len(part) or part[offset] != pair:
             raise ValueError(f"{key!r} has no mark {mark!r}")
-        del part[place]
-        if not place:
-            self._forget(pair)
+        del part[offset]
+        if not offset:
+            self._remove_first(pair)
             if part:
                 insort(self._firsts, part[0])
-        if len(part) < _FEW:
-            self._join(at)
+        if len(part) < _MERGE_BELOW:
+            self._merge(part_index)
 
     def first(self) -> Any:
         """The least mark, or None."""
@@ -79,29 +82,30 @@ class KeyIndex:
     def until(self, mark: Any, most: int | None = None) -> list[str]:
         """The first `most` keys with this or a lesser mark, in the order of the marks, then of the
         keys."""
-        late = self._firsts[: bisect_left(self._firsts, (mark + 1,))]
-        parts = [self._parts[bisect_right(self._lows, key) - 1] for _, key in late]
+        due_firsts = self._firsts[: bisect_left(self._firsts, (mark + 1,))]
+        parts = [self._parts[bisect_right(self._low_keys, key) - 1] for _, key in due_firsts]
         due = takewhile(lambda pair: pair[0] <= mark, merge(*parts))
         return [key for _, key in islice(due, most)]
 
     def cut(self, start: str, end: str | None) -> KeyIndex:
         """Remove and return the marks of all keys from `start` on and below `end` (None: to the
         last)."""
-        low, high = self._between(start, end)
-        gone = KeyIndex()
-        gone._lows, gone._parts = self._lows[low:high], self._parts[low:high]
-        del self._lows[low:high], self._parts[low:high]
+        low, high = self._isolate_range(start, end)
+        removed = KeyIndex()
+        removed._low_keys, removed._parts = self._low_keys[low:high], self._parts[low:high]
+        del self._low_keys[low:high], self._parts[low:high]
         if not self._parts:
-            self._lows, self._parts = [""], [[]]
-        self._lows[0] = ""
-        self._firsts = self._look()
-        return gone
+            self._low_keys, self._parts = [""], [[]]
+        self._low_keys[0] = ""
+        self._firsts = self._sorted_firsts()
+        return removed
 
-    def paste(self, start: str, end: str | None, gone: KeyIndex) -> None:
-        """Put back what `cut` returned for that range. No key in the range may have a mark."""
-        low, high = self._between(start, end)
-        self._lows[low:high], self._parts[low:high] = gone._lows, gone._parts
-        self._firsts = self._look()
+    def paste(self, start: str, end: str | None, removed: KeyIndex) -> None:
+        """Put back the marks that `cut` returned for that range. No key in the range may have a
+        mark."""
+        low, high = self._isolate_range(start, end)
+        self._low_keys[low:high], self._parts[low:high] = removed._low_keys, removed._parts
+        self._firsts = self._sorted_firsts()
 
     def let_go(self) -> bool:
         """Remove some of the marks. Returns False if there were none. See `Pages.let_go`."""
@@ -110,42 +114,42 @@ class KeyIndex:
         self._parts.pop()
         return True
 
-    def _between(self, start: str, end: str | None) -> tuple[int, int]:
+    def _isolate_range(self, start: str, end: str | None) -> tuple[int, int]:
         """Split parts so that one begins with each of the two keys. Returns their indices."""
-        low = self._part(start)
-        return low, len(self._parts) if end is None else self._part(end)
+        low = self._split_before(start)
+        return low, len(self._parts) if end is None else self._split_before(end)
 
-    def _look(self) -> list[Pair]:
+    def _sorted_firsts(self) -> list[Pair]:
         return sorted(part[0] for part in self._parts if part)
 
-    def _forget(self, first: Pair) -> None:
+    def _remove_first(self, first: Pair) -> None:
         del self._firsts[bisect_left(self._firsts, first)]
 
-    def _part(self, key: str) -> int:
+    def _split_before(self, key: str) -> int:
         """Split a part so that one begins with `key`. Returns its index."""
-        at = bisect_left(self._lows, key)
-        if at < len(self._lows) and self._lows[at] == key:
-            return at
-        part = self._parts[at - 1]
+        part_index = bisect_left(self._low_keys, key)
+        if part_index < len(self._low_keys) and self._low_keys[part_index] == key:
+            return part_index
+        part = self._parts[part_index - 1]
         halves = [pair for pair in part if pair[1] < key], [pair for pair in part if pair[1] >= key]
-        self._lows.insert(at, key)
-        self._parts[at - 1 : at] = halves
+        self._low_keys.insert(part_index, key)
+        self._parts[part_index - 1 : part_index] = halves
         for half in halves:
             if half and half[0] is not part[0]:
                 insort(self._firsts, half[0])
-        return at
+        return part_index
 
-    def _join(self, at: int) -> None:
-        """Join a small part with a neighbour, if together they leave enough room."""
-        for left in (at, at - 1):
+    def _merge(self, part_index: int) -> None:
+        """Merge a small part with a neighbour, if together they leave enough room."""
+        for left in (part_index, part_index - 1):
             if not 0 <= left < len(self._parts) - 1:
                 continue
             one, other = self._parts[left : left + 2]
-            if len(one) + len(other) <= PART - _FEW:
+            if len(one) + len(other) <= MAX_PART_SIZE - _MERGE_BELOW:
                 if one and other:
-                    self._forget(max(one[0], other[0]))
+                    self._remove_first(max(one[0], other[0]))
                 self._parts[left : left + 2] = [sorted(one + other)]
-                del self._lows[left + 1]
+                del self._low_keys[left + 1]
                 return
 
 
@@ -175,22 +179,22 @@ class SessionKeyIndex(KeyIndex):
         """The first `most` keys of a session, in order."""
         if mark not in self._spans:
             return []
-        found: list[str] = []
-        low, high = (bisect_right(self._lows, key) - 1 for key in self._spans[mark])
+        keys: list[str] = []
+        low, high = (bisect_right(self._low_keys, key) - 1 for key in self._spans[mark])
         for part in self._parts[low : high + 1]:
-            for place in range(bisect_left(part, (mark, "")), len(part)):
-                if part[place][0] != mark:
+            for offset in range(bisect_left(part, (mark, "")), len(part)):
+                if part[offset][0] != mark:
                     break
-                if len(found) == most:
-                    return found
-                found.append(part[place][1])
-        return found
+                if len(keys) == most:
+                    return keys
+                keys.append(part[offset][1])
+        return keys
 
     def __contains__(self, mark: Any) -> bool:
         return bool(self.having(mark, 1))
 
     def forget(self, mark: Any) -> None:
-        """Drop what is known of a session that has ended. It must have no more keys."""
+        """Drop the key range of a session that has ended. It must have no more keys."""
         self._spans.pop(mark, None)
 
     def tell(self, owners: Owners, name: str) -> None:

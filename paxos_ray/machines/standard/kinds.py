@@ -31,13 +31,13 @@ KINDS: dict[str, Callable[[], Machine]] = {
 }
 """All kinds, by name."""
 
-_SINCE = {each.kind: each.since for each in STANDARD}
+_LEVEL_BY_KIND = {machine.kind: machine.since for machine in STANDARD}
 
 
 def new(kind: str, level: int = LEVEL) -> Machine:
     """A new object of this kind. Raises `InvalidArguments` if there is no such kind at this feature
     level."""
-    known = [each for each in KINDS if _SINCE.get(each, FIRST) <= level]
+    known = [name for name in KINDS if _LEVEL_BY_KIND.get(name, FIRST) <= level]
     if kind not in known:
         raise InvalidArguments(f"there is no kind {kind!r}, only {', '.join(known)}")
     return KINDS[kind]()

@@ -1,4 +1,4 @@
-"""The base of objects that sessions wait for in line, and hold for a time."""
+"""The base of objects with a wait queue and leases: locks, semaphores, elections and queues."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from paxos_ray.machines.context import Context
 from paxos_ray.machines.errors import NotHeld
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.paging.paged_map import Pages
-from paxos_ray.machines.standard.base import BySession, Standard, at_once
+from paxos_ray.machines.standard.base import BySession, Standard, ending_limit
 from paxos_ray.machines.standard.method_spec import change
 from paxos_ray.machines.values.argument_kinds import NATURAL
 
@@ -25,22 +25,22 @@ class LeasedObject(Standard):
     __slots__ = ("_last", "_leases", "_owned", "held", "waiting")
 
     _granted: ClassVar[str] = GRANTED
-    _number: ClassVar[str] = "number"  # what errors call a number
+    _number_noun: ClassVar[str] = "number"  # the word for a number in errors
 
     def __init__(self) -> None:
         self._last = 0  # the highest number so far
-        # what was given out, and requests that wait, by number; each begins with its session
+        # granted and waiting requests, by number; each is a tuple that begins with its session
         self.held: dict[int, Any] = {}
         self.waiting: Pages[int, Any] = Pages()
         self._leases: Pages[tuple[int, int], None] = Pages()  # (the stamp of its end, number)
         self._owned = BySession()
 
     def end(self, context: Context, number: int, why: str) -> None:
-        """Take back what was given out with this number, or stop its waiting."""
+        """End the grant with this number, or remove its request from the wait queue."""
         raise NotImplementedError
 
     def serve(self, context: Context) -> None:
-        """Give what is free to those that wait, in order."""
+        """Grant waiting requests in order, as far as possible."""
         raise NotImplementedError
 
     @change(ticket=NATURAL)
@@ -48,11 +48,11 @@ class LeasedObject(Standard):
         """Stop waiting: `"cancelled"`; `"granted"`, `"elected"` or `"taken"` if the request was
         served before, and remains so; `"gone"` if that is over, too. Raises `NotHeld` for another
         session's ticket."""
-        there = self.held.get(ticket) or self.waiting.get(ticket)
-        if there is None:
+        request = self.held.get(ticket) or self.waiting.get(ticket)
+        if request is None:
             return GONE
-        if there[0] != context.session:
-            raise NotHeld(f"{self._number} {ticket} belongs to another session")
+        if request[0] != context.session:
+            raise NotHeld(f"{self._number_noun} {ticket} belongs to another session")
         if ticket in self.held:
             return self._granted
         self.end(context, ticket, CANCELLED)
@@ -63,20 +63,20 @@ class LeasedObject(Standard):
         """End the numbers of a session, and serve the others; see `Standard.owned`."""
         for number in self._owned.ending(session, context):
             self.end(context, number, "ended")
-        more = session in self._owned
-        if not (more and context.level >= Feature.END_BEFORE_SERVING):
+        has_more = session in self._owned
+        if not (has_more and context.level >= Feature.END_BEFORE_SERVING):
             self.serve(context)
-        return more
+        return has_more
 
     def due(self) -> int | None:
-        """When the next lease ends."""
+        """The stamp at which the next lease ends, or None."""
         return self._leases.first()[0][0] if self._leases else None
 
     def tick(self, context: Context) -> None:
-        """End the leases that are over, and serve those that wait."""
-        later: Any = (context.stamp + 1,)
-        over = list(islice(self._leases.items(None, later), at_once(context)))
-        for (_, number), _ in over:
+        """End the expired leases, and serve the wait queue."""
+        after_now: Any = (context.stamp + 1,)
+        expired = list(islice(self._leases.items(None, after_now), ending_limit(context)))
+        for (_, number), _ in expired:
             self.end(context, number, "expired")
         self.serve(context)
 

@@ -1,4 +1,4 @@
-"""The replicated list: values in order, which is changed at both ends."""
+"""The replicated list: values in order, added and removed at both ends."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ class List(Standard, Generic[V]):
 
     @change(value=PLAIN)
     def append(self, context: Context, value: V) -> int:
-        """Add a value at the end. Returns how many there are."""
+        """Add a value at the end. Returns the new length."""
         index = len(self._rows)
         self._rows[self._first + index] = (value,)
         context.publish(("added", index, value))
@@ -46,14 +46,14 @@ class List(Standard, Generic[V]):
 
     @change(values=SEVERAL)
     def extend(self, context: Context, values: Sequence[V]) -> int:
-        """Add several values at the end, all or none. Returns how many there are then."""
+        """Add several values at the end, all or none. Returns the new length."""
         for value in values:
             self.append(context, value)
         return len(self._rows)
 
     @change(value=PLAIN)
     def appendleft(self, context: Context, value: V) -> int:
-        """Add a value at the beginning. Returns how many there are."""
+        """Add a value at the beginning. Returns the new length."""
         self._first -= 1
         self._rows[self._first] = (value,)
         context.publish(("added", 0, value))
@@ -107,14 +107,14 @@ class List(Standard, Generic[V]):
 
     @query(start=INTEGER, end=maybe(INTEGER))
     def items(self, start: int = 0, end: int | None = None) -> list[V]:
-        """The values from `start` on and below `end` (None: to the last), as a slice has them."""
+        """The values from `start` on and below `end` (None: to the last), as in a slice."""
         low, high, _ = slice(start, end).indices(len(self._rows))
-        found = self._rows.items(self._first + low, self._first + max(low, high))
-        return [value for _, (value,) in found]
+        rows = self._rows.items(self._first + low, self._first + max(low, high))
+        return [value for _, (value,) in rows]
 
     @query()
     def size(self) -> int:
-        """How many values there are."""
+        """The number of values."""
         return len(self._rows)
 
     def snapshot(self) -> Any:
@@ -135,8 +135,8 @@ class List(Standard, Generic[V]):
     def _number(self, index: int) -> int:
         length = len(self._rows)
         if not -length <= index < length:
-            has = f"the list has {length:,} values" if length else "the list is empty"
-            raise OutOfRange(f"there is nothing at index {describe_number(index)}: {has}")
+            state = f"the list has {length:,} values" if length else "the list is empty"
+            raise OutOfRange(f"there is nothing at index {describe_number(index)}: {state}")
         return self._first + index + (length if index < 0 else 0)
 
     def _remove(self, context: Context, index: int) -> V:

@@ -8,19 +8,19 @@ from typing import Any
 from paxos_ray.machines.context import Context
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.standard.method_spec import change, query, since
-from paxos_ray.machines.standard.permits import Held
+from paxos_ray.machines.standard.permits import TokenGrants
 from paxos_ray.machines.values.argument_kinds import FLAG, PLAIN, POSITIVE, maybe
 from paxos_ray.machines.values.checks import Duration
 
 
-class Lock(Held):
+class Lock(TokenGrants):
     """Each request gets a number: the ticket while it waits, and the fencing token once it holds
-    the lock. Each holder's token is higher than those of all holders before. See `grants`.
+    the lock. Each holder's token is higher than those of all holders before.
 
     Pass the token to the resource that the lock protects, and let that reject any token lower than
     the highest it has seen: a holder that was paused may not know yet that it has lost the lock.
 
-    Sessions that `share` the lock hold it together. The line is strict here, too: a request to
+    Sessions that `share` the lock hold it together. The order is strict here, too: a request to
     share the lock waits behind an earlier one to hold it alone.
 
     The lock is not reentrant: a session that asks twice gets two numbers, and waits for itself.
@@ -79,10 +79,10 @@ class Lock(Held):
         ]
 
     def fits(self, permits: int) -> bool:
-        """See `Grants.fits`. Those that share the lock have no permit."""
+        """See `Grants.fits`. A shared grant has no permit."""
         return not self.held if permits else self.free > 0
 
     @query(most=maybe(POSITIVE))
     def waiters(self, most: int | None = None) -> list[tuple[int, Any, tuple[int, ...]]]:
-        """`(ticket, label, session)` of the first `most` requests in line."""
-        return [(ticket, label, session) for ticket, label, _, session in self.line(most)]
+        """`(ticket, label, session)` of the first `most` waiting requests."""
+        return [(ticket, label, session) for ticket, label, _, session in self.wait_queue(most)]

@@ -10,17 +10,17 @@ from paxos_ray.machines.context import MANY_EVENTS, Context
 from paxos_ray.machines.errors import InvalidArguments, WrongValue
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.paging.paged_map import Pages
-from paxos_ray.machines.standard.base import at_once, first, natural, stamp_after
+from paxos_ray.machines.standard.base import ending_limit, first, natural, stamp_after
 from paxos_ray.machines.standard.key_index import KeyIndex, SessionKeyIndex
 from paxos_ray.machines.standard.map_entries import (
-    Cut,
-    Entries,
+    DeletedRange,
+    MapEntries,
     Row,
-    Step,
+    UndoStep,
     check_compare,
     checked_rows,
-    forget,
-    holds,
+    compare_holds,
+    free_range,
 )
 from paxos_ray.machines.standard.method_spec import change, query, since
 from paxos_ray.machines.standard.page_limit import PAGE_BYTES, PAGE_ENTRIES, within_bytes
@@ -41,12 +41,12 @@ from paxos_ray.machines.values.limits import MAX_DEPTH, is_plain
 from paxos_ray.machines.values.paged_snapshot import Frozen, thaw
 from paxos_ray.machines.values.sizes import check_answer
 
-_LISTED = ArgumentKind(
+_SEQUENCE = ArgumentKind(
     "a list or a tuple", lambda value: type(value) in (list, tuple), MAX_DEPTH + 2
 )
 
 
-class Map(Entries, Generic[V]):
+class Map(MapEntries, Generic[V]):
     """Values by text keys, which are ordered by their code points.
 
     The map has a *revision*, at first 0. Each call that changes something raises it by 1, and so
@@ -123,7 +123,7 @@ class Map(Entries, Generic[V]):
 
     @change(key=TEXT, expected=PLAIN, new=PLAIN)
     def compare_and_set(self, context: Context, key: str, expected: V, new: V) -> bool:
-        """Set the value if the key exists and its value is `expected`. Returns whether that was so.
+        """Set the value if the key exists and its value is `expected`. Returns whether it was set.
         The time to live and the session stay."""
         row = self._rows.get(key)
         if row is None or not same(row[0], expected):
@@ -147,7 +147,7 @@ class Map(Entries, Generic[V]):
 
     @change(key=TEXT, version=maybe(POSITIVE))
     def delete(self, context: Context, key: str, version: int | None = None) -> bool:
-        """Delete the key if it has this version (None: any). Returns whether that was so."""
+        """Delete the key if it has this version (None: any). Returns whether it was deleted."""
         row = self._rows.get(key)
         if row is None or version not in (None, row[1]):
             return False
@@ -167,11 +167,11 @@ class Map(Entries, Generic[V]):
         else:
             for key in rows:
                 context.publish(event, key)
-        cut = self._unmark(start, end, rows)
+        deleted = self._unmark_range(start, end, rows)
         if self._undo is not None:
-            self._undo.append(cut)
+            self._undo.append(deleted)
         else:
-            forget(cut)
+            free_range(deleted)
         self._finish()
         return count
 
@@ -191,7 +191,7 @@ class Map(Entries, Generic[V]):
         self._store(key, row, (row[0], row[1], row[2], expires, row[4]))
         return True
 
-    @change(compares=_LISTED, then=_LISTED, otherwise=_LISTED)
+    @change(compares=_SEQUENCE, then=_SEQUENCE, otherwise=_SEQUENCE)
     def transaction(
         self,
         context: Context,
@@ -210,8 +210,8 @@ class Map(Entries, Generic[V]):
         raises the same.
         """
         calls = self.plan(compares, then, otherwise)
-        held = all(holds(self._rows.get(compare[0]), *compare[1:]) for compare in compares)
-        undo: list[Step] = []
+        held = all(compare_holds(self._rows.get(compare[0]), *compare[1:]) for compare in compares)
+        undo: list[UndoStep] = []
         self._undo, self._changed = undo, False
         try:
             answers = [
@@ -222,12 +222,12 @@ class Map(Entries, Generic[V]):
         except Exception:
             self._undo = None
             for step in reversed(undo):
-                self._take_back(step)
+                self._undo_step(step)
             raise
         self._undo = None
         for step in undo:
-            if isinstance(step, Cut):
-                forget(step)
+            if isinstance(step, DeletedRange):
+                free_range(step)
         if self._changed:
             self._finish()
         return held, answers
@@ -247,24 +247,24 @@ class Map(Entries, Generic[V]):
             )
         for compare in compares:
             check_compare(compare)
-        return [[_checked(call) for call in branch] for branch in (then, otherwise)]
+        return [[_resolve_call(call) for call in branch] for branch in (then, otherwise)]
 
     def session_ended(self, session: Position, context: Context) -> bool:
         """Delete the ephemeral keys of a session; see `Standard.owned`."""
-        self._drop_all(context, self._owned.having(tuple(session), at_once(context)), "ended")
+        self._drop_all(context, self._owned.having(tuple(session), ending_limit(context)), "ended")
         if self._owned.having(tuple(session), 1):
             return True
         self._owned.forget(tuple(session))
         return False
 
     def due(self) -> int | None:
-        """When the next key expires."""
+        """The stamp at which the next key expires, or None."""
         due: int | None = self._due.first()
         return due
 
     def tick(self, context: Context) -> None:
         """Delete the keys that have expired."""
-        self._drop_all(context, self._due.until(context.stamp, at_once(context)), "expired")
+        self._drop_all(context, self._due.until(context.stamp, ending_limit(context)), "expired")
 
     @query(key=TEXT, default=PLAIN)
     def get(self, key: str, default: Any = None) -> Any:
@@ -318,12 +318,12 @@ class Map(Entries, Generic[V]):
 
     @query(prefix=TEXT)
     def count(self, prefix: str = "") -> int:
-        """How many keys begin with `prefix`."""
+        """The number of keys that begin with `prefix`."""
         return self._rows.count(prefix, prefix_end(prefix))
 
     @query()
     def revision(self) -> int:
-        """How often the map has changed."""
+        """The map's revision: the number of its changes."""
         return self._revision
 
     def rows(self) -> Pages[str, Row]:
@@ -374,7 +374,7 @@ class Map(Entries, Generic[V]):
             self._changed = True
 
 
-def _checked(call: Any) -> tuple[Callable[..., Any], bool, tuple[Any, ...]]:
+def _resolve_call(call: Any) -> tuple[Callable[..., Any], bool, tuple[Any, ...]]:
     """The function of a transaction's call, whether it can change anything, and its arguments."""
     if type(call) not in (list, tuple) or not call or type(call[0]) is not str:
         raise InvalidArguments("transaction: a call must be (method, argument, …)")
@@ -390,9 +390,9 @@ def read_range(
     rows: Pages[str, Row], start: str, end: str | None, limit: int | None, reverse: bool
 ) -> tuple[list[tuple[str, Any, int]], str | None]:
     """See `Map.range`."""
-    there = rows.items(start, end, reverse)
-    items = [(key, row[0], row[1]) for key, row in first(there, limit)]
-    following = next(there, None)
+    remaining = rows.items(start, end, reverse)
+    items = [(key, row[0], row[1]) for key, row in first(remaining, limit)]
+    following = next(remaining, None)
     if following is None:
         return items, None
     return items, items[-1][0] if reverse else following[0]
@@ -400,5 +400,5 @@ def read_range(
 
 def prefix_end(prefix: str) -> str | None:
     """The least text above all that begin with `prefix`; None if there is none."""
-    kept = prefix.rstrip("\U0010ffff")
-    return kept[:-1] + chr(ord(kept[-1]) + 1) if kept else None
+    stem = prefix.rstrip("\U0010ffff")
+    return stem[:-1] + chr(ord(stem[-1]) + 1) if stem else None

@@ -1,4 +1,5 @@
-"""The entries of a map, with the times and sessions that end them, and how changes are undone."""
+"""The entries of a map: their indexes by expiry and session, and the compares and undo steps of
+transactions."""
 
 from __future__ import annotations
 
@@ -14,13 +15,13 @@ from paxos_ray.machines.values.digest import same
 from paxos_ray.machines.values.limits import is_plain
 from paxos_ray.machines.values.scalar_types import ATOMS
 
-_MANY = 500
+_BULK_KEYS = 500
 """If more keys than this are deleted together, their marks are removed as a whole."""
 
 _TEXTS, _INTEGERS = frozenset((str,)), frozenset((int,))
 
 
-_ORDERS: dict[str, Callable[[int, int], bool]] = {
+_OPERATORS: dict[str, Callable[[int, int], bool]] = {
     "==": int.__eq__,
     "!=": int.__ne__,
     "<": int.__lt__,
@@ -31,7 +32,7 @@ _ORDERS: dict[str, Callable[[int, int], bool]] = {
 
 
 Row = tuple[Any, int, int, int | None, tuple[int, ...] | None]
-"""What the map stores for a key: `(value, version, created, expires, owner)`.
+"""The stored entry of a key: `(value, version, created, expires, owner)`.
 
 `version` is the map's revision at the key's last change, `created` that at its creation. The key is
 deleted at the stamp `expires` (ms of log time; None: never), and with the session `owner` (None:
@@ -39,7 +40,7 @@ with none). Python's garbage collector need not look at plain tuples.
 """
 
 
-class Cut(NamedTuple):
+class DeletedRange(NamedTuple):
     """Keys that were deleted together: the range, the rows, and their marks if these were cut as
     well."""
 
@@ -50,11 +51,12 @@ class Cut(NamedTuple):
     owned: KeyIndex | None
 
 
-Step = tuple[str, Row | None] | Cut
-"""One step of a transaction, as needed to undo it: a key and its entry before, or a `Cut`."""
+UndoStep = tuple[str, Row | None] | DeletedRange
+"""One step of a transaction, as needed to undo it: a key and its entry before, or a
+`DeletedRange`."""
 
 
-class Entries(Standard):
+class MapEntries(Standard):
     """The base of `Map`: it stores the entries. Each has a *mark* for the stamp at which it
     expires, and one for the session with which it is deleted."""
 
@@ -64,7 +66,7 @@ class Entries(Standard):
         self._rows: Pages[str, Row] = Pages()
         self._due = KeyIndex()  # the stamp at which a key expires
         self._owned = SessionKeyIndex()  # the session with which a key is deleted
-        self._undo: list[Step] | None = None  # only set within a transaction
+        self._undo: list[UndoStep] | None = None  # only set within a transaction
 
     def _version(self, key: str) -> int:
         row = self._rows.get(key)
@@ -89,43 +91,43 @@ class Entries(Standard):
         elif old is not None:
             del self._rows[key]
 
-    def _mark(self, key: str, row: Row, marked: bool) -> None:
-        for marks, mark in ((self._due, row[3]), (self._owned, row[4])):
+    def _set_marks(self, key: str, row: Row, marked: bool) -> None:
+        for index, mark in ((self._due, row[3]), (self._owned, row[4])):
             if mark is not None:
-                (marks.add if marked else marks.remove)(mark, key)
+                (index.add if marked else index.remove)(mark, key)
 
-    def _unmark(self, start: str, end: str | None, rows: Pages[str, Row]) -> Cut:
+    def _unmark_range(self, start: str, end: str | None, rows: Pages[str, Row]) -> DeletedRange:
         """Remove the marks of the rows that were deleted from this range."""
-        if len(rows) > _MANY:
+        if len(rows) > _BULK_KEYS:
             due, owned = (
-                marks.cut(start, end) if marks else None for marks in (self._due, self._owned)
+                index.cut(start, end) if index else None for index in (self._due, self._owned)
             )
-            return Cut(start, end, rows, due, owned)
+            return DeletedRange(start, end, rows, due, owned)
         if self._due or self._owned:
             for key, row in rows.items():
-                self._mark(key, row, marked=False)
-        return Cut(start, end, rows, None, None)
+                self._set_marks(key, row, marked=False)
+        return DeletedRange(start, end, rows, None, None)
 
-    def _take_back(self, step: Step) -> None:
+    def _undo_step(self, step: UndoStep) -> None:
         """Undo one step of a transaction. Steps are undone last to first."""
-        if not isinstance(step, Cut):
+        if not isinstance(step, DeletedRange):
             key, old = step
             self._store(key, self._rows.get(key), old)
             return
         start, end, rows, due, owned = step
         self._rows.paste(rows)
-        if len(rows) > _MANY:
-            for marks, gone in ((self._due, due), (self._owned, owned)):
-                if gone is not None:
-                    marks.paste(start, end, gone)
+        if len(rows) > _BULK_KEYS:
+            for index, removed in ((self._due, due), (self._owned, owned)):
+                if removed is not None:
+                    index.paste(start, end, removed)
         else:
             for key, row in rows.items():
-                self._mark(key, row, marked=True)
+                self._set_marks(key, row, marked=True)
 
 
-def forget(cut: Cut) -> None:
+def free_range(cut: DeletedRange) -> None:
     """Free the rows of a range that will not be restored."""
-    if len(cut.rows) > _MANY:
+    if len(cut.rows) > _BULK_KEYS:
         for large in (cut.rows, cut.due, cut.owned):
             if large is not None:
                 release(large)
@@ -146,14 +148,14 @@ def checked_rows(keys: Sequence[Any], columns: list[tuple[Any, ...]]) -> list[Ro
             one if one == other else other for one, other in zip(versions, created, strict=True)
         )
     if expires.count(None) < len(expires):
-        expires = tuple(None if each is None else natural(each) for each in expires)
+        expires = tuple(None if field is None else natural(field) for field in expires)
     if owners.count(None) < len(owners):
-        owners = tuple(None if each is None else session_of(each) for each in owners)
+        owners = tuple(None if field is None else session_of(field) for field in owners)
     return list(zip(values, versions, created, expires, owners, strict=True))
 
 
 def check_compare(compare: Any) -> None:
-    """Raises `InvalidArguments` unless `compare` is as `Map.transaction` describes."""
+    """Raise `InvalidArguments` unless `compare` is as `Map.transaction` describes."""
     if type(compare) not in (list, tuple) or len(compare) != 4:
         raise InvalidArguments("transaction: a compare must be (key, field, operator, operand)")
     key, field, operator, operand = compare
@@ -165,7 +167,7 @@ def check_compare(compare: Any) -> None:
     elif field == "exists":
         fits, allowed = type(operand) is bool, ("==", "!=")
     elif field in ("version", "created"):
-        fits, allowed = type(operand) is int, tuple(_ORDERS)
+        fits, allowed = type(operand) is int, tuple(_OPERATORS)
     else:
         raise InvalidArguments(
             "transaction: a compare's field must be value, exists, version or created"
@@ -180,7 +182,7 @@ def check_compare(compare: Any) -> None:
         )
 
 
-def holds(row: Row | None, field: str, operator: str, operand: Any) -> bool:
+def compare_holds(row: Row | None, field: str, operator: str, operand: Any) -> bool:
     """Whether the entry `row` (None: the key is absent) passes a compare that has been checked."""
     if field == "value":
         equal = row is not None and same(row[0], operand)
@@ -188,4 +190,4 @@ def holds(row: Row | None, field: str, operator: str, operand: Any) -> bool:
     if field == "exists":
         return ((row is not None) is operand) is (operator == "==")
     number = 0 if row is None else row[1] if field == "version" else row[2]
-    return _ORDERS[operator](number, operand)
+    return _OPERATORS[operator](number, operand)

@@ -31,33 +31,40 @@ class MethodSpec:
     """One method: its name, parameters and function.
 
     `parameters` maps the names of the arguments, in order, to their kinds. At least `least` and at
-    most `most` arguments must be given. There is the method from the feature level `since` on.
+    most `most` arguments must be given. The method exists from the feature level `since` on. The
+    first `implicit` parameters of the function, `self` and `context`, are not passed by callers.
     """
 
     __slots__ = ("_checks", "function", "least", "most", "name", "parameters", "signature", "since")
 
     def __init__(
-        self, function: Callable[..., Any], kinds: dict[str, ArgumentKind], skip: int, since: int
+        self,
+        function: Callable[..., Any],
+        kinds: dict[str, ArgumentKind],
+        implicit: int,
+        since: int,
     ) -> None:
         signature = inspect.signature(function)
-        given = list(signature.parameters.values())[skip:]
-        assert [each.name for each in given] == list(kinds), f"{function} has other arguments"
+        parameters = list(signature.parameters.values())[implicit:]
+        assert [parameter.name for parameter in parameters] == list(kinds), (
+            f"{function} has other arguments"
+        )
         self.name = function.__name__
         self.since: int = getattr(function, _SINCE_MARK, since)
         self.function = function
         self.parameters = kinds
-        self.signature = signature.replace(parameters=given)
-        self.most = len(given)
-        self.least = sum(each.default is each.empty for each in given)
-        self._checks = [(name, kind.says, kind.fits) for name, kind in kinds.items()]
+        self.signature = signature.replace(parameters=parameters)
+        self.most = len(parameters)
+        self.least = sum(parameter.default is parameter.empty for parameter in parameters)
+        self._checks = [(name, kind.description, kind.fits) for name, kind in kinds.items()]
 
     def check(self, arguments: tuple[Any, ...]) -> None:
-        """Raises `InvalidArguments` unless the method can be called with these arguments."""
+        """Raise `InvalidArguments` unless the method can be called with these arguments."""
         if not self.least <= len(arguments) <= self.most:
             raise self._wrong_count(len(arguments))
-        for (name, says, fits), argument in zip(self._checks, arguments, strict=False):
+        for (name, description, fits), argument in zip(self._checks, arguments, strict=False):
             if not fits(argument):
-                raise self._unfit(name, says, argument)
+                raise self._wrong_argument(name, description, argument)
 
     def accept(self, arguments: tuple[Any, ...]) -> tuple[tuple[Any, ...], bool]:
         """Check and convert the arguments of a caller. Returns the arguments to send, and whether
@@ -65,86 +72,86 @@ class MethodSpec:
         `Feature.EXTENDED_VALUES`.
 
         The arguments to send are plain copies, in which numpy's numbers, for example, are Python's
-        own; see `conversion`. Arguments whose names end in `_ms` are durations, and become whole
-        milliseconds. Raises `InvalidArguments`; the message names the place.
+        own; see `values.convert`. Arguments whose names end in `_ms` are durations, and become
+        whole milliseconds. Raises `InvalidArguments`; the message names the place.
         """
         if not self.least <= len(arguments) <= self.most:
             raise self._wrong_count(len(arguments))
         accepted, extended = list(arguments), False
-        for place, argument in enumerate(arguments):
-            name, says, fits = self._checks[place]
+        for index, argument in enumerate(arguments):
+            name, description, fits = self._checks[index]
             if type(argument) not in ATOMS:
                 depth = self.parameters[name].depth
                 if depth:
                     try:
-                        argument, found = converted(argument, name, depth)
+                        argument, has_extended = converted(argument, name, depth)
                     except InvalidArguments as error:
                         raise InvalidArguments(f"{self.name}: {error}") from None
-                    extended = extended or found
+                    extended = extended or has_extended
                 else:
                     argument = native(argument)
-                accepted[place] = argument
+                accepted[index] = argument
                 if fits is is_plain:
                     continue  # `converted` has checked it
             if not fits(argument):
                 if not name.endswith("_ms"):
-                    raise self._unfit(name, says, argument)
-                accepted[place] = self.duration(name, argument)
+                    raise self._wrong_argument(name, description, argument)
+                accepted[index] = self.duration(name, argument)
         return tuple(accepted), extended
 
     def duration(self, name: str, argument: Any) -> int:
         """The argument called `name` as whole milliseconds. Raises `InvalidArguments`."""
-        found, fits = in_milliseconds(argument), self.parameters[name].fits
-        if found is None or not fits(found):
+        ms, fits = in_milliseconds(argument), self.parameters[name].fits
+        if ms is None or not fits(ms):
             bound = "not below 0" if fits(0) else "above 0"
-            given = (
+            actual = (
                 argument if isinstance(argument, float | timedelta) else describe_argument(argument)
             )
             raise InvalidArguments(
                 f"{self.name}: {name} must be a finite number of milliseconds or a timedelta, "
-                f"{bound}{', or None' if fits(None) else ''}, not {given}"
+                f"{bound}{', or None' if fits(None) else ''}, not {actual}"
             )
-        return found
+        return ms
 
-    def _wrong_count(self, given: int) -> InvalidArguments:
+    def _wrong_count(self, actual: int) -> InvalidArguments:
         count = str(self.most) if self.least == self.most else f"{self.least} to {self.most}"
-        what = "argument" if count == "1" else "arguments"
+        noun = "argument" if count == "1" else "arguments"
         names = ", ".join(
-            name if at < self.least else f"{name}={self.signature.parameters[name].default!r}"
-            for at, name in enumerate(self.parameters)
+            name if index < self.least else f"{name}={self.signature.parameters[name].default!r}"
+            for index, name in enumerate(self.parameters)
         )
-        were = "was" if given == 1 else "were"
-        return InvalidArguments(f"{self.name}({names}) takes {count} {what}, {given} {were} given")
+        verb = "was" if actual == 1 else "were"
+        return InvalidArguments(f"{self.name}({names}) takes {count} {noun}, {actual} {verb} given")
 
-    def _unfit(self, name: str, says: str, argument: Any) -> InvalidArguments:
+    def _wrong_argument(self, name: str, description: str, argument: Any) -> InvalidArguments:
         return InvalidArguments(
-            f"{self.name}: {name} must be {says}, not {describe_argument(argument)}"
+            f"{self.name}: {name} must be {description}, not {describe_argument(argument)}"
         )
 
 
 def change(**kinds: ArgumentKind) -> Callable[[Function], Function]:
     """Mark a method that changes the state; `kinds` are the kinds of its arguments, by name."""
-    return _marked(CHANGE_MARK, kinds)
+    return _marker(CHANGE_MARK, kinds)
 
 
 def query(**kinds: ArgumentKind) -> Callable[[Function], Function]:
     """Mark a method that only reads; `kinds` are the kinds of its arguments, by name."""
-    return _marked(QUERY_MARK, kinds)
+    return _marker(QUERY_MARK, kinds)
 
 
 def since(level: int) -> Callable[[Function], Function]:
-    """Mark a method that there is only from this feature level on."""
+    """Mark a method that exists only from this feature level on."""
 
-    def marked(function: Function) -> Function:
+    def decorate(function: Function) -> Function:
         setattr(function, _SINCE_MARK, level)
         return function
 
-    return marked
+    return decorate
 
 
-def _marked(mark: str, kinds: dict[str, ArgumentKind]) -> Callable[[Function], Function]:
-    def marked(function: Function) -> Function:
+def _marker(mark: str, kinds: dict[str, ArgumentKind]) -> Callable[[Function], Function]:
+    def decorate(function: Function) -> Function:
         setattr(function, mark, kinds)
         return function
 
-    return marked
+    return decorate

@@ -19,9 +19,9 @@ PAGE_ENTRIES: Final = 1_000
 def within_bytes(entries: Iterable[T], limit_bytes: int) -> Iterator[T]:
     """The first entries that have about `limit_bytes` bytes together; at least one, if there is
     any."""
-    left = limit_bytes
+    left_bytes = limit_bytes
     for index, entry in enumerate(entries):
-        left -= heft_of(entry, left)
-        if left < 0 and index:
+        left_bytes -= heft_of(entry, left_bytes)
+        if left_bytes < 0 and index:
             return
         yield entry

@@ -3,7 +3,7 @@
 1. Each request gets a *number*, higher than all before. It is the ticket while the request waits,
    and the fencing token once it is granted. Requests are granted in the order of their numbers, so
    a later grant has a higher token.
-2. The line is served strictly in order: while the first has to wait, nobody overtakes it.
+2. The wait queue is served strictly in order: no request overtakes the first.
 3. A grant lasts until it is given back, its session ends, or its lease is over. A lease begins with
    the grant, and lasts while stamps (log time) are below its end.
 4. A number belongs to the session that asked. Other sessions cannot give it back, renew or cancel
@@ -36,7 +36,7 @@ class Grant(NamedTuple):
 
 
 class Waiter(NamedTuple):
-    """A request in line, with the lease that it asks for."""
+    """A waiting request, with the lease that it asks for."""
 
     session: tuple[int, ...]
     permits: int
@@ -45,11 +45,11 @@ class Waiter(NamedTuple):
 
 
 class Grants(LeasedObject):
-    """The base of objects with `limit` permits, grants of them, and a line of requests.
+    """The base of objects with `limit` permits, grants of them, and a wait queue.
 
-    Publishes `(what, number, label)`, with the number as key. `what` is `granted` if a request had
-    to wait, `released`, `cancelled`, `expired` for a lease, or `ended` for a session. An election
-    has other names for the first two.
+    Publishes `(event, number, label)`, with the number as key. `event` is `granted` if a request
+    had to wait, `released`, `cancelled`, `expired` for a lease, or `ended` for a session. An
+    election has other names for the first two.
     """
 
     __slots__ = ("_limit", "_used")
@@ -57,7 +57,7 @@ class Grants(LeasedObject):
     held: dict[int, Grant]
     waiting: Pages[int, Waiter]
     _released: ClassVar[str] = "released"
-    _has_many: ClassVar[bool] = False  # whether there may be more than one permit
+    _has_many_permits: ClassVar[bool] = False  # whether there may be more than one permit
 
     def __init__(self) -> None:
         super().__init__()
@@ -66,11 +66,11 @@ class Grants(LeasedObject):
 
     @property
     def free(self) -> int:
-        """How many permits are not granted; negative after the limit was lowered."""
+        """The number of permits that are not granted; negative after the limit was lowered."""
         return self._limit - self._used
 
     def fits(self, permits: int) -> bool:
-        """Whether so many permits can be granted now."""
+        """Whether this number of permits can be granted now."""
         return permits <= self.free
 
     def ask(
@@ -86,18 +86,18 @@ class Grants(LeasedObject):
                 f"there are only {describe_number(self._limit)} permits, "
                 f"not {describe_number(permits)}"
             )
-        at_once = not self.waiting and self.fits(permits)
-        if not at_once and not wait:
+        granted_now = not self.waiting and self.fits(permits)
+        if not granted_now and not wait:
             return False, None
         self._last = number = self._last + 1
         session = tuple(context.session)
         self._owned.add(session, number)
         waiter = Waiter(session, permits, whole_ms(lease_ms), label)
-        if at_once:
+        if granted_now:
             self._hold(number, waiter, context.stamp)
         else:
             self.waiting[number] = waiter
-        return at_once, number
+        return granted_now, number
 
     def give_back(self, context: Context, number: int) -> None:
         """End a grant. Raises `NotHeld`."""
@@ -116,7 +116,7 @@ class Grants(LeasedObject):
         return expires
 
     def serve(self, context: Context) -> None:
-        """Grant what can be granted, in order."""
+        """Grant waiting requests in order, while their permits are free."""
         while self.waiting:
             number, waiter = self.waiting.first()
             if not self.fits(waiter.permits):
@@ -127,7 +127,8 @@ class Grants(LeasedObject):
 
     @query(number=NATURAL)
     def state(self, number: int) -> tuple[str, int]:
-        """`granted`, `waiting` or `gone`, and how many are before it in line."""
+        """`granted`, `waiting` or `gone`, and the number of requests before it in the wait
+        queue."""
         if number in self.held:
             return self._granted, 0
         if number in self.waiting:
@@ -141,18 +142,20 @@ class Grants(LeasedObject):
             for number, grant in sorted(self.held.items())
         ]
 
-    def line(self, most: int | None) -> list[tuple[int, Any, int, tuple[int, ...]]]:
-        """`(number, label, permits, session)` of the first `most` requests in line."""
+    def wait_queue(self, most: int | None) -> list[tuple[int, Any, int, tuple[int, ...]]]:
+        """`(number, label, permits, session)` of the first `most` waiting requests."""
         return [
             (number, waiter.label, waiter.permits, waiter.session)
             for number, waiter in first(self.waiting.items(), most)
         ]
 
+    line = wait_queue  # its name in earlier releases
+
     def snapshot(self) -> Any:
-        """The limit, the last number, the grants and the line."""
+        """The limit, the last number, the grants and the wait queue."""
         held = {number: tuple(grant) for number, grant in self.held.items()}
         waiting = {}
-        if self.waiting:  # most locks have no line, and there may be very many locks
+        if self.waiting:  # most locks have no waiters, and there may be very many locks
             waiting = {number: tuple(waiter) for number, waiter in self.waiting.items()}
         return self._limit, self._last, held, waiting
 
@@ -170,11 +173,11 @@ class Grants(LeasedObject):
             lease_ms = None if lease_ms is None else natural(lease_ms)
             waiter = Waiter(session_of(session), natural(permits), lease_ms, label)
             self.waiting[natural(number)] = waiter
-        there: dict[int, Grant | Waiter] = {**self.held, **dict(self.waiting.items())}
-        for number, each in there.items():
-            assert number <= self._last and is_plain(each.label)
-            self._owned.add(each.session, number)
-        assert self._has_many or (self._limit == 1 and self._used <= 1)
+        requests: dict[int, Grant | Waiter] = {**self.held, **dict(self.waiting.items())}
+        for number, request in requests.items():
+            assert number <= self._last and is_plain(request.label)
+            self._owned.add(request.session, number)
+        assert self._has_many_permits or (self._limit == 1 and self._used <= 1)
 
     def mine(self, context: Context, number: int) -> Grant:
         """The caller's grant with this number. Raises `NotHeld`."""
@@ -197,7 +200,7 @@ class Grants(LeasedObject):
         self._lease(number, expires)
 
     def end(self, context: Context, number: int, why: str) -> None:
-        """End a grant, or remove a request from the line."""
+        """End a grant, or remove a request from the wait queue."""
         ended: Grant | Waiter
         if number in self.held:
             ended = grant = self.held.pop(number)
@@ -209,7 +212,7 @@ class Grants(LeasedObject):
         context.publish((why, number, ended.label), number)
 
 
-class Held(Grants):
+class TokenGrants(Grants):
     """An object that is held with a *token*, and waited for with a *ticket*: a lock or a
     semaphore."""
 
@@ -217,13 +220,13 @@ class Held(Grants):
 
     @change(token=NATURAL)
     def release(self, context: Context, token: int) -> None:
-        """Give back all that was granted with this token, to the next in line. Raises `NotHeld` if
+        """Release the grant with this token, and serve the wait queue. Raises `NotHeld` if
         the session holds nothing with it, because it was lost or given back before."""
         self.give_back(context, token)
 
     @change(token=NATURAL)
     def revoke(self, context: Context, token: int) -> bool:
-        """Take it from the session that holds it with this token. Returns False if none does."""
+        """End the grant with this token, whichever session holds it. Returns False if none does."""
         if token not in self.held:
             return False
         self.end(context, token, self._released)

@@ -32,21 +32,21 @@ KEPT_FROM: Final = 10**15
 no id may have the same value."""
 
 KEPT_BYTES: Final = 256 << 20
-"""The most bytes of kept requests and their results in one queue."""
+"""The maximum bytes of kept requests and their results in one queue."""
 
 REQUEST_BYTES: Final = 1 << 10
-"""What a kept request counts without its result."""
+"""The bytes that a kept request counts as, without its result."""
 
 ANSWERED = "answered"
 
-_PART_BYTES = 16  # what each element of a collection counts, besides its text or bytes
+_PART_BYTES = 16  # of each element of a collection, besides its text or bytes
 _NO_ROOM = f"the kept results of the queue would exceed {KEPT_BYTES >> 20} MiB"
 
-Request = tuple[tuple[int, ...], int, tuple[Any] | None]
+ResultRequest = tuple[tuple[int, ...], int, tuple[Any] | None]
 """`(session, id, answer)`: the session that waits for the result of the item `id`, and the result
-in a tuple, once it is there. The session of a kept request is `()`."""
+in a tuple, once it is answered. The session of a kept request is `()`."""
 
-Kept = tuple[int, int | None, int]
+KeptRequest = tuple[int, int | None, int]
 """`(keep_ms, expires, bytes)` of a kept request; `expires` is None until it is answered."""
 
 
@@ -59,15 +59,15 @@ class Queue(Jobs[V]):
     number)`; `("gone", number)` when its item was removed, or the request has ended by itself.
     """
 
-    __slots__ = ("_asked", "_kept", "_kept_bytes", "_requests")
+    __slots__ = ("_kept", "_kept_bytes", "_request_by_item", "_requests")
 
     kind = "queue"
 
     def __init__(self) -> None:
         super().__init__()
-        self._requests: dict[int, Request] = {}  # by number
-        self._asked: dict[int, int] = {}  # id of an item -> number of its request
-        self._kept: dict[int, Kept] = {}  # by number
+        self._requests: dict[int, ResultRequest] = {}  # by number
+        self._request_by_item: dict[int, int] = {}  # id of an item -> number of its request
+        self._kept: dict[int, KeptRequest] = {}  # by number
         self._kept_bytes = 0
 
     @since(Feature.QUEUE_JOBS)
@@ -75,13 +75,13 @@ class Queue(Jobs[V]):
     def request(
         self, context: Context, value: V, priority: int = 0, delay_ms: Duration | None = None
     ) -> int:
-        """Add an item whose result the session wants. Returns the number of the request. Raises
-        `QueueFull`."""
+        """Add an item whose result this session will collect. Returns the number of the request.
+        Raises `QueueFull`."""
         id = self._put(context, value, priority, ready_at(context, delay_ms))
         self._last = number = self._last + 1
         session = tuple(context.session)
         self._owned.add(session, number)
-        self._requests[number], self._asked[id] = (session, id, None), number
+        self._requests[number], self._request_by_item[id] = (session, id, None), number
         self.serve(context)
         return number
 
@@ -109,7 +109,7 @@ class Queue(Jobs[V]):
             )
         id = self._put(context, value, priority, ready_at(context, delay_ms))
         number = KEPT_FROM + id
-        self._requests[number], self._asked[id] = ((), id, None), number
+        self._requests[number], self._request_by_item[id] = ((), id, None), number
         self._keep(number, (keep_ms, None, REQUEST_BYTES))
         self.serve(context)
         return number
@@ -121,7 +121,9 @@ class Queue(Jobs[V]):
         the result is to be kept and there is no room for it, the item is dead instead, with that
         reason. Raises `NotHeld`."""
         id = self._mine(context, delivery)[1]
-        if self._asked.get(id) in self._kept and not self._can_keep(_bytes(result)):
+        if self._request_by_item.get(id) in self._kept and not self._can_keep(
+            _result_bytes(result)
+        ):
             self.bury(context, delivery, f"a result that cannot be stored: {_NO_ROOM}")
         else:
             self._done(context, delivery, result)
@@ -137,7 +139,7 @@ class Queue(Jobs[V]):
             return ANSWERED, answer[0]
         if id in self._dead:
             return DEAD, (id, self._dead[id][3])
-        if id in self._items or id in self._given:
+        if id in self._items or id in self._taken_items:
             return WAITING, id
         return GONE, None
 
@@ -163,20 +165,20 @@ class Queue(Jobs[V]):
     @change()
     def clear(self, context: Context) -> int:
         """Remove all items that are not taken, dead ones excepted. Returns how many."""
-        asked = [id for id in self._asked if id in self._items]
+        requested = [id for id in self._request_by_item if id in self._items]
         dropped = super().clear(context)
-        for id in asked:
+        for id in requested:
             self._notify_requester(context, id, GONE)
         return dropped
 
     def snapshot(self) -> Any:
         """See `Jobs.snapshot`."""
-        more: dict[str, Any] = {}
+        optional: dict[str, Any] = {}
         if self._requests:
-            more["requests"] = self._requests.copy()
+            optional["requests"] = self._requests.copy()
         if self._kept:
-            more["kept"] = self._kept.copy()
-        return {**super().snapshot(), **more}
+            optional["kept"] = self._kept.copy()
+        return {**super().snapshot(), **optional}
 
     def load(self, snapshot: Any) -> None:
         """See `Standard.load`."""
@@ -195,15 +197,19 @@ class Queue(Jobs[V]):
                 session = session_of(session)
                 owned.append(number)
             self._requests[number] = session, natural(id), answer
-            if answer is None and (id in self._dead or id in self._items or id in self._given):
-                self._asked[id] = number
+            if answer is None and (
+                id in self._dead or id in self._items or id in self._taken_items
+            ):
+                self._request_by_item[id] = number
         if owned:
             self._owned = BySession()  # in the order of all numbers, see `BySession.ending`
             for number in sorted((*self.held, *self.waiting, *owned)):
-                there = self.held.get(number) or self.waiting.get(number) or self._requests[number]
-                self._owned.add(there[0], number)
+                request = (
+                    self.held.get(number) or self.waiting.get(number) or self._requests[number]
+                )
+                self._owned.add(request[0], number)
 
-    # -- inside -------------------------------------------------------------------------------
+    # -- internals ----------------------------------------------------------------------------
 
     def end(self, context: Context, number: int, why: str) -> None:
         """See `Numbered.end`."""
@@ -215,31 +221,31 @@ class Queue(Jobs[V]):
 
     def _done(self, context: Context, delivery: int, result: Any = None) -> int:
         id = super()._done(context, delivery)
-        number = self._asked.get(id)
+        number = self._request_by_item.get(id)
         if number is not None:
             session, *_ = self._requests[number]
             self._requests[number] = session, id, (result,)
             if number in self._kept:
                 keep_ms, _, size = self._kept[number]
                 self._kept_bytes -= size
-                self._keep(number, (keep_ms, context.stamp + keep_ms, size + _bytes(result)))
+                self._keep(number, (keep_ms, context.stamp + keep_ms, size + _result_bytes(result)))
             self._notify_requester(context, id, ANSWERED)
         return id
 
     def _notify_requester(self, context: Context, id: int, outcome: str) -> None:
         """See `Jobs._notify_requester`. The outcome is final unless the item is dead."""
-        number = self._asked.get(id)
+        number = self._request_by_item.get(id)
         if number is not None:
             context.publish((outcome, number), number)
             if outcome == GONE and number in self._kept:
                 self._forget(context, number)
             elif outcome != DEAD:
-                del self._asked[id]
+                del self._request_by_item[id]
 
     def _can_keep(self, size: int) -> bool:
         return self._kept_bytes + size <= KEPT_BYTES
 
-    def _keep(self, number: int, kept: Kept) -> None:
+    def _keep(self, number: int, kept: KeptRequest) -> None:
         """Store a kept request. It expires as a lease does."""
         self._kept[number] = _, expires, size = kept
         self._kept_bytes += size
@@ -247,7 +253,7 @@ class Queue(Jobs[V]):
 
     def _forget(self, context: Context, number: int) -> None:
         session, id, _ = self._requests.pop(number)
-        self._asked.pop(id, None)
+        self._request_by_item.pop(id, None)
         if number in self._kept:
             if not self._can_keep(REQUEST_BYTES):
                 context.publish(("room",), "room")
@@ -258,8 +264,9 @@ class Queue(Jobs[V]):
             self._owned.remove(session, number)
 
 
-def _bytes(result: Any) -> int:
-    """About how much memory a result needs; the same number on every citizen."""
+def _result_bytes(result: Any) -> int:
+    """The approximate bytes of a result. It decides which results are refused, so it changes only
+    with a feature level."""
     size = size_of((result,), MAX_DEPTH + 1)  # in a tuple, as a single text is not measured
     if size is None:
         return KEPT_BYTES

@@ -11,7 +11,7 @@ from paxos_ray.machines.errors import ConfiguredOtherwise, NotHeld, QueueFull
 from paxos_ray.machines.paging.deferred_free import release
 from paxos_ray.machines.paging.paged_map import Pages
 from paxos_ray.machines.standard.base import (
-    at_once,
+    ending_limit,
     first,
     natural,
     session_of,
@@ -47,7 +47,7 @@ Delivery = tuple[tuple[int, ...], int, int | None]
 """`(session, id, expires)`: the session that has the item `id`, until a stamp (None: until it
 ends)"""
 
-Waiter = tuple[tuple[int, ...], int | None]
+ItemWaiter = tuple[tuple[int, ...], int | None]
 """`(session, lease_ms)` of a request that waits for an item."""
 
 
@@ -73,19 +73,19 @@ class Items(LeasedObject, Generic[V]):
 
     __slots__ = (
         "_configured",
-        "_due",
-        "_given",
+        "_delayed",
+        "_due_by_id",
         "_items",
         "_last_item",
-        "_later",
         "_limit",
         "_ready",
+        "_taken_items",
     )
 
     held: dict[int, Delivery]  # by number, in order
-    waiting: Pages[int, Waiter]  # empty while any items are ready
+    waiting: Pages[int, ItemWaiter]  # empty while any items are ready
     _granted = TAKEN
-    _number = "ticket"
+    _number_noun = "ticket"
 
     def __init__(self) -> None:
         super().__init__()
@@ -94,9 +94,9 @@ class Items(LeasedObject, Generic[V]):
         self._last_item = 0  # the highest id
         self._items: Pages[int, Item] = Pages()  # items that are not taken, by id
         self._ready: Pages[tuple[int, int], None] = Pages()  # the same, as (priority, id)
-        self._later: Pages[tuple[int, int], None] = Pages()  # those not ready yet, as (due, id)
-        self._due: Pages[int, int] = Pages()  # the same, as id -> due
-        self._given: dict[int, Item] = {}  # items that are taken, by id
+        self._delayed: Pages[tuple[int, int], None] = Pages()  # those not ready yet, as (due, id)
+        self._due_by_id: Pages[int, int] = Pages()  # the same, as id -> due
+        self._taken_items: dict[int, Item] = {}  # items that are taken, by id
 
     @change(limit=maybe(POSITIVE))
     def configure(self, context: Context, limit: int | None) -> bool:
@@ -115,9 +115,9 @@ class Items(LeasedObject, Generic[V]):
     @change(limit=maybe(POSITIVE))
     def resize(self, context: Context, limit: int | None) -> int | None:
         """Change the limit, and return the old one. Items beyond it stay."""
-        before, full = self._limit, self._full()
+        before, was_full = self._limit, self._is_full()
         self._configured, self._limit = True, limit
-        if full and not self._full():
+        if was_full and not self._is_full():
             context.publish(("room",), "room")
         return before
 
@@ -178,37 +178,42 @@ class Items(LeasedObject, Generic[V]):
     @change()
     def clear(self, context: Context) -> int:
         """Remove all items that are not taken. Returns how many."""
-        full, dropped = self._full(), len(self._items)
+        was_full, dropped = self._is_full(), len(self._items)
         if dropped > MANY_EVENTS:
             context.miss()
         else:
-            for _, id in (*self._ready, *self._later):
+            for _, id in (*self._ready, *self._delayed):
                 context.publish(("cleared", id), ("item", id))
-        for part in (self._items, self._ready, self._later, self._due):
+        for part in (self._items, self._ready, self._delayed, self._due_by_id):
             release(part)
-        self._items, self._ready, self._later, self._due = Pages(), Pages(), Pages(), Pages()
+        self._items, self._ready, self._delayed, self._due_by_id = (
+            Pages(),
+            Pages(),
+            Pages(),
+            Pages(),
+        )
         if dropped:
-            self._less(context, full)
+            self._publish_shrunk(context, was_full)
         return dropped
 
     @query()
     def limit(self) -> int | None:
-        """How many items the queue may hold; None: any number."""
+        """The maximum number of items; None: no limit."""
         return self._limit
 
     @query()
     def size(self) -> int:
-        """How many items it holds, taken ones included."""
-        return len(self._items) + len(self._given)
+        """The number of items, taken ones included."""
+        return len(self._items) + len(self._taken_items)
 
     @query()
     def ready(self) -> int:
-        """How many items can be taken."""
+        """The number of items that can be taken."""
         return len(self._ready)
 
     @query()
     def taken(self) -> int:
-        """How many items are taken and not acknowledged."""
+        """The number of items that are taken and not acknowledged."""
         return len(self.held)
 
     @query(most=POSITIVE)
@@ -220,7 +225,7 @@ class Items(LeasedObject, Generic[V]):
     def item(self, id: int) -> tuple[V, int, int, int | None] | None:
         """`(value, priority, attempts, delivery)`: how often it was taken, and its present delivery
         (None: it is not taken). None if there is no such item."""
-        item: Item | None = self._given.get(id) or self._items.get(id)
+        item: Item | None = self._taken_items.get(id) or self._items.get(id)
         return item
 
     @query(most=maybe(POSITIVE))
@@ -240,28 +245,31 @@ class Items(LeasedObject, Generic[V]):
 
     @query(number=NATURAL)
     def state(self, number: int) -> tuple[str, Any]:
-        """`("taken", item)`, `("waiting", how many are before it)` or `("gone", None)`."""
+        """`("taken", item)`, `("waiting", position)` with the number of requests before it, or
+        `("gone", None)`."""
         taken = self.held.get(number)
         if taken is not None:
-            return TAKEN, public_item(taken[1], self._given[taken[1]])
+            return TAKEN, public_item(taken[1], self._taken_items[taken[1]])
         if number in self.waiting:
             return WAITING, self.waiting.position(number)
         return GONE, None
 
     def due(self) -> int | None:
-        """When the next lease ends, or the next item gets ready."""
+        """The stamp at which the next lease ends or the next item gets ready, or None."""
         due = super().due()
-        if not self._later:
+        if not self._delayed:
             return due
-        later = self._later.first()[0][0]
-        return later if due is None else min(due, later)
+        next_ready = self._delayed.first()[0][0]
+        return next_ready if due is None else min(due, next_ready)
 
     def tick(self, context: Context) -> None:
         """End the leases that are over, add the items whose time has come to those that can be
         taken, and serve the requests that wait."""
-        after: Any = (context.stamp + 1,)
-        for (due, id), _ in list(first(self._later.items(None, after), at_once(context))):
-            del self._later[due, id], self._due[id]
+        after_now: Any = (context.stamp + 1,)
+        for (due, id), _ in list(
+            first(self._delayed.items(None, after_now), ending_limit(context))
+        ):
+            del self._delayed[due, id], self._due_by_id[id]
             self._ready[self._items[id][1], id] = None
         super().tick(context)
 
@@ -271,13 +279,13 @@ class Items(LeasedObject, Generic[V]):
 
     def snapshot(self) -> Any:
         """The limit, the last number and id, items, deliveries and waiting requests."""
-        later = {"later": [*self._later]} if self._later else {}
+        delayed = {"later": [*self._delayed]} if self._delayed else {}
         return {
-            **later,
+            **delayed,
             "configured": self._configured,
             "limit": self._limit,
             "last": (self._last, self._last_item),
-            "items": Frozen(self._items, self._given),
+            "items": Frozen(self._items, self._taken_items),
             "taken": self.held.copy(),
             "waiting": Frozen(self.waiting),
         }
@@ -290,15 +298,15 @@ class Items(LeasedObject, Generic[V]):
         assert type(self._configured) is bool
         self._last, self._last_item = map(natural, snapshot["last"])
         for due, id in snapshot.get("later", ()):
-            self._later[natural(due), natural(id)] = None
-            self._due[id] = due
-        later = frozenset(self._due)
+            self._delayed[natural(due), natural(id)] = None
+            self._due_by_id[id] = due
+        delayed = frozenset(self._due_by_id)
         for ids, columns in thaw(snapshot["items"], 4):
-            self._load_items(ids, columns, later)
+            self._load_items(ids, columns, delayed)
         for numbers, columns in thaw(snapshot["taken"], 3):
             for number, session, id, expires in zip(numbers, *columns, strict=True):
                 expires = None if expires is None else natural(expires)
-                assert natural(number) <= self._last and self._given[id][3] == number
+                assert natural(number) <= self._last and self._taken_items[id][3] == number
                 self.held[number] = session_of(session), id, expires
                 self._lease(number, expires)
                 self._owned.add(self.held[number][0], number)
@@ -308,32 +316,32 @@ class Items(LeasedObject, Generic[V]):
                 assert natural(number) <= self._last
                 self.waiting[number] = session_of(session), lease_ms
                 self._owned.add(self.waiting[number][0], number)
-        assert len(self._given) == len(self.held)
+        assert len(self._taken_items) == len(self.held)
         assert not (self._ready and self.waiting)
 
     def _load_items(
-        self, ids: Sequence[Any], columns: list[tuple[Any, ...]], later: frozenset[int]
+        self, ids: Sequence[Any], columns: list[tuple[Any, ...]], delayed: frozenset[int]
     ) -> None:
         values, priorities, attempts, numbers = columns
-        assert all(map(is_plain, values)) and {type(each) for each in priorities} <= {int}
+        assert all(map(is_plain, values)) and {type(priority) for priority in priorities} <= {int}
         assert all(natural(id) <= self._last_item for id in ids)
-        assert all(natural(each) >= 0 for each in attempts)
+        assert all(natural(count) >= 0 for count in attempts)
         items = list(zip(*columns, strict=True))
         if numbers.count(None) == len(ids):
             self._items.extend(ids, items)
         else:
             for id, item in zip(ids, items, strict=True):
-                (self._items if item[3] is None else self._given)[id] = item
+                (self._items if item[3] is None else self._taken_items)[id] = item
         ready = sorted(
             (priority, id)
             for priority, id, number in zip(priorities, ids, numbers, strict=True)
-            if number is None and id not in later
+            if number is None and id not in delayed
         )
         self._ready.extend(ready, [None] * len(ready))
 
     def _put(self, context: Context, value: Any, priority: int, due: int | None) -> int:
         """Add an item that can be taken from the stamp `due` on; None: at once. Returns its id."""
-        if self._full():
+        if self._is_full():
             raise QueueFull(f"the queue is full: it holds {self.size()} items")
         self._last_item = id = self._last_item + 1
         self._store(id, (value, priority, 0, None), due)
@@ -345,19 +353,19 @@ class Items(LeasedObject, Generic[V]):
         if due is None:
             self._ready[item[1], id] = None
         else:
-            self._later[due, id], self._due[id] = None, due
+            self._delayed[due, id], self._due_by_id[id] = None, due
 
     def _done(self, context: Context, delivery: int) -> int:
         """Remove the item of this delivery, and return its id. Raises `NotHeld`."""
         self._mine(context, delivery)
-        id = self._let_go(delivery)
-        full = self._full()
-        del self._given[id]
+        id = self._end_delivery(delivery)
+        was_full = self._is_full()
+        del self._taken_items[id]
         context.publish(("done", id), ("item", id))
-        self._less(context, full)
+        self._publish_shrunk(context, was_full)
         return id
 
-    def _full(self) -> bool:
+    def _is_full(self) -> bool:
         return self._limit is not None and self.size() >= self._limit
 
     def _mine(self, context: Context, number: int) -> Delivery:
@@ -382,18 +390,18 @@ class Items(LeasedObject, Generic[V]):
     def _deliver(
         self, number: int, session: tuple[int, ...], lease_ms: int | None, stamp: int
     ) -> tuple[int, Any, int, int]:
-        first, _ = self._ready.first()
-        self._ready.pop(first)
-        priority, id = first
+        head, _ = self._ready.first()
+        self._ready.pop(head)
+        priority, id = head
         value, _, attempts, _ = self._items.pop(id)
         attempts += 1
-        self._given[id] = value, priority, attempts, number
+        self._taken_items[id] = value, priority, attempts, number
         expires = None if lease_ms is None else stamp + lease_ms
         self.held[number] = session, id, expires
         self._lease(number, expires)
         return id, value, priority, attempts
 
-    def _let_go(self, number: int) -> int:
+    def _end_delivery(self, number: int) -> int:
         """End a delivery, and return the id of its item, which is not changed."""
         session, id, expires = self.held.pop(number)
         self._end_lease(number, expires)
@@ -401,8 +409,8 @@ class Items(LeasedObject, Generic[V]):
         return id
 
     def _return(self, context: Context, number: int) -> None:
-        id = self._let_go(number)
-        value, priority, attempts, _ = self._given.pop(id)
+        id = self._end_delivery(number)
+        value, priority, attempts, _ = self._taken_items.pop(id)
         self._put_back(context, id, (value, priority, attempts, None), None)
 
     def _put_back(self, context: Context, id: int, item: Item, due: int | None) -> None:
@@ -419,9 +427,9 @@ class Items(LeasedObject, Generic[V]):
             session, _ = self.waiting.pop(number)
             self._owned.remove(session, number)
 
-    def _less(self, context: Context, full: bool) -> None:
-        """Tell that there are fewer items than before; `full` says whether the queue was full."""
-        if full and not self._full():
+    def _publish_shrunk(self, context: Context, was_full: bool) -> None:
+        """After items were removed, publish that the queue has room again, or is empty."""
+        if was_full and not self._is_full():
             context.publish(("room",), "room")
         if not self.size():
             context.publish(("empty",), "empty")

@@ -29,7 +29,7 @@ from paxos_ray.machines.values.reprs import describe_number
 
 DEAD, REMOVED = "dead", "removed"
 
-Dead = tuple[Any, int, int, Any]
+DeadItem = tuple[Any, int, int, Any]
 """`(value, priority, attempts, reason)` of a dead item."""
 
 
@@ -46,7 +46,7 @@ class Jobs(Items[V]):
     def __init__(self) -> None:
         super().__init__()
         self._attempts: int | None = None
-        self._dead: dict[int, Dead] = {}  # in the order of dying
+        self._dead: dict[int, DeadItem] = {}  # in the order of dying
         self._unconfirmed: dict[int, None] = {}  # tickets and deliveries of `claim`, in order
 
     # -- putting and returning ----------------------------------------------------------------
@@ -94,8 +94,8 @@ class Jobs(Items[V]):
         and with another priority, if they are given. If this was the last attempt, `dead` has the
         `reason`. Raises `NotHeld`."""
         self._mine(context, delivery)
-        id = self._let_go(delivery)
-        value, before, attempts, _ = self._given.pop(id)
+        id = self._end_delivery(delivery)
+        value, before, attempts, _ = self._taken_items.pop(id)
         priority = before if priority is None else priority
         due = ready_at(context, delay_ms)
         self._put_back(context, id, (value, priority, attempts, None), due, reason)
@@ -116,20 +116,20 @@ class Jobs(Items[V]):
         """Delete the item with this id, whether it is ready, delayed or dead: `"removed"`. Returns
         `"taken"` if a worker has it, which changes nothing, and `"gone"` if there is no such
         item."""
-        if id in self._given:
+        if id in self._taken_items:
             return TAKEN
         if id not in self._items and id not in self._dead:
             return GONE
         context.publish((REMOVED, id), ("item", id))
         self._notify_requester(context, id, GONE)
         if self._dead.pop(id, None) is None:
-            full = self._full()
+            was_full = self._is_full()
             priority = self._items.pop(id)[1]
-            if id in self._due:
-                del self._later[self._due.pop(id), id]
+            if id in self._due_by_id:
+                del self._delayed[self._due_by_id.pop(id), id]
             else:
                 del self._ready[priority, id]
-            self._less(context, full)
+            self._publish_shrunk(context, was_full)
         return REMOVED
 
     @since(Feature.QUEUE_REMOVE)
@@ -138,8 +138,12 @@ class Jobs(Items[V]):
         """As `cancel`, for a number that may not be a ticket. Raises `InvalidArguments` if it is or
         was the id of an item, unless it is also an open ticket of the caller's session: programs
         for earlier releases keep tickets as plain integers. Tickets of `claim` do not count."""
-        there = self.held.get(ticket) or self.waiting.get(ticket)
-        own = there is not None and there[0] == context.session and ticket not in self._unconfirmed
+        request = self.held.get(ticket) or self.waiting.get(ticket)
+        own = (
+            request is not None
+            and request[0] == context.session
+            and ticket not in self._unconfirmed
+        )
         if not own and 0 < ticket <= self._last_item:
             raise InvalidArguments(
                 f"cancel: {ticket} is the id of an item. To delete that item, call "
@@ -183,20 +187,21 @@ class Jobs(Items[V]):
     @since(Feature.QUEUE_JOBS)
     @change(delivery=NATURAL, reason=PLAIN)
     def bury(self, context: Context, delivery: int, reason: Any = None) -> None:
-        """The item is dead at once, as no attempt can succeed. Raises `NotHeld`."""
+        """Make the item dead at once, for a job of which no attempt can succeed. Raises
+        `NotHeld`."""
         self._mine(context, delivery)
-        id = self._let_go(delivery)
-        self._die(context, id, self._given.pop(id), reason)
+        id = self._end_delivery(delivery)
+        self._mark_dead(context, id, self._taken_items.pop(id), reason)
 
     @since(Feature.QUEUE_JOBS)
     @change(id=maybe(NATURAL))
     def revive(self, context: Context, id: int | None = None) -> int:
         """Return a dead item to the queue, or all of them, even if it is full. Their attempts begin
         anew. Returns how many there were."""
-        dead = self._take_dead(id)
-        for each, (value, priority, _, _) in dead.items():
-            self._store(each, (value, priority, 0, None), None)
-            context.publish(("put", each), ("item", each))
+        dead = self._pop_dead(id)
+        for dead_id, (value, priority, _, _) in dead.items():
+            self._store(dead_id, (value, priority, 0, None), None)
+            context.publish(("put", dead_id), ("item", dead_id))
         self.serve(context)
         return len(dead)
 
@@ -204,10 +209,10 @@ class Jobs(Items[V]):
     @change(id=maybe(NATURAL))
     def drop(self, context: Context, id: int | None = None) -> int:
         """Delete a dead item, or all of them. Returns how many there were."""
-        dead = self._take_dead(id)
-        for each in dead:
-            context.publish(("dropped", each), ("item", each))
-            self._notify_requester(context, each, GONE)
+        dead = self._pop_dead(id)
+        for dead_id in dead:
+            context.publish(("dropped", dead_id), ("item", dead_id))
+            self._notify_requester(context, dead_id, GONE)
         return len(dead)
 
     @since(Feature.QUEUE_JOBS)
@@ -220,30 +225,30 @@ class Jobs(Items[V]):
     # -- the whole queue ----------------------------------------------------------------------
 
     def snapshot(self) -> Any:
-        """That of the items. Unused parts are left out, as older releases do not know them."""
-        more: dict[str, Any] = {}
+        """See `Items.snapshot`. Unused parts are left out, as older releases do not know them."""
+        optional: dict[str, Any] = {}
         if self._attempts is not None:
-            more["attempts"] = self._attempts
+            optional["attempts"] = self._attempts
         if self._dead:
-            more["dead"] = self._dead.copy()
+            optional["dead"] = self._dead.copy()
         if self._unconfirmed:
-            more["unconfirmed"] = [*self._unconfirmed]
-        return {**super().snapshot(), **more}
+            optional["unconfirmed"] = [*self._unconfirmed]
+        return {**super().snapshot(), **optional}
 
     def load(self, snapshot: Any) -> None:
         """See `Standard.load`."""
         super().load(snapshot)
         attempts = snapshot.get("attempts")
         self._attempts = None if attempts is None else natural(attempts)
-        for id, (value, priority, tried, reason) in snapshot.get("dead", {}).items():
+        for id, (value, priority, taken_count, reason) in snapshot.get("dead", {}).items():
             assert natural(id) <= self._last_item and type(priority) is int
             assert is_plain(value) and is_plain(reason)
-            self._dead[id] = value, priority, natural(tried), reason
+            self._dead[id] = value, priority, natural(taken_count), reason
         for number in snapshot.get("unconfirmed", ()):
             assert natural(number) in self.held or number in self.waiting
             self._unconfirmed[number] = None
 
-    # -- inside -------------------------------------------------------------------------------
+    # -- internals ----------------------------------------------------------------------------
 
     def end(self, context: Context, number: int, why: str) -> None:
         """See `Numbered.end`."""
@@ -254,36 +259,36 @@ class Jobs(Items[V]):
             self._unconfirmed.pop(number, None)
             super().end(context, number, why)
 
-    def _let_go(self, number: int) -> int:
+    def _end_delivery(self, number: int) -> int:
         self._unconfirmed.pop(number, None)
-        return super()._let_go(number)
+        return super()._end_delivery(number)
 
     def _undo_delivery(self, context: Context, delivery: int) -> None:
         """Return the item of a delivery that was no attempt."""
-        id = self._let_go(delivery)
-        value, priority, attempts, _ = self._given.pop(id)
+        id = self._end_delivery(delivery)
+        value, priority, attempts, _ = self._taken_items.pop(id)
         super()._put_back(context, id, (value, priority, attempts - 1, None), None)
 
     def _notify_requester(self, context: Context, id: int, outcome: str) -> None:
-        """The request of this item, if there is one, has a new outcome."""
+        """Publish the new outcome of this item's request, if it has one."""
         raise NotImplementedError
 
     def _put_back(
         self, context: Context, id: int, item: Item, due: int | None, reason: Any = None
     ) -> None:
         if self._attempts is not None and item[2] >= self._attempts:
-            self._die(context, id, item, reason)
+            self._mark_dead(context, id, item, reason)
         else:
             super()._put_back(context, id, item, due)
 
-    def _die(self, context: Context, id: int, item: Item, reason: Any) -> None:
-        full = self._limit is not None and self.size() + 1 >= self._limit
+    def _mark_dead(self, context: Context, id: int, item: Item, reason: Any) -> None:
+        was_full = self._limit is not None and self.size() + 1 >= self._limit
         self._dead[id] = (*item[:3], reason)
         context.publish((DEAD, id), ("item", id))
         self._notify_requester(context, id, DEAD)
-        self._less(context, full)
+        self._publish_shrunk(context, was_full)
 
-    def _take_dead(self, id: int | None) -> dict[int, Dead]:
+    def _pop_dead(self, id: int | None) -> dict[int, DeadItem]:
         if id is None:
             dead, self._dead = self._dead, {}
             return dead

@@ -7,14 +7,14 @@ from typing import Any
 from paxos_ray.machines.context import Context
 from paxos_ray.machines.errors import ConfiguredOtherwise
 from paxos_ray.machines.standard.method_spec import change, query
-from paxos_ray.machines.standard.permits import Held
+from paxos_ray.machines.standard.permits import TokenGrants
 from paxos_ray.machines.values.argument_kinds import FLAG, PLAIN, POSITIVE, maybe
 from paxos_ray.machines.values.checks import Duration
 from paxos_ray.machines.values.reprs import describe_number
 
 
-class Semaphore(Held):
-    """Like a `Lock`, with several permits: at first 1, then what `configure` or `resize` set.
+class Semaphore(TokenGrants):
+    """Like a `Lock`, with several permits: 1 until `configure` or `resize` sets their number.
 
     Requests are granted strictly in order: a request for many permits is not overtaken by those for
     few, so none starves. Numbers, leases and events are those of `Lock`; there is also the event
@@ -24,7 +24,7 @@ class Semaphore(Held):
     __slots__ = ("_configured",)
 
     kind = "semaphore"
-    _has_many = True
+    _has_many_permits = True
 
     def __init__(self) -> None:
         super().__init__()
@@ -33,8 +33,8 @@ class Semaphore(Held):
     @change(permits=POSITIVE)
     def configure(self, context: Context, permits: int) -> bool:
         """Set the number of permits. Returns False if it was set to this before. Raises
-        `ConfiguredOtherwise` if it was set to another number, so each client can say what it
-        expects."""
+        `ConfiguredOtherwise` if it was set to another number, so each client can state the number
+        that it expects."""
         if self._configured:
             if self._limit != permits:
                 raise ConfiguredOtherwise(
@@ -71,12 +71,12 @@ class Semaphore(Held):
 
     @query()
     def limit(self) -> int:
-        """How many permits there are."""
+        """The number of permits."""
         return self._limit
 
     @query()
     def available(self) -> int:
-        """How many permits are not granted."""
+        """The number of permits that are not granted."""
         return max(0, self.free)
 
     @query()
@@ -86,11 +86,11 @@ class Semaphore(Held):
 
     @query(most=maybe(POSITIVE))
     def waiters(self, most: int | None = None) -> list[tuple[int, Any, int, tuple[int, ...]]]:
-        """`(ticket, label, permits, session)` of the first `most` requests in line."""
-        return self.line(most)
+        """`(ticket, label, permits, session)` of the first `most` waiting requests."""
+        return self.wait_queue(most)
 
     def snapshot(self) -> Any:
-        """Whether it was configured, and that of the grants."""
+        """Whether it was configured, and the snapshot of the grants."""
         return self._configured, super().snapshot()
 
     def load(self, snapshot: Any) -> None:

@@ -17,9 +17,9 @@ from paxos_ray.machines.values.digest import canonical
 from paxos_ray.machines.values.limits import all_plain
 from paxos_ray.machines.values.paged_snapshot import Frozen, thaw
 
-_THEMSELVES = frozenset((int, str))
-"""Types of values that stand for themselves in `_numbers`. All others do so as bytes, because
-Python considers `True` and `1.0` equal to 1, and cannot hash a list."""
+_OWN_KEY_TYPES = frozenset((int, str))
+"""Types of values that are their own keys in `_numbers`. The key of any other value is its
+canonical bytes, because Python considers `True` and `1.0` equal to 1, and cannot hash a list."""
 
 
 class Set(Standard, Generic[V]):
@@ -41,7 +41,7 @@ class Set(Standard, Generic[V]):
 
     @change(value=PLAIN)
     def add(self, context: Context, value: V) -> bool:
-        """Add a value. Returns False if it was there already."""
+        """Add a value. Returns False if the set has it already."""
         key = _key(value)
         if key in self._numbers:
             return False
@@ -57,17 +57,17 @@ class Set(Standard, Generic[V]):
 
     @change(value=PLAIN)
     def remove(self, context: Context, value: V) -> bool:
-        """Remove a value. Returns whether it was there."""
+        """Remove a value. Returns whether the set had it."""
         number = self._numbers.pop(_key(value), None)
         if number is None:
             return False
-        (kept,) = self._values.pop(number)
-        context.publish(("removed", kept), kept)
+        (stored,) = self._values.pop(number)
+        context.publish(("removed", stored), stored)
         return True
 
     @change(values=SEVERAL)
     def remove_many(self, context: Context, values: Sequence[V]) -> int:
-        """Remove several values in one step. Returns how many of them were there."""
+        """Remove several values in one step. Returns how many of them the set had."""
         return sum([self.remove(context, value) for value in values])
 
     @change()
@@ -85,12 +85,12 @@ class Set(Standard, Generic[V]):
 
     @query(value=PLAIN)
     def contains(self, value: V) -> bool:
-        """Whether the value is there."""
+        """Whether the set has the value."""
         return _key(value) in self._numbers
 
     @query()
     def size(self) -> int:
-        """How many values there are."""
+        """The number of values."""
         return len(self._values)
 
     @query()
@@ -106,10 +106,10 @@ class Set(Standard, Generic[V]):
         `cursor` to get the next ones. With `limit_bytes`, the page also ends at about that size,
         but has at least one value."""
         rows = first(self._values.items(cursor + 1), limit)
-        found = list(rows if limit_bytes is None else within_bytes(rows, limit_bytes))
-        last = found[-1][0] if found else cursor
-        more = self._values.count(last + 1) > 0
-        return [value for _, (value,) in found], last if more else None
+        page = list(rows if limit_bytes is None else within_bytes(rows, limit_bytes))
+        last = page[-1][0] if page else cursor
+        has_more = self._values.count(last + 1) > 0
+        return [value for _, (value,) in page], last if has_more else None
 
     def snapshot(self) -> Any:
         """The highest number that a value has had, and all values by their numbers."""
@@ -132,4 +132,4 @@ class Set(Standard, Generic[V]):
 
 
 def _key(value: Any) -> Any:
-    return value if type(value) in _THEMSELVES else canonical(value)
+    return value if type(value) in _OWN_KEY_TYPES else canonical(value)

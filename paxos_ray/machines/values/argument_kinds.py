@@ -20,10 +20,10 @@ else:  # a default needs Python 3.13, and only type checkers use it
 
 
 class ArgumentKind(NamedTuple):
-    """A kind of argument: its name in errors, the check, and how deep its values may be nested (0
-    for numbers, texts and flags)."""
+    """A kind of argument: its description in errors, the check, and how deep its values may be
+    nested (0 for numbers, texts and flags)."""
 
-    says: str
+    description: str
     fits: Callable[[Any], bool]
     depth: int = 0
 
@@ -31,7 +31,7 @@ class ArgumentKind(NamedTuple):
 def maybe(kind: ArgumentKind) -> ArgumentKind:
     """The same kind, or None."""
     fits = kind.fits
-    return ArgumentKind(f"{kind.says} or None", lambda value: value is None or fits(value))
+    return ArgumentKind(f"{kind.description} or None", lambda value: value is None or fits(value))
 
 
 # The descriptions are part of replicated errors: they change only with a feature level.
@@ -50,7 +50,7 @@ PLAIN = ArgumentKind(
     MAX_DEPTH,
 )
 SEVERAL = ArgumentKind(
-    f"a list of plain values, {PLAIN.says.partition(', ')[2]}",
+    f"a list of plain values, {PLAIN.description.partition(', ')[2]}",
     lambda value: type(value) in (list, tuple) and is_plain(value),
     MAX_DEPTH,
 )

@@ -1,8 +1,12 @@
-"""Converts arguments to plain values. Errors name the place of what cannot be converted.
+"""Copies arguments and events as plain values. Errors name the part that cannot be converted.
 
 Numbers and texts of other types, such as numpy's, become Python's own. Datetimes with a named time
 zone get a fixed UTC offset. Instances of subclasses of list, tuple, dict and set, such as a
 `defaultdict`, become instances of these.
+
+There are two copies, because their rules differ. `converted` enforces the limits of stored values,
+and keeps shared parts shared, so a small argument stays small. `copy_for_event` runs on the
+citizens, limits only the depth, and its errors are replicated.
 """
 
 from __future__ import annotations
@@ -24,41 +28,41 @@ MAX_EVENT_DEPTH = 100
 
 _COLLECTIONS = frozenset((list, tuple, dict, set, frozenset))
 
-_INSTEAD = {
+_ADVICE_BY_METHOD = {
     "to_dict": "use its .to_dict()",  # pandas
     "tolist": "use its .tolist()",  # numpy
     "model_dump": "use its .model_dump()",  # pydantic
 }
-_VALUES = (
+_GENERAL_ADVICE = (
     "use numbers, texts, bytes, dates, times, timedeltas, decimals, UUIDs, True, False and None, "
     "and lists, tuples, sets and dicts of them"
 )
 
 
 def converted(value: Any, name: str, depth: int = MAX_DEPTH) -> tuple[Any, bool]:
-    """Return a plain copy of `value`, and whether it contains any of the `extended` types.
+    """Return a plain copy of `value`, and whether it contains any of the extended types.
 
-    `name` is what errors call the value, and `depth` how deep it may be nested. Raises
-    `InvalidArguments` for what cannot be converted: "value['eta'][3] is of type complex, …".
+    Errors call the value `name`, and `depth` is its maximum nesting. Raises `InvalidArguments` for
+    a part that cannot be converted: "value['eta'][3] is of type complex, …".
     """
     size = size_of(value, depth)
     if size is not None:
         copy = value if type(value) in ATOMS else pickle.loads(pickle.dumps(value, protocol=5))
         return copy, size[3]
     try:
-        made = _Conversion().convert(value, depth)
-    except _Refused as refused:
-        raise InvalidArguments(f"{refused.of}{name}{refused.place} {refused.why}") from None
-    except _TooMuch:
+        plain = _Conversion().convert(value, depth)
+    except _Unconvertible as error:
+        raise InvalidArguments(f"{error.role}{name}{error.place} {error.reason}") from None
+    except _OverLimit:
         size = None
     else:
-        size = size_of(made, depth)
+        size = size_of(plain, depth)
     if size is None:
         raise InvalidArguments(
             f"{name} is too large: it may be nested {depth} deep, and have {MAX_PARTS:,} parts and "
             f"{MAX_BYTES >> 20} MiB"
         )
-    return made, size[3]
+    return plain, size[3]
 
 
 def copy_for_event(value: Any, name: str, extended: bool) -> Any:
@@ -94,24 +98,25 @@ def _copy(value: Any, depth: int, extended: bool) -> Any:
     # calling this function for each number and text, too, would take several times as long
     if kind is dict:
         return {
-            key if type(key) in ATOMS else _copy(key, depth, extended): each
-            if type(each) in ATOMS
-            else _copy(each, depth, extended)
-            for key, each in value.items()
+            key if type(key) in ATOMS else _copy(key, depth, extended): part
+            if type(part) in ATOMS
+            else _copy(part, depth, extended)
+            for key, part in value.items()
         }
-    return kind([each if type(each) in ATOMS else _copy(each, depth, extended) for each in value])
+    return kind([part if type(part) in ATOMS else _copy(part, depth, extended) for part in value])
 
 
-class _TooMuch(Exception):
+class _OverLimit(Exception):
     """The value has too many parts, or is nested too deeply."""
 
 
-class _Refused(Exception):
-    """Something cannot be converted: what is at `place`, or a key or member `of` that."""
+class _Unconvertible(Exception):
+    """The part at `place` cannot be converted. With a `role`, it is a key or member of that
+    part."""
 
-    def __init__(self, why: str) -> None:
-        super().__init__(why)
-        self.why, self.place, self.of = why, "", ""
+    def __init__(self, reason: str) -> None:
+        super().__init__(reason)
+        self.reason, self.place, self.role = reason, "", ""
 
 
 class _Conversion:
@@ -120,72 +125,73 @@ class _Conversion:
     def __init__(self) -> None:
         self._parts = 0
         # id -> the object and its conversion. The object is kept so that its id is not used again.
-        self._known: dict[int, tuple[Any, Any]] = {}
+        self._converted: dict[int, tuple[Any, Any]] = {}
 
     def convert(self, value: Any, depth: int) -> Any:
-        """The plain value for `value`. Raises `_Refused`, `_TooMuch`."""
+        """The plain value for `value`. Raises `_Unconvertible`, `_OverLimit`."""
         self._parts += 1
         if self._parts > MAX_PARTS:
-            raise _TooMuch
+            raise _OverLimit
         plain = native(value)
         if type(plain) in ATOMS:
             return plain
         if isinstance(value, bytearray):
             return bytearray(value)
         if not isinstance(value, (dict, list, tuple, set, frozenset)):
-            return _settled(value)
+            return _extended_value(value)
         if depth <= 0:
-            raise _TooMuch
-        known = self._known.get(id(value))
-        if known is None:
-            known = self._known[id(value)] = (value, self._collection(value, depth - 1))
-        return known[1]
+            raise _OverLimit
+        cached = self._converted.get(id(value))
+        if cached is None:
+            cached = self._converted[id(value)] = (value, self._collection(value, depth - 1))
+        return cached[1]
 
     def _collection(self, value: Any, depth: int) -> Any:
         if isinstance(value, dict):
             return {
-                self._part(key, depth, of="a key of "): self._part(each, depth, key)
-                for key, each in value.items()
+                self._part(key, depth, role="a key of "): self._part(part, depth, key)
+                for key, part in value.items()
             }
         if isinstance(value, (set, frozenset)):
-            members = [self._part(each, depth, of="a member of ") for each in value]
+            members = [self._part(part, depth, role="a member of ") for part in value]
             return set(members) if isinstance(value, set) else frozenset(members)
-        items = [self._part(each, depth, index) for index, each in enumerate(value)]
+        items = [self._part(part, depth, index) for index, part in enumerate(value)]
         return items if isinstance(value, list) else tuple(items)
 
-    def _part(self, value: Any, depth: int, place: Any = None, of: str = "") -> Any:
-        """Convert what is at a `place` in a collection, or a key or member `of` it."""
+    def _part(self, value: Any, depth: int, place: Any = None, role: str = "") -> Any:
+        """Convert the part at `place` in a collection; with a `role`, one of its keys or
+        members."""
         try:
             return self.convert(value, depth)
-        except _Refused as refused:
-            refused.place = "" if of else f"[{describe_key(place)}]{refused.place}"
-            refused.of = of or refused.of
+        except _Unconvertible as error:
+            error.place = "" if role else f"[{describe_key(place)}]{error.place}"
+            error.role = role or error.role
             raise
 
 
-def _settled(value: Any) -> Any:
-    """A date or another of the `extended` types. Raises `_Refused`."""
+def _extended_value(value: Any) -> Any:
+    """Normalize a date or another of the extended types. Raises `_Unconvertible`."""
     try:
-        found = normalized(value)
+        result = normalized(value)
     except ValueError as error:
-        raise _Refused(f"cannot be stored: {error}") from None
-    except TypeError:  # one by inheritance that has no fields: pandas' NaT
-        found = NotImplemented
-    if found is NotImplemented:
+        raise _Unconvertible(f"cannot be stored: {error}") from None
+    except TypeError:  # a subclass without the fields, such as pandas' NaT
+        result = NotImplemented
+    if result is NotImplemented:
         kind = type(value)
         module = "" if kind.__module__ == "builtins" else f"{kind.__module__}."
-        what = f"is of type {module}{kind.__qualname__}, which cannot be stored"
-        raise _Refused(f"{what}; {_instead(value)}")
-    return found
+        problem = f"is of type {module}{kind.__qualname__}, which cannot be stored"
+        raise _Unconvertible(f"{problem}; {_advice_for(value)}")
+    return result
 
 
-def _instead(value: Any) -> str:
-    """What to pass instead of a value that is not plain."""
-    for name, use in _INSTEAD.items():
+def _advice_for(value: Any) -> str:
+    """The advice in the error for a value that is not plain."""
+    for name, advice in _ADVICE_BY_METHOD.items():
         if hasattr(type(value), name):
-            return use
+            return advice
     if isinstance(value, Enum):
         return "use its .value"
     if dataclasses.is_dataclass(value) and not isinstance(value, type):
         return "use dataclasses.asdict()"
-    return "use list()" if isinstance(value, Iterable) else _VALUES
+    return "use list()" if isinstance(value, Iterable) else _GENERAL_ADVICE

@@ -1,4 +1,4 @@
-"""A digest of plain values that is the same in every process, whatever the order of dicts."""
+"""Equality and digests of plain values: the same in every process, whatever the order of dicts."""
 
 from __future__ import annotations
 
@@ -15,11 +15,11 @@ from paxos_ray.machines.values.scalar_types import ATOMS, EXTENDED, equal_text
 
 T = TypeVar("T")
 
-_LEVELS = 3
-"""How many levels of a value `digesting` handles in steps. Anything deeper is small."""
+_STEPPED_DEPTH = 3
+"""The depth down to which `digesting` handles a value in steps. Anything deeper is small."""
 
-_STEP = 200
-"""How many parts of a list or dict make one step."""
+_PARTS_PER_STEP = 200
+"""The number of parts of a list or dict in one step."""
 
 
 def digest(value: Any) -> str:
@@ -31,16 +31,16 @@ def digesting(value: Any, level: int) -> Generator[None, None, str]:
     """A digest, made in short steps. `Frozen` mappings may be near the top of the value.
 
     Below `Feature.PAGED_STATE` it equals `digest(value)`, with each mapping as a
-    dict, and is made in one step. From then on a mapping counts as the sum of `weigh` over its
+    dict, and is made in one step. From then on a mapping counts as the sum of `hash_entry` over its
     entries, most of which its pages remember.
     """
     if level < Feature.PAGED_STATE:
         return digest(value)
-    whole = sha256()
-    for piece in (yield from _pieces(value, _LEVELS)):
-        whole.update(piece)
+    hasher = sha256()
+    for piece in (yield from _pieces(value, _STEPPED_DEPTH)):
+        hasher.update(piece)
         yield
-    return whole.hexdigest()
+    return hasher.hexdigest()
 
 
 def run_steps(steps: Generator[None, None, T]) -> T:
@@ -52,15 +52,15 @@ def run_steps(steps: Generator[None, None, T]) -> T:
             return done.value  # type: ignore[no-any-return]
 
 
-def weigh(key: Any, fields: tuple[Any, ...]) -> int:
-    """A number below 2**128 for an entry of a mapping. Equal entries have equal numbers."""
+def hash_entry(key: Any, fields: tuple[Any, ...]) -> int:
+    """A 128-bit hash of a mapping's entry. Equal entries have equal hashes."""
     if ATOMS.issuperset(map(type, fields)):
         # Several times as fast as `canonical`. For these types, version 2 of marshal's format
         # writes equal values as equal bytes.
-        written = marshal.dumps((key, fields), 2)
+        encoded = marshal.dumps((key, fields), 2)
     else:
-        written = canonical((key, fields))
-    return int.from_bytes(blake2b(written, digest_size=16).digest(), "big")
+        encoded = canonical((key, fields))
+    return int.from_bytes(blake2b(encoded, digest_size=16).digest(), "big")
 
 
 def canonical(value: Any) -> bytes:
@@ -110,21 +110,21 @@ def _joined(tag: bytes, parts: Iterable[bytes]) -> bytes:
 _TAGS: dict[Any, bytes] = {dict: b"d", list: b"l", tuple: b"t"}
 
 
-def _pieces(value: Any, levels: int) -> Generator[None, None, list[bytes]]:
+def _pieces(value: Any, depth: int) -> Generator[None, None, list[bytes]]:
     """Make `canonical(value)` in steps. The result is in pieces."""
     kind = type(value)
     if kind is Frozen:
-        total = yield from value.pages.summing(weigh)
+        total = yield from value.pages.summing(hash_entry)
         return [_framed(b"m", canonical((len(value), total)))]
-    if not levels or kind not in _TAGS:
+    if not depth or kind not in _TAGS:
         return [canonical(value)]
-    parts: Iterable[tuple[bytes, Any]] = ((b"", each) for each in value)
+    parts: Iterable[tuple[bytes, Any]] = ((b"", part) for part in value)
     if kind is dict:
         # No key's bytes are a prefix of another's, so sorting by keys alone is enough.
-        parts = sorted(((canonical(key), each) for key, each in value.items()), key=itemgetter(0))
+        parts = sorted(((canonical(key), part) for key, part in value.items()), key=itemgetter(0))
     pieces: list[bytes] = []
-    for at, (key, each) in enumerate(parts):
-        pieces += [key, *(yield from _pieces(each, levels - 1))]
-        if at % _STEP == 0:
+    for index, (key, part) in enumerate(parts):
+        pieces += [key, *(yield from _pieces(part, depth - 1))]
+        if index % _PARTS_PER_STEP == 0:
             yield
     return [b"%c%d:" % (_TAGS[kind], sum(map(len, pieces))), *pieces]

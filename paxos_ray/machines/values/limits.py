@@ -9,29 +9,29 @@ from typing import Any
 from paxos_ray.machines.values.scalar_types import EXTENDED, is_normalized, write
 
 MAX_DEPTH = 50
-"""How deep a value may be nested, so that comparing it does not reach Python's recursion limit."""
+"""The maximum nesting of a value, so that comparing it does not reach Python's recursion limit."""
 
 MAX_PARTS = 1_000_000
-"""How many parts a value may have. A part counts each time that it occurs: bodies share equal
-parts, so a small body can describe a huge value, even an endless one."""
+"""The maximum number of parts of a value. A part counts each time that it occurs: bodies share
+equal parts, so a small body can describe a huge value, even an endless one."""
 
 MAX_BYTES = 64 << 20
-"""How many bytes the texts, bytes and large integers in a value may have, also counted each time. A
+"""The maximum bytes of the texts, bytes and large integers in a value, also counted each time. A
 single text or bytes that is the whole value may have any size."""
 
 _ATOMS = frozenset((bool, int, float, str, bytes, bytearray, type(None)))
-_LONG = frozenset((str, bytes, bytearray))
-_SEQUENCES = frozenset((list, tuple, set, frozenset))
-_LISTED = frozenset((list, tuple))
+_STRINGS = frozenset((str, bytes, bytearray))
+_COLLECTIONS = frozenset((list, tuple, set, frozenset))
+_SEQUENCES = frozenset((list, tuple))
 
 
 Size = tuple[int, int, int, bool]
-"""How many parts and bytes a value has, how deep it is nested, and whether it contains a date or
-another of the `extended` types."""
+"""A value's parts, bytes and depth, and whether it contains a date or another of the extended types
+(see `scalar_types`)."""
 
 
 def is_plain(value: Any, depth: int = MAX_DEPTH) -> bool:
-    """Whether it is a plain value (see `Machine`) within the limits."""
+    """Whether `value` is a plain value (see `Machine`) within the limits."""
     return type(value) in _ATOMS or size_of(value, depth) is not None
 
 
@@ -54,68 +54,69 @@ def _flat_size(value: Any) -> int | None:
     """The bytes of a list or tuple that has nothing nested in it, else None. Most nested
     collections are like that, with few parts, and not worth remembering."""
     size = 0
-    for each in value:
-        kind = type(each)
+    for part in value:
+        kind = type(part)
         if kind is str:
-            size += len(each)
+            size += len(part)
         elif kind is int:
-            size += each.bit_length() >> 3
-        elif kind in _LONG:
-            size += len(each)
+            size += part.bit_length() >> 3
+        elif kind in _STRINGS:
+            size += len(part)
         elif kind not in _ATOMS:
             return None
     return size
 
 
-def _size(value: Any, depth: int, known: dict[int, Size]) -> Size | None:
+def _size(value: Any, depth: int, sizes_by_id: dict[int, Size]) -> Size | None:
     """The size of a nested value; None if it is not plain, nested deeper than `depth`, or too
     large.
 
-    `known` has the sizes of all parts so far by their ids, so that shared parts are measured once.
+    `sizes_by_id` has the sizes of all parts so far by their ids, so that shared parts are measured
+    once.
     """
     kind = type(value)
-    each: Any
-    inner: Iterable[Any]
-    if kind in _SEQUENCES:
-        inner = value
+    part: Any
+    children: Iterable[Any]
+    if kind in _COLLECTIONS:
+        children = value
     elif kind is dict:
-        inner = (each for item in value.items() for each in item)
+        children = (part for item in value.items() for part in item)
     else:
         return None
     if depth <= 0:
         return None
     parts, size, deepest, extended = 1, 0, 0, False
-    for each in inner:
-        kind = type(each)
-        if kind in _LONG:
+    for part in children:
+        kind = type(part)
+        if kind in _STRINGS:
             parts += 1
-            size += len(each)
+            size += len(part)
         elif kind is int:
             parts += 1
-            size += each.bit_length() >> 3
+            size += part.bit_length() >> 3
         elif kind in _ATOMS:
             parts += 1
         elif kind in EXTENDED:
-            if not is_normalized(each):
+            if not is_normalized(part):
                 return None
             parts += 1
             extended = True
             if kind is Decimal:
-                size += len(write(each)[1])
-        elif depth > 1 and kind in _LISTED and (flat := _flat_size(each)) is not None:
-            parts += 1 + len(each)
-            size += flat
+                size += len(write(part)[1])
+        elif depth > 1 and kind in _SEQUENCES and (flat_bytes := _flat_size(part)) is not None:
+            parts += 1 + len(part)
+            size += flat_bytes
             deepest = deepest or 1
         else:
-            found = known.get(id(each)) or _size(each, depth - 1, known)
-            if found is None or found[2] >= depth:
+            part_size = sizes_by_id.get(id(part)) or _size(part, depth - 1, sizes_by_id)
+            if part_size is None or part_size[2] >= depth:
                 return None
-            parts += found[0]
-            size += found[1]
-            if found[2] > deepest:
-                deepest = found[2]
-            extended = extended or found[3]
+            parts += part_size[0]
+            size += part_size[1]
+            if part_size[2] > deepest:
+                deepest = part_size[2]
+            extended = extended or part_size[3]
         if parts > MAX_PARTS or size > MAX_BYTES:
             return None
-    known[id(value)] = unfolded = (parts, size, deepest + 1, extended)
-    return unfolded
+    sizes_by_id[id(value)] = total = (parts, size, deepest + 1, extended)
+    return total

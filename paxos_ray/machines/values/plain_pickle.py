@@ -17,29 +17,29 @@ from paxos_ray.machines.values import scalar_types
 
 
 class TooLong(Exception):
-    """A pickle would have more bytes than it may."""
+    """A pickle would exceed its limit of bytes."""
 
 
-def dumps(value: object, most: int | None = None) -> bytes:
+def dumps(value: object, max_bytes: int | None = None) -> bytes:
     """The pickle (protocol 5) of a plain value. Raises `Malformed` for anything else, and `TooLong`
-    as soon as it has more than `most` bytes."""
+    as soon as it has more than `max_bytes` bytes."""
     try:
-        return _dumped(_Pickler, value, most)
-    except _Extended:
-        return _dumped(_ExtendedPickler, value, most)
+        return _dump_with(_PlainPickler, value, max_bytes)
+    except _HasExtendedType:
+        return _dump_with(_ExtendedPickler, value, max_bytes)
 
 
 def loads(body: bytes, with_extended: bool = True) -> Any:
     """The value that `dumps` was given.
 
-    Raises `Malformed` for all other bytes, and for values of the `extended` types unless
+    Raises `Malformed` for all other bytes, and for values of the extended types unless
     `with_extended`. Raises `MemoryError` if this process lacks memory that others may have.
     """
-    reader = _ExtendedUnpickler if with_extended else _Unpickler
+    unpickler = _ExtendedUnpickler if with_extended else _PlainUnpickler
     try:
-        return reader(BytesIO(body)).load()
+        return unpickler(BytesIO(body)).load()
     except MemoryError:
-        if _is_sound(body):
+        if _has_valid_lengths(body):
             raise
         raise Malformed("a body is shorter than it says") from None
     except Exception:  # noqa: BLE001 - forged bytes raise nearly anything
@@ -47,52 +47,52 @@ def loads(body: bytes, with_extended: bool = True) -> Any:
         raise Malformed("a body is a pickle of plain values") from None
 
 
-class _Extended(Exception):
-    """The value contains one of the `extended` types."""
+class _HasExtendedType(Exception):
+    """The value contains one of the extended types."""
 
 
-class _Pickler(pickle.Pickler):
+class _PlainPickler(pickle.Pickler):
     """Raises `Malformed` for values that are not plain. pickle does not call the override for plain
     ones."""
 
     def reducer_override(self, value: object) -> NoReturn:
         if type(value) in scalar_types.EXTENDED:
-            raise _Extended
+            raise _HasExtendedType
         raise Malformed(f"arguments must be plain values, which {type(value).__name__} is not")
 
 
-class _ExtendedPickler(_Pickler):
-    """Also writes the `extended` types. It calls a method for each part of a value, so it is only
+class _ExtendedPickler(_PlainPickler):
+    """Also writes the extended types. It calls a method for each part of a value, so it is only
     used for values that contain one."""
 
     def persistent_id(self, value: object) -> tuple[str, str] | None:
         return scalar_types.write(value) if type(value) in scalar_types.EXTENDED else None
 
 
-class _Unpickler(pickle.Unpickler):
+class _PlainUnpickler(pickle.Unpickler):
     def find_class(self, module: str, name: str) -> NoReturn:
         raise Malformed(f"plain values only, not {module}.{name}")
 
 
-class _ExtendedUnpickler(_Unpickler):
-    def persistent_load(self, written: Any) -> Any:
-        name, text = written
+class _ExtendedUnpickler(_PlainUnpickler):
+    def persistent_load(self, persistent_id: Any) -> Any:
+        name, text = persistent_id
         return scalar_types.read(name, text)
 
 
-class _Limited(BytesIO):
-    def __init__(self, most: int) -> None:
+class _LimitedBuffer(BytesIO):
+    def __init__(self, max_bytes: int) -> None:
         super().__init__()
-        self._most = most
+        self._max_bytes = max_bytes
 
     def write(self, part: Any) -> int:
-        if self.tell() + len(part) > self._most:
+        if self.tell() + len(part) > self._max_bytes:
             raise TooLong
         return super().write(part)
 
 
-def _dumped(pickler: type[_Pickler], value: object, most: int | None) -> bytes:
-    buffer = BytesIO() if most is None else _Limited(most)
+def _dump_with(pickler: type[_PlainPickler], value: object, max_bytes: int | None) -> bytes:
+    buffer = BytesIO() if max_bytes is None else _LimitedBuffer(max_bytes)
     try:
         pickler(buffer, protocol=5).dump(value)
     except RecursionError:
@@ -100,12 +100,12 @@ def _dumped(pickler: type[_Pickler], value: object, most: int | None) -> bytes:
     return buffer.getvalue()
 
 
-def _is_sound(body: bytes) -> bool:
+def _has_valid_lengths(body: bytes) -> bool:
     """Whether no part of the pickle claims to be larger than the whole. If one does, reading fails
     in every process."""
     try:
-        found = pickletools.genops(body)
-        places = [argument for opcode, argument, _ in found if opcode.name.endswith("PUT")]
+        opcodes = pickletools.genops(body)
+        memo_indices = [argument for opcode, argument, _ in opcodes if opcode.name.endswith("PUT")]
     except ValueError:
         return False
-    return all(isinstance(place, int) and place <= len(body) for place in places)
+    return all(isinstance(index, int) and index <= len(body) for index in memo_indices)

@@ -1,4 +1,5 @@
-"""Dates, times, datetimes, timedeltas, decimals and UUIDs: how they are stored, sent and compared.
+"""The *extended* types (dates, times, datetimes, timedeltas, decimals and UUIDs): how they are
+stored, sent and compared.
 
 Each value has one text, which every process reads as the same value. A datetime with a named time
 zone gets the fixed UTC offset that the zone has at that moment: it must not depend on the time zone
@@ -17,16 +18,18 @@ ATOMS = frozenset((bool, int, float, str, bytes, type(None)))
 """The types of all other plain values that have no parts."""
 
 EXTENDED = frozenset((date, time, datetime, timedelta, Decimal, UUID))
-"""These types. Instances of subclasses are converted first, see `normalized`."""
+"""The extended types. Instances of subclasses are converted first, see `normalized`."""
 
 _MICROSECOND = timedelta(microseconds=1)
-_DAY = 86_400_000_000
+_DAY_MICROSECONDS = 86_400_000_000
 # `str(decimal)` depends on the thread's decimal context. With this one, texts are the same in every
 # thread, and nothing is rounded.
-_DECIMAL = Context(prec=MAX_PREC, Emin=MIN_EMIN, Emax=MAX_EMAX, capitals=1, clamp=0, traps=[])
+_DECIMAL_CONTEXT = Context(
+    prec=MAX_PREC, Emin=MIN_EMIN, Emax=MAX_EMAX, capitals=1, clamp=0, traps=[]
+)
 
 
-class Form(NamedTuple):
+class TextForm(NamedTuple):
     """How values of one type are written and read, and when two of them are equal.
 
     `read` is the inverse of `text`. `equal_text` gives one text for all values that are equal in
@@ -40,20 +43,20 @@ class Form(NamedTuple):
 
 
 def normalized(value: Any) -> Any:
-    """Convert an instance of one of the types, or of a subclass, to exactly that type, with a fixed
-    UTC offset. Returns `NotImplemented` for other values. Raises `ValueError` if something would be
-    lost; the message says what."""
+    """Convert an instance of an extended type, or of a subclass, to exactly that type, with a fixed
+    UTC offset. Returns `NotImplemented` for other values. Raises `ValueError` if information would
+    be lost."""
     if isinstance(value, datetime):
         local = value.replace(tzinfo=None)
-        made = datetime(*_date(value), *_time(value), tzinfo=_fixed(value))
-        return _unless_lost(local, made.replace(tzinfo=None), made)
+        result = datetime(*_date_fields(value), *_time_fields(value), tzinfo=_fixed_zone(value))
+        return _check_precision(local, result.replace(tzinfo=None), result)
     if isinstance(value, date):
-        return date(*_date(value))
+        return date(*_date_fields(value))
     if isinstance(value, time):
-        return time(*_time(value), tzinfo=_fixed(value))
+        return time(*_time_fields(value), tzinfo=_fixed_zone(value))
     if isinstance(value, timedelta):
-        made_of = timedelta(value.days, value.seconds, value.microseconds)
-        return _unless_lost(value, made_of, made_of)
+        duration = timedelta(value.days, value.seconds, value.microseconds)
+        return _check_precision(value, duration, duration)
     if isinstance(value, Decimal):
         if value.is_snan():
             raise ValueError("it is a signalling NaN, which raises where it is compared")
@@ -62,7 +65,7 @@ def normalized(value: Any) -> Any:
 
 
 def is_normalized(value: Any) -> bool:
-    """Whether an instance of one of the types can be stored without `normalized`."""
+    """Whether an instance of an extended type can be stored as it is."""
     kind = type(value)
     if kind is datetime or kind is time:
         return value.tzinfo is None or type(value.tzinfo) is timezone
@@ -98,15 +101,15 @@ def equal_text(value: Any) -> tuple[str, str]:
     return form.name, form.equal_text(value)
 
 
-def _date(value: Any) -> tuple[int, int, int]:
+def _date_fields(value: Any) -> tuple[int, int, int]:
     return value.year, value.month, value.day
 
 
-def _time(value: Any) -> tuple[int, int, int, int]:
+def _time_fields(value: Any) -> tuple[int, int, int, int]:
     return value.hour, value.minute, value.second, value.microsecond
 
 
-def _fixed(value: Any) -> timezone | None:
+def _fixed_zone(value: Any) -> timezone | None:
     if value.tzinfo is None:
         return None
     offset = value.utcoffset()
@@ -115,18 +118,19 @@ def _fixed(value: Any) -> timezone | None:
     return timezone(offset)
 
 
-def _unless_lost(before: Any, after: Any, made: Any) -> Any:
-    """`made`, unless `before` was more precise: pandas' subclasses have nanoseconds."""
+def _check_precision(before: Any, after: Any, result: Any) -> Any:
+    """Return `result`. Raises `ValueError` if `before` was more precise than `after`: pandas'
+    subclasses have nanoseconds."""
     if before == after:
-        return made
+        return result
     raise ValueError("it is more precise than a microsecond")
 
 
-def _microseconds(text: str) -> timedelta:
+def _read_timedelta(text: str) -> timedelta:
     return int(text) * _MICROSECOND
 
 
-def _microseconds_of(value: timedelta) -> str:
+def _timedelta_text(value: timedelta) -> str:
     return str(value // _MICROSECOND)
 
 
@@ -142,23 +146,23 @@ def _time_of_day(value: Any) -> int:
     return (since if offset is None else since - offset) // _MICROSECOND
 
 
-def _moment(value: Any) -> str:
+def _instant_text(value: Any) -> str:
     zone = "local" if value.tzinfo is None else "utc"
     days = value.toordinal() if isinstance(value, datetime) else 0
-    return f"{days * _DAY + _time_of_day(value)} {zone}"
+    return f"{days * _DAY_MICROSECONDS + _time_of_day(value)} {zone}"
 
 
-def _decimal_value(value: Decimal) -> str:
-    return _DECIMAL.to_sci_string(_DECIMAL.normalize(value)) if value else "0"
+def _decimal_equal_text(value: Decimal) -> str:
+    return _DECIMAL_CONTEXT.to_sci_string(_DECIMAL_CONTEXT.normalize(value)) if value else "0"
 
 
 _FORMS = {
-    date: Form("date", date.isoformat, date.fromisoformat, date.isoformat),
-    time: Form("time", time.isoformat, time.fromisoformat, _moment),
-    datetime: Form("datetime", datetime.isoformat, datetime.fromisoformat, _moment),
-    timedelta: Form("timedelta", _microseconds_of, _microseconds, _microseconds_of),
-    Decimal: Form("decimal", _DECIMAL.to_sci_string, Decimal, _decimal_value),
-    UUID: Form("uuid", str, UUID, str),
+    date: TextForm("date", date.isoformat, date.fromisoformat, date.isoformat),
+    time: TextForm("time", time.isoformat, time.fromisoformat, _instant_text),
+    datetime: TextForm("datetime", datetime.isoformat, datetime.fromisoformat, _instant_text),
+    timedelta: TextForm("timedelta", _timedelta_text, _read_timedelta, _timedelta_text),
+    Decimal: TextForm("decimal", _DECIMAL_CONTEXT.to_sci_string, Decimal, _decimal_equal_text),
+    UUID: TextForm("uuid", str, UUID, str),
 }
 _BY_NAME = {form.name: form for form in _FORMS.values()}
 

@@ -29,7 +29,7 @@ STEPS = st.lists(
 @pytest.fixture(autouse=True)
 def small_pages(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "PAGE", 8)
-    monkeypatch.setattr(module, "_FEW", 2)
+    monkeypatch.setattr(module, "_MERGE_BELOW", 2)
 
 
 def within(key: int, start: int | None, end: int | None) -> bool:

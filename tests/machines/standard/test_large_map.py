@@ -31,10 +31,10 @@ KEYS = [f"{letter}{number:02}" for letter in "abc" for number in range(25)]
 def small(monkeypatch: pytest.MonkeyPatch) -> None:
     for module, name, size in (
         (paged_map, "PAGE", 8),
-        (paged_map, "_FEW", 2),
-        (key_index, "PART", 8),
-        (key_index, "_FEW", 2),
-        (map_entries, "_MANY", 4),
+        (paged_map, "_MERGE_BELOW", 2),
+        (key_index, "MAX_PART_SIZE", 8),
+        (key_index, "_MERGE_BELOW", 2),
+        (map_entries, "_BULK_KEYS", 4),
     ):
         monkeypatch.setattr(module, name, size)
 

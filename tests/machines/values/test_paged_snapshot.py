@@ -32,7 +32,7 @@ ROWS = st.tuples(VALUES, st.integers(), st.none() | st.integers())
 @pytest.fixture(autouse=True)
 def small_pages(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "PAGE", 8)
-    monkeypatch.setattr(module, "_FEW", 2)
+    monkeypatch.setattr(module, "_MERGE_BELOW", 2)
 
 
 def frozen(mapping: dict[Any, tuple], level: int = 1) -> Frozen[Any]:
