@@ -19,13 +19,13 @@ from contextlib import suppress
 from functools import partial
 from typing import Any
 
+from paxos_ray.client.citizen_directory import CitizenDirectory
 from paxos_ray.client.event_loop import Waker, in_thread, shared_loop
 from paxos_ray.client.flow_control import FlowControl, weigh
 from paxos_ray.client.interfaces import ConnectionLost, Link, ProcessEnded, ProcessLost
 from paxos_ray.client.leader_calls import Inquiry, LeaderCall, LeaderCalls
 from paxos_ray.client.reads.read_batches import Consistency
-from paxos_ray.client.reads.replica_reads import Access, ReplicaReads
-from paxos_ray.client.reads.replicas import Ask
+from paxos_ray.client.reads.replica_reads import ReadAccess, ReplicaReads
 from paxos_ray.client.response import Response
 from paxos_ray.client.session import ClientSession
 from paxos_ray.client.streams.event_reader import EventReader
@@ -77,7 +77,12 @@ class Client:
         self._loop = shared_loop()
         self.replica_reads = ReplicaReads(
             self.island,
-            Access(self._learn, self._find, self._ask_leader, self.flow_control.leave),
+            ReadAccess(
+                self._fetch_roster,
+                CitizenDirectory(link),
+                self._ask_leader,
+                self.flow_control.leave,
+            ),
             self._loop,
         )
         self.events = EventReader(self)
@@ -489,7 +494,7 @@ class Client:
 
     # -- for reads from all citizens ----------------------------------------------------------
 
-    async def _learn(self) -> ReplicaRoster | None:
+    async def _fetch_roster(self) -> ReplicaRoster | None:
         if not self.link.known.is_set() or self._closed is not None:
             return None
         try:
@@ -497,11 +502,3 @@ class Client:
         except ProcessEnded:
             await in_thread(self.follow)
             return None
-
-    async def _find(self, id: str) -> Ask | None:
-        citizen = await in_thread(self.link.citizen, id)
-        return None if citizen is None else partial(_look_at, citizen)
-
-
-def _look_at(citizen: Any, request: bytes, done: Callable[[Any, Exception | None], None]) -> None:
-    citizen.ask("look", (request,), done)

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import threading
-import time
 from collections.abc import Callable, Iterator
 from enum import Enum
 from typing import Any, Final, Generic, Self, TypeVar
@@ -13,13 +12,13 @@ from typing import Any, Final, Generic, Self, TypeVar
 from paxos_ray.client.program_end import end_daemon_thread, suspend_daemon_task
 from paxos_ray.machines.values.checks import Duration, seconds
 from paxos_ray.procession import EMPTY, Absent
+from paxos_ray.retry import Deadline
 from paxos_ray.wire.errors import TimedOut
 
 T = TypeVar("T")
 
 LONG_S = 1e8
 """Time limits above this number of seconds, three years, mean no limit."""
-
 
 ANSWER_S = 5.0
 """The least time, in seconds, that a waiting call gives the island to answer, even if its own
@@ -42,29 +41,29 @@ class Notifier:
     a list is a single step; so finalizers may use this object at any moment."""
 
     def __init__(self) -> None:
-        self._calls: list[Callable[[], object]] = []
+        self._callbacks: list[Callable[[], object]] = []
 
     @contextlib.contextmanager
-    def calling(self, call: Callable[[], object]) -> Iterator[None]:
-        """While this context lasts, call `call` for each new item, from any thread."""
-        self._calls.append(call)
+    def subscribed(self, callback: Callable[[], object]) -> Iterator[None]:
+        """While this context lasts, call `callback` for each new item, from any thread."""
+        self._callbacks.append(callback)
         try:
             yield
         finally:
-            self._calls.remove(call)
+            self._callbacks.remove(callback)
 
-    def ring(self) -> None:
+    def notify(self) -> None:
         """Call all callbacks: there is a new item."""
-        for call in list(self._calls):
-            call()
+        for callback in list(self._callbacks):
+            callback()
 
 
 class LiveIterator(Generic[T]):
     """An iterator for threads and coroutines. Used as a context manager, it first waits until its
     starting position is known."""
 
-    def __init__(self, calls: Notifier, timeout_s: Duration | None) -> None:
-        self._calls = calls
+    def __init__(self, notifier: Notifier, timeout_s: Duration | None) -> None:
+        self._notifier = notifier
         self._timeout_s = limit_of(timeout_s)
 
     def close(self) -> None:
@@ -91,46 +90,45 @@ class LiveIterator(Generic[T]):
     def _limit(self, timeout_s: Duration | Own | None) -> float | None:
         return self._timeout_s if timeout_s is OWN else limit_of(timeout_s)
 
-    def _wait(self, look: Callable[[], Any], timeout_s: float | None) -> Any:
-        """The result of `look` as soon as it is not `EMPTY`. Raises `TimedOut`."""
+    def _wait(self, poll: Callable[[], Any], timeout_s: float | None) -> Any:
+        """The result of `poll` as soon as it is not `EMPTY`. Raises `TimedOut`."""
         end_daemon_thread()
-        found = look()
+        found = poll()
         if found is EMPTY:
-            deadline = None if timeout_s is None else time.monotonic() + timeout_s
+            deadline = Deadline(timeout_s)
             event = threading.Event()
-            with self._calls.calling(event.set):
-                while (found := look()) is EMPTY:
-                    left_s = None if deadline is None else deadline - time.monotonic()
-                    if not event.wait(left_s):
-                        raise self._late(timeout_s)
+            with self._notifier.subscribed(event.set):
+                while (found := poll()) is EMPTY:
+                    if not event.wait(deadline.timeout_s()):
+                        raise self._timed_out(timeout_s)
                     end_daemon_thread()
                     event.clear()
         return found
 
-    async def _wait_async(self, look: Callable[[], Any], timeout_s: float | None) -> Any:
+    async def _wait_async(self, poll: Callable[[], Any], timeout_s: float | None) -> Any:
         """Async version of `_wait`. Cancelling it loses no item."""
         await suspend_daemon_task()
-        found = look()
+        found = poll()
         if found is EMPTY:
             loop = asyncio.get_running_loop()
             event = asyncio.Event()
 
-            def call() -> None:
+            def callback() -> None:
                 with contextlib.suppress(RuntimeError):  # the loop may be closed by now
                     loop.call_soon_threadsafe(event.set)
 
-            with self._calls.calling(call):
+            with self._notifier.subscribed(callback):
                 try:
                     async with asyncio.timeout(timeout_s):
-                        while (found := look()) is EMPTY:
+                        while (found := poll()) is EMPTY:
                             await event.wait()
                             await suspend_daemon_task()
                             event.clear()
                 except TimeoutError:
-                    raise self._late(timeout_s) from None
+                    raise self._timed_out(timeout_s) from None
         return found
 
-    def _late(self, timeout_s: float | None) -> TimedOut:
+    def _timed_out(self, timeout_s: float | None) -> TimedOut:
         return TimedOut(f"{self!r}: nothing new within {timeout_s:g} s; you can continue to wait")
 
     def __iter__(self) -> Self:

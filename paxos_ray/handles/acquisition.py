@@ -12,7 +12,6 @@ from contextlib import closing, contextmanager, suppress
 from types import TracebackType
 from typing import Any, ClassVar, Generic, Literal, NamedTuple, TypeVar
 
-from paxos_ray.client.citizen_directory import Pause
 from paxos_ray.client.client import Client
 from paxos_ray.client.event_loop import shared_loop
 from paxos_ray.client.live_iterator import limit_of
@@ -35,6 +34,7 @@ from paxos_ray.machines.errors import MachineError, NotHeld
 from paxos_ray.machines.replica.registry import RETIRED
 from paxos_ray.machines.values.checks import Duration
 from paxos_ray.released_names import keep_names
+from paxos_ray.retry import Backoff
 from paxos_ray.wire.errors import (
     EventsGone,
     IslandError,
@@ -353,12 +353,12 @@ async def answer_of(response: Response[T]) -> T:
 async def call_until_answered(call: Call[Any, T], *arguments: Any) -> T:
     """Make a call and return its result. Keeps trying while the island cannot accept or answer
     it."""
-    pause = Pause()
+    backoff = Backoff(first_s=0.02, max_s=0.5)
     while True:
         try:
             response = await call.submit(*arguments)
         except Overloaded:  # also raised for waiting calls while there is no majority
-            await asyncio.sleep(pause.next_s())
+            await asyncio.sleep(backoff.next_s())
         else:
             return await answer_of(response)
 

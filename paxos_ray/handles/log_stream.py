@@ -2,22 +2,19 @@
 
 from __future__ import annotations
 
-import asyncio
 import os
 import weakref
 from typing import Any
 
-from paxos_ray.client.event_loop import shared_loop
 from paxos_ray.client.interfaces import Link
-from paxos_ray.client.live_iterator import OWN, LiveIterator, Notifier, Own
-from paxos_ray.client.streams.log_reader import WAIT_S, LogReader
+from paxos_ray.client.live_iterator import OWN, LiveIterator, Own
+from paxos_ray.client.streams.log_reader import LogReader
 from paxos_ray.core.position import Position
 from paxos_ray.machines import LogEntry, read_entry
 from paxos_ray.machines.values.checks import Duration, integer
-from paxos_ray.procession import EMPTY, END, Absent, Throttle
+from paxos_ray.procession import Absent
 from paxos_ray.released_names import keep_names
-from paxos_ray.wire.errors import InvalidArgument, IslandShutDown, RayNotInitialised
-from paxos_ray.wire.messages import Record, record_weight
+from paxos_ray.wire.errors import InvalidArgument
 
 AHEAD_BYTES = 4 << 20
 """Default limit of the entries that are fetched ahead, in bytes."""
@@ -51,12 +48,12 @@ class Stream(LiveIterator[LogEntry]):
         if since is not None and type(since) is not Position:
             raise InvalidArgument(f"since must be a Position, not {since!r}")
         ahead_bytes = integer("ahead_bytes", ahead_bytes, least=1)
-        super().__init__(Notifier(), timeout_s)
+        self._reader = LogReader(link, since, ahead_bytes)
+        super().__init__(self._reader.cursor.notifier, timeout_s)
         self._link = link
         self._pid = os.getpid()  # a forked child has no event loop that fetches
-        self._position = since
-        self._pump = _Pump(LogReader(link, since), ahead_bytes, self._calls)
-        self._end = weakref.finalize(self, self._pump.close)  # also if it is garbage collected
+        self._reader.start()
+        self._end = weakref.finalize(self, self._reader.close)  # also if it is garbage collected
         self._end.atexit = False  # see `program_end`
 
     def __repr__(self) -> str:
@@ -69,7 +66,7 @@ class Stream(LiveIterator[LogEntry]):
     def position(self) -> Position | None:
         """The position of the last entry returned, or the starting position. Pass it as `since` to
         continue from here with another stream. None until the starting position is known."""
-        return self._pump.began_at if self._position is None else self._position
+        return self._reader.cursor.position
 
     def get(self, timeout_s: Duration | Own | None = OWN) -> LogEntry | None:
         """The next entry, or None if the stream has ended. Waits at most `timeout_s` seconds (None:
@@ -94,77 +91,11 @@ class Stream(LiveIterator[LogEntry]):
     def _take(self) -> LogEntry | Absent:
         if self._pid != os.getpid():
             self._link.check()
-        if self.closed:
-            return END
-        record = self._pump.take()
-        if isinstance(record, Absent):
-            return record
-        entry = read_entry(*record)
-        self._position = record.position
-        return entry
+        record = self._reader.cursor.take()
+        return record if isinstance(record, Absent) else read_entry(*record)
 
     def _poll_start(self) -> Absent | None:
-        return self._pump.stand()
-
-
-class _Pump:
-    """Fetches entries ahead, in the event loop of the clients. It has no reference to its stream,
-    so that the stream can be garbage collected."""
-
-    def __init__(self, reader: LogReader, ahead_bytes: int, calls: Notifier) -> None:
-        self.began_at: Position | None = None
-        self.stands = False
-        """Whether the starting position is known, or fetching has failed."""
-        self._reader = reader
-        self._calls = calls
-        self._error: Exception | None = None
-        self._throttle: Throttle[Record] = Throttle(record_weight, ahead_bytes)
-        self._outlet = self._throttle.shifter()
-        self._fetching = asyncio.run_coroutine_threadsafe(self._fetch(), shared_loop())
-
-    async def _fetch(self) -> None:
-        """Fetch entries until closed or an error occurs."""
-        try:
-            await self._reader.begin()
-            self.began_at = self._reader.position
-            while True:
-                records = await self._reader.read(WAIT_S if self.stands else 0.0)
-                if not self.stands and not self._reader.search.on:
-                    self.stands = True
-                    self._calls.ring()
-                for record in records:
-                    await self._throttle.enqueue_async(record)
-                    self._calls.ring()
-        except IslandShutDown as error:
-            if self.began_at is None:
-                self._error = error
-        except Exception as error:  # noqa: BLE001 - it is raised in the reader
-            self._error = error
-        except SystemExit:  # raised by Ray in threads that wait for it during its shutdown
-            self._error = RayNotInitialised("Ray was shut down in this process")
-        self._throttle.end()
-        self.stands = True
-        self._calls.ring()
-
-    def take(self) -> Record | Absent:
-        """The next entry that was fetched. After the last one, raises the error that ended the
-        fetching."""
-        found = self._outlet.shift()
-        if found is END and self._error is not None:
-            raise self._error
-        return found
-
-    def stand(self) -> Absent | None:
-        """`EMPTY` until the starting position is known. Raises the error that prevents it."""
-        if self._error is not None and not len(self._throttle):
-            raise self._error
-        return None if self.stands else EMPTY
-
-    def close(self) -> None:
-        """Stop fetching."""
-        self._fetching.cancel()
-        self.stands = True
-        self._calls.ring()
+        return self._reader.poll_start()
 
 
 keep_names(__name__)

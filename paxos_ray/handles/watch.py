@@ -67,7 +67,7 @@ class Watch(LiveIterator[Change]):
         refuse_nested_call(client.island)
         refuse_if_shut_down(client)
         self._buffer = EventBuffer(object, keys, after, ahead_bytes)
-        super().__init__(self._buffer.calls, timeout_s)
+        super().__init__(self._buffer.notifier, timeout_s)
         self._client = client
         self._reader = client.events
         self._decode = decode
@@ -165,17 +165,14 @@ class Watch(LiveIterator[Change]):
 
     def _take(self) -> Change | Absent:
         self.start(self._heard)
-        full = not self._buffer.room
         change = self._buffer.take()
-        if full and self._buffer.room:
-            self._reader.wake()
         if self._decode is None or isinstance(change, Absent):
             return change
         return self._decode(change)
 
     def _poll_start(self) -> Absent | None:
         self.start()
-        return self._buffer.stand()
+        return self._buffer.poll_start()
 
 
 class Watchable:

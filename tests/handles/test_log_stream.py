@@ -150,7 +150,7 @@ def test_a_stream_has_all_entries_and_governments_though_citizens_die(name: str)
         write_and_read(50)
         for _ in range(2):
             status = island.status()
-            reading = stream._pump._reader._citizen
+            reading = stream._reader.cursor.citizen
             victims = {status.leader_pid, *(c.pid for c in status.citizens if c.id == reading)}
             counter.increment.remote(1)
             writes += 1
@@ -182,7 +182,7 @@ def test_who_is_too_slow_is_told_and_what_comes_before_is_whole(name: str) -> No
     assert values == list(range(1, len(values) + 1))
     assert 0 < len(values) < 200
     error = gone.value
-    assert error.wanted == stream._pump._reader.position < error.earliest
+    assert error.wanted == stream._reader.cursor.reached < error.earliest
     assert str(error.wanted) in str(error)
     assert str(error.earliest) in str(error)
     again = pickle.loads(pickle.dumps(error))
@@ -203,7 +203,7 @@ def test_a_slow_stream_buffers_no_more_than_its_limit(island: Island) -> None:
             counter.increment(1, timeout_s=SOON_S)
         values = []
         for entry in stream:
-            assert stream._pump._throttle.heft <= 2_000
+            assert stream._reader.cursor.size <= 2_000
             values += [told.value for told in entry.operations]
             if len(values) == 100:
                 break
@@ -261,7 +261,7 @@ def test_a_discarded_stream_fetches_no_more(island: Island) -> None:
     counter = island.counter(counter_name())
     stream: Stream | None = island.log(timeout_s=SOON_S, ahead_bytes=1).__enter__()
     assert stream is not None
-    fetching = stream._pump._fetching
+    fetching = stream._reader._fetching
     for _ in range(5):
         counter.increment(1, timeout_s=SOON_S)
     assert values_of(stream, counter.name, 1) == [1]

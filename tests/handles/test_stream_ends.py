@@ -12,8 +12,8 @@ import pytest
 
 from paxos_ray import InvalidArgument, IslandShutDown, Position, RayNotInitialised, TimedOut
 from paxos_ray.client.interfaces import ProcessEnded
-from paxos_ray.client.live_iterator import Notifier
-from paxos_ray.handles.log_stream import Stream, _Pump
+from paxos_ray.client.streams.log_reader import LogReader
+from paxos_ray.handles.log_stream import Stream
 from paxos_ray.machines.replica.event_buffer import HELD
 from paxos_ray.wire.codec import seal
 from paxos_ray.wire.messages import ClientAnswer, Record
@@ -74,8 +74,9 @@ def test_a_stream_has_all_entries_after_it_began() -> None:
     with stream(link, ahead_bytes=1_000) as log:
         assert log.position == at(3)
         link.write(100)
-        assert [next(log).position for _ in range(97)] == [at(n) for n in range(4, 101)]
-        assert log._pump._throttle.heft_peak <= 1_000
+        for n in range(4, 101):
+            assert log._reader.cursor.size <= 1_000
+            assert next(log).position == at(n)
 
     async def read() -> list[Position]:
         async with stream(link, at(90)) as log:
@@ -104,7 +105,7 @@ def test_a_discarded_stream_fetches_no_more() -> None:
     log: Stream | None = stream(Link(top=50), at(0), ahead_bytes=1)
     assert log is not None
     assert next(log).position == at(1)
-    fetching = log._pump._fetching
+    fetching = log._reader._fetching
     assert not fetching.done()
     del log
     gc.collect()
@@ -144,11 +145,12 @@ def test_a_stream_ends_with_its_island() -> None:
 def test_a_stream_ends_when_ray_is_shut_down() -> None:
     """While Ray is shut down, it raises `SystemExit` in threads that wait for it."""
 
-    class Reader:
+    class Reader(LogReader):
         async def begin(self) -> None:
             raise SystemExit
 
-    pump = _Pump(Reader(), 1_000, Notifier())  # type: ignore[arg-type]
-    pump._fetching.result(SOON_S)
+    reader = Reader(Link(), None)  # type: ignore[arg-type]
+    reader.start()
+    reader._fetching.result(SOON_S)
     with pytest.raises(RayNotInitialised):
-        pump.take()
+        reader.cursor.take()

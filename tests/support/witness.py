@@ -137,7 +137,7 @@ class Log:
         self._reader = LogReader(RayLink(island.name, island._client.coordinator), None)
         self._wait(self._reader.begin())
         self._entries: list[Entry] = []
-        self._from = self._reader.position
+        self._from = self._reader.cursor.reached
 
     @staticmethod
     def _wait(reading: Coroutine[Any, Any, T]) -> T:
@@ -151,7 +151,7 @@ class Log:
             for record in self._wait(self._reader.read()):
                 entry = Entry(record.position, previous, record.stamp, record.body)
                 self._entries.append(entry)
-                previous = entry.position
+                self._reader.cursor.reached = previous = entry.position
         return self._entries
 
 

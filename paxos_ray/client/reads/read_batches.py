@@ -51,14 +51,14 @@ class ReadBatch:
 class ReadQueue:
     """The reads of one consistency.
 
-    `pace` is the number of reads sent together. It shrinks when a citizen has no time for all, so
-    that others share the work.
+    `batch_size` is the number of reads sent together. It shrinks when a citizen has no time for
+    all, so that others share the work.
     """
 
     name: str
     waiting: deque[Read] = field(default_factory=deque)
-    again: deque[ReadBatch] = field(default_factory=deque)
-    pace: int = BATCH
+    retries: deque[ReadBatch] = field(default_factory=deque)
+    batch_size: int = BATCH
 
 
 class BatchCall(NamedTuple):
@@ -73,14 +73,14 @@ class BatchCall(NamedTuple):
     deadline: float
 
 
-def tell(heard: Iterable[tuple[Read, Reply]]) -> list[tuple[Read, Reply]]:
-    """Of these reads with their replies, those that had no answer yet. Marks them as answered."""
-    told = []
-    for read, reply in heard:
+def first_answers(replies: Iterable[tuple[Read, Reply]]) -> list[tuple[Read, Reply]]:
+    """The reads that had no answer yet, with their replies. Marks them as answered."""
+    first = []
+    for read, reply in replies:
         if not read.answered:
             read.answered = True
-            told.append((read, reply))
-    return told
+            first.append((read, reply))
+    return first
 
 
 def is_unknown(reply: Reply) -> bool:

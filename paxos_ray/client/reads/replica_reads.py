@@ -20,6 +20,7 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Any, NamedTuple
 
+from paxos_ray.client.citizen_directory import CitizenDirectory
 from paxos_ray.client.event_loop import Waker
 from paxos_ray.client.interfaces import ProcessEnded, ProcessLost
 from paxos_ray.client.reads.read_batches import (
@@ -28,16 +29,17 @@ from paxos_ray.client.reads.read_batches import (
     Read,
     ReadBatch,
     ReadQueue,
+    first_answers,
     is_unknown,
-    tell,
 )
-from paxos_ray.client.reads.replicas import Ask, ReadReplica, Replicas
+from paxos_ray.client.reads.replicas import ReadReplica, ReadReplicas
 from paxos_ray.client.response import Response
 from paxos_ray.client.session import BATCH, deliver
 from paxos_ray.core.log import NOTHING
 from paxos_ray.core.position import Position
 from paxos_ray.machines import Operation, Reply, decode_replies
 from paxos_ray.machines.replica.long_queries import may_be_long
+from paxos_ray.retry import Backoff, spawn
 from paxos_ray.wire.codec import seal, unseal
 from paxos_ray.wire.errors import NoQuorum
 from paxos_ray.wire.fields import from_fields
@@ -45,37 +47,36 @@ from paxos_ray.wire.messages import ClientAnswer, QueryAnswer, ReplicaRoster
 
 log = logging.getLogger("paxos_ray")
 
-WAIT_S = 0.1
-"""How long a citizen that is behind waits to catch up before it answers, in seconds."""
+CATCH_UP_S = 0.1
+"""How long a citizen that is behind waits to catch up before it answers."""
 
-SILENCE_S = 0.5
-"""If a citizen does not answer within this time, in seconds, another is asked. The time doubles
-with each attempt."""
+CALL_TIMEOUT_S = 0.5
+"""If a citizen does not answer within this time, another is asked. The time doubles with each
+attempt."""
 
-LONG_S = 20.0
+LONG_CALL_TIMEOUT_S = 20.0
 """The same for queries whose answer may be long, see `may_be_long`: reading a million map entries
 takes seconds. If the citizen dies, that is noticed at once."""
 
-PATIENCE_S = 2.0
-"""If no citizen has answered within this time, in seconds, the caller gets `NoQuorum`."""
+NO_QUORUM_AFTER_S = 2.0
+"""If no citizen has answered within this time, the caller gets `NoQuorum`."""
 
-_LOOK_S = 0.05
-_LEARN_S = 1.0
-_PAUSE_S = 0.05
-_PAUSE_MOST_S = 1.0
+_CHECK_INTERVAL_S = 0.05  # for overdue calls
+_ROSTER_INTERVAL_S = 1.0  # between two requests for the roster
+_ROUND_BACKOFF = Backoff(first_s=0.05, max_s=1.0)  # after all citizens were tried
 
 
-class Access(NamedTuple):
-    """The functions that `ReplicaReads` needs, which it calls in its event loop.
+class ReadAccess(NamedTuple):
+    """The parts of a client that `ReplicaReads` needs, and uses in its event loop.
 
-    - `learn` returns the present citizens, and `find` the way to call one. Both can take time, and
-      return None if that cannot be found out.
+    - `fetch_roster` returns the present citizens; None if they cannot be listed now.
+    - `citizens` calls them.
     - `ask_leader` sends sealed queries to the leader, and calls one of its two callbacks.
-    - `leave` is told the total weight and number of the reads that were answered.
+    - `leave` gets the total weight and number of the reads that were answered.
     """
 
-    learn: Callable[[], Awaitable[ReplicaRoster | None]]
-    find: Callable[[str], Awaitable[Ask | None]]
+    fetch_roster: Callable[[], Awaitable[ReplicaRoster | None]]
+    citizens: CitizenDirectory
     ask_leader: Callable[[bytes, Callable[[ClientAnswer], None], Callable[[Exception], None]], None]
     leave: Callable[[int, int], None]
 
@@ -84,25 +85,23 @@ class ReplicaReads:
     """All `session` and `eventual` reads of one client, and the latest position that the client has
     seen. Everything happens in the event loop `loop`, except for `read`."""
 
-    def __init__(self, island: str, access: Access, loop: asyncio.AbstractEventLoop) -> None:
+    def __init__(self, island: str, access: ReadAccess, loop: asyncio.AbstractEventLoop) -> None:
         self.seen = NOTHING
         """The latest position that an answer to this client has reflected."""
         self._island = island
         self._access = access
         self._loop = loop
         self._queues = {name: ReadQueue(name) for name in ("session", "eventual")}
-        self._replicas = Replicas()
-        self._learning: asyncio.Task[None] | None = None
-        self._learned = False  # whether it was tried to find the citizens
-        self._learn_at = 0.0  # not before
-        # First calls to citizens, by number; the event loop does not keep these tasks alive.
-        self._finding: dict[int, asyncio.Task[None]] = {}
+        self._replicas = ReadReplicas(access.citizens)
+        self._fetching_roster = False
+        self._tried_roster = False  # whether a request for it has ended, with or without a result
+        self._roster_not_before = 0.0
         self._calls: dict[int, BatchCall] = {}
         self._count = 0
         self._at_leader: ReadBatch | None = None
         self._timer: asyncio.TimerHandle | None = None
         self._closed: Exception | None = None
-        self._wake = Waker(loop, self._work)
+        self._wake = Waker(loop, self._dispatch)
 
     def saw(self, position: Position) -> None:
         """Note that an answer reflects `position`. Called before the answer is delivered."""
@@ -116,7 +115,7 @@ class ReplicaReads:
 
     def waiting_for_leader(self) -> list[Response[Any]]:
         """The responses of the reads that no citizen could answer."""
-        batches = [batch for batch in self._queues["session"].again if batch.rounds]
+        batches = [batch for batch in self._queues["session"].retries if batch.rounds]
         batches += () if self._at_leader is None else (self._at_leader,)
         return [read.response for batch in batches for read in batch.reads]
 
@@ -126,8 +125,8 @@ class ReplicaReads:
         batches = [call.batch for call in self._calls.values()]
         batches += () if self._at_leader is None else (self._at_leader,)
         for queue in self._queues.values():
-            batches += queue.again
-            queue.again.clear()
+            batches += queue.retries
+            queue.retries.clear()
             while queue.waiting:  # other threads may append meanwhile
                 batches.append(ReadBatch([queue.waiting.popleft()]))
         for batch in batches:
@@ -138,44 +137,45 @@ class ReplicaReads:
 
     # -- sending ------------------------------------------------------------------------------
 
-    def _work(self) -> None:
-        """Do everything that can be done now."""
+    def _dispatch(self) -> None:
+        """Repeat overdue calls, and send all reads that can be sent now."""
         if self._closed is not None:
             self.close(self._closed)
             return
         now = self._loop.time()
-        if self._learning is None and now >= self._learn_at and not self._replicas.any_able(now):
-            self._learn_at = now + _LEARN_S
-            self._learning = self._loop.create_task(self._learn())
-        if self._learned:
-            self._look(now)
+        may_fetch = not self._fetching_roster and now >= self._roster_not_before
+        if may_fetch and not self._replicas.any_available():
+            self._fetching_roster, self._roster_not_before = True, now + _ROSTER_INTERVAL_S
+            spawn(self._fetch_roster())
+        if self._tried_roster:
+            self._check_overdue(now)
             for queue in self._queues.values():
                 self._send(queue, now)
         if self._timer is not None:
             self._timer.cancel()
-        if self._calls or any(queue.again or queue.waiting for queue in self._queues.values()):
-            self._timer = self._loop.call_at(now + _LOOK_S, self._work)
+        if self._calls or any(queue.retries or queue.waiting for queue in self._queues.values()):
+            self._timer = self._loop.call_at(now + _CHECK_INTERVAL_S, self._dispatch)
 
     def _send(self, queue: ReadQueue, now: float) -> None:
         """Send all calls of this queue that can be sent now."""
-        for _ in range(len(queue.again)):
-            batch = queue.again.popleft()
+        for _ in range(len(queue.retries)):
+            batch = queue.retries.popleft()
             batch.reads = [read for read in batch.reads if not read.answered]
             if batch.reads:
                 self._ask(queue, batch, now)
         # All free citizens get their share.
-        share = -(-len(queue.waiting) // max(1, self._replicas.free(queue.name, now)))
+        share = -(-len(queue.waiting) // max(1, self._replicas.free(queue.name)))
         while queue.waiting:
-            replica, has_more = self._replicas.choose(queue.name, (), self._since(queue), now)
-            if replica is None and (has_more or queue.again):
+            replica, free_later = self._replicas.choose(queue.name, (), self._since(queue))
+            if replica is None and (free_later or queue.retries):
                 return
             self._ask(queue, ReadBatch(self._take(queue, share), began=now), now)
 
-    def _take(self, queue: ReadQueue, most: int) -> list[Read]:
+    def _take(self, queue: ReadQueue, limit: int) -> list[Read]:
         """The next reads to send together. A query that may take long is sent alone."""
         taken = [queue.waiting.popleft()]
         if not may_be_long(taken[0].query):
-            for _ in range(min(len(queue.waiting), queue.pace - 1, most - 1)):
+            for _ in range(min(len(queue.waiting), queue.batch_size - 1, limit - 1)):
                 if may_be_long(queue.waiting[0].query):
                     break
                 taken.append(queue.waiting.popleft())
@@ -185,17 +185,17 @@ class ReplicaReads:
         """Send this batch, or put it into the queue again if it must wait."""
         if batch.not_before <= now:
             since = self._since(queue)
-            replica, has_more = self._replicas.choose(queue.name, batch.tried, since, now)
+            replica, free_later = self._replicas.choose(queue.name, batch.tried, since)
             if replica is not None:
                 self._call(queue, batch, replica, since, now)
                 return
-            if not has_more and queue.name == "session" and self._at_leader is None:
+            if not free_later and queue.name == "session" and self._at_leader is None:
                 self._at_leader = batch
                 self._ask_leader(queue, batch)
                 return
-            if not has_more and queue.name == "eventual":
+            if not free_later and queue.name == "eventual":
                 self._postpone(batch, now)
-        queue.again.append(batch)
+        queue.retries.append(batch)
 
     def _since(self, queue: ReadQueue) -> Position:
         return self.seen if queue.name == "session" else NOTHING
@@ -204,45 +204,29 @@ class ReplicaReads:
         self, queue: ReadQueue, batch: ReadBatch, replica: ReadReplica, since: Position, now: float
     ) -> None:
         self._count += 1
-        limit_s = SILENCE_S * 2 ** len(batch.tried)
+        limit_s = CALL_TIMEOUT_S * 2 ** len(batch.tried)
         if may_be_long(batch.reads[0].query):
-            limit_s = max(limit_s, LONG_S)
+            limit_s = max(limit_s, LONG_CALL_TIMEOUT_S)
         call = BatchCall(self._count, replica, queue, batch, batch.reads, now + limit_s)
         self._calls[call.number] = call
-        replica.used = replica.busy[queue.name] = call.number
+        replica.last_call = replica.busy[queue.name] = call.number
         queries = seal([read.query for read in call.reads])
-        request = seal((since, WAIT_S, self._replicas.number, queries))
-        done = partial(self._on_answer, call)
-        if replica.ask is None:
-            self._finding[call.number] = self._loop.create_task(self._find(call, request, done))
-        else:
-            replica.ask(request, done)
-
-    async def _find(self, call: BatchCall, request: bytes, done: Callable[..., None]) -> None:
-        """Call a citizen for the first time."""
-        replica = call.replica
-        try:
-            replica.ask = await self._access.find(replica.id)
-        finally:
-            del self._finding[call.number]
-        if replica.ask is None:
-            done(None, ProcessLost("it cannot be found"))
-        else:
-            replica.ask(request, done)
+        request = seal((since, CATCH_UP_S, self._replicas.number, queries))
+        self._access.citizens.ask(replica.id, "look", (request,), partial(self._on_answer, call))
 
     def _ask_leader(self, queue: ReadQueue, batch: ReadBatch) -> None:
         reads = batch.reads
 
         def done(answer: ClientAnswer) -> None:
-            heard = list(zip(reads, decode_replies(answer.replies), strict=True))
+            answered = list(zip(reads, decode_replies(answer.replies), strict=True))
             self._at_leader = None
-            self._deliver(tell(heard))
+            self._deliver(first_answers(answered))
             self._wake()
 
         def failed(error: Exception) -> None:
             self._at_leader = None
             self._postpone(batch, self._loop.time())
-            queue.again.append(batch)
+            queue.retries.append(batch)
             self._wake()
 
         self._access.ask_leader(seal([read.query for read in reads]), done, failed)
@@ -250,95 +234,99 @@ class ReplicaReads:
     def _postpone(self, batch: ReadBatch, now: float) -> None:
         """All citizens were tried: start again after a pause, longer each time."""
         batch.tried = []
-        batch.not_before = now + min(_PAUSE_S * 2**batch.rounds, _PAUSE_MOST_S)
+        batch.not_before = now + _ROUND_BACKOFF.delay_s(batch.rounds)
         batch.rounds += 1
 
     # -- answers ------------------------------------------------------------------------------
 
     def _on_answer(self, call: BatchCall, sealed: Any, error: Exception | None) -> None:
-        now, replica, queue = self._loop.time(), call.replica, call.queue
+        replica, queue = call.replica, call.queue
         in_time = self._calls.pop(call.number, None) is not None
         if replica.busy.get(queue.name) == call.number:
             del replica.busy[queue.name]
-        left = call.reads
+        unanswered = call.reads
         try:
             if error is not None:
                 raise error
-            left = self._take_in(call, sealed, now, in_time)
-        except Exception as wrong:  # noqa: BLE001 - malformed data can raise nearly anything
-            self._on_failure(replica, wrong, now)
-        if in_time and len(left) < len(call.reads):
-            queue.waiting.extendleft(reversed(left))
-            queue.pace = len(call.reads) - len(left) if left else min(2 * queue.pace, BATCH)
-        elif in_time and left:
-            self._retry(call, left)
-        self._work()
+            unanswered = self._process_answer(call, sealed, in_time)
+        except Exception as failure:  # noqa: BLE001 - malformed data can raise nearly anything
+            self._on_failure(replica, failure)
+        if in_time and len(unanswered) < len(call.reads):
+            queue.waiting.extendleft(reversed(unanswered))
+            queue.batch_size = (
+                len(call.reads) - len(unanswered)
+                if unanswered
+                else min(2 * queue.batch_size, BATCH)
+            )
+        elif in_time and unanswered:
+            self._retry(call, unanswered)
+        self._dispatch()
 
-    def _take_in(self, call: BatchCall, sealed: Any, now: float, in_time: bool) -> list[Read]:
-        """Note what the answer says, and deliver the replies. Returns the reads without a reply.
-        Errors of reading the answer are raised before it has an effect."""
+    def _process_answer(self, call: BatchCall, sealed: Any, in_time: bool) -> list[Read]:
+        """Record the answer's roster and position, and deliver its replies. Returns the reads
+        without a reply. Errors of reading the answer are raised before it has an effect."""
         answer = from_fields(QueryAnswer, unseal(sealed))
         replies = None if answer.replies is None else decode_replies(answer.replies)
         if answer.roster is not None and answer.roster.number > self._replicas.number:
             self._replicas.update(answer.roster)
-        self._replicas.answers(call.replica, answer.position, now)
+        self._replicas.answered(call.replica, answer.position)
         if answer.position is None or replies is None:
             return call.reads
-        heard = list(zip(call.reads, replies, strict=False))
+        answered = list(zip(call.reads, replies, strict=False))
         if answer.position < self.seen:  # an object that is unknown there may exist by now
-            early = [read for read, reply in heard if is_unknown(reply)]
-            heard = [(read, reply) for read, reply in heard if not is_unknown(reply)]
+            premature = [read for read, reply in answered if is_unknown(reply)]
+            answered = [(read, reply) for read, reply in answered if not is_unknown(reply)]
             if in_time:
-                self._queues["session"].waiting.extend(early)
+                self._queues["session"].waiting.extend(premature)
         self.saw(answer.position)
-        self._deliver(tell(heard))
+        self._deliver(first_answers(answered))
         return call.reads[len(replies) :]
 
-    def _retry(self, call: BatchCall, left: list[Read]) -> None:
+    def _retry(self, call: BatchCall, unanswered: list[Read]) -> None:
         """Send these reads again, before later ones."""
         call.batch.tried.append(call.replica.id)
-        call.batch.reads = left
-        call.queue.again.appendleft(call.batch)
+        call.batch.reads = unanswered
+        call.queue.retries.appendleft(call.batch)
 
-    def _on_failure(self, replica: ReadReplica, error: Exception, now: float) -> None:
+    def _on_failure(self, replica: ReadReplica, error: Exception) -> None:
         if isinstance(error, ProcessEnded):
-            replica.ask = None  # a citizen of a stored island may start again
-            self._replicas.avoid(replica, now, silent=True)
+            self._access.citizens.forget(replica.id)  # on a stored island, it may start again
+            self._replicas.avoid(replica, silent=True)
             return
         if not isinstance(error, ProcessLost):
             log.warning("island %s, citizen %s: %s", self._island, replica.id, error)
-        self._replicas.avoid(replica, now, silent=False)
+        self._replicas.avoid(replica, silent=False)
 
-    def _deliver(self, told: list[tuple[Read, Reply]]) -> None:
-        for read, reply in told:
+    def _deliver(self, answered: list[tuple[Read, Reply]]) -> None:
+        for read, reply in answered:
             deliver(read.response, reply)
-        if told:
-            self._access.leave(sum(read.response.weight for read, _ in told), len(told))
+        if answered:
+            self._access.leave(sum(read.response.weight for read, _ in answered), len(answered))
 
     # -- the citizens -------------------------------------------------------------------------
 
-    async def _learn(self) -> None:
+    async def _fetch_roster(self) -> None:
         """Ask the coordinator for the citizens, as none can be called."""
         try:
-            roster = await self._access.learn()
+            roster = await self._access.fetch_roster()
             if roster is not None:
                 self._replicas.update(roster)
         except Exception:
-            log.exception("island %s: the citizens could not be found", self._island)
+            log.exception("island %s: cannot list its citizens", self._island)
         finally:
-            self._learned, self._learning = True, None
-            self._work()
+            self._tried_roster, self._fetching_roster = True, False
+            self._dispatch()
 
-    def _look(self, now: float) -> None:
+    def _check_overdue(self, now: float) -> None:
         """Repeat the reads of calls that are overdue, and interrupt those that have waited too
         long."""
         for call in [call for call in self._calls.values() if call.deadline <= now]:
             del self._calls[call.number]
             call.replica.busy.pop(call.queue.name, None)
-            self._replicas.avoid(call.replica, now, silent=True)
+            self._replicas.avoid(call.replica, silent=True)
             self._retry(call, call.reads)
-        for batch in self._queues["eventual"].again:
-            if batch.rounds and now - batch.began > PATIENCE_S:
+        for batch in self._queues["eventual"].retries:
+            if batch.rounds and now - batch.began > NO_QUORUM_AFTER_S:
                 for read in batch.reads:
                     read.response.interrupt(
                         NoQuorum(f"no citizen of island {self._island!r} answers")

@@ -1,97 +1,99 @@
-"""The citizens that a client calls directly, and which of them is next."""
+"""Chooses the citizen that gets the next read."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection
+from collections.abc import Collection
 from dataclasses import dataclass, field
-from typing import Any
 
+from paxos_ray.client.citizen_directory import CitizenDirectory
 from paxos_ray.core.log import NOTHING
 from paxos_ray.core.position import Position
+from paxos_ray.retry import Backoff
 from paxos_ray.wire.messages import ReplicaRoster
 
 TRIES = 2
 """How many citizens that are behind are tried before the leader."""
 
-AVOIDED_S = 1.0
-"""How long a citizen is avoided, in seconds, if it has no state or cannot be reached. The time
-doubles each time that it does not answer."""
-
-AVOIDED_MOST_S = 30.0
-
-Ask = Callable[[bytes, Callable[[Any, Exception | None], None]], None]
-"""Sends a sealed `QueryRequest` to one citizen. The callback later gets its sealed `QueryAnswer`,
-or the error."""
+AVOIDANCE = Backoff(first_s=1.0, max_s=30.0)
+"""How long a citizen is avoided if it has no state or cannot be reached. The time doubles with each
+call in a row that it does not answer."""
 
 
 @dataclass(slots=True, eq=False)
 class ReadReplica:
-    """One citizen. `rank` is its place in the roster; the leader has 0. `ask` is None until it was
-    called."""
+    """One citizen. `rank` is its place in the roster; the leader has 0."""
 
     id: str
-    ask: Ask | None = None
     rank: int = 0
-    at: Position = NOTHING  # the position of its state, or an earlier one
-    used: int = 0  # the number of the last call
+    position: Position = NOTHING  # of its state, or an earlier one
+    last_call: int = 0  # the number of its last call
     busy: dict[str, int] = field(default_factory=dict)  # queue -> call in progress
-    avoided_until: float = 0.0  # monotonic time, s
     silent: int = 0  # how many calls in a row it has not answered
 
 
-class Replicas:
-    """All citizens."""
+class ReadReplicas:
+    """The citizens of the latest roster. `directory` remembers which of them to avoid."""
 
-    def __init__(self) -> None:
+    def __init__(self, directory: CitizenDirectory) -> None:
         self.number = 0
-        """The number of the government that the list is from."""
+        """The number of the government that the roster is from."""
+        self._directory = directory
         self._known: dict[str, ReadReplica] = {}
 
     def update(self, roster: ReplicaRoster) -> None:
-        """Replace the list by this roster."""
+        """Replace the citizens by those of this roster."""
+        for id in self._known:
+            if id not in roster.citizens:
+                self._directory.stop_avoiding(id)
+                self._directory.forget(id)
         self._known = {id: self._known.get(id) or ReadReplica(id) for id in roster.citizens}
         for rank, replica in enumerate(self._known.values()):
             replica.rank = rank
         self.number = roster.number
 
     def choose(
-        self, queue: str, tried: Collection[str], since: Position, now: float
+        self, queue: str, tried: Collection[str], since: Position
     ) -> tuple[ReadReplica | None, bool]:
-        """The citizen to send a read to that must reflect `since`; and, if there is none, whether
-        one will be free later. Prefers citizens that have that state already, then those that get
-        it soonest; among them, the one unused for longest. The leader is last, as it has the most
+        """The citizen for a read that must reflect `since`; and, if there is none, whether one will
+        be free later. Prefers citizens that have that state already, then those that get it
+        soonest; among them, the one unused for longest. The leader is last, as it has the most
         work."""
-        able = [n for n in self._known.values() if n.id not in tried and n.avoided_until <= now]
+        candidates = [replica for replica in self._available() if replica.id not in tried]
         if since > NOTHING and len(tried) >= TRIES:
-            able = [n for n in able if n.rank == 0]
-        free = [n for n in able if queue not in n.busy]
+            candidates = [replica for replica in candidates if replica.rank == 0]
+        free = [replica for replica in candidates if queue not in replica.busy]
         if not free:
-            return None, bool(able)
+            return None, bool(candidates)
 
-        def cost(each: ReadReplica) -> tuple[bool, bool, int, int]:
-            behind = each.at < since
-            return behind, each.rank == 0, each.rank if behind else 0, each.used
+        def cost(replica: ReadReplica) -> tuple[bool, bool, int, int]:
+            behind = replica.position < since
+            return behind, replica.rank == 0, replica.rank if behind else 0, replica.last_call
 
         return min(free, key=cost), True
 
-    def free(self, queue: str, now: float) -> int:
+    def free(self, queue: str) -> int:
         """How many citizens could be called now for this queue."""
-        return sum(n.avoided_until <= now and queue not in n.busy for n in self._known.values())
+        return sum(queue not in replica.busy for replica in self._available())
 
-    def any_able(self, now: float) -> bool:
+    def any_available(self) -> bool:
         """Whether any citizen can be called now."""
-        return any(n.avoided_until <= now for n in self._known.values())
+        return bool(self._available())
 
-    def answers(self, replica: ReadReplica, at: Position | None, now: float) -> None:
-        """The citizen has answered from its state at position `at`; None: it has no state."""
-        replica.silent, replica.avoided_until = 0, 0.0
-        if at is None:
-            replica.avoided_until = now + AVOIDED_S
-        elif at > replica.at:
-            replica.at = at
+    def _available(self) -> Collection[ReadReplica]:
+        avoided, replicas = self._directory.avoided(), self._known.values()
+        return [each for each in replicas if each.id not in avoided] if avoided else replicas
 
-    def avoid(self, replica: ReadReplica, now: float, silent: bool) -> None:
+    def answered(self, replica: ReadReplica, position: Position | None) -> None:
+        """The citizen has answered from its state at `position`; None: it has no state."""
+        replica.silent = 0
+        if position is None:
+            self._directory.avoid(replica.id, AVOIDANCE.first_s)
+            return
+        self._directory.stop_avoiding(replica.id)
+        if position > replica.position:
+            replica.position = position
+
+    def avoid(self, replica: ReadReplica, silent: bool) -> None:
         """The citizen could not be reached, or was silent: do not call it for a while."""
         replica.silent += silent
-        pause_s = min(AVOIDED_S * 2**replica.silent, AVOIDED_MOST_S)
-        replica.avoided_until = now + pause_s
+        self._directory.avoid(replica.id, AVOIDANCE.delay_s(replica.silent))

@@ -1,5 +1,5 @@
-"""Combines the watches of one object that are at the same position, so that thousands of clients in
-line for a lock cost a citizen as much as one."""
+"""Combines the watches of one object that are at the same position, so that thousands of clients
+that wait for a lock cost a citizen as much as one."""
 
 from __future__ import annotations
 
@@ -21,27 +21,27 @@ class WatchGroup:
         self.buffers = [buffer]
         self.since: Position = buffer.reached or NOTHING
 
-    def want(self) -> EventRequest:
+    def request(self) -> EventRequest:
         """The request for all events that any of the buffers needs."""
         buffer, keys = self.buffers[0], self.buffers[0].keys
-        room = min(each.room for each in self.buffers)
+        room = min(member.room for member in self.buffers)
         if isinstance(keys, Prefix):
             return EventRequest(self.since, buffer.object, None, room, keys.text)
         if isinstance(keys, frozenset):
-            keys = keys.union(*(each.keys for each in self.buffers))  # type: ignore[arg-type]
+            keys = keys.union(*(member.keys for member in self.buffers))  # type: ignore[arg-type]
         return EventRequest(self.since, buffer.object, keys, room)
 
     def put(self, found: FoundEvents) -> None:
-        """Give each buffer its part of these events, and tell all how far they go."""
+        """Give each buffer its part of these events, and advance them all."""
         if len(self.buffers) == 1:
             self.buffers[0].put(self.since, found.events, found.upto)
             return
         for_all = found.events if self.buffers[0].keys is None else ()
-        events = self._divided(found.events) if found.events and not for_all else {}
+        events = self._split_by_buffer(found.events) if found.events and not for_all else {}
         for buffer in self.buffers:
             buffer.put(self.since, events.get(buffer, for_all), found.upto)
 
-    def _divided(
+    def _split_by_buffer(
         self, events: Sequence[tuple[Position, int, Any, Any]]
     ) -> dict[EventBuffer, list[Any]]:
         """The events of each buffer."""
@@ -50,7 +50,7 @@ class WatchGroup:
             assert isinstance(buffer.keys, frozenset)
             for key in buffer.keys:
                 by_key.setdefault(key, []).append(buffer)
-        found: dict[EventBuffer, list[Any]] = {}
+        by_buffer: dict[EventBuffer, list[Any]] = {}
         for event in events:
             try:
                 buffers = by_key.get(event[2], ())
@@ -59,19 +59,19 @@ class WatchGroup:
                     b for b in self.buffers if b.keys is not None and matches(b.keys, event[2])
                 ]
             for buffer in buffers:
-                found.setdefault(buffer, []).append(event)
-        return found
+                by_buffer.setdefault(buffer, []).append(event)
+        return by_buffer
 
 
-def together(buffers: Iterable[EventBuffer]) -> list[WatchGroup]:
+def group_buffers(buffers: Iterable[EventBuffer]) -> list[WatchGroup]:
     """The buffers in as few groups as possible, in the order of the first buffer of each."""
     groups: dict[object, WatchGroup] = {}
     for buffer in buffers:
-        place: object = buffer  # it shares its group with no other
+        group_key: object = buffer  # it shares its group with no other
         if isinstance(buffer.keys, frozenset | None):
-            place = buffer.object, buffer.reached, buffer.keys is None
-        if place in groups:
-            groups[place].buffers.append(buffer)
+            group_key = buffer.object, buffer.reached, buffer.keys is None
+        if group_key in groups:
+            groups[group_key].buffers.append(buffer)
         else:
-            groups[place] = WatchGroup(buffer)
+            groups[group_key] = WatchGroup(buffer)
     return list(groups.values())

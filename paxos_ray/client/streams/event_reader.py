@@ -15,29 +15,31 @@ import uuid
 from collections.abc import Callable, Coroutine, Sequence
 from typing import Any, Protocol
 
-from paxos_ray.client.citizen_directory import CitizenDirectory, Pause, result_of
+from paxos_ray.client.citizen_directory import CitizenDirectory, result_of
 from paxos_ray.client.event_loop import Waker, in_thread, shared_loop
 from paxos_ray.client.interfaces import Link, ProcessEnded
+from paxos_ray.client.streams.cursor import MAX_RETRY_DELAY_S, RETRY_DELAY_S
 from paxos_ray.client.streams.event_buffer import EventBuffer
-from paxos_ray.client.streams.event_groups import together
+from paxos_ray.client.streams.event_groups import group_buffers
 from paxos_ray.core.position import Position
 from paxos_ray.machines.replica.event_buffer import ABSENT, GONE, HELD, FoundEvents
+from paxos_ray.retry import Backoff, spawn
 from paxos_ray.wire.codec import seal, unseal
 from paxos_ray.wire.errors import EventsGone, NotAdmitted, shut_down_error
 from paxos_ray.wire.fields import from_fields
 from paxos_ray.wire.messages import ClientAnswer
 
-WAIT_S = 2.0
-"""How long a citizen waits for new events before it answers, in seconds."""
+LONG_POLL_S = 2.0
+"""How long a citizen waits for new events before it answers."""
 
-_DOUBT_S = 0.25  # the same, until the starting position is known to be in the log
-_SHORT_S = 0.005  # the same, for a watch whose time is up
-_LATE_S = 1.0  # how late an answer may be
-_STILL_S = 3.0  # a citizen without new entries for this time may be cut off
-_LOOK_S = 0.5
+_UNTRUSTED_POLL_S = 0.25  # the same, until the starting position is known to be in the log
+_SHORT_POLL_S = 0.005  # the same, for a watch whose time is up
+_ANSWER_TIMEOUT_S = 1.0  # how late an answer may be
+_STALLED_S = 3.0  # a citizen without new entries for this time may be cut off
+_CHECK_INTERVAL_S = 0.5
 
 
-class Source(Protocol):
+class EventSource(Protocol):
     """The parts of a `Client` that an `EventReader` needs."""
 
     link: Link
@@ -55,36 +57,37 @@ class Source(Protocol):
         """See `Client.locate`."""
 
 
-class Poll:
+class WatchPoll:
     """A call in progress, and the buffers that it is for. A `short` one is answered soon, with or
     without events."""
 
     def __init__(self, buffers: Sequence[EventBuffer]) -> None:
-        self.asked = set(buffers)
-        self.groups = together(buffers)
+        self.buffers = set(buffers)
+        self.groups = group_buffers(buffers)
         self.short = any(buffer.behind for buffer in buffers)
 
     def serves(self, buffers: Sequence[EventBuffer]) -> bool:
         """Whether this call is for all of `buffers`, and answered soon enough for each."""
-        return all(buffer in self.asked and (self.short or not buffer.behind) for buffer in buffers)
+        return all(
+            buffer in self.buffers and (self.short or not buffer.behind) for buffer in buffers
+        )
 
 
 class EventReader:
     """One for each client. `add` and `wake` can be called from any thread; all else runs in the
     clients' event loop."""
 
-    def __init__(self, client: Source) -> None:
+    def __init__(self, client: EventSource) -> None:
         self._client = client
         self._id = uuid.uuid4().hex
         self._loop = shared_loop()
-        self.wake = Waker(self._loop, self._work)
+        self.wake = Waker(self._loop, self._dispatch)
         """Call this when the state of a buffer has changed: all of them are checked soon."""
         self._buffers: list[EventBuffer] = []
         self._timer: asyncio.TimerHandle | None = None
-        self._tasks: set[asyncio.Task[None]] = set()  # the event loop does not keep them alive
-        self._polls: dict[str, Poll] = {}
+        self._polls: dict[str, WatchPoll] = {}
         self._citizens: tuple[str, ...] = ()
-        self._early: Sequence[str] = ()  # the majority without the leader: they get entries first
+        self._followers: Sequence[str] = ()  # the rest of the majority: it gets entries first
         self._directory = CitizenDirectory(client.link)
         self._preferred: str | None = None  # the citizen to call if possible
         self._unchanged: dict[str, tuple[Position, float]] = {}  # last position, and since when
@@ -92,10 +95,11 @@ class EventReader:
         self._finding = False
         self._locating = False
         self._not_before = 0.0
-        self._pauses = Pause()
+        self._backoff = Backoff(RETRY_DELAY_S, MAX_RETRY_DELAY_S)
 
     def add(self, buffer: EventBuffer) -> None:
         """Fetch events for this buffer until it is closed."""
+        buffer.on_room = self.wake
         closed_by = self._client.closed_by
         if closed_by is None:
             self._loop.call_soon_threadsafe(self._add, buffer)
@@ -110,9 +114,9 @@ class EventReader:
 
     def _add(self, buffer: EventBuffer) -> None:
         self._buffers.append(buffer)
-        self._work()
+        self._dispatch()
 
-    def _work(self) -> None:
+    def _dispatch(self) -> None:
         """Make all calls that can be made now."""
         if self._timer is not None:
             self._timer.cancel()
@@ -123,14 +127,16 @@ class EventReader:
         if closed_by is not None:
             _end(self._buffers, closed_by)
         elif not self._client.link.known.is_set():
-            self._pause()
+            self._back_off()
         else:
             if self._outdated and not self._finding:
                 self._find_citizens()
             if self._not_before <= time.monotonic():
                 self._call_citizens()
         pause_s = self._not_before - time.monotonic()
-        self._timer = self._loop.call_later(pause_s if pause_s > 0 else _LOOK_S, self._work)
+        self._timer = self._loop.call_later(
+            pause_s if pause_s > 0 else _CHECK_INTERVAL_S, self._dispatch
+        )
 
     def _call_citizens(self) -> None:
         new = [buffer for buffer in self._buffers if buffer.reached is None]
@@ -148,7 +154,7 @@ class EventReader:
             if poll is None or not poll.serves(buffers):
                 # The size of an answer is limited, so another buffer is first each time.
                 first = random.randrange(len(buffers))
-                poll = self._polls[id] = Poll(buffers[first:] + buffers[:first])
+                poll = self._polls[id] = WatchPoll(buffers[first:] + buffers[:first])
                 self._start(self._poll(id, poll))
 
     def _start(self, work: Coroutine[Any, Any, None]) -> None:
@@ -159,61 +165,66 @@ class EventReader:
                 await work
             except Exception as error:  # noqa: BLE001 - see above
                 _end(self._buffers, error)
-            self._work()
+            self._dispatch()
 
-        task = self._loop.create_task(run())
-        self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
+        spawn(run())
 
     # -- calls --------------------------------------------------------------------------------
 
-    async def _poll(self, id: str, poll: Poll) -> None:
-        wait_s = WAIT_S if all(buffer.trusted for buffer in poll.asked) else _DOUBT_S
+    async def _poll(self, id: str, poll: WatchPoll) -> None:
+        wait_s = (
+            LONG_POLL_S if all(buffer.trusted for buffer in poll.buffers) else _UNTRUSTED_POLL_S
+        )
         if poll.short:
-            wait_s = _SHORT_S
-        asked = self._id, seal([tuple(group.want()) for group in poll.groups]), wait_s
+            wait_s = _SHORT_POLL_S
+        arguments = self._id, seal([tuple(group.request()) for group in poll.groups]), wait_s
         try:
-            result = await self._directory.result_of(id, "watch", *asked, limit_s=wait_s + _LATE_S)
+            result = await self._directory.result_of(
+                id, "watch", *arguments, limit_s=wait_s + _ANSWER_TIMEOUT_S
+            )
         except Exception as error:
             if isinstance(error, NotAdmitted):
                 raise
             result = None
-        counts = self._polls.get(id) is poll  # else it was replaced or abandoned
-        if counts:
+        is_current = self._polls.get(id) is poll  # else it was replaced or abandoned
+        if is_current:
             del self._polls[id]
         if result is not None:
-            self._answered(id, poll, [from_fields(FoundEvents, each) for each in unseal(result)])
-        elif counts:
+            self._answered(
+                id, poll, [from_fields(FoundEvents, fields) for fields in unseal(result)]
+            )
+        elif is_current:
             self._avoid(id)
 
-    def _answered(self, id: str, poll: Poll, found: Sequence[FoundEvents]) -> None:
-        idle, doubted = True, []
-        for group, each in zip(poll.groups, found, strict=True):
-            if each.verdict == HELD:
+    def _answered(self, id: str, poll: WatchPoll, found: Sequence[FoundEvents]) -> None:
+        """Process a citizen's answers to a poll, one for each group."""
+        idle, untrusted = True, []
+        for group, answer in zip(poll.groups, found, strict=True):
+            if answer.verdict == HELD:
                 for buffer in group.buffers:
                     buffer.search.found()
                     buffer.trusted = True
-                group.put(each)
-                idle = idle and not each.events
-            elif each.verdict == ABSENT:
+                group.put(answer)
+                idle = idle and not answer.events
+            elif answer.verdict == ABSENT:
                 self._avoid(id)
                 return
-            elif each.verdict == GONE:
+            elif answer.verdict == GONE:
                 idle = False
                 for buffer in group.buffers:
                     if group.since == buffer.reached and buffer.citizen == id:
-                        buffer.search.gone(id, each.earliest)
+                        buffer.search.trimmed(id, answer.earliest)
                         buffer.citizen = None
             else:
-                doubted += [buffer for buffer in group.buffers if not buffer.trusted]
-        self._pauses.over()
-        if doubted and not self._locating:
-            self._locate(doubted, EventBuffer.check)
-        upto, now = max(each.upto for each in found), time.monotonic()
+                untrusted += [buffer for buffer in group.buffers if not buffer.trusted]
+        self._backoff.reset()
+        if untrusted and not self._locating:
+            self._locate(untrusted, EventBuffer.check)
+        upto, now = max(answer.upto for answer in found), time.monotonic()
         before, since_s = self._unchanged.get(id, (None, now))
         if not idle or before != upto:
             self._unchanged[id] = upto, now
-        elif now - since_s > _STILL_S:
+        elif now - since_s > _STALLED_S:
             self._unchanged[id] = upto, now
             self._start(self._check_progress(id, upto))
 
@@ -229,7 +240,7 @@ class EventReader:
         `NotAdmitted`, and `IslandShutDown` if it has ended and no other has replaced it."""
         link = self._client.link
         try:
-            return await result_of(link.coordinator, method, *arguments, limit_s=_LATE_S)
+            return await result_of(link.coordinator, method, *arguments, limit_s=_ANSWER_TIMEOUT_S)
         except ProcessEnded:
             if not await in_thread(self._client.follow):
                 raise shut_down_error(link.island) from None
@@ -241,6 +252,8 @@ class EventReader:
     def _locate(
         self, buffers: list[EventBuffer], then: Callable[[EventBuffer, Position], None]
     ) -> None:
+        """Ask the leader for the end of the log, and `then` apply it to each buffer."""
+
         def done(answer: ClientAnswer) -> None:
             self._locating = False
             for buffer in buffers:
@@ -249,7 +262,7 @@ class EventReader:
 
         def failed(_: Exception) -> None:
             self._locating = False
-            self._pause()
+            self._back_off()
             self.wake()
 
         self._locating = True
@@ -259,21 +272,23 @@ class EventReader:
 
     def _assign(self, buffer: EventBuffer) -> None:
         """Choose a citizen for this buffer, if possible the same as for the others."""
-        fresh = self._fresh(buffer)
-        if fresh:
-            self._choose(buffer, fresh)
+        candidates = self._candidates(buffer)
+        if candidates:
+            self._choose(buffer, candidates)
         elif not self._finding:
             self._find_citizens()
 
-    def _fresh(self, buffer: EventBuffer) -> list[str]:
+    def _candidates(self, buffer: EventBuffer) -> list[str]:
         """The known citizens that may have the next events for this buffer."""
-        return buffer.search.left(self._directory.able(self._citizens))
+        return buffer.search.candidates(self._directory.available(self._citizens))
 
-    def _choose(self, buffer: EventBuffer, able: list[str]) -> None:
+    def _choose(self, buffer: EventBuffer, available: list[str]) -> None:
         buffer.citizen = self._preferred
-        if self._preferred not in able:
-            buffer.citizen = random.choice([id for id in able if id in self._early] or able)
-        if not buffer.search.on:
+        if self._preferred not in available:
+            buffer.citizen = random.choice(
+                [id for id in available if id in self._followers] or available
+            )
+        if not buffer.search.active:
             self._preferred = buffer.citizen
 
     def _find_citizens(self) -> None:
@@ -281,22 +296,26 @@ class EventReader:
         self._start(self._find())
 
     async def _find(self) -> None:
-        """Find out the present citizens."""
+        """Look up the present citizens, and continue the searches for trimmed events."""
         try:
             progress = await self._ask_coordinator("progress")
             government = None if progress is None else progress.government
             if government is not None:
                 # The leader has the most work; the minority and constituents get entries later.
-                self._early = government.majority[1:]
+                self._followers = government.majority[1:]
                 self._citizens = (*government.parliament, *government.constituents)
-                early = self._directory.able(self._early)
-                if early and self._preferred is not None and self._preferred not in self._early:
-                    self._leave(self._preferred)  # it was only a fallback
+                followers = self._directory.available(self._followers)
+                if (
+                    followers
+                    and self._preferred is not None
+                    and self._preferred not in self._followers
+                ):
+                    self._unassign(self._preferred)  # it was only a fallback
             else:
                 self._citizens = await self._directory.ids()
-            if not self._directory.able(self._citizens):
-                self._pause()
-            if any(buffer.search.on for buffer in self._buffers):
+            if not self._directory.available(self._citizens):
+                self._back_off()
+            if any(buffer.search.active for buffer in self._buffers):
                 self._search(await self._directory.ids())
         finally:
             self._finding = False
@@ -305,35 +324,35 @@ class EventReader:
         """For buffers whose next events all known citizens have trimmed, choose others that may
         still have them. Buffers for which none is left end with `EventsGone`."""
         for buffer in self._buffers:
-            if not buffer.search.on or buffer.citizen is not None or self._fresh(buffer):
+            if not buffer.search.active or buffer.citizen is not None or self._candidates(buffer):
                 continue
-            able = self._directory.able(buffer.search.left(all_ids))
-            if buffer.search.in_vain(all_ids):
-                assert buffer.reached is not None, "something was asked for"
+            available = self._directory.available(buffer.search.candidates(all_ids))
+            if buffer.search.exhausted(all_ids):
+                assert buffer.reached is not None, "a request needs a position"
                 buffer.end(EventsGone(buffer.reached, buffer.search.earliest))
-            elif able:
-                self._choose(buffer, able)
+            elif available:
+                self._choose(buffer, available)
             else:
-                self._pause()
+                self._back_off()
 
     def _avoid(self, id: str) -> None:
         """Do not call this citizen for a while."""
-        self._directory.avoid(id)
+        self._directory.drop(id)
         self._polls.pop(id, None)
         self._unchanged.pop(id, None)
-        self._leave(id)
+        self._unassign(id)
         self._outdated = True
 
-    def _leave(self, id: str) -> None:
+    def _unassign(self, id: str) -> None:
         if self._preferred == id:
             self._preferred = None
         for buffer in self._buffers:
             if buffer.citizen == id:
                 buffer.citizen = None
 
-    def _pause(self) -> None:
+    def _back_off(self) -> None:
         """Wait a little before the next call, longer each time until a citizen answers."""
-        self._not_before = time.monotonic() + self._pauses.next_s()
+        self._not_before = time.monotonic() + self._backoff.next_s()
 
 
 def _end(buffers: Sequence[EventBuffer], error: Exception) -> None:

@@ -9,11 +9,16 @@ from __future__ import annotations
 
 import asyncio
 import random
+from concurrent.futures import Future
 
-from paxos_ray.client.citizen_directory import CitizenDirectory, Pause, TrimSearch, result_of
+from paxos_ray.client.citizen_directory import CitizenDirectory, result_of
+from paxos_ray.client.event_loop import Waker, shared_loop
 from paxos_ray.client.interfaces import CallFailed, Link, ProcessEnded
+from paxos_ray.client.streams.cursor import MAX_RETRY_DELAY_S, RETRY_DELAY_S, Cursor
 from paxos_ray.core.position import Position
 from paxos_ray.machines.replica.event_buffer import ABSENT, GONE
+from paxos_ray.procession import EMPTY, Absent
+from paxos_ray.retry import Backoff
 from paxos_ray.wire.codec import seal, unseal
 from paxos_ray.wire.errors import (
     EntryGone,
@@ -23,139 +28,178 @@ from paxos_ray.wire.errors import (
     shut_down_error,
 )
 from paxos_ray.wire.fields import from_fields
-from paxos_ray.wire.messages import UNKNOWN, ClientAnswer, LogExtract, Record
+from paxos_ray.wire.messages import UNKNOWN, ClientAnswer, LogExtract, Record, record_weight
 
-ENTRIES = 1_000
-BYTES = 1 << 20
+MAX_ENTRIES = 1_000
+MAX_BYTES = 1 << 20
 """The most entries, and bytes, requested in one call. A single larger entry is sent all the
 same."""
 
-WAIT_S = 2.0
-"""How long the coordinator waits for new entries, and how long to wait for a citizen's answer, in
-seconds."""
+LONG_POLL_S = 2.0
+"""How long the coordinator waits for new entries, and how long to wait for a citizen's answer."""
 
 
 class LogReader:
-    """A reader's position in the log. Used in an event loop, by one task."""
+    """Fills the cursor of one log stream, with at most `ahead_bytes` bytes. It has no reference to
+    the stream, so that the stream can be garbage collected."""
 
-    def __init__(self, link: Link, since: Position | None) -> None:
-        self.position = since
-        """The position of the last entry read; None until the starting position is known."""
+    def __init__(self, link: Link, since: Position | None, ahead_bytes: int = MAX_BYTES) -> None:
+        self.cursor: Cursor[Record] = Cursor(since, ahead_bytes)
         self._link = link
         self._citizens = CitizenDirectory(link)
-        self._citizen: str | None = None  # the id of the citizen to read from
-        self.search = TrimSearch()
-        """Whether a citizen has trimmed the next entries, and which were asked for them."""
-        self._looked = False  # whether `_look` was called since the last entry
-        self._pause = Pause()
+        self._backoff = Backoff(RETRY_DELAY_S, MAX_RETRY_DELAY_S)
+        self._asked_holders = False  # whether the coordinator was asked since the last entry
+        self._started = False  # whether the first read has shown that the next entries exist
+        self._fetching: Future[None] | None = None
+
+    # -- for the stream -----------------------------------------------------------------------
+
+    def start(self) -> None:
+        """Fetch entries in the clients' event loop, until `close` or an error."""
+        self._fetching = asyncio.run_coroutine_threadsafe(self._run(), shared_loop())
+
+    def poll_start(self) -> Absent | None:
+        """`EMPTY` until the starting position is known, and not trimmed. Raises the error that
+        prevents it."""
+        settled = self._started or self.cursor.over  # first: an error may arrive at any moment
+        self.cursor.poll_start()
+        return None if settled else EMPTY
+
+    def close(self) -> None:
+        """Stop fetching, and close the cursor."""
+        if self._fetching is not None:
+            self._fetching.cancel()
+        self.cursor.close()
+
+    # -- fetching -----------------------------------------------------------------------------
+
+    async def _run(self) -> None:
+        try:
+            await self.begin()
+            await self._fill()
+        except Exception as error:  # noqa: BLE001 - it is raised in the stream
+            self.cursor.end(error)
+        except SystemExit:  # raised by Ray in threads that wait for it during its shutdown
+            self.cursor.end(RayNotInitialised("Ray was shut down in this process"))
+
+    async def _fill(self) -> None:
+        cursor, has_room = self.cursor, asyncio.Event()
+        cursor.on_room = Waker(asyncio.get_running_loop(), has_room.set)
+        while not cursor.over:
+            records = await self.read(LONG_POLL_S if self._started else 0.0)
+            if not self._started and not cursor.search.active:
+                self._started = True
+                cursor.notifier.notify()
+            for record in records:
+                while not cursor.offer(record, record_weight(record)):
+                    has_room.clear()
+                    await has_room.wait()
 
     async def begin(self) -> None:
-        """Find out where the log ends, and start there unless a position was given. Raises
-        `InvalidArgument` for a position after the end; `IslandShutDown`, `RayNotInitialised`."""
+        """Ask for the end of the log, and start there unless a position was given. A position after
+        the end ends the cursor. Raises `IslandShutDown`, `RayNotInitialised`."""
         answer: ClientAnswer | None = None
         while answer is None:
             try:
-                asked = result_of(self._link.coordinator, "read", seal([]), limit_s=5 * WAIT_S)
-                answer = unseal(await asked)
-            except Exception as error:  # noqa: BLE001 - `_failed` decides
-                await self._failed(error)
-        if self.position is None:
-            self.position = answer.position
-        elif self.position > answer.position:
-            raise InvalidArgument(
-                f"the log ends at {answer.position}: {self.position} is not in it"
-            )
+                call = result_of(self._link.coordinator, "read", seal([]), limit_s=5 * LONG_POLL_S)
+                answer = unseal(await call)
+            except Exception as error:  # noqa: BLE001 - `_raise_or_back_off` decides
+                await self._raise_or_back_off(error)
+        self.cursor.begin(answer.position)
+        self.cursor.check(answer.position)
 
-    async def read(self, wait_s: float = WAIT_S) -> tuple[Record, ...]:
-        """The next entries; none if there were none within `wait_s` seconds, or no citizen
-        answered.
+    async def read(self, wait_s: float = LONG_POLL_S) -> tuple[Record, ...]:
+        """The entries after the position that the cursor has reached; none if there were none
+        within `wait_s` seconds, or no citizen answered. They are not added to the cursor.
 
         Raises `EntryGone`, `InvalidArgument` for a position that no entry has, `IslandShutDown`,
         `RayNotInitialised`.
         """
-        assert self.position is not None, "begin comes first"
-        if self._citizen is None:
-            await self._look(wait_s)
-        id, asked = self._citizen, (self.position, ENTRIES, BYTES)
+        cursor, since = self.cursor, self.cursor.reached
+        assert since is not None, "begin comes first"
+        if cursor.citizen is None:
+            await self._choose_citizen(wait_s)
+        id, arguments = cursor.citizen, (since, MAX_ENTRIES, MAX_BYTES)
         if id is None:
             return ()
         try:
-            sealed = await self._citizens.result_of(id, "extract", *asked, limit_s=WAIT_S)
+            sealed = await self._citizens.result_of(id, "extract", *arguments, limit_s=LONG_POLL_S)
             extract = from_fields(LogExtract, unseal(sealed))
         except (CallFailed, TimeoutError, ValueError, RayNotInitialised):
             self._link.check()
-            self._avoid(id)
+            self._drop(id)
             return ()
         if extract.records:
-            self.search.found()
-            self._pause.over()
-            self._looked = False
-            self.position = extract.records[-1].position
+            cursor.search.found()
+            self._backoff.reset()
+            self._asked_holders = False
         elif extract.verdict == UNKNOWN:
-            raise InvalidArgument(f"no entry of the log has the position {self.position}")
+            raise InvalidArgument(f"no entry of the log has the position {since}")
         elif extract.verdict == GONE:
-            await self._gone(id, extract.earliest)
+            cursor.search.trimmed(id, extract.earliest)
+            await self._search(since)
         elif extract.verdict == ABSENT:
-            self._avoid(id)
+            self._drop(id)
         else:
-            if self._looked:  # the coordinator was wrong, and may be wrong again
-                await self._rest()
-            await self._look(wait_s)
+            if self._asked_holders:  # the coordinator was wrong, and may be wrong again
+                await self._back_off()
+            await self._choose_citizen(wait_s)
         return extract.records
 
     # -- choosing a citizen --------------------------------------------------------------------
 
-    async def _look(self, wait_s: float) -> None:
+    async def _choose_citizen(self, wait_s: float) -> None:
         """Wait until some citizen has new entries, and choose one: the same as before, if
         possible."""
-        self._looked = True
-        asked, limit_s = (self.position, self._citizen, wait_s), wait_s + WAIT_S
+        self._asked_holders = True
+        cursor, coordinator = self.cursor, self._link.coordinator
+        arguments, limit_s = (cursor.reached, cursor.citizen, wait_s), wait_s + LONG_POLL_S
         holders: tuple[str, ...]
         try:
-            holders = await result_of(self._link.coordinator, "holders", *asked, limit_s=limit_s)
-        except Exception as error:  # noqa: BLE001 - `_failed` decides
-            await self._failed(error)
+            holders = await result_of(coordinator, "holders", *arguments, limit_s=limit_s)
+        except Exception as error:  # noqa: BLE001 - `_raise_or_back_off` decides
+            await self._raise_or_back_off(error)
             holders = await self._citizens.ids()
-        if self._citizen is not None and self._citizen in holders:
+        if cursor.citizen is not None and cursor.citizen in holders:
             return
-        self._citizen = None
-        able = self._citizens.able(holders)
-        fresh = self.search.left(able) or able
-        if fresh:
+        cursor.citizen = None
+        available = self._citizens.available(holders)
+        candidates = cursor.search.candidates(available) or available
+        if candidates:
             # The coordinator names the leader last. Avoid it, as it has the most work.
-            self._citizen = random.choice(fresh[:-1] or fresh)
+            cursor.citizen = random.choice(candidates[:-1] or candidates)
         elif holders:
-            await self._rest()
+            await self._back_off()
 
-    def _avoid(self, id: str) -> None:
-        self._citizens.avoid(id)
-        self._citizen = None
+    def _drop(self, id: str) -> None:
+        self._citizens.drop(id)
+        self.cursor.citizen = None
 
-    async def _gone(self, id: str, earliest: Position) -> None:
-        """This citizen has trimmed the next entries; another may still have them."""
-        self.search.gone(id, earliest)
-        self._citizen = None
+    async def _search(self, since: Position) -> None:
+        """Choose a citizen that may still have the entries after `since`. Raises `EntryGone` if
+        none is left."""
+        cursor = self.cursor
+        cursor.citizen = None
         all_ids = await self._citizens.ids()
-        if self.search.in_vain(all_ids):
-            assert self.position is not None
-            raise EntryGone(self.position, self.search.earliest)
-        able = self._citizens.able(self.search.left(all_ids))
-        if able:
-            self._citizen = able[0]
+        if cursor.search.exhausted(all_ids):
+            raise EntryGone(since, cursor.search.earliest)
+        candidates = self._citizens.available(cursor.search.candidates(all_ids))
+        if candidates:
+            cursor.citizen = candidates[0]
         else:
-            await self._rest()
+            await self._back_off()
 
-    # -- when something fails -----------------------------------------------------------------
+    # -- failures -----------------------------------------------------------------------------
 
-    async def _failed(self, error: Exception) -> None:
-        """Raises the error if it ends all reading. Other errors may pass: waits a little."""
+    async def _raise_or_back_off(self, error: Exception) -> None:
+        """Raise the error if it ends all reading. Other errors may pass, so wait a little."""
         self._link.check()
         if isinstance(error, NotAdmitted):
             raise error
         if isinstance(error, ProcessEnded):
             raise shut_down_error(self._link.island) from None
-        await self._rest()
+        await self._back_off()
 
-    async def _rest(self) -> None:
+    async def _back_off(self) -> None:
         """Wait a little, longer each time until an entry is read."""
-        await asyncio.sleep(self._pause.next_s())
+        await asyncio.sleep(self._backoff.next_s())

@@ -7,21 +7,22 @@ import threading
 import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future
-from functools import partial
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
 from paxos_ray import NoQuorum, Position, UnknownObject
+from paxos_ray.client.citizen_directory import CitizenDirectory
 from paxos_ray.client.event_loop import shared_loop
 from paxos_ray.client.interfaces import ProcessEnded, ProcessLost
-from paxos_ray.client.reads import replica_reads as nearby
+from paxos_ray.client.reads import replica_reads
 from paxos_ray.client.reads.read_batches import check_consistency
-from paxos_ray.client.reads.replica_reads import Access, ReplicaReads
-from paxos_ray.client.reads.replicas import Ask
+from paxos_ray.client.reads.replica_reads import ReadAccess, ReplicaReads
 from paxos_ray.client.response import Response
 from paxos_ray.client.session import BATCH
 from paxos_ray.machines import ERROR, OK, Reply, encode_replies
+from paxos_ray.retry import Backoff
 from paxos_ray.wire.codec import seal, unseal
 from paxos_ray.wire.errors import InvalidArgument
 from paxos_ray.wire.messages import ClientAnswer, QueryRequest, ReplicaRoster
@@ -41,7 +42,7 @@ def at(entry: int) -> Position:
     return Position(7, entry)
 
 
-class Asked:
+class PendingLook:
     """A call to a citizen that is not answered yet."""
 
     def __init__(self, id: str, request: bytes) -> None:
@@ -50,7 +51,7 @@ class Asked:
         self.queries = unseal(self.look.queries)
         self.future: Future[Any] = Future()
 
-    def tells(self, done: Callable[..., None]) -> None:
+    def forward_to(self, done: Callable[..., None]) -> None:
         """Have `done` called with the answer, or the error, in the event loop."""
 
         def back(future: Future[Any]) -> None:
@@ -74,11 +75,25 @@ class Asked:
         """Answer that the citizen's state is only at `position`, or that it has no state."""
         self.future.set_result(seal((position, None, None)))
 
-    def says(self, sealed: Any) -> None:
+    def answers_with(self, sealed: Any) -> None:
         self.future.set_result(sealed)
 
     def dies(self) -> None:
         self.future.set_exception(ProcessEnded())
+
+
+class Directory(CitizenDirectory):
+    """Finds the citizens of a `World`, without a thread, so that calls keep their order."""
+
+    def __init__(self, world: World) -> None:
+        super().__init__(link=None)  # type: ignore[arg-type]
+        self._world = world
+
+    async def _look_up(self, id: str) -> Any:
+        def ask(method: str, arguments: tuple[bytes], done: Callable[..., None]) -> None:
+            self._world._ask(id, *arguments, done)
+
+        return None if id in self._world.lost else SimpleNamespace(ask=ask)
 
 
 class World:
@@ -93,11 +108,13 @@ class World:
         self.leader: list[
             tuple[Any, Callable[[ClientAnswer], None], Callable[[Exception], None]]
         ] = []
-        self._asked: list[Asked] = []
+        self._asked: list[PendingLook] = []
         self._news = threading.Condition()
-        self.nearby = ReplicaReads(
+        self.reads = ReplicaReads(
             "i",
-            Access(self._learn, self._find, self._ask_leader, lambda *left: self.left.append(left)),
+            ReadAccess(
+                self._learn, Directory(self), self._ask_leader, lambda *left: self.left.append(left)
+            ),
             shared_loop(),
         )
 
@@ -113,12 +130,9 @@ class World:
         self.learned += 1
         return self.roster
 
-    async def _find(self, id: str) -> Ask | None:
-        return None if id in self.lost else partial(self._ask, id)
-
     def _ask(self, id: str, request: bytes, done: Callable[..., None]) -> None:
-        asked = Asked(id, request)
-        asked.tells(done)
+        asked = PendingLook(id, request)
+        asked.forward_to(done)
         with self._news:
             self._asked.append(asked)
             self._news.notify_all()
@@ -130,16 +144,16 @@ class World:
 
     def read(self, consistency: Any = "eventual", query: Any = QUERY) -> Response[Any]:
         response: Response[Any] = Response(10)
-        self.nearby.read(query, response, consistency)
+        self.reads.read(query, response, consistency)
         if self.settles:
             settle()
         return response
 
     def close(self, error: Exception) -> None:
-        shared_loop().call_soon_threadsafe(self.nearby.close, error)
+        shared_loop().call_soon_threadsafe(self.reads.close, error)
         settle()
 
-    def asked(self) -> Asked:
+    def asked(self) -> PendingLook:
         """Wait for the next call to a citizen, and return it."""
         with self._news:
             assert self._news.wait_for(lambda: self._asked, SOON_S), "nobody was asked"
@@ -195,25 +209,25 @@ def test_waiting_reads_go_to_the_next_free_citizen_in_one_call(world: World) -> 
 
 
 def test_a_session_read_requires_the_latest_position_seen(world: World) -> None:
-    world.nearby.saw(at(4))
-    world.nearby.saw(at(3))
+    world.reads.saw(at(4))
+    world.reads.saw(at(3))
     read = world.read("session")
     call = world.asked()
     assert call.look.since == at(4)
     call.answers(0, at(9))
     read.result(SOON_S)
-    glance = world.read("eventual")
+    eventual = world.read("eventual")
     call = world.asked()
-    assert call.look.since < at(0), "whatever there is"
+    assert call.look.since < at(0), "any state will do"
     call.answers(0, at(12))
-    glance.result(SOON_S)
-    assert world.nearby.seen == at(12)
+    eventual.result(SOON_S)
+    assert world.reads.seen == at(12)
     world.read("session")
     assert world.asked().look.since == at(12)
 
 
 def test_a_session_read_first_asks_a_citizen_that_was_up_to_date(world: World) -> None:
-    world.nearby.saw(at(3))
+    world.reads.saw(at(3))
     read = world.read("session")
     world.asked().has_none(at(2))
     call = world.asked()
@@ -232,7 +246,7 @@ def test_a_session_read_goes_to_the_leader_if_other_citizens_are_behind(
     cluster_of_five: World,
 ) -> None:
     world = cluster_of_five
-    world.nearby.saw(at(3))
+    world.reads.saw(at(3))
     read = world.read("session")
     for id in ("b", "c", "a"):
         call = world.asked()
@@ -256,25 +270,25 @@ def cluster_of_five() -> Iterator[World]:
 def test_if_the_leader_cannot_answer_all_citizens_are_tried_again(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(nearby, "_PAUSE_S", 0.0)
-    world.nearby.saw(at(3))
+    monkeypatch.setattr(replica_reads, "_ROUND_BACKOFF", Backoff(0.0, 0.0))
+    world.reads.saw(at(3))
     read = world.read("session")
     for _ in range(3):
         world.asked().has_none(at(2))
     _, _, failed = world.asked_of_leader()
-    assert world.nearby.waiting_for_leader() == [read]
+    assert world.reads.waiting_for_leader() == [read]
     failed(NoQuorum("two are missing"))
     world.asked().answers(4, at(3))
     assert read.result(SOON_S) == 4
-    assert not world.nearby.waiting_for_leader()
+    assert not world.reads.waiting_for_leader()
 
 
 @pytest.mark.parametrize("count", [0, 2])
 def test_a_leader_s_answer_with_a_wrong_number_of_results_is_ignored(
     world: World, monkeypatch: pytest.MonkeyPatch, count: int
 ) -> None:
-    monkeypatch.setattr(nearby, "_PAUSE_S", 0.0)
-    world.nearby.saw(at(3))
+    monkeypatch.setattr(replica_reads, "_ROUND_BACKOFF", Backoff(0.0, 0.0))
+    world.reads.saw(at(3))
     read = world.read("session")
     for _ in range(3):
         world.asked().has_none(at(2))
@@ -315,12 +329,12 @@ def test_dead_citizens_are_not_asked_again(world: World) -> None:
 def test_an_unreadable_answer_is_ignored(world: World, torn: Any) -> None:
     response = world.read("session")
     first = world.asked()
-    first.says(torn)
+    first.answers_with(torn)
     second = world.asked()
     assert second.id != first.id
     second.answers(5, at(1))
     assert response.result(SOON_S) == 5
-    assert world.nearby.seen == at(1)
+    assert world.reads.seen == at(1)
 
 
 def test_unreachable_citizens_and_those_without_a_state_are_left_out_for_a_while(
@@ -342,7 +356,7 @@ def test_unreachable_citizens_and_those_without_a_state_are_left_out_for_a_while
 def test_a_silent_citizen_is_left_out_but_its_late_answer_is_used(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(nearby, "SILENCE_S", 0.05)
+    monkeypatch.setattr(replica_reads, "CALL_TIMEOUT_S", 0.05)
     read = world.read()
     silent, other = world.asked(), world.asked()
     assert silent.id != other.id
@@ -350,21 +364,20 @@ def test_a_silent_citizen_is_left_out_but_its_late_answer_is_used(
     assert read.result(SOON_S) == 3
     other.answers(4, at(2))
     assert read.result() == 3
-    assert world.left == [(10, 1)], "it was one call for who asked"
+    assert world.left == [(10, 1)], "it was one call for the caller"
 
 
 def test_a_silent_citizen_is_noticed_while_other_reads_pause(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(nearby, "_PAUSE_S", 1_000.0)
-    monkeypatch.setattr(nearby, "_PAUSE_MOST_S", 1_000.0)
-    monkeypatch.setattr(nearby, "SILENCE_S", 0.05)
+    monkeypatch.setattr(replica_reads, "_ROUND_BACKOFF", Backoff(1_000.0, 1_000.0))
+    monkeypatch.setattr(replica_reads, "CALL_TIMEOUT_S", 0.05)
     world = World("a", "b").begin()
     world.read()
     for _ in range(2):
         world.asked().has_none(at(0))
     settle()
-    assert world.nearby._queues["eventual"].again, "it rests"
+    assert world.reads._queues["eventual"].retries, "it waits for its next round"
     read = world.read("session")
     silent, other = world.asked(), world.asked()
     assert silent.id != other.id
@@ -417,7 +430,7 @@ def test_answers_contain_changes_of_the_roster(world: World) -> None:
 def test_if_no_citizen_is_left_the_coordinator_is_asked(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(nearby, "_LEARN_S", 0.0)
+    monkeypatch.setattr(replica_reads, "_ROSTER_INTERVAL_S", 0.0)
     read = world.read()
     world.roster = ReplicaRoster(4, ("d",))
     for _ in range(3):
@@ -429,7 +442,7 @@ def test_if_no_citizen_is_left_the_coordinator_is_asked(
 
 
 def test_no_error_ends_the_thread_that_asks_for_the_roster(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(nearby, "_LEARN_S", 0.0)
+    monkeypatch.setattr(replica_reads, "_ROSTER_INTERVAL_S", 0.0)
     world, fails = World("a"), [OSError("away"), ZeroDivisionError()]
     learn = world._learn
 
@@ -438,7 +451,7 @@ def test_no_error_ends_the_thread_that_asks_for_the_roster(monkeypatch: pytest.M
             raise fails.pop()
         return await learn()
 
-    world.nearby._access = world.nearby._access._replace(learn=learn_late)
+    world.reads._access = world.reads._access._replace(fetch_roster=learn_late)
     read = world.read()
     world.asked().answers(3, at(1))
     assert read.result(SOON_S) == 3
@@ -448,8 +461,8 @@ def test_no_error_ends_the_thread_that_asks_for_the_roster(monkeypatch: pytest.M
 def test_a_read_without_an_answer_raises_no_quorum_and_is_answered_later(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(nearby, "_LEARN_S", 0.0)
-    monkeypatch.setattr(nearby, "PATIENCE_S", 0.1)
+    monkeypatch.setattr(replica_reads, "_ROSTER_INTERVAL_S", 0.0)
+    monkeypatch.setattr(replica_reads, "NO_QUORUM_AFTER_S", 0.1)
     world = World("a")
     world.lost.add("a")
     read = world.read()
@@ -475,7 +488,7 @@ def test_an_error_of_the_object_is_the_answer(world: World) -> None:
 def test_an_unknown_object_is_not_reported_by_a_citizen_behind_the_client(world: World) -> None:
     first, *others = [world.read() for _ in range(3)]
     calls = [world.asked() for _ in range(3)]
-    world.nearby.saw(at(5))
+    world.reads.saw(at(5))
     calls[0].future.set_result(seal((at(4), encode_replies([UNKNOWN]), None)))
     again = world.asked()
     assert again.look.since == at(5), "as a read of the session"
@@ -494,7 +507,7 @@ def test_only_reads_of_the_unknown_object_are_repeated(world: World) -> None:
         world.read()
     first, *_ = [world.asked() for _ in range(3)]
     reads = [world.read() for _ in range(4)]
-    world.nearby.saw(at(5))
+    world.reads.saw(at(5))
     first.answers(0, at(4))
     call = world.asked()
     replies = [Reply(OK, 1), UNKNOWN, Reply(OK, 3)]
@@ -524,7 +537,7 @@ def test_closing_ends_unanswered_and_later_reads(world: World) -> None:
 
 def test_a_read_that_is_made_while_the_client_closes_is_answered(world: World) -> None:
     queue = Busy(world.read)
-    world.nearby._queues["eventual"].waiting = queue
+    world.reads._queues["eventual"].waiting = queue
     asked = [world.read() for _ in range(4)]
     assert len(queue) == 1, "nobody is free for the last"
     queue.armed = True
@@ -536,17 +549,14 @@ def test_a_read_that_is_made_while_the_client_closes_is_answered(world: World) -
 
 @pytest.mark.parametrize("consistency", ["session", "eventual"])
 def test_the_garbage_collector_may_make_a_read_at_any_moment(consistency: str) -> None:
-    def ask(request: bytes, done: Callable[..., None]) -> None:
-        asked = Asked("a", request)
-        asked.tells(done)
+    def ask(id: str, request: bytes, done: Callable[..., None]) -> None:
+        asked = PendingLook(id, request)
+        asked.forward_to(done)
         asked.answers(3, at(1))
-
-    async def find(_: str) -> Ask:
-        return ask
 
     world = World("a")
     world.settles = False
-    world.nearby._access = world.nearby._access._replace(find=find)
+    world._ask = ask  # type: ignore[method-assign]
     world.read().result(SOON_S)
     reads: list[Response[Any]] = []
     line = lines = 0
@@ -572,7 +582,7 @@ def test_an_unknown_consistency_is_refused_with_the_names_of_the_three(wrong: ob
 def test_reads_that_may_take_long_are_sent_separately_and_waited_for(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(nearby, "SILENCE_S", 0.01)
+    monkeypatch.setattr(replica_reads, "CALL_TIMEOUT_S", 0.01)
     everything: Any = ("m", "map.range", ())
     response = world.read(query=everything)
     long = world.asked()

@@ -30,56 +30,56 @@ def events(*entries: int) -> list[tuple[Position, int, Any, Any]]:
     return [(at(entry), 0, "k", entry) for entry in entries]
 
 
-def taken(post: EventBuffer) -> list[Any]:
+def taken(buffer: EventBuffer) -> list[Any]:
     found = []
-    while not isinstance(change := post.take(), Absent):
+    while not isinstance(change := buffer.take(), Absent):
         found.append(change.event)
     return found
 
 
 def test_late_answers_and_answers_after_a_gap_are_ignored() -> None:
-    post = EventBuffer("a", None, at(0), 1 << 20)
-    post.put(at(0), events(1, 2), at(3))
-    post.put(at(0), events(1, 2), at(2))
-    post.put(at(4), events(5), at(5))
-    assert taken(post) == [1, 2]
-    post.put(at(1), events(2, 4), at(4))
-    assert taken(post) == [4]
-    assert post.reached == at(4)
+    buffer = EventBuffer("a", None, at(0), 1 << 20)
+    buffer.put(at(0), events(1, 2), at(3))
+    buffer.put(at(0), events(1, 2), at(2))
+    buffer.put(at(4), events(5), at(5))
+    assert taken(buffer) == [1, 2]
+    buffer.put(at(1), events(2, 4), at(4))
+    assert taken(buffer) == [4]
+    assert buffer.reached == at(4)
 
 
 @given(st.lists(st.tuples(st.integers(0, 20), st.integers(0, 6))))
 def test_each_event_is_delivered_once_and_in_order(answers: list[tuple[int, int]]) -> None:
-    post = EventBuffer("a", None, at(0), 1 << 20)
+    buffer = EventBuffer("a", None, at(0), 1 << 20)
     for since, length in answers:
-        post.put(at(since), events(*range(since + 1, since + length + 1)), at(since + length))
-    assert post.reached is not None
-    assert taken(post) == list(range(1, post.reached.entry + 1))
+        buffer.put(at(since), events(*range(since + 1, since + length + 1)), at(since + length))
+    assert buffer.reached is not None
+    assert taken(buffer) == list(range(1, buffer.reached.entry + 1))
 
 
 def test_no_event_is_delivered_before_the_first_position_is_known() -> None:
-    post = EventBuffer("a", None, None, 1 << 20)
-    assert post.stand() is EMPTY
-    post.put(at(0), events(1), at(1))
-    assert post.take() is EMPTY
-    post.begin(at(1))
-    assert post.stand() is None
-    post.put(at(0), events(1, 2), at(2))
-    assert taken(post) == [2]
+    buffer = EventBuffer("a", None, None, 1 << 20)
+    assert buffer.poll_start() is EMPTY
+    buffer.put(at(0), events(1), at(1))
+    assert buffer.take() is EMPTY
+    buffer.begin(at(1))
+    assert buffer.poll_start() is None
+    buffer.put(at(0), events(1, 2), at(2))
+    assert taken(buffer) == [2]
 
 
 def test_a_watch_begins_once_and_not_beyond_the_end_of_the_log() -> None:
-    post = EventBuffer("a", None, None, 1 << 20)
-    post.begin(at(1))
-    post.begin(at(2))
-    assert post.reached == at(1)
-    post = EventBuffer("a", None, at(5), 1 << 20)
-    assert not post.trusted
-    post.check(at(5))
-    assert post.trusted
-    assert post.take() is EMPTY
-    post.check(at(4))  # an older answer, after the position was confirmed
-    assert post.take() is EMPTY
+    buffer = EventBuffer("a", None, None, 1 << 20)
+    buffer.begin(at(1))
+    buffer.begin(at(2))
+    assert buffer.reached == at(1)
+    buffer = EventBuffer("a", None, at(5), 1 << 20)
+    assert not buffer.trusted
+    buffer.check(at(5))
+    assert buffer.trusted
+    assert buffer.take() is EMPTY
+    buffer.check(at(4))  # an older answer, after the position was confirmed
+    assert buffer.take() is EMPTY
     beyond = EventBuffer("a", None, at(5), 1 << 20)
     beyond.check(at(4))
     with pytest.raises(InvalidArgument, match="1/5 is not in it"):
@@ -87,28 +87,28 @@ def test_a_watch_begins_once_and_not_beyond_the_end_of_the_log() -> None:
 
 
 def test_the_position_is_after_whole_entries() -> None:
-    post = EventBuffer("a", None, at(0), 1 << 20)
-    assert post.position == at(0)
-    post.put(at(0), events(1, 2, 2, 3), at(5))
+    buffer = EventBuffer("a", None, at(0), 1 << 20)
+    assert buffer.position == at(0)
+    buffer.put(at(0), events(1, 2, 2, 3), at(5))
     expected = [at(0), at(1), at(1), at(2), at(5)]
-    positions = [post.position]
-    while post.take() is not EMPTY:
-        positions.append(post.position)
+    positions = [buffer.position]
+    while buffer.take() is not EMPTY:
+        positions.append(buffer.position)
     assert positions == expected
-    post.put(at(5), events(6, 6), at(6))
-    assert post.position == at(5)
-    post.take()
-    assert post.position == at(5)
+    buffer.put(at(5), events(6, 6), at(6))
+    assert buffer.position == at(5)
+    buffer.take()
+    assert buffer.position == at(5)
 
 
 def test_the_position_of_a_closed_watch_is_before_undelivered_events() -> None:
-    post = EventBuffer("a", None, at(0), 1 << 20)
-    post.put(at(0), events(1, 2), at(3))
-    post.take()
-    post.close()
-    assert post.position == at(1)
-    post.close()
-    assert post.position == at(1)
+    buffer = EventBuffer("a", None, at(0), 1 << 20)
+    buffer.put(at(0), events(1, 2), at(3))
+    buffer.take()
+    buffer.close()
+    assert buffer.position == at(1)
+    buffer.close()
+    assert buffer.position == at(1)
     idle = EventBuffer("a", None, at(0), 1 << 20)
     idle.put(at(0), (), at(3))
     idle.close()
@@ -116,48 +116,48 @@ def test_the_position_of_a_closed_watch_is_before_undelivered_events() -> None:
 
 
 def test_a_full_buffer_has_room_again_when_half_of_it_is_taken() -> None:
-    post = EventBuffer("a", None, at(0), 4 * ONE)
-    assert post.room == 4 * ONE
-    post.put(at(0), events(1, 2, 3), at(3))
-    assert post.room == ONE
-    post.put(at(3), events(4, 5), at(5))
-    assert post.room == 0
+    buffer = EventBuffer("a", None, at(0), 4 * ONE)
+    assert buffer.room == 4 * ONE
+    buffer.put(at(0), events(1, 2, 3), at(3))
+    assert buffer.room == ONE
+    buffer.put(at(3), events(4, 5), at(5))
+    assert buffer.room == 0
     for _ in range(2):
-        post.take()
-        assert post.room == 0
-    post.take()
-    assert post.room == 2 * ONE
+        buffer.take()
+        assert buffer.room == 0
+    buffer.take()
+    assert buffer.room == 2 * ONE
 
 
 def test_an_error_comes_after_the_events_before_it() -> None:
-    post, calls = EventBuffer("a", None, at(0), 1 << 20), []
-    with post.calls.calling(lambda: calls.append(1)):
-        post.put(at(0), (), at(1))
+    buffer, calls = EventBuffer("a", None, at(0), 1 << 20), []
+    with buffer.notifier.subscribed(lambda: calls.append(1)):
+        buffer.put(at(0), (), at(1))
         assert calls == []
-        post.put(at(1), events(2), at(2))
-        post.end(EventsGone(at(2), at(9)))
+        buffer.put(at(1), events(2), at(2))
+        buffer.end(EventsGone(at(2), at(9)))
         assert len(calls) == 2
-    post.put(at(2), events(3), at(3))
-    assert post.take() is not EMPTY
+    buffer.put(at(2), events(3), at(3))
+    assert buffer.take() is not EMPTY
     for _ in range(2):
         with pytest.raises(EventsGone):
-            post.take()
+            buffer.take()
         with pytest.raises(EventsGone):
-            post.stand()
+            buffer.poll_start()
 
 
 def test_a_closed_buffer_accepts_and_delivers_nothing() -> None:
-    post = EventBuffer("a", None, at(0), 1 << 20)
-    post.put(at(0), events(1), at(1))
-    post.close()
-    assert post.take() is END
-    post.put(at(1), events(2), at(2))
-    assert post.take() is END
-    assert post.over
+    buffer = EventBuffer("a", None, at(0), 1 << 20)
+    buffer.put(at(0), events(1), at(1))
+    buffer.close()
+    assert buffer.take() is END
+    buffer.put(at(1), events(2), at(2))
+    assert buffer.take() is END
+    assert buffer.over
     ended = EventBuffer("a", None, None, 1 << 20)
     ended.end()
     assert ended.take() is END
-    assert ended.stand() is None
+    assert ended.poll_start() is None
 
 
 def test_a_watch_may_be_garbage_collected_while_it_gets_events() -> None:
@@ -165,18 +165,18 @@ def test_a_watch_may_be_garbage_collected_while_it_gets_events() -> None:
         def __init__(self) -> None:
             self.itself = self
 
-    post = EventBuffer("a", None, at(0), 1 << 20)
-    weakref.finalize(Watch(), post.close)
+    buffer = EventBuffer("a", None, at(0), 1 << 20)
+    weakref.finalize(Watch(), buffer.close)
 
     def collected() -> Iterator[tuple[Position, int, Any, Any]]:
         yield from events(1)
         gc.collect()
-        assert post.closed
+        assert buffer.closed
         yield from events(2)
 
-    assert ends(lambda: post.put(at(0), collected(), at(2)))
-    assert post.over
-    assert post.take() is END
+    assert ends(lambda: buffer.put(at(0), collected(), at(2)))
+    assert buffer.over
+    assert buffer.take() is END
 
 
 def test_listeners_may_come_and_go_while_they_are_called() -> None:
@@ -184,19 +184,19 @@ def test_listeners_may_come_and_go_while_they_are_called() -> None:
         def append(self, call: Any) -> None:
             super().append(call)
             if len(self) == 1:
-                with calls.calling(rung.clear):
-                    calls.ring()
+                with calls.subscribed(notified.clear):
+                    calls.notify()
 
         def remove(self, call: Any) -> None:
             super().remove(call)
-            calls.ring()
+            calls.notify()
 
-    calls, rung = Notifier(), [1]
-    calls._calls = Busy()
+    calls, notified = Notifier(), [1]
+    calls._callbacks = Busy()
 
     def come() -> None:
-        with calls.calling(lambda: rung.append(2)):
-            calls.ring()
+        with calls.subscribed(lambda: notified.append(2)):
+            calls.notify()
 
     assert ends(come)
-    assert (rung, len(calls._calls)) == ([2, 2], 0)
+    assert (notified, len(calls._callbacks)) == ([2, 2], 0)

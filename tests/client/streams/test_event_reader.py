@@ -37,10 +37,10 @@ class Process:
     def ask(self, method: str, arguments: tuple[Any, ...], done: Callable[..., None]) -> None:
         async def answer() -> None:
             try:
-                told = await in_thread(self.answers[method], *arguments), None
+                outcome = await in_thread(self.answers[method], *arguments), None
             except Exception as error:  # noqa: BLE001 - it is the answer
-                told = None, error
-            done(*told)
+                outcome = None, error
+            done(*outcome)
 
         self.task = asyncio.get_running_loop().create_task(answer())
 
@@ -83,8 +83,8 @@ class Client:
         return self.successor is not None
 
     def locate(self, done: Any, failed: Any) -> None:
-        told = self.located.pop(0)
-        shared_loop().call_soon(done if isinstance(told, ClientAnswer) else failed, told)
+        outcome = self.located.pop(0)
+        shared_loop().call_soon(done if isinstance(outcome, ClientAnswer) else failed, outcome)
 
 
 class Citizen(Process):
@@ -103,42 +103,42 @@ class Citizen(Process):
 
 @pytest.fixture(autouse=True)
 def alone(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(module, "_STILL_S", 0.0)
+    monkeypatch.setattr(module, "_STALLED_S", 0.0)
 
 
 def watched(client: Client, since: Position | None = BEGAN) -> tuple[EventBuffer, threading.Event]:
     """Return a buffer that an `EventReader` fills, and an event that is set when it changes."""
-    follower = EventReader(client)
-    post, rung = EventBuffer("lock", None, since, 1_000), threading.Event()
-    post.calls._calls.append(rung.set)
-    follower.add(post)
-    return post, rung
+    reader = EventReader(client)
+    buffer, notified = EventBuffer("lock", None, since, 1_000), threading.Event()
+    buffer.notifier._callbacks.append(notified.set)
+    reader.add(buffer)
+    return buffer, notified
 
 
 @pytest.mark.parametrize("asked", ["progress", "holders"])
 def test_a_watch_continues_after_the_island_was_recovered(asked: str) -> None:
     citizen = Citizen()
     client = Client(coordinator(**{asked: dies}), coordinator(), a=citizen)
-    post, rung = watched(client)
+    buffer, notified = watched(client)
     assert client.followed.wait(SOON_S)
     citizen.news.set()
-    assert rung.wait(SOON_S)
-    change = post.take()
+    assert notified.wait(SOON_S)
+    change = buffer.take()
     assert change is not END
     assert change.event == "granted"  # type: ignore[union-attr]
-    post.close()
+    buffer.close()
 
 
 @pytest.mark.parametrize("asked", ["progress", "holders"])
 def test_a_watch_ends_when_the_island_was_shut_down(asked: str) -> None:
     client = Client(coordinator(**{asked: dies}), a=Citizen())
-    post, rung = watched(client)
-    assert rung.wait(SOON_S)
+    buffer, notified = watched(client)
+    assert notified.wait(SOON_S)
     if asked == "holders":  # a citizen has answered before
-        assert post.take() is END
+        assert buffer.take() is END
     else:
         with pytest.raises(IslandShutDown):
-            post.take()
+            buffer.take()
     assert client.followed.is_set()
 
 
@@ -159,40 +159,42 @@ def test_another_citizen_may_have_the_events(answer: Callable[..., Any]) -> None
     client = Client(coordinator(), a=Process(watch=answer), b=citizen)
     if answer is not trimmed:
         client.link.coordinator = coordinator(progress=lambda: 1 / 0)
-    post, rung = watched(client)
-    assert rung.wait(SOON_S)
-    change = post.take()
+    buffer, notified = watched(client)
+    assert notified.wait(SOON_S)
+    change = buffer.take()
     assert change.event == "granted"  # type: ignore[union-attr]
-    post.close()
+    buffer.close()
 
 
 def test_events_that_all_citizens_have_trimmed_are_gone() -> None:
-    post, rung = watched(Client(coordinator(), a=Process(watch=trimmed), b=Process(watch=trimmed)))
-    assert rung.wait(SOON_S)
+    buffer, notified = watched(
+        Client(coordinator(), a=Process(watch=trimmed), b=Process(watch=trimmed))
+    )
+    assert notified.wait(SOON_S)
     with pytest.raises(EventsGone, match="1/5"):
-        post.take()
+        buffer.take()
 
 
 def test_a_watch_without_a_position_begins_at_the_end_of_the_log() -> None:
     citizen = Citizen()
     client = Client(coordinator(), a=citizen)
     client.link.known.clear()
-    post, rung = watched(client, None)
-    assert not rung.wait(0.05)
+    buffer, notified = watched(client, None)
+    assert not notified.wait(0.05)
     client.link.known.set()
-    assert rung.wait(SOON_S)
-    assert post.position == BEGAN
-    rung.clear()
+    assert notified.wait(SOON_S)
+    assert buffer.position == BEGAN
+    notified.clear()
     citizen.news.set()
-    assert rung.wait(SOON_S)
-    post.close()
+    assert notified.wait(SOON_S)
+    buffer.close()
 
 
 def test_the_watches_of_a_closed_client_end() -> None:
     client = Client(coordinator(), a=Citizen())
-    post, rung = watched(client)
+    buffer, notified = watched(client)
     client.closed_by = ProcessForked("no Ray here")
-    assert rung.wait(SOON_S)
-    for each in (post, watched(client)[0]):
+    assert notified.wait(SOON_S)
+    for each in (buffer, watched(client)[0]):
         with pytest.raises(ProcessForked):
             each.take()

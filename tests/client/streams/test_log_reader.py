@@ -11,7 +11,7 @@ import ray
 from ray.exceptions import RpcError
 
 from paxos_ray import EntryGone, Position, RayNotInitialised
-from paxos_ray.client import citizen_directory
+from paxos_ray.client.streams import cursor
 from paxos_ray.client.streams.log_reader import LogReader
 from paxos_ray.machines.replica.event_buffer import GONE, HELD
 from paxos_ray.transport import citizens
@@ -72,7 +72,7 @@ def connect(monkeypatch: pytest.MonkeyPatch) -> Callable[[World], World]:
         monkeypatch.setattr(ray, "get_actor", world.get_actor)
         monkeypatch.setattr(ray.util, "list_named_actors", world.list_named_actors)
         monkeypatch.setattr(citizens, "CitizenPeer", lambda actor, _: actor)
-        monkeypatch.setattr(citizen_directory, "_PAUSE_MOST_S", 0.0)
+        world.reader._backoff.max_s = 0.0
         return world
 
     return connect
@@ -82,17 +82,17 @@ def test_entries_that_one_citizen_has_trimmed_are_read_from_another(
     connect: Callable[[World], World],
 ) -> None:
     world = connect(World(a=(4, 6), b=(2, 6)))
-    world.reader._citizen = "a"
+    world.reader.cursor.citizen = "a"
     assert world.read() == ()
-    assert world.reader.search.on
+    assert world.reader.cursor.search.active
     assert [record.position for record in world.read()] == [at(n) for n in range(2, 7)]
     assert world.asked == ["a", "b"]
-    assert not world.reader.search.on
+    assert not world.reader.cursor.search.active
 
 
 def test_entries_that_all_citizens_have_trimmed_are_gone(connect: Callable[[World], World]) -> None:
     world = connect(World(a=(5, 6), b=(4, 6)))
-    world.reader._citizen = "a"
+    world.reader.cursor.citizen = "a"
     assert world.read() == ()
     with pytest.raises(EntryGone) as gone:
         world.read()
@@ -103,17 +103,17 @@ def test_the_search_continues_while_ray_cannot_name_the_other_citizens(
     connect: Callable[[World], World], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     world = connect(World(a=(4, 6)))
-    world.reader._citizen, world.away = "a", True
+    world.reader.cursor.citizen, world.away = "a", True
     assert world.read() == ()
     world.held["b"] = (2, 6)
     while not (records := world.read()):
         assert len(world.asked) < 100
     assert [record.position for record in records] == [at(n) for n in range(2, 7)]
-    world.reader.position = at(1)
+    world.reader.cursor.reached = at(1)
     del world.held["b"]
-    world.reader._citizen = "a"
+    world.reader.cursor.citizen = "a"
     assert world.read() == ()
-    monkeypatch.setattr(citizen_directory, "PATIENCE_S", 0.0)
+    monkeypatch.setattr(cursor, "SEARCH_TIMEOUT_S", 0.0)
     with pytest.raises(EntryGone):
         world.read()
 
@@ -122,7 +122,7 @@ def test_without_ray_no_citizen_is_searched_for(
     connect: Callable[[World], World], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     world = connect(World(a=(2, 6)))
-    world.reader._citizen = "a"
+    world.reader.cursor.citizen = "a"
     monkeypatch.setattr(ray, "is_initialized", lambda: False)
     with pytest.raises(RayNotInitialised):
         world.read()

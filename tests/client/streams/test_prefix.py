@@ -54,18 +54,21 @@ def test_only_keys_with_the_prefix_are_delivered(fields: int) -> None:
     for number, key in enumerate([*keys, "user/last"], 1):
         position = Position(1, number)
         citizen.board.append(position, [Event(position, 0, "map", key, number)])
-    follower = EventReader(Client(coordinator(), a=citizen))
-    post, rung = EventBuffer("map", Prefix("user/"), Position(1, 0), 1 << 20), threading.Event()
-    post.calls._calls.append(rung.set)
-    follower.add(post)
-    assert rung.wait(SOON_S)
-    told = []
-    while not isinstance(change := post.take(), Absent):
-        told.append(change.key)
-    post.close()
-    assert told == ["user/1", "user/", "user/last"]
+    reader = EventReader(Client(coordinator(), a=citizen))
+    buffer, notified = (
+        EventBuffer("map", Prefix("user/"), Position(1, 0), 1 << 20),
+        threading.Event(),
+    )
+    buffer.notifier._callbacks.append(notified.set)
+    reader.add(buffer)
+    assert notified.wait(SOON_S)
+    outcome = []
+    while not isinstance(change := buffer.take(), Absent):
+        outcome.append(change.key)
+    buffer.close()
+    assert outcome == ["user/1", "user/", "user/last"]
     # A citizen that supports prefixes sends no other keys.
-    assert (citizen.sent[:3] == told) == (fields > 4)
+    assert (citizen.sent[:3] == outcome) == (fields > 4)
 
 
 @pytest.fixture(scope="module")
@@ -89,8 +92,8 @@ def test_maps_and_objects_can_be_watched_by_prefix(island: Island) -> None:
         users.put("other", 2)
         users.transaction([], [("put", "user/bob", 3), ("put", "users", 4)])
         users.delete_prefix("")
-        told = [below.next(SOON_S) for _ in range(4)]
-        assert [(each.key, each.event[0]) for each in told if each] == [
+        outcome = [below.next(SOON_S) for _ in range(4)]
+        assert [(each.key, each.event[0]) for each in outcome if each] == [
             ("user/ann", "put"),
             ("user/bob", "put"),
             ("user/ann", "deleted"),
