@@ -22,43 +22,43 @@ MALFORMED = (ArithmeticError, AttributeError, LookupError, RecursionError, TypeE
 """What `value` raises for input that `encoding` does not write."""
 
 
-def value(read: Any) -> Any:
+def value(parsed: Any) -> Any:
     """A value from its general form. Raises one of `MALFORMED`."""
-    if type(read) is list:
-        return [value(each) for each in read]
-    if type(read) is dict:
-        ((name, content),) = read.items()
+    if type(parsed) is list:
+        return [value(each) for each in parsed]
+    if type(parsed) is dict:
+        ((name, content),) = parsed.items()
         return _GENERAL[name](content)
-    return read
+    return parsed
 
 
-def short(form: str, read: Any) -> Any:
+def short(form: str, parsed: Any) -> Any:
     """A value from the short form of that name, or from `{"!": …}`. Raises one of `MALFORMED`."""
-    if type(read) is dict and "!" in read:
-        return value(read["!"])
-    return None if read is None else _SHORT[form](read)
+    if type(parsed) is dict and "!" in parsed:
+        return value(parsed["!"])
+    return None if parsed is None else _SHORT[form](parsed)
 
 
 _position = partial(short, "position")
 
 
-def _list(read: list[Any]) -> list[Any]:
-    if type(read) is not list:
-        raise TypeError(f"a list is expected, not {read!r}")
-    return [value(each) for each in read]
+def _list(parsed: list[Any]) -> list[Any]:
+    if type(parsed) is not list:
+        raise TypeError(f"a list is expected, not {parsed!r}")
+    return [value(each) for each in parsed]
 
 
-def _tuple(read: list[Any]) -> tuple[Any, ...]:
-    return tuple(_list(read))
+def _tuple(parsed: list[Any]) -> tuple[Any, ...]:
+    return tuple(_list(parsed))
 
 
-def _government(read: dict[str, Any]) -> Government:
-    citizens = _list(read["citizens"])
+def _government(parsed: dict[str, Any]) -> Government:
+    citizens = _list(parsed["citizens"])
     seats = ("majority", "minority", "constituents", "acclimated")
     return Government(
-        position=_position(read["promise"]),
-        **{name: _tuple(read[name]) for name in seats},
-        arrived={id: _position(each) for id, each in read["arrived"].items()},
+        position=_position(parsed["promise"]),
+        **{name: _tuple(parsed[name]) for name in seats},
+        arrived={id: _position(each) for id, each in parsed["arrived"].items()},
         citizens={each.id: each for each in citizens},
     )
 
@@ -73,36 +73,36 @@ def _entries(runs: list[Any]) -> tuple[Entry, ...]:
     return tuple(entries)
 
 
-def _report(read: dict[str, Any]) -> Report:
+def _report(parsed: dict[str, Any]) -> Report:
     return Report(
-        value(read["government"]),
-        _position(read["minimum"]),
-        _tuple(read["acclimated"]),
-        _tuple(read["reached"]),
-        tuple(_tuple(pair) for pair in read["silent"]),
-        _tuple(read.get("loading", [])),
+        value(parsed["government"]),
+        _position(parsed["minimum"]),
+        _tuple(parsed["acclimated"]),
+        _tuple(parsed["reached"]),
+        tuple(_tuple(pair) for pair in parsed["silent"]),
+        _tuple(parsed.get("loading", [])),
     )
 
 
-def _message(kind: Callable[..., Any], read: dict[str, Any]) -> Any:
-    return kind(**{n: short(FORMS[n], x) if n in FORMS else value(x) for n, x in read.items()})
+def _message(kind: Callable[..., Any], parsed: dict[str, Any]) -> Any:
+    return kind(**{n: short(FORMS[n], x) if n in FORMS else value(x) for n, x in parsed.items()})
 
 
-def _named(kind: Callable[..., Any], read: list[Any]) -> Any:
-    return kind(*_list(read))
+def _named(kind: Callable[..., Any], parsed: list[Any]) -> Any:
+    return kind(*_list(parsed))
 
 
-def _mapping(read: dict[str, Any]) -> dict[str, Any]:
-    return {key: value(each) for key, each in read.items()}
+def _mapping(parsed: dict[str, Any]) -> dict[str, Any]:
+    return {key: value(each) for key, each in parsed.items()}
 
 
 _SHORT: dict[str, Callable[[Any], Any]] = {
-    "position": lambda read: Position(*map(int, read.split("/"))),
+    "position": lambda parsed: Position(*map(int, parsed.split("/"))),
     "ballot": partial(_named, Ballot),
     "government": value,
     "entries": _entries,
-    "register": lambda read: Register(
-        short("ballot", read["ballot"]), short("entries", read["entries"])
+    "register": lambda parsed: Register(
+        short("ballot", parsed["ballot"]), short("entries", parsed["entries"])
     ),
     "report": _report,
     "pulse": value,
@@ -110,17 +110,17 @@ _SHORT: dict[str, Callable[[Any], Any]] = {
 }
 
 _GENERAL: dict[str, Callable[[Any], Any]] = {
-    "bytes": lambda read: read.encode("ascii"),
-    "base64": lambda read: a2b_base64(read, strict_mode=True),
-    "int": lambda read: int(read, 16),
+    "bytes": lambda parsed: parsed.encode("ascii"),
+    "base64": lambda parsed: a2b_base64(parsed, strict_mode=True),
+    "int": lambda parsed: int(parsed, 16),
     "float": float,
     "tuple": _tuple,
     "map": _mapping,
-    "dict": lambda read: dict(zip(*map(_list, read), strict=True)),
+    "dict": lambda parsed: dict(zip(*map(_list, parsed), strict=True)),
     **{name: partial(scalar_types.read, name) for name in scalar_types.NAMES},
-    "foreign": lambda read: Foreign(str(read)),
+    "foreign": lambda parsed: Foreign(str(parsed)),
     **{name: partial(_named, kind) for name, kind in TUPLES.items()},
-    "citizen": lambda read: Citizen(**_mapping(read)),
+    "citizen": lambda parsed: Citizen(**_mapping(parsed)),
     "government": _government,
     **{name: partial(_message, kind) for name, kind in MESSAGES.items()},
 }

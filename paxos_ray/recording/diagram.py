@@ -18,7 +18,7 @@ from pathlib import Path
 from statistics import median
 from typing import Any
 
-from paxos_ray.recording.files import Line, Torn, read
+from paxos_ray.recording.files import RecordLine, Torn, read
 
 _STATE = re.compile(r"(leads|stands|follows (.*?)) at (\d+)/(\d+),")
 NEIGHBOURS = 9
@@ -106,7 +106,7 @@ def diagram(files: Sequence[Path], root: Path | None = None) -> Diagram:
     tracks, messages = [], []
     arrivals: dict[tuple[Any, ...], deque[tuple[int, float, int, str]]] = defaultdict(deque)
     for number, path in enumerate(files):
-        reader = _Reader(number, path, str(path.relative_to(root)) if root else path.name)
+        reader = _TrackReader(number, path, str(path.relative_to(root)) if root else path.name)
         tracks.append(reader.track)
         messages += reader.messages
         for key, *arrival in reader.arrivals:
@@ -116,13 +116,13 @@ def diagram(files: Sequence[Path], root: Path | None = None) -> Diagram:
         if there:
             message.recipient, message.received, message.at, answer = there.popleft()
             message.answer = message.answer or answer
-    made = Diagram(tracks, [message for message, _ in messages])
-    _align(made)
-    made.messages.sort(key=lambda each: each.sent)
-    return made
+    result = Diagram(tracks, [message for message, _ in messages])
+    _align(result)
+    result.messages.sort(key=lambda each: each.sent)
+    return result
 
 
-class _Reader:
+class _TrackReader:
     """Reads one record."""
 
     def __init__(self, number: int, path: Path, name: str) -> None:
@@ -132,20 +132,20 @@ class _Reader:
         self._open: dict[str, dict[str, Message]] = {}  # by the pulse's id
         self._now: float | None = None
         with closing(read(path)) as lines:
-            self.track = Track(next(lines).told["id"], name)
+            self.track = Track(next(lines).fields["id"], name)
             try:
                 for line in lines:
-                    self._see(line)
+                    self._read_line(line)
             except Torn:
                 self.track.torn = True
 
-    def _see(self, line: Line) -> None:
-        number, _, told = line
-        call, track, gives = told["call"], self.track, told.get("gives")
+    def _read_line(self, line: RecordLine) -> None:
+        number, _, fields = line
+        call, track, gives = fields["call"], self.track, fields.get("gives")
         track.inputs += 1
-        if call in _QUIET and not (call == "outcomes" and gives) and "state" not in told:
+        if call in _QUIET and not (call == "outcomes" and gives) and "state" not in fields:
             return
-        if type(now := told.get("now")) is int:
+        if type(now := fields.get("now")) is int:
             if self._now is None:
                 track.begins = now
             self._now = track.ends = now
@@ -153,25 +153,25 @@ class _Reader:
         if call == "outbox" and type(gives) is dict:
             self._sent(gives, at, number)
         elif call == "receive":
-            kind, request = _only(told["request"])
-            said = _only(gives)[0] if type(gives) is dict else str(told.get("raises", ""))
-            self.arrivals.append((_key(kind, request), at, number, said))
-        elif call == "sent" and type(told["pulse"]) is str:
-            self._answered(told["pulse"], told["replies"], at)
-        if "state" in told and (state := _STATE.match(told["state"])) is not None:
+            kind, request = _only(fields["request"])
+            answer = _only(gives)[0] if type(gives) is dict else str(fields.get("raises", ""))
+            self.arrivals.append((_key(kind, request), at, number, answer))
+        elif call == "sent" and type(fields["pulse"]) is str:
+            self._answered(fields["pulse"], fields["replies"], at)
+        if "state" in fields and (state := _STATE.match(fields["state"])) is not None:
             role, leader, government, entry = state.groups()
             place = int(government), int(entry)
-            shown = role.partition(" ")[0], leader or track.id, *place, told["state"]
+            shown = role.partition(" ")[0], leader or track.id, *place, fields["state"]
             track.states.append((at, number, *shown))
         track.events.append((at, number, call))
 
     def _sent(self, pulse: dict[str, Any], at: float, line: int) -> None:
-        made = self._open.setdefault(pulse["id"], {})
+        result = self._open.setdefault(pulse["id"], {})
         for to, request in pulse["requests"].items():
-            kind, about = _only(request)
-            message = Message(self._number, at, line, kind, to, _summary(kind, about))
-            self.messages.append((message, _key(kind, about)))
-            made[to] = message
+            kind, request_fields = _only(request)
+            message = Message(self._number, at, line, kind, to, _summary(kind, request_fields))
+            self.messages.append((message, _key(kind, request_fields)))
+            result[to] = message
 
     def _answered(self, pulse: str, replies: dict[str, Any], at: float) -> None:
         for to, message in self._open.pop(pulse, {}).items():
@@ -214,7 +214,7 @@ def _summary(kind: str, request: Any) -> str:
     return " ".join(filter(None, (kind, what, f"at {number} by {candidate}")))
 
 
-class _Clock:
+class _ClockCorrection:
     """Converts the times of one citizen to common ones.
 
     `samples` are pairs of a time of the citizen and what to add to it, as single messages suggest.
@@ -222,36 +222,38 @@ class _Clock:
     So the sum changes over time, by the median of neighbouring samples."""
 
     def __init__(self, samples: Iterable[tuple[float, float]] = ()) -> None:
-        ordered, few = sorted(samples), []
+        ordered, medians = sorted(samples), []
         for start in range(0, len(ordered), NEIGHBOURS):
             part = ordered[start : start + NEIGHBOURS]
-            few.append((median(at for at, _ in part), median(more for _, more in part)))
-        self._at = [at for at, _ in few] or [0.0]
-        self._more = [more for _, more in few] or [0.0]
+            medians.append((median(at for at, _ in part), median(offset for _, offset in part)))
+        self._at = [at for at, _ in medians] or [0.0]
+        self._offsets = [offset for _, offset in medians] or [0.0]
 
     def __call__(self, at: float) -> float:
         """The common time."""
         place = bisect_right(self._at, at)
         if place in (0, len(self._at)):
-            return at + self._more[min(place, len(self._at) - 1)]
-        (low, high), (one, other) = (each[place - 1 : place + 1] for each in (self._at, self._more))
+            return at + self._offsets[min(place, len(self._at) - 1)]
+        (low, high), (one, other) = (
+            each[place - 1 : place + 1] for each in (self._at, self._offsets)
+        )
         return at + one + (other - one) * (at - low) / (high - low)
 
 
-def _align(made: Diagram) -> None:
+def _align(result: Diagram) -> None:
     """Bring the clocks of all citizens into line, and let the times begin at 0."""
-    clocks = _clocks(made)
-    begin = min((clocks[n](track.begins) for n, track in enumerate(made.tracks)), default=0.0)
+    clocks = _clocks(result)
+    begin = min((clocks[n](track.begins) for n, track in enumerate(result.tracks)), default=0.0)
 
     @cache  # most times come several times
     def common(citizen: int, at: float) -> float:
         return round(clocks[citizen](at) - begin, 2)
 
-    for n, track in enumerate(made.tracks):
+    for n, track in enumerate(result.tracks):
         track.begins, track.ends = common(n, track.begins), common(n, track.ends)
         track.events = [(common(n, at), line, call) for at, line, call in track.events]
         track.states = [(common(n, at), *rest) for at, *rest in track.states]  # type: ignore[misc]
-    for message in made.messages:
+    for message in result.messages:
         message.sent = common(message.sender, message.sent)
         if message.answered is not None:
             message.answered = common(message.sender, message.answered)
@@ -260,26 +262,28 @@ def _align(made: Diagram) -> None:
             message.received = min(received, message.answered or received)
 
 
-def _clocks(made: Diagram) -> dict[int, _Clock]:
+def _clocks(result: Diagram) -> dict[int, _ClockCorrection]:
     """The clock of each citizen. The common time is that of the citizen with the most messages."""
     between: dict[tuple[int, int], list[tuple[float, float]]] = defaultdict(list)
-    for each in made.messages:
+    for each in result.messages:
         if each.recipient is not None and each.received is not None and each.answered is not None:
             middle = (each.sent + each.answered) / 2
             between[each.sender, each.recipient].append((middle, each.received))
             between[each.recipient, each.sender].append((each.received, middle))
     busy = Counter(one for (one, _), times in between.items() for _ in times)
-    clocks: dict[int, _Clock] = {}
-    for first in sorted(range(len(made.tracks)), key=lambda n: -busy[n]):
+    clocks: dict[int, _ClockCorrection] = {}
+    for first in sorted(range(len(result.tracks)), key=lambda n: -busy[n]):
         if first not in clocks:  # the first one of all that messages connect
-            clocks[first] = _Clock()
+            clocks[first] = _ClockCorrection()
             waiting = [first]
             while waiting:
-                here = waiting.pop(0)
-                near = [(pair, times) for pair, times in between.items() if pair[0] == here]
+                citizen = waiting.pop(0)
+                near = [(pair, times) for pair, times in between.items() if pair[0] == citizen]
                 for (_, other), times in sorted(near, key=lambda each: -len(each[1])):
                     if other not in clocks:
-                        clock = clocks[here]
-                        clocks[other] = _Clock((own, clock(at) - own) for at, own in times)
+                        clock = clocks[citizen]
+                        clocks[other] = _ClockCorrection(
+                            (own, clock(at) - own) for at, own in times
+                        )
                         waiting.append(other)
     return clocks

@@ -69,10 +69,10 @@ LARGE_BYTES = 1_024
 LARGE_BITS = 4_096
 """Integers of more bits are written in hexadecimal: Python limits decimal ones."""
 
-DEEPEST = 100
+MAX_DEPTH = 100
 """Values nested more deeply are not recorded: both JSON and Python limit the depth."""
 
-_CACHED = 24  # texts
+_MAX_CACHED_TEXTS = 24  # texts
 
 
 Form = Callable[[Any], str]
@@ -171,7 +171,7 @@ class Encoder:
         return self._cached(content, _plain_bytes)
 
     def _list(self, values: Collection[Any]) -> str:
-        if self._depth > DEEPEST:
+        if self._depth > MAX_DEPTH:
             return self._unknown("a value that is nested too deeply")
         if not values:
             return "[]"
@@ -184,7 +184,7 @@ class Encoder:
         return f'{{"{name}":{self._list(values)}}}'
 
     def _dict(self, values: dict[Any, Any]) -> str:
-        if self._depth > DEEPEST:
+        if self._depth > MAX_DEPTH:
             return self._unknown("a value that is nested too deeply")
         self._depth += 1
         if all(type(key) is str for key in values):
@@ -199,15 +199,15 @@ class Encoder:
         return f"{{{','.join([f'{quoted(key)}:{form(each)}' for key, each in values.items()])}}}"
 
     def _citizen(self, citizen: Citizen) -> str:
-        told = {"id": citizen.id, "cookie": citizen.cookie, "properties": dict(citizen.properties)}
-        return f'{{"citizen":{self.mapping(told, self.value)}}}'
+        parts = {"id": citizen.id, "cookie": citizen.cookie, "properties": dict(citizen.properties)}
+        return f'{{"citizen":{self.mapping(parts, self.value)}}}'
 
     def _cached(self, value: Any, form: Callable[[Any], str]) -> str:
         """The text of an object that is likely to be written again soon."""
         known = self._cache.get(id(value))
         if known is None:
             known = value, form(value)
-            if len(self._cache) >= _CACHED:
+            if len(self._cache) >= _MAX_CACHED_TEXTS:
                 del self._cache[next(iter(self._cache))]
             self._cache[id(value)] = known
         return known[1]
@@ -331,9 +331,9 @@ class Encoder:
         """What a method of a Legislator has returned, with digests of its entries."""
         if type(result) in self._templates:
             self._in_result = True
-            told = self._message(result)
+            text = self._message(result)
             self._in_result = False
-            return told
+            return text
         match result:
             case Pulse(id, _, envelopes):
                 requests = dict(envelopes)

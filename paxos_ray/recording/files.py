@@ -29,7 +29,7 @@ TAIL_LENGTH = len(_TAIL % 0)
 """The bytes at the end of each line that are not its content."""
 
 _decode = json.JSONDecoder().raw_decode
-_LONGEST_HEADER = 1 << 16
+_MAX_HEADER_BYTES = 1 << 16
 _FLAGS = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_APPEND | os.O_CLOEXEC
 
 
@@ -66,12 +66,12 @@ class Unrecordable(PaxosError, TypeError):
     """An argument has a type that cannot be recorded. Nothing was changed."""
 
 
-def seal(content: bytes, total: int) -> tuple[bytes, int]:
+def seal(content: bytes, checksum: int) -> tuple[bytes, int]:
     """The end of a line with this content, and the checksum of the file up to there.
 
-    `content` is the line without its closing brace, `total` the checksum before it."""
-    total = crc32(content, total)
-    return _TAIL % total, total
+    `content` is the line without its closing brace, `checksum` the checksum before it."""
+    checksum = crc32(content, checksum)
+    return _TAIL % checksum, checksum
 
 
 class RecordFile:
@@ -115,42 +115,44 @@ def safe_name(text: str) -> str:
     return quote(text, safe=" ").replace(".", "%2E")
 
 
-class Line(NamedTuple):
+class RecordLine(NamedTuple):
     """A line that is whole: its number, its content without the checksum and the closing brace, and
     the same as a dict, which equal lines share."""
 
     number: int
     content: bytes
-    told: dict[str, Any]
+    fields: dict[str, Any]
 
 
-def read(path: Path) -> Generator[Line, None, None]:
+def read(path: Path) -> Generator[RecordLine, None, None]:
     """The lines of a record, the header first. Raises `RecordError` at the first line that is not
     as it was written, and `OSError`."""
-    total = 0
+    checksum = 0
     with path.open("rb") as file:
-        header = file.readline(_LONGEST_HEADER)
+        header = file.readline(_MAX_HEADER_BYTES)
         _check_format(path, header)
         for number, line in enumerate(chain((header,), file), 1):
             if not line.endswith(b"\n"):
                 raise Torn(path, number, "the last line is cut off")
             content = line[:-TAIL_LENGTH]
-            tail, total = seal(content, total)
+            tail, checksum = seal(content, checksum)
             if not line.endswith(tail):
                 why = "wrong checksum: this line, or one before it, was changed, lost or moved"
                 raise Damaged(path, number, why)
-            told = _parsed(content + b"}")
-            if type(told) is not dict:
+            fields = _parsed(content + b"}")
+            if type(fields) is not dict:
                 raise Damaged(path, number, "this is not a JSON object")
-            yield Line(number, content, told)
+            yield RecordLine(number, content, fields)
 
 
 def _check_format(path: Path, header: bytes) -> None:
     start = f'{{"format":"{FORMAT}"'.encode()
     if start.startswith(header[: len(start)]) and not header.endswith(b"\n"):
         raise Torn(path, 1, "the first line is cut off" if header else "the file is empty")
-    told = _parsed(header)
-    version = told.get("version") if type(told) is dict and told.get("format") == FORMAT else None
+    fields = _parsed(header)
+    version = (
+        fields.get("version") if type(fields) is dict and fields.get("format") == FORMAT else None
+    )
     if version is None:
         raise NotARecord(path, 1, f"this is no {FORMAT}")
     if type(version) is not int or version != VERSION:  # true and 1.0 are 1 to Python
@@ -162,7 +164,7 @@ def _check_format(path: Path, header: bytes) -> None:
 def _parsed(text: bytes) -> Any:
     """The JSON value, which nothing may change. None if it is malformed."""
     try:
-        told, end = _decode(line := text.decode().strip())
-        return told if end == len(line) else None
+        fields, end = _decode(line := text.decode().strip())
+        return fields if end == len(line) else None
     except (ValueError, RecursionError):
         return None

@@ -43,8 +43,8 @@ RECORDED = {
 """The methods that may change a Legislator, and their arguments. `outcomes` and `wakeup` are
 recorded, too, but without the state."""
 
-_HELD_BYTES = 1 << 18  # of lines that wait for `flush`, at most
-_KEPT_PULSES = 64  # that were returned, and wait for their results
+_MAX_BUFFERED_BYTES = 1 << 18  # of lines that wait for `flush`, at most
+_MAX_OPEN_PULSES = 64  # that were returned, and wait for their results
 _SIGNATURE = signature(Legislator)
 
 
@@ -63,10 +63,10 @@ class Recorder(Legislator):
         self._to = to
         self._encoder = encoder = Encoder()
         self._pieces: list[bytes] = []  # of lines
-        self._held = 0
-        self._total = 0
-        self._given: dict[str, Pulse] = {}
-        self._shown: tuple[object, ...] = ()
+        self._buffered_bytes = 0
+        self._checksum = 0
+        self._open_pulses: dict[str, Pulse] = {}
+        self._last_state: tuple[object, ...] = ()
         forms = {"properties": self._properties, "pulse": self._pulse, "replies": encoder.replies}
         self._templates = {
             name: (
@@ -77,31 +77,31 @@ class Recorder(Legislator):
         }
         bound = _SIGNATURE.bind(id, **options)
         bound.apply_defaults()
-        told = {name: value for name, value in bound.arguments.items() if name != "id"}
+        settings = {name: value for name, value in bound.arguments.items() if name != "id"}
         self._line(
             f'{{"format":"{FORMAT}","version":{VERSION},"id":{quoted(id)},'
-            f'"options":{encoder.mapping(told, encoder.value)}'
+            f'"options":{encoder.mapping(settings, encoder.value)}'
         )
         self.flush()
 
     def flush(self) -> None:
         """Pass on all lines. Call it before the results of this Legislator are used."""
-        if self._held:
+        if self._buffered_bytes:
             lines = b"".join(self._pieces)
             self._pieces.clear()
-            self._held = 0
+            self._buffered_bytes = 0
             self._to(lines)
 
     def given(self, id: str) -> Pulse:
         """The pulse with that id, which `outbox` returned and `sent` has not answered. Raises
         `KeyError`."""
-        return self._given[id]
+        return self._open_pulses[id]
 
     def outcomes(self) -> tuple[Outcome, ...]:
         """See `Legislator.outcomes`."""
         outcomes = super().outcomes()
-        told = self._encoder.outcomes(outcomes) if outcomes else "[]"
-        self._line(f'{{"call":"outcomes","gives":{told}')
+        text = self._encoder.outcomes(outcomes) if outcomes else "[]"
+        self._line(f'{{"call":"outcomes","gives":{text}')
         return outcomes
 
     @property
@@ -115,30 +115,30 @@ class Recorder(Legislator):
 
     def _call(self, name: str, arguments: tuple[Any, ...]) -> Any:
         """Call one of the `RECORDED` methods and write its line. Raises what the method raises."""
-        told = self._arguments(name, arguments)
+        text = self._arguments(name, arguments)
         try:
             result = getattr(Legislator, name)(self, *arguments)
         except Exception as error:
-            self._line(f'{told},"raises":{quoted(type(error).__name__)}{self._state_changed()}')
+            self._line(f'{text},"raises":{quoted(type(error).__name__)}{self._state_changed()}')
             raise
         if result is not None or name == "outbox":
-            told = f'{told},"gives":{self._encoder.result(result)}'
-        self._line(f"{told}{self._state_changed()}")
+            text = f'{text},"gives":{self._encoder.result(result)}'
+        self._line(f"{text}{self._state_changed()}")
         if type(result) is Pulse:
-            self._given[result.id] = result
-            if len(self._given) > _KEPT_PULSES:
-                del self._given[next(iter(self._given))]
+            self._open_pulses[result.id] = result
+            if len(self._open_pulses) > _MAX_OPEN_PULSES:
+                del self._open_pulses[next(iter(self._open_pulses))]
         return result
 
     def _arguments(self, name: str, arguments: tuple[Any, ...]) -> str:
         """The beginning of a call's line. Raises `Unrecordable`."""
         template, forms = self._templates[name]
-        told = template % tuple([form(value) for form, value in zip(forms, arguments, strict=True)])
+        text = template % tuple([form(value) for form, value in zip(forms, arguments, strict=True)])
         if self._encoder.foreign is not None:
             foreign, self._encoder.foreign = self._encoder.foreign, None
             if name not in ("sent", "receive"):
                 raise Unrecordable(f"an argument of {name} cannot be recorded: {foreign}")
-        return told
+        return text
 
     def _properties(self, properties: object) -> str:
         plain = dict(properties) if isinstance(properties, Mapping) else properties
@@ -146,8 +146,8 @@ class Recorder(Legislator):
 
     def _pulse(self, pulse: object) -> str:
         """The pulse whose results are in: by its id if it is this Legislator's own."""
-        if type(pulse) is Pulse and self._given.get(pulse.id) is pulse:
-            del self._given[pulse.id]
+        if type(pulse) is Pulse and self._open_pulses.get(pulse.id) is pulse:
+            del self._open_pulses[pulse.id]
             return quoted(pulse.id)
         value = self._encoder.value(pulse)
         return f'{{"!":{value}}}' if type(pulse) is str else value
@@ -157,12 +157,12 @@ class Recorder(Legislator):
         register, minimum, stateful = self.register, self.minimum, self.stateful
         recorded = None if register is None else (register.ballot, register.entries[-1].position)
         donor = None if stateful else self.donor
-        standing = (self.leader, self.collapsed, self.top, minimum, self.promised)
-        shown = (*standing, recorded, stateful, donor)
-        if shown == self._shown:
+        summary = (self.leader, self.collapsed, self.top, minimum, self.promised)
+        state = (*summary, recorded, stateful, donor)
+        if state == self._last_state:
             return ""
-        self._shown = shown
-        leader, collapsed, top, _, promised = standing
+        self._last_state = state
+        leader, collapsed, top, _, promised = summary
         role = "stands" if collapsed else "leads" if leader == self.id else f"follows {leader}"
         text = f"{role} at {top}, minimum {minimum}, promised {promised}"
         if recorded is not None:
@@ -173,21 +173,21 @@ class Recorder(Legislator):
 
     def _line(self, text: str) -> None:
         content = text.encode("ascii")
-        tail, self._total = seal(content, self._total)
+        tail, self._checksum = seal(content, self._checksum)
         self._pieces += (content, tail)
-        self._held += len(content)
-        if self._held > _HELD_BYTES:
+        self._buffered_bytes += len(content)
+        if self._buffered_bytes > _MAX_BUFFERED_BYTES:
             self.flush()
 
 
 def _recorded(name: str) -> Callable[..., Any]:
     """The method of that name, for `Recorder`."""
     method = getattr(Legislator, name)
-    many = len(RECORDED[name])
+    arity = len(RECORDED[name])
 
     @wraps(method)
     def recorded(self: Recorder, *arguments: Any, **named: Any) -> Any:
-        if named or len(arguments) != many:
+        if named or len(arguments) != arity:
             bound = signature(method).bind(self, *arguments, **named)
             bound.apply_defaults()
             arguments = bound.args[1:]
@@ -215,25 +215,25 @@ class Recording:
             raise RecordExists(f"there are records in {directory} already")
         self.directory = directory
         self.failed: OSError | None = None
-        self._made: list[tuple[str, Recorder, RecordFile]] = []
+        self._recorders: list[tuple[str, Recorder, RecordFile]] = []
 
     def __call__(self, id: str, **options: Any) -> Recorder:
         """Make a recorder. Raises `OSError`, and what `Legislator` raises."""
-        incarnation = 1 + sum(id == other for other, _, _ in self._made)
+        incarnation = 1 + sum(id == other for other, _, _ in self._recorders)
         name = safe_name(id) + ("" if incarnation == 1 else f".{incarnation}")
-        with self._noted():
+        with self._noting_errors():
             file = RecordFile(self.directory / f"{name}{SUFFIX}")
 
         def append(lines: bytes) -> None:
-            with self._noted():
+            with self._noting_errors():
                 file.append(lines)
 
         recorder = Recorder(id, to=append, **options)
-        self._made.append((id, recorder, file))
+        self._recorders.append((id, recorder, file))
         return recorder
 
     @contextmanager
-    def _noted(self) -> Iterator[None]:
+    def _noting_errors(self) -> Iterator[None]:
         try:
             yield
         except OSError as error:
@@ -242,7 +242,7 @@ class Recording:
 
     def close(self) -> None:
         """Write the remaining lines and close all files."""
-        for _, recorder, file in self._made:
+        for _, recorder, file in self._recorders:
             recorder.flush()
             file.close()
 

@@ -19,7 +19,7 @@ from paxos_ray.recording.files import (
     SUFFIX,
     TAIL_LENGTH,
     Damaged,
-    Line,
+    RecordLine,
     Torn,
     Unrecordable,
     read,
@@ -96,7 +96,7 @@ def replay(
     """
     path = local_path(path)
     with closing(read(path)) as lines:
-        replayer = _Replayer(path, next(lines).told)
+        replayer = _Replayer(path, next(lines).fields)
         try:
             for line in lines:
                 if not replayer.matches(line):
@@ -114,28 +114,28 @@ class _Replayer:
     """Makes the recorded calls to a new recorder."""
 
     def __init__(self, path: Path, header: dict[str, Any]) -> None:
-        self._came: list[bytes] = []
+        self._new_lines: list[bytes] = []
         self._top = NOTHING
         self._before: deque[tuple[int, str]] = deque(maxlen=BEFORE)
         try:
             options = {name: value(each) for name, each in header["options"].items()}
-            self._recorder = Recorder(header["id"], to=self._came.append, **options)
+            self._recorder = Recorder(header["id"], to=self._new_lines.append, **options)
         except (PaxosError, *MALFORMED) as error:
             raise Damaged(path, 1, f"these options are invalid: {error}") from None
         self.replayed = Replayed(path, header["id"])
-        self._came.clear()
+        self._new_lines.clear()
 
-    def matches(self, line: Line) -> bool:
+    def matches(self, line: RecordLine) -> bool:
         """Make the call of one line, and return whether the new line is the same."""
-        recorder, came, path = self._recorder, self._came, self.replayed.path
-        number, content, read = line
+        recorder, came, path = self._recorder, self._new_lines, self.replayed.path
+        number, content, recorded = line
         try:
-            verb, arguments = self._input(read)
+            method, arguments = self._input(recorded)
         except MALFORMED as error:
             why = f"no recorder writes this input ({type(error).__name__}: {error})"
             raise Damaged(path, number, why) from None
         try:
-            verb(*arguments)
+            method(*arguments)
         except Unrecordable as error:
             raise Damaged(path, number, str(error)) from None
         except Exception:  # noqa: BLE001 - the line says what was raised
@@ -145,26 +145,30 @@ class _Replayer:
         came.clear()
         if not written.startswith(content + b',"sum"'):
             new = json.loads(written[:-TAIL_LENGTH] + b"}")
-            if _without_reasons(read) != _without_reasons(new):
-                self.replayed.difference = Difference(number, read, new, tuple(self._before))
+            if _without_reasons(recorded) != _without_reasons(new):
+                self.replayed.difference = Difference(number, recorded, new, tuple(self._before))
                 return False
         self._before.append((number, content.decode("ascii") + "}"))
         self.replayed.inputs += 1
         self._count()
         return True
 
-    def _input(self, read: dict[str, Any]) -> tuple[Callable[..., object], list[Any]]:
+    def _input(self, recorded: dict[str, Any]) -> tuple[Callable[..., object], list[Any]]:
         """The call that a line describes. Raises one of `MALFORMED`."""
-        recorder, call = self._recorder, read["call"]
+        recorder, call = self._recorder, recorded["call"]
         if call == "wakeup":
             return lambda: recorder.wakeup, []
         if call == "outcomes":
             return recorder.outcomes, []
         if call == "sent":
-            pulse = read["pulse"]
+            pulse = recorded["pulse"]
             sent = recorder.given(pulse) if type(pulse) is str else short("pulse", pulse)
-            return recorder.sent, [value(read["now"]), sent, short("replies", read["replies"])]
-        return getattr(recorder, call), [value(read[name]) for name in RECORDED[call]]
+            return recorder.sent, [
+                value(recorded["now"]),
+                sent,
+                short("replies", recorded["replies"]),
+            ]
+        return getattr(recorder, call), [value(recorded[name]) for name in RECORDED[call]]
 
     def _count(self) -> None:
         """Count the entries that the last call committed."""

@@ -1,4 +1,4 @@
-"""An `Island` that writes a schedule down as the commands of a scenario.
+"""An `RandomWorld` that writes a schedule down as the commands of a scenario.
 
 So a schedule can be repeated without its seed, step by step, and with some steps left out.
 """
@@ -13,11 +13,11 @@ from typing import Any
 from paxos_ray.core.messages import Envelope, Pulse, Reply
 from paxos_ray.simulation.scenario.scripted_world import PulseFlight
 from paxos_ray.simulation.world.citizen import SimulatedCitizen
-from paxos_ray.simulation.world.random_world import Island
+from paxos_ray.simulation.world.random_world import RandomWorld
 
 
-class Scribe(Island):
-    """An `Island` whose `commands` describe what has happened, in order.
+class ScenarioWriter(RandomWorld):
+    """An `RandomWorld` whose `commands` describe what has happened, in order.
 
     A message that was lost is simply not delivered by any command. If a pulse was sent several
     times, the commands refer to the first time: the requests are the same. Flights and snapshots
@@ -29,22 +29,27 @@ class Scribe(Island):
         super().__init__(*args, **kwargs)
         self.commands: list[str] = []
         self._at = 0
-        self._given: dict[str, int] = {}  # how many pulses, by sender
+        self._sent_by: dict[str, int] = {}  # how many pulses, by sender
         self._flights: dict[str, PulseFlight] = {}  # by id of the pulse
         self._requests: dict[int, tuple[Any, PulseFlight]] = {}  # by identity: request and flight
         self._snapshots: dict[int, tuple[object, int]] = {}  # by identity, with its number
         self._last_snapshot = 0
         self._bodies = 0
-        chosen = {name: value for name, value in asdict(self.settings).items() if value is not None}
-        self.log("settings", *(f"{name}={value}" for name, value in chosen.items()))
+        settings = {
+            name: value for name, value in asdict(self.settings).items() if value is not None
+        }
+        self.log_command("settings", *(f"{name}={value}" for name, value in settings.items()))
 
-    def log(self, command: str, *arguments: object) -> None:
+    def log_command(self, command: str, *arguments: object) -> None:
         """Write a command down."""
-        super().log(command, *arguments)
-        if self.agenda.now != self._at:
-            self._at = self.agenda.now
+        super().log_command(command, *arguments)
+        if self.clock.now != self._at:
+            self._at = self.clock.now
             self.commands.append(f"at {self._at}")
-        words = [self._text(each) if type(each) is bytes else str(each) for each in arguments]
+        words = [
+            self._text(argument) if type(argument) is bytes else str(argument)
+            for argument in arguments
+        ]
         self.commands.append(" ".join([command, *words]))
 
     def _text(self, body: bytes) -> str:
@@ -58,7 +63,7 @@ class Scribe(Island):
 
     def _send(self, pulse: Pulse) -> None:
         sender = pulse.sender
-        number = self._given[sender] = self._given.get(sender, 0) + 1
+        number = self._sent_by[sender] = self._sent_by.get(sender, 0) + 1
         if pulse.id not in self._flights:
             flight = self._flights[pulse.id] = PulseFlight(pulse, number)
             for envelope in pulse.envelopes:
@@ -69,7 +74,7 @@ class Scribe(Island):
         to = envelope.to
         if to in self.citizens and self.citizens[to].alive:
             flight = self._requests[id(envelope.request)][1]
-            self.log("deliver", self._name(flight), to)
+            self.log_command("deliver", self._name(flight), to)
 
         def replied(reply: Reply | None) -> None:
             if reply is not None:
@@ -83,25 +88,27 @@ class Scribe(Island):
             flight = self._flights[pulse.id]
             arrived = [id(reply) for reply in replies.values()]
             names = [name for name, reply in flight.replies.items() if id(reply) in arrived]
-            self.log("answer" if names else "lose", self._name(flight), *names)
+            self.log_command("answer" if names else "lose", self._name(flight), *names)
         super()._give_back(pulse, replies)
 
     def _name(self, flight: PulseFlight) -> str:
         """The name of a flight, whose key is its number among those of its sender."""
         sender = flight.pulse.sender
-        return f"{sender}~{self._given[sender] - flight.key}"
+        return f"{sender}~{self._sent_by[sender] - flight.key}"
 
     # -- snapshots ---------------------------------------------------------------------------
 
     def _snapshot(self, donor: SimulatedCitizen) -> object:
         snapshot = super()._snapshot(donor)
-        self.log("snapshot", donor)
+        self.log_command("snapshot", donor)
         self._last_snapshot += 1
         self._snapshots[id(snapshot)] = snapshot, self._last_snapshot
         return snapshot
 
-    def _restore(self, who: SimulatedCitizen, donor: SimulatedCitizen, snapshot: object) -> None:
-        if who.alive and not who.stateful and donor.alive and not who.paused:
+    def _restore(
+        self, citizen: SimulatedCitizen, donor: SimulatedCitizen, snapshot: object
+    ) -> None:
+        if citizen.alive and not citizen.stateful and donor.alive and not citizen.paused:
             back = self._last_snapshot - self._snapshots[id(snapshot)][1]
-            self.log("restore", who, f"s~{back}")
-        super()._restore(who, donor, snapshot)
+            self.log_command("restore", citizen, f"s~{back}")
+        super()._restore(citizen, donor, snapshot)

@@ -8,11 +8,12 @@ from random import Random
 
 from paxos_ray.recording.recorder import Recording
 from paxos_ray.simulation.schedules.disks import ScheduleWithDisks
-from paxos_ray.simulation.schedules.plan import Plan
+from paxos_ray.simulation.schedules.plan import SchedulePlan
 from paxos_ray.simulation.schedules.schedule import Schedule, Summary
-from paxos_ray.simulation.workloads.counter_schedule import CustomerSchedule
+from paxos_ray.simulation.workloads.counter_schedule import CounterSchedule
 from paxos_ray.simulation.workloads.object_schedule import ObjectSchedule
-from paxos_ray.simulation.world.random_world import Island, Make
+from paxos_ray.simulation.world.base import MakeLegislator
+from paxos_ray.simulation.world.random_world import RandomWorld
 from paxos_ray.storage.paths import PathName, local_path
 
 CUSTOMERS = 0.2
@@ -31,7 +32,7 @@ class Workload(StrEnum):
 
 _SCHEDULES = {
     Workload.ENTRIES: Schedule,
-    Workload.CUSTOMERS: CustomerSchedule,
+    Workload.CUSTOMERS: CounterSchedule,
     Workload.OBJECTS: ObjectSchedule,
     Workload.RESTARTS: ScheduleWithDisks,
 }
@@ -39,10 +40,10 @@ _SCHEDULES = {
 
 def schedule_of(
     seed: int,
-    make: Make | None = None,
+    make: MakeLegislator | None = None,
     note: Callable[[str], None] | None = None,
-    plan: Plan | None = None,
-    kind: type[Island] = Island,
+    plan: SchedulePlan | None = None,
+    kind: type[RandomWorld] = RandomWorld,
     workload: Workload = Workload.SEED,
 ) -> Schedule:
     """The schedule of a seed, not yet started. For the other arguments see `Schedule`."""
@@ -54,7 +55,7 @@ def schedule_of(
 
 def run_schedule(
     seed: int,
-    make: Make | None = None,
+    make: MakeLegislator | None = None,
     note: Callable[[str], None] | None = None,
     workload: Workload = Workload.SEED,
 ) -> Summary:

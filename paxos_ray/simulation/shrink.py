@@ -15,14 +15,14 @@ from typing import Any
 from paxos_ray.core.legislator import Legislator
 from paxos_ray.simulation.scenario import compose, failure_of, run_until
 from paxos_ray.simulation.scenario.commands import Script
-from paxos_ray.simulation.scenario.scripted_world import Unknown
-from paxos_ray.simulation.scenario_writer import Scribe
+from paxos_ray.simulation.scenario.scripted_world import UnknownReference
+from paxos_ray.simulation.scenario_writer import ScenarioWriter
 from paxos_ray.simulation.schedules.liveness import LivenessChecker, patience_ms
-from paxos_ray.simulation.schedules.plan import RATES, Plan
+from paxos_ray.simulation.schedules.plan import RATES, SchedulePlan
 from paxos_ray.simulation.schedules.schedule import Schedule
 from paxos_ray.simulation.seeds import Workload, schedule_of
-from paxos_ray.simulation.world.network import Weather
-from paxos_ray.simulation.world.random_world import Make
+from paxos_ray.simulation.world.base import MakeLegislator
+from paxos_ray.simulation.world.network import NetworkConditions
 
 FAULTS: dict[str, dict[str, Any]] = {
     **{name: {name: 0.0} for name in (*RATES, "blind", "hand_over")},
@@ -74,7 +74,7 @@ class NotFailing(ValueError):
 
 def shrink(
     seed: int,
-    make: Make = Legislator,
+    make: MakeLegislator = Legislator,
     patience: int = PATIENCE,
     progress: Callable[[int], None] | None = None,
     workload: Workload = Workload.SEED,
@@ -83,47 +83,47 @@ def shrink(
 
     Raises `NotFailing`.
     """
-    of = partial(schedule_of, seed, make, workload=workload)
-    schedule = of()
+    make_schedule = partial(schedule_of, seed, make, workload=workload)
+    schedule = make_schedule()
     failure = schedule.run().failure
     if failure is None:
         raise NotFailing(f"the schedule of seed {seed} does not fail")
-    tries = Tries(patience, progress)
-    plan, without = _calmer(of, schedule.plan, failure, tries)
-    schedule = of(plan=plan, kind=Scribe)
+    budget = AttemptBudget(patience, progress)
+    plan, without = _with_fewer_faults(make_schedule, schedule.plan, failure, budget)
+    schedule = make_schedule(plan=plan, kind=ScenarioWriter)
     schedule.run()
-    island = schedule.island
-    assert isinstance(island, Scribe)
-    commands, epilogue = island.commands, []
+    world = schedule.world
+    assert isinstance(world, ScenarioWriter)
+    commands, epilogue = world.commands, []
     needed: Needed = partial(_violating, failure, make)
     if failure == LivenessChecker.name:
         # What the island did after the last fault is not the cause.
-        commands = commands[: _written_by(commands, schedule.healed_ms)]
+        commands = commands[: _commands_until(commands, schedule.healed_ms)]
         needed = partial(_blocking, make)
         epilogue = [f"run {patience_ms(plan.settings)}", "show"]
-    reduction = Reduction(commands, needed, tries)
+    reduction = Reduction(commands, needed, budget)
     if not reduction.attempt(commands):
-        return Shrunk(seed, failure, without, len(island.commands), len(commands), None)
+        return Shrunk(seed, failure, without, len(world.commands), len(commands), None)
     reduction.run()
-    left = _carried_out(reduction.left, make)
+    left = _effective_commands(reduction.left, make)
     why = (
         f"Found by the swarm, seed {seed}, and shrunk: {failure}.\n"
         f"Faults that are needed: {', '.join(_needed(without)) or 'none'}."
     )
     text = compose(why, [*left, *epilogue], make)
-    return Shrunk(seed, failure, without, len(island.commands), len(left), text)
+    return Shrunk(seed, failure, without, len(world.commands), len(left), text)
 
 
-class Tries:
+class AttemptBudget:
     """Counts attempts. True while there are some left."""
 
-    def __init__(self, most: int, progress: Callable[[int], None] | None) -> None:
+    def __init__(self, limit: int, progress: Callable[[int], None] | None) -> None:
         self._done = 0
-        self._most = most
+        self._limit = limit
         self._progress = progress
 
     def __bool__(self) -> bool:
-        return self._done < self._most
+        return self._done < self._limit
 
     def count(self) -> None:
         """Count an attempt."""
@@ -135,22 +135,22 @@ class Tries:
 # -- fewer faults ----------------------------------------------------------------------------
 
 
-def _calmer(
-    of: Callable[..., Schedule], plan: Plan, failure: str, tries: Tries
-) -> tuple[Plan, tuple[str, ...]]:
+def _with_fewer_faults(
+    make_schedule: Callable[..., Schedule], plan: SchedulePlan, failure: str, budget: AttemptBudget
+) -> tuple[SchedulePlan, tuple[str, ...]]:
     """A plan with fewer faults that fails in the same way, and the names of the faults that were
     removed."""
     without: list[str] = []
-    for name, calm in FAULTS.items():
-        if not tries:
+    for name, without_fault in FAULTS.items():
+        if not budget:
             break
-        if calm.keys() <= set(Weather.__slots__):
-            candidate = replace(plan, weather=replace(plan.weather, **calm))
+        if without_fault.keys() <= set(NetworkConditions.__slots__):
+            candidate = replace(plan, conditions=replace(plan.conditions, **without_fault))
         else:
-            candidate = replace(plan, **calm)
+            candidate = replace(plan, **without_fault)
         if candidate != plan:
-            tries.count()
-            if of(plan=candidate).run().failure != failure:
+            budget.count()
+            if make_schedule(plan=candidate).run().failure != failure:
                 continue
         plan = candidate
         without.append(name)
@@ -170,16 +170,16 @@ Needed = Callable[[Sequence[str]], int | None]
 class Reduction:
     """`left` are as few commands as are known to fail in the same way."""
 
-    def __init__(self, commands: list[str], needed: Needed, tries: Tries) -> None:
+    def __init__(self, commands: list[str], needed: Needed, budget: AttemptBudget) -> None:
         self.left = commands
         self._needed = needed
-        self._tries = tries
+        self._budget = budget
 
     def attempt(self, commands: Iterable[str]) -> bool:
         """Keep only these commands, if they fail in the same way. Returns whether they do."""
-        if not self._tries:
+        if not self._budget:
             return False
-        self._tries.count()
+        self._budget.count()
         fewer = [*commands]
         end = self._needed(fewer)
         if end is not None:
@@ -193,9 +193,11 @@ class Reduction:
         # citizen joins, the others about it are skipped.
         for length in (1, 2):
             for kind in dict.fromkeys(tuple(line.split()[:length]) for line in self.left[1:]):
-                self.attempt([it for it in self.left if tuple(it.split()[:length]) != kind])
+                self.attempt(
+                    [command for command in self.left if tuple(command.split()[:length]) != kind]
+                )
         size = max(1, len(self.left) // 2)
-        while self._tries:
+        while self._budget:
             before = len(self.left)
             self._leave_out(size)
             if len(self.left) == before and size == 1:
@@ -206,7 +208,7 @@ class Reduction:
     def _leave_out(self, size: int) -> None:
         """Try to remove each run of `size` commands, from the end to the beginning."""
         at = len(self.left)
-        while at > 1 and self._tries:
+        while at > 1 and self._budget:
             at = max(1, min(at, len(self.left)) - size)
             self.attempt(self.left[:at] + self.left[at + size :])
 
@@ -215,7 +217,7 @@ def _with_all_replies(line: str) -> str:
     return " ".join(line.split()[:2]) if line.startswith("answer ") else line
 
 
-def _violating(failure: str, make: Make, commands: Sequence[str]) -> int | None:
+def _violating(failure: str, make: MakeLegislator, commands: Sequence[str]) -> int | None:
     script = Script(None, True, make)
     for number, line in enumerate(commands, 1):
         violation = failure_of(script, line)
@@ -224,15 +226,15 @@ def _violating(failure: str, make: Make, commands: Sequence[str]) -> int | None:
     return None
 
 
-def _blocking(make: Make, commands: Sequence[str]) -> int | None:
+def _blocking(make: MakeLegislator, commands: Sequence[str]) -> int | None:
     """All commands are needed if no entry is committed after them, however long the island runs
     without faults, though a majority of the parliament is alive."""
     script = Script(None, True, make)
     if any(failure_of(script, line) for line in commands):
         return None
     world = script.world
-    living = {who.id: who.cookie for who in world.living()}
-    known = [g for who in world.living() if (g := who.legislator.government) is not None]
+    living = {citizen.id: citizen.cookie for citizen in world.living()}
+    known = [g for citizen in world.living() if (g := citizen.legislator.government) is not None]
     government = max(known, key=lambda government: government.number, default=None)
     if government is None:
         return None
@@ -241,28 +243,28 @@ def _blocking(make: Make, commands: Sequence[str]) -> int | None:
         < government.quorum
     ):
         return None
-    acknowledged = world.history.acknowledged
+    acknowledged = world.global_log.acknowledged
     run_until.run(world, patience_ms(world.settings))
-    for who in [who for who in world.living() if who.leads]:
-        world.enqueue(who, b"proof")
+    for citizen in [citizen for citizen in world.living() if citizen.leads]:
+        world.enqueue(citizen, b"proof")
     run_until.run(world, 2 * world.settings.timeout)
-    return len(commands) if world.history.acknowledged == acknowledged else None
+    return len(commands) if world.global_log.acknowledged == acknowledged else None
 
 
-def _carried_out(commands: Sequence[str], make: Make) -> list[str]:
+def _effective_commands(commands: Sequence[str], make: MakeLegislator) -> list[str]:
     """The commands without those that are skipped because they refer to something that does not
     exist."""
     script, done = Script(None, False, make), []
     for line in commands:
         try:
             failure_of(script, line)
-        except Unknown:
+        except UnknownReference:
             continue
         done.append(line)
     return done
 
 
-def _written_by(commands: Sequence[str], ms: int) -> int:
+def _commands_until(commands: Sequence[str], ms: int) -> int:
     """The number of commands up to that time."""
     for number, line in enumerate(commands):
         if line.startswith("at ") and int(line.removeprefix("at ")) > ms:

@@ -19,10 +19,10 @@ from pathlib import Path
 from paxos_ray.simulation.schedules.schedule import Summary
 from paxos_ray.simulation.seeds import Workload, record_schedule, run_schedule
 
-AHEAD = 40
+QUEUED_PER_PROCESS = 40
 """Schedules per process that may wait, or whose results may wait for earlier ones."""
 
-ENDING = frozenset({signal.SIGINT, signal.SIGTERM})
+STOP_SIGNALS = frozenset({signal.SIGINT, signal.SIGTERM})
 """The signals that end a command early."""
 
 
@@ -75,17 +75,17 @@ def run_schedules(
     if jobs <= 1 or note is not None:
         yield from map(partial(_run, record, workload, note), seeds)
         return
-    pool = ProcessPoolExecutor(max_workers=jobs, initializer=_begin)
+    pool = ProcessPoolExecutor(max_workers=jobs, initializer=_init_worker)
     broken: BrokenProcessPool | None = None
-    begin = partial(pool.submit, partial(_run, record, workload, None))
+    submit = partial(pool.submit, partial(_run, record, workload, None))
     waiting = iter(seeds)
     try:
         with _signals_blocked():
-            running = deque(map(begin, islice(waiting, AHEAD * jobs)))
+            running = deque(map(submit, islice(waiting, QUEUED_PER_PROCESS * jobs)))
         while running:
             try:
                 if broken is None:
-                    running.extend(map(begin, islice(waiting, 1)))
+                    running.extend(map(submit, islice(waiting, 1)))
                 summary = running.popleft().result()
             except BrokenProcessPool as error:  # and so are all others that are not done
                 broken = error
@@ -101,19 +101,19 @@ def run_schedules(
 
 @contextmanager
 def _signals_blocked() -> Iterator[None]:
-    """Block the signals in `ENDING` while processes are forked: an exception raised meanwhile could
-    be lost. They remain blocked in the new processes."""
-    masked = signal.pthread_sigmask(signal.SIG_BLOCK, ENDING)
+    """Block the signals in `STOP_SIGNALS` while processes are forked: an exception raised meanwhile
+    could be lost. They remain blocked in the new processes."""
+    masked = signal.pthread_sigmask(signal.SIG_BLOCK, STOP_SIGNALS)
     try:
         yield
     finally:
         signal.pthread_sigmask(signal.SIG_SETMASK, masked)
 
 
-def _begin() -> None:
+def _init_worker() -> None:
     """Prepare a new process. It ends when the process that has started it ends, for any reason."""
     signal.signal(signal.SIGTERM, signal.SIG_DFL)  # not the handler of the parent process
-    signal.pthread_sigmask(signal.SIG_UNBLOCK, ENDING)
+    signal.pthread_sigmask(signal.SIG_UNBLOCK, STOP_SIGNALS)
     threading.Thread(target=_end_with_parent, daemon=True).start()
 
 

@@ -114,8 +114,8 @@ class IslandMachine(RuleBasedStateMachine):
             living=world.living,
             citizens=world.citizens,
             settings=world.settings,
-            lasting=lambda _: None,
-            network=SimpleNamespace(under_way=under_way),
+            durable_government=lambda _: None,
+            network=SimpleNamespace(in_flight=under_way),
         )
         return may_stop(place, who)
 
@@ -371,7 +371,7 @@ class IslandMachine(RuleBasedStateMachine):
     def acknowledged_since(self, first: int) -> bool:
         """Whether an entry with the number `first` or a higher one is known to be committed."""
         bodies = [f"x{number}".encode() for number in range(first, self.entries + 1)]
-        history = self.script.world.history
+        history = self.script.world.global_log
         last = [history.entries[position] for position in history.chain[-20:]]
         return any(e.body in bodies and e.position <= history.acknowledged for e in last)
 
@@ -381,7 +381,7 @@ class IslandMachine(RuleBasedStateMachine):
         (docs/protocol.md)."""
         world = self.script.world
         living = {who.id: who.cookie for who in self.living}
-        binding: list[Government] = world.history.governments[-1:]
+        binding: list[Government] = world.global_log.governments[-1:]
         for who in self.living:
             bound = list(known_governments(who))
             if any(who.id in government.parliament for government in bound):

@@ -110,7 +110,7 @@ def test_what_a_dead_client_held_goes_to_waiting_clients(
             what: pool.submit(ask, by[what]) for what, ask in asked.items()
         }
         # Each has sent its request, and has read the state once since it began to watch.
-        until(lambda: all(each.wishes and each.reads for each in by.values()))
+        until(lambda: all(each.writes and each.reads for each in by.values()))
         os.kill(pid, signal.SIGKILL)
         if leader_too:
             leader = island.status(timeout_s=SOON_S).leader_pid
@@ -126,7 +126,7 @@ def test_what_a_dead_client_held_goes_to_waiting_clients(
     assert island.map(f"map {name}").get("here") is None
     assert island.barrier(f"barrier {name}").waiting() == []
     for what, each in by.items():  # they were notified, and did not poll
-        assert len(each.wishes) <= 2 and len(each.reads) <= 2, what
+        assert len(each.writes) <= 2 and len(each.reads) <= 2, what
     keys.close()
     leaders.close()
 

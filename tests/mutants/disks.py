@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 
 from paxos_ray.core.state import State
-from paxos_ray.simulation.schedules.disks import IslandWithDisks, ScheduleWithDisks
-from paxos_ray.simulation.world.random_world import Island
+from paxos_ray.simulation.schedules.disks import ScheduleWithDisks, WorldWithDisks
+from paxos_ray.simulation.world.random_world import RandomWorld
 from paxos_ray.storage.contents import FileContents
 from paxos_ray.storage.journal import Journal
 from tests.core.harness import plant
@@ -27,8 +27,8 @@ class _OftenSaved(ScheduleWithDisks):
     """Each time, all citizens replace their checkpoints, and not only one."""
 
     def _save(self) -> None:
-        for who in list(self.island.living()):
-            self.island.save(who, 0)
+        for citizen in list(self.world.living()):
+            self.world.save(citizen, 0)
         super()._save()
 
 
@@ -41,13 +41,13 @@ def checkpoints(seed: int, **_: Any) -> str | None:
 def reply_before_it_is_written(patch: pytest.MonkeyPatch) -> None:
     """A citizen says that it has accepted entries, or promised a ballot, before that is on its
     disk."""
-    patch.setattr(IslandWithDisks, "_deliver", Island._deliver)
+    patch.setattr(WorldWithDisks, "_deliver", RandomWorld._deliver)
 
 
 @mutant(*LOST, run=restarts)
 def leader_counts_itself_before_it_has_written(patch: pytest.MonkeyPatch) -> None:
     """A leader commits entries when the others have them on their disks, and it has not."""
-    patch.setattr(IslandWithDisks, "_give_back", Island._give_back)
+    patch.setattr(WorldWithDisks, "_give_back", RandomWorld._give_back)
 
 
 @mutant(*LOST, run=restarts)
@@ -77,7 +77,7 @@ def leads_again_after_a_restart(patch: pytest.MonkeyPatch) -> None:
 @mutant(*LOST, run=restarts)
 def state_reported_before_it_is_stored(patch: pytest.MonkeyPatch) -> None:
     """A citizen says that it has the state before that is on its disk."""
-    patch.setattr(IslandWithDisks, "_load", Island._load)
+    patch.setattr(WorldWithDisks, "_load", RandomWorld._load)
 
 
 @mutant(*LOST, run=checkpoints)

@@ -9,7 +9,7 @@ import pytest
 from paxos_ray.core.census import Census
 from paxos_ray.core.position import Position
 from paxos_ray.core.state import State
-from paxos_ray.simulation.world.random_world import Island
+from paxos_ray.simulation.world.random_world import RandomWorld
 from tests.core.harness import plant
 from tests.mutants.mutant import ATTACHED, FORK, IN_CORE, PROGRESS, UNAPPLIED, mutant
 from tests.scenarios.bugs import BUGS
@@ -103,13 +103,13 @@ def register_kept_that_the_log_has_left(patch: pytest.MonkeyPatch) -> None:
 @mutant("one state")
 def snapshot_of_another_place(patch: pytest.MonkeyPatch) -> None:
     """A citizen sends a snapshot with a later position than it reflects."""
-    snapshot = Island._snapshot
+    snapshot = RandomWorld._snapshot
 
-    def newer(self: Island, donor: Any) -> Any:
+    def newer(self: RandomWorld, donor: Any) -> Any:
         state: Any = snapshot(self, donor)
         return state._replace(length=state.length + 1)
 
-    patch.setattr(Island, "_snapshot", newer)
+    patch.setattr(RandomWorld, "_snapshot", newer)
 
 
 @mutant(PROGRESS, witness="attack_22_nobody_has_the_snapshot")

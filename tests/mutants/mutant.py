@@ -18,8 +18,8 @@ import pytest
 
 from paxos_ray.simulation.schedules.plan import draw
 from paxos_ray.simulation.schedules.schedule import Schedule
-from paxos_ray.simulation.workloads.counter_schedule import CustomerSchedule
-from paxos_ray.simulation.world.random_world import Settings
+from paxos_ray.simulation.workloads.counter_schedule import CounterSchedule
+from paxos_ray.simulation.world.base import CitizenSettings
 
 Plant = Callable[[pytest.MonkeyPatch], None]
 Run = Callable[..., str | None]
@@ -82,14 +82,14 @@ class Mutant:
 def schedule(seed: int, **plan: Any) -> str | None:
     """Run the schedule of that seed, with these changes to its plan and settings."""
     drawn = draw(seed)
-    limits = {name: plan.pop(name) for name in Settings.__slots__ if name in plan}
+    limits = {name: plan.pop(name) for name in CitizenSettings.__slots__ if name in plan}
     settings = replace(drawn.settings, **limits)
     return Schedule(seed, plan=replace(drawn, settings=settings, **plan)).run().failure
 
 
 def customers(seed: int) -> str | None:
     """Run the schedule of that seed, with clients that keep sessions."""
-    return CustomerSchedule(seed).run().failure
+    return CounterSchedule(seed).run().failure
 
 
 def mutant(

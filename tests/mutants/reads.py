@@ -7,7 +7,7 @@ import pytest
 from paxos_ray.core.change_requests import Admission
 from paxos_ray.core.leader import Leader
 from paxos_ray.simulation.world.citizen import SimulatedCitizen
-from paxos_ray.simulation.world.random_world import Island
+from paxos_ray.simulation.world.random_world import RandomWorld
 from tests.core.harness import plant
 from tests.mutants.mutant import mutant
 from tests.scenarios.bugs import BUGS
@@ -49,12 +49,12 @@ def read_answered_by_a_refusal(patch: pytest.MonkeyPatch) -> None:
 @mutant("no stale read")
 def read_answered_before_it_is_applied(patch: pytest.MonkeyPatch) -> None:
     """A citizen answers a read before its application has applied the committed entries."""
-    apply = Island._apply
+    apply = RandomWorld._apply
 
-    def late(self: Island, who: SimulatedCitizen) -> None:
-        self.agenda.after(1, apply, self, who)
+    def late(self: RandomWorld, citizen: SimulatedCitizen) -> None:
+        self.clock.after(1, apply, self, citizen)
 
-    patch.setattr(Island, "_apply", late)
+    patch.setattr(RandomWorld, "_apply", late)
 
 
 @mutant("no stale read")

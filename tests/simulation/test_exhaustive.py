@@ -13,14 +13,14 @@ from paxos_ray.core.legislator import Legislator
 from paxos_ray.core.messages import Pulse
 from paxos_ray.simulation.exhaustive import Bounds, explore
 from paxos_ray.simulation.exhaustive.copying import Copier
-from paxos_ray.simulation.exhaustive.states import Event, Model
+from paxos_ray.simulation.exhaustive.states import SearchEvent, StateSpace
 from tests.mutants.catalogue import MUTANTS
 
 
-def bounds(**some: Any) -> Bounds:
+def bounds(**amounts: Any) -> Bounds:
     """Bounds in which nothing but these may happen."""
     nothing = {"entries": 0, "changes": 0, "elections": 0, "crashes": 0, "faults": 0}
-    return Bounds(**{**nothing, **some})
+    return Bounds(**{**nothing, **amounts})
 
 
 # A change of the protocol may change these numbers, and nothing else should.
@@ -93,9 +93,9 @@ def test_an_exception_is_a_finding(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def test_pulses_without_end_are_a_finding(monkeypatch: pytest.MonkeyPatch) -> None:
-    model = Model(bounds(entries=1), reduced=True)
+    space = StateSpace(bounds(entries=1), reduced=True)
     monkeypatch.setattr(Legislator, "outbox", lambda self: Pulse("a/island/1", "a", ()))
-    found = [str(after) for _, after in model.successors(model.first)]
+    found = [str(after) for _, after in space.successors(space.first)]
     assert len(found) == 1
     assert "a sends pulses without end" in found[0]
 
@@ -146,15 +146,15 @@ def test_invalid_bounds(wrong: dict[str, Any]) -> None:
 
 def events(within: Bounds, *names: str) -> list[str]:
     """What can happen after these events, each the first of its name."""
-    model = Model(within, reduced=True)
-    state = model.first
+    space = StateSpace(within, reduced=True)
+    state = space.first
     for name in names:
-        state = next(after for event, after in model.successors(state) if called(event) == name)
-    return [called(event) for event, _ in model.successors(state)]
+        state = next(after for event, after in space.successors(state) if called(event) == name)
+    return [called(event) for event, _ in space.successors(state)]
 
 
-def called(event: Event) -> str:
-    return f"{event.given[0]} {event.how}".strip()
+def called(event: SearchEvent) -> str:
+    return f"{event.action[0]} {event.how}".strip()
 
 
 def test_a_fault_loses_or_repeats_a_message() -> None:

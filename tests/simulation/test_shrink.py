@@ -13,11 +13,11 @@ from paxos_ray.core.leader import Leader
 from paxos_ray.core.legislator import Legislator
 from paxos_ray.simulation.scenario import parse, perform
 from paxos_ray.simulation.scenario.commands import Script
-from paxos_ray.simulation.scenario_writer import Scribe
-from paxos_ray.simulation.schedules.plan import Plan
+from paxos_ray.simulation.scenario_writer import ScenarioWriter
+from paxos_ray.simulation.schedules.plan import SchedulePlan
 from paxos_ray.simulation.seeds import run_schedule, schedule_of
 from paxos_ray.simulation.shrink import FAULTS, NotFailing, shrink
-from paxos_ray.simulation.world.network import Weather
+from paxos_ray.simulation.world.network import NetworkConditions
 
 
 def standing(legislator: Legislator) -> tuple[Any, ...]:
@@ -38,7 +38,10 @@ def smallest(failure: str) -> int:
 
 def test_every_rate_of_a_fault_is_tried_without() -> None:
     rates = {
-        field.name for kind in (Plan, Weather) for field in fields(kind) if field.type == "float"
+        field.name
+        for kind in (SchedulePlan, NetworkConditions)
+        for field in fields(kind)
+        if field.type == "float"
     }
     calmed = {name for changed in FAULTS.values() for name in changed}
     assert rates - calmed == {"reads_at_oldest"}, "that is no fault"
@@ -46,17 +49,17 @@ def test_every_rate_of_a_fault_is_tried_without() -> None:
 
 @pytest.mark.parametrize("seed", range(12))
 def test_the_commands_of_a_schedule_repeat_it(seed: int) -> None:
-    schedule = schedule_of(seed, kind=Scribe)
+    schedule = schedule_of(seed, kind=ScenarioWriter)
     assert schedule.run() == run_schedule(seed)
-    island = schedule.island
-    assert isinstance(island, Scribe)
+    world = schedule.world
+    assert isinstance(world, ScenarioWriter)
     script = Script()
-    for command in island.commands:
+    for command in world.commands:
         script.do(command)
-    assert script.world.history.chain == schedule.history.chain
-    for name, who in island.incarnations.items():
+    assert script.world.global_log.chain == schedule.global_log.chain
+    for name, citizen in world.incarnations.items():
         again = script.world.incarnations[name].legislator
-        assert standing(again) == standing(who.legislator)
+        assert standing(again) == standing(citizen.legislator)
 
 
 def test_a_schedule_that_does_not_fail_is_refused() -> None:

@@ -16,14 +16,14 @@ from paxos_ray.core.log import Entry
 from paxos_ray.core.position import Position
 from paxos_ray.machines.operations import Operation as Call
 from paxos_ray.simulation.histories.history import HistoryRecorder, OpenCall, Operation
+from paxos_ray.simulation.workloads.clients import SimulatedClient
 from paxos_ray.simulation.workloads.models import CallContext
-from paxos_ray.simulation.workloads.object_clients import ObjectCustomer
-from paxos_ray.simulation.workloads.reference_replay import ObjectReplay
+from paxos_ray.simulation.workloads.reference_replay import ReferenceReplay
 
 
 class Ending(NamedTuple):
     """Something that ended by itself, before the entry at `position` was applied; see
-    `ObjectReplay._ends`."""
+    `ReferenceReplay._end_by_itself`."""
 
     position: Position
     object: str
@@ -32,24 +32,24 @@ class Ending(NamedTuple):
     arguments: tuple[Any, ...]
 
 
-class Replay(ObjectReplay):
-    """Also has where the applied operations are in the log (`places`), and all `endings`."""
+class Replay(ReferenceReplay):
+    """Also has where the applied operations are in the log (`operation_ids`), and all `endings`."""
 
     def __init__(self, entries: Iterable[Entry]) -> None:
         self.endings: list[Ending] = []
-        self._wheres: list[CallContext] = []
+        self._contexts: list[CallContext] = []
         super().__init__(entries)
-        self.places = dict(zip(self.applied, self._wheres, strict=True))
+        self.operation_ids = dict(zip(self.applied, self._contexts, strict=True))
 
-    def _perform(self, call: Call, where: CallContext) -> Any:
-        self._wheres.append(where)
-        return super()._perform(call, where)
+    def _perform(self, call: Call, context: CallContext) -> Any:
+        self._contexts.append(context)
+        return super()._perform(call, context)
 
-    def _ends(
+    def _end_by_itself(
         self, entry: Entry, name: str, method: str, session: Position, arguments: tuple[Any, ...]
     ) -> None:
         before = self.states[name]
-        super()._ends(entry, name, method, session, arguments)
+        super()._end_by_itself(entry, name, method, session, arguments)
         if self.states[name] != before:
             self.endings.append(Ending(entry.position, name, method, session, arguments))
 
@@ -60,7 +60,7 @@ class AppliedCall(NamedTuple):
 
     call: Call
     session: Position
-    where: CallContext
+    context: CallContext
     position: Position
     acknowledged: bool
     result: Any
@@ -68,21 +68,21 @@ class AppliedCall(NamedTuple):
 
 
 def applied_calls(
-    recorder: HistoryRecorder, customers: Iterable[ObjectCustomer], replay: Replay
+    recorder: HistoryRecorder, clients: Iterable[SimulatedClient], replay: Replay
 ) -> list[AppliedCall]:
     """All calls that were applied, in the order of the log."""
     found: list[AppliedCall] = []
-    for customer in customers:
-        for wish in customer.wishes:
-            operation = recorder.operation(wish.open)
+    for client in clients:
+        for write in client.writes:
+            operation = recorder.operation(write.open)
             assert operation is not None
-            for place in wish.places:
+            for place in write.operation_ids:
                 if place in replay.applied:
-                    where, position = replay.places[place], replay.applied[place].position
-                    where = where._replace(stamp=None)
-                    known = wish.acknowledged, wish.result, operation
-                    found.append(AppliedCall(wish.call, place[0], where, position, *known))
-    return sorted(found, key=lambda call: (call.position, call.where.place))
+                    context, position = replay.operation_ids[place], replay.applied[place].position
+                    context = context._replace(stamp=None)
+                    known = write.acknowledged, write.result, operation
+                    found.append(AppliedCall(write.call, place[0], context, position, *known))
+    return sorted(found, key=lambda call: (call.position, call.context.place))
 
 
 def history(
@@ -92,7 +92,9 @@ def history(
     replay: Replay,
 ) -> list[Operation]:
     """The history for the models, of all objects."""
-    operations = [_of(call.operation, call.where) for call in calls if call.call[0] in replay.kinds]
+    operations = [
+        _of(call.operation, call.context) for call in calls if call.call[0] in replay.kinds
+    ]
     for read in reads:
         operation = recorder.operation(read)
         if operation is not None and operation.returned is not None:
@@ -104,8 +106,8 @@ def history(
     return operations
 
 
-def _of(operation: Operation, where: CallContext) -> Operation:
-    return operation._replace(arguments=(where, *operation.arguments))
+def _of(operation: Operation, context: CallContext) -> Operation:
+    return operation._replace(arguments=(context, *operation.arguments))
 
 
 def _ending(ending: Ending, calls: Sequence[AppliedCall]) -> Operation:
@@ -117,6 +119,6 @@ def _ending(ending: Ending, calls: Sequence[AppliedCall]) -> Operation:
     ]
     invoked = max(before, default=0)
     returned = max(invoked, min(after)) if after else None
-    where = CallContext((ending.session.government, ending.session.entry), None)
-    arguments = (where, *ending.arguments)
+    context = CallContext((ending.session.government, ending.session.entry), None)
+    arguments = (context, *ending.arguments)
     return Operation("nobody", ending.object, ending.method, arguments, invoked, returned)

@@ -21,8 +21,8 @@ from paxos_ray.simulation.workloads.models import BANK, Refusal
 from tests.support.object_histories import AppliedCall, Replay
 
 DONE = ("acknowledge", "answer")
-GIVES_BACK = ("release", "resign", "revoke", *DONE, "retry", "bury", "untake")
-ASKS = ("acquire", "campaign", "take", "claim", "arrive")
+RELEASING = ("release", "resign", "revoke", *DONE, "retry", "bury", "untake")
+GRANTING = ("acquire", "campaign", "take", "claim", "arrive")
 
 Grant = tuple[Position, int, Position]
 """The position of a grant, its number, and its session."""
@@ -38,11 +38,11 @@ def broken(
     applied, in the order of the log; `items` are the ids of the items that are still in the
     queue, dead ones included."""
     kind = replay.kinds[name]
-    told = [c for c in calls if c.acknowledged and not isinstance(c.result, Refusal)]
-    found = _once(kind, told)
-    ends = _ends(name, calls, replay)
+    succeeded = [c for c in calls if c.acknowledged and not isinstance(c.result, Refusal)]
+    found = _once(kind, succeeded)
+    ends = _endings(name, calls, replay)
     if kind in ("lock", "election"):
-        granted = [_grant(c) for c in told if c.call[1] in ASKS and c.result[0]]
+        granted = [_grant(c) for c in succeeded if c.call[1] in GRANTING and c.result[0]]
         found += _in_turn(granted, ends)
         numbers = [number for _, number, _ in granted]
         if numbers != sorted(numbers):
@@ -50,12 +50,12 @@ def broken(
     if kind == BANK:
         found += _conserved(replay)
     if kind == "queue":
-        found += _items(calls, told, ends, items)
+        found += _items(calls, succeeded, ends, items)
     return found
 
 
 def _conserved(replay: Replay) -> list[str]:
-    accounts, held = replay.ask(BANK, "accounts"), replay.ask(BANK, "held")
+    accounts, held = replay.query(BANK, "accounts"), replay.query(BANK, "held")
     if isinstance(accounts, Refusal):  # it is not deployed
         return []
     money = sum(left for _, left in accounts) + sum(amount for _, _, amount, _ in held)
@@ -65,24 +65,24 @@ def _conserved(replay: Replay) -> list[str]:
     return [f"there is {money} of {right}: {accounts}, and {held} is held"]
 
 
-def _once(kind: str, told: Sequence[AppliedCall]) -> list[str]:
-    given: list[Any] = []
-    for call in told:
+def _once(kind: str, succeeded: Sequence[AppliedCall]) -> list[str]:
+    numbers: list[Any] = []
+    for call in succeeded:
         _, method, arguments = call.call
         result = call.result
-        if (method in ASKS and result[1] is not None) or method == "earmark":
-            given.append(result[1])
+        if (method in GRANTING and result[1] is not None) or method == "earmark":
+            numbers.append(result[1])
         elif method == "put" and kind == "queue":
-            given.append(-result)  # items have ids, too
+            numbers.append(-result)  # items have ids, too
         elif method == "reserve":
-            given += range(result, result + arguments[0])
-    twice = sorted({number for number in given if given.count(number) > 1})
+            numbers += range(result, result + arguments[0])
+    twice = sorted({number for number in numbers if numbers.count(number) > 1})
     return [f"{twice} are not unique"] if twice else []
 
 
-def _ends(name: str, calls: Sequence[AppliedCall], replay: Replay) -> list[End]:
+def _endings(name: str, calls: Sequence[AppliedCall], replay: Replay) -> list[End]:
     ends: list[End] = [
-        (call.position, call.call[2][0], None) for call in calls if call.call[1] in GIVES_BACK
+        (call.position, call.call[2][0], None) for call in calls if call.call[1] in RELEASING
     ]
     for ending in replay.endings:
         if ending.object == name and ending.method == "session_ended":
@@ -107,18 +107,18 @@ def _in_turn(grants: Sequence[Grant], ends: Sequence[End]) -> list[str]:
 
 def _items(
     calls: Sequence[AppliedCall],
-    told: Sequence[AppliedCall],
+    succeeded: Sequence[AppliedCall],
     ends: Sequence[End],
     items: frozenset[int],
 ) -> list[str]:
     found = []
     deliveries: dict[int, list[Grant]] = {}
-    for call in told:
+    for call in succeeded:
         if call.call[1] in ("take", "claim") and call.result[0]:
             deliveries.setdefault(call.result[2][0], []).append(_grant(call))
     done: dict[int, Position] = {}
     perhaps = {c.call[2][0] for c in calls if c.call[1] in DONE and not c.acknowledged}
-    for call in told:
+    for call in succeeded:
         if call.call[1] in DONE:
             done[call.call[2][0]] = call.position
     unseen = set(done) | perhaps
@@ -137,7 +137,7 @@ def _items(
     }
     gone = [
         call.result
-        for call in told
+        for call in succeeded
         if call.call[1] == "put"
         and call.result not in items | removed
         and not any(n in done or n in perhaps for _, n, _ in deliveries.get(call.result, []))

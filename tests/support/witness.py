@@ -51,7 +51,7 @@ class Witness(Client):
 
     def __init__(self, name: str, island: Island, recorder: HistoryRecorder) -> None:
         self.name = name
-        self.wishes: list[PendingWrite] = []
+        self.writes: list[PendingWrite] = []
         self.reads: list[OpenCall] = []
         self._recorder = recorder
         self._responses: list[Response[Any]] = []
@@ -61,11 +61,11 @@ class Witness(Client):
     def _write_inside(self, operation: Call, weight: int) -> Response[Any]:
         name, method, arguments = call = _meant(operation)
         open = self._recorder.begin(self.name, name, method, *arguments)
-        wish = PendingWrite(self.name, call, open=open)
-        self.wishes.append(wish)
+        write = PendingWrite(self.name, call, open=open)
+        self.writes.append(write)
         response = super()._write_inside(operation, weight)
-        wish.places = self._places.setdefault(response, wish.places)
-        self._when_told(response, open, method, wish)
+        write.operation_ids = self._places.setdefault(response, write.operation_ids)
+        self._when_told(response, open, method, write)
         return response
 
     def _read_inside(self, query: Call, weight: int, consistency: Consistency) -> Response[Any]:
@@ -87,7 +87,7 @@ class Witness(Client):
         super()._send(call)
 
     def _when_told(
-        self, response: Response[Any], open: OpenCall, method: str, wish: PendingWrite | None
+        self, response: Response[Any], open: OpenCall, method: str, write: PendingWrite | None
     ) -> None:
         told: list[Any] = []
 
@@ -104,9 +104,9 @@ class Witness(Client):
             except Exception as error:  # noqa: BLE001 - whatever the object has raised
                 told.append(Refusal(type(error).__name__))
             open.returned(untimed(method, told[0]))
-            if wish is not None:
-                wish.acknowledged = True
-                wish.result = told[0]
+            if write is not None:
+                write.acknowledged = True
+                write.result = told[0]
 
         self._responses.append(response)
         response._call_when_done(tell)
@@ -164,7 +164,7 @@ def judge(
     linearizable, and the guarantees of the kind must hold. Returns the history, so that a test can
     plant an error in it."""
     replay = Replay(log)
-    found = find_violations(replay, [wish for each in witnesses for wish in each.wishes])
+    found = find_violations(replay, [write for each in witnesses for write in each.writes])
     assert not found, found[:3]
     if kind == "counter":
         operations, model = [o for o in recorder.operations() if o.object == name], CounterModel()
@@ -172,7 +172,7 @@ def judge(
         calls = applied_calls(recorder, witnesses, replay)  # type: ignore[arg-type]
         items: frozenset[int] = frozenset()
         if kind == "queue":
-            ready, taken = replay.ask(name, "peek", 10**6), replay.ask(name, "deliveries")
+            ready, taken = replay.query(name, "peek", 10**6), replay.query(name, "deliveries")
             items = frozenset((*(each[0] for each in ready), *(each[1] for each in taken)))
         found = broken(name, calls, replay, items)
         assert not found, found[:3]

@@ -5,56 +5,58 @@ from __future__ import annotations
 from paxos_ray.core.legislator import Legislator
 from paxos_ray.core.log import NOTHING
 from paxos_ray.core.messages import Outcome
-from paxos_ray.simulation.scenario.scripted_world import Stage
+from paxos_ray.simulation.scenario.scripted_world import ScriptedWorld
 from paxos_ray.simulation.schedules.schedule import invariants
 from paxos_ray.simulation.world.base import apply
-from paxos_ray.simulation.world.citizen import SimulatedCitizen, Ticket
-from paxos_ray.simulation.world.monitor import Watch
+from paxos_ray.simulation.world.citizen import OpenTicket, SimulatedCitizen
+from paxos_ray.simulation.world.monitor import Monitor
 
 
-class Checks:
+class CheckerState:
     """The checkers and all that they remember, for the island on a stage. They are shown each
     citizen after each input.
 
     Between inputs it holds no Legislator, so it can be copied cheaply.
     """
 
-    def __init__(self, stage: Stage) -> None:
-        self.agenda = stage.agenda
-        self._history = stage.history
-        self._inhabitants = stage.citizens
-        self._checkers = invariants(stage.history, stage.settings, stage.agenda, stage.incarnations)
-        for who in stage.citizens.values():
-            del who.legislator
+    def __init__(self, world: ScriptedWorld) -> None:
+        self.clock = world.clock
+        self._global_log = world.global_log
+        self._inhabitants = world.citizens
+        self._checkers = invariants(
+            world.global_log, world.settings, world.clock, world.incarnations
+        )
+        for citizen in world.citizens.values():
+            del citizen.legislator
 
     def check(
-        self, legislator: Legislator, asked: Ticket | None, outcomes: tuple[Outcome, ...]
+        self, legislator: Legislator, new_ticket: OpenTicket | None, outcomes: tuple[Outcome, ...]
     ) -> None:
-        """Show the checkers a citizen after an input. The subject of the ticket `asked` may be the
-        id of a citizen. Raises `Violation`."""
-        who = self._inhabitants[legislator.id]
-        if asked is not None:
-            subject = asked.subject
-            if asked.kind == "read":
-                subject = self._history.acknowledged
-            elif asked.kind != "write":
+        """Show the checkers a citizen after an input. The subject of the ticket `new_ticket` may be
+        the id of a citizen. Raises `Violation`."""
+        citizen = self._inhabitants[legislator.id]
+        if new_ticket is not None:
+            subject = new_ticket.subject
+            if new_ticket.kind == "read":
+                subject = self._global_log.acknowledged
+            elif new_ticket.kind != "write":
                 subject = self._inhabitants[subject]
-            who.tickets[asked.number] = asked._replace(subject=subject)
-        who.legislator = legislator
-        watch = Watch(self._history, self._checkers)
-        watch.observe(who)
-        self._apply(who)
+            citizen.tickets[new_ticket.number] = new_ticket._replace(subject=subject)
+        citizen.legislator = legislator
+        monitor = Monitor(self._global_log, self._checkers)
+        monitor.observe(citizen)
+        self._apply(citizen)
         for number, position in outcomes:
-            ticket = who.tickets.pop(number, None) or Ticket("unknown", None, number, 0)
-            watch.settled(who, ticket, position)
-        del who.legislator
+            ticket = citizen.tickets.pop(number, None) or OpenTicket("unknown", None, number, 0)
+            monitor.settled(citizen, ticket, position)
+        del citizen.legislator
 
-    def _apply(self, who: SimulatedCitizen) -> None:
+    def _apply(self, citizen: SimulatedCitizen) -> None:
         """Apply what the citizen has committed, or install a snapshot if it has just got one."""
-        application, states = who.application, self._history.states
-        if not who.stateful:
+        application, states = citizen.application, self._global_log.states
+        if not citizen.stateful:
             application.restore(states[NOTHING])
         elif application.state.applied == NOTHING:
-            application.restore(states[who.top])
+            application.restore(states[citizen.top])
         else:
-            apply(who)
+            apply(citizen)

@@ -52,19 +52,19 @@ class Copier:
     def freeze(self, value: Any) -> bytes:
         """Return a frozen copy, for `thaw`."""
         buffer = BytesIO()
-        _Pickler(buffer, self).dump(value)
+        _SharingPickler(buffer, self).dump(value)
         return buffer.getvalue()
 
     def thaw(self, frozen: bytes) -> Any:
         """Return a new copy of what was frozen."""
-        return _Unpickler(BytesIO(frozen), self).load()
+        return _SharingUnpickler(BytesIO(frozen), self).load()
 
     def normal_form(self, value: Any, names: Mapping[str, int] = _NO_NAMES) -> object:
         """Return nested tuples that describe all that `freeze` copies, except for `IGNORED`.
 
         Each string that is a key of `names` is replaced by its number.
         """
-        return _Description(self, names).of(value)
+        return _NormalForm(self, names).of(value)
 
     def share(self, value: Any) -> int:
         """Return a key for a value of a `SHARED` type."""
@@ -78,7 +78,7 @@ class Copier:
         return self._shared[key]
 
 
-class _Pickler(pickle.Pickler):
+class _SharingPickler(pickle.Pickler):
     def __init__(self, buffer: BytesIO, copier: Copier) -> None:
         super().__init__(buffer, protocol=5)
         self._copier = copier
@@ -89,7 +89,7 @@ class _Pickler(pickle.Pickler):
         return "random" if isinstance(value, (Random, ShortestDelay)) else None
 
 
-class _Unpickler(pickle.Unpickler):
+class _SharingUnpickler(pickle.Unpickler):
     def __init__(self, buffer: BytesIO, copier: Copier) -> None:
         super().__init__(buffer)
         self._copier = copier
@@ -98,13 +98,13 @@ class _Unpickler(pickle.Unpickler):
         return _SHORTEST_DELAY if key == "random" else self._copier.shared(key)[0]
 
 
-class _Description:
+class _NormalForm:
     """One walk through an object and everything that it refers to."""
 
     def __init__(self, copier: Copier, names: Mapping[str, int]) -> None:
         self._copier = copier
         self._names = names
-        self._places: dict[int, int] = {}  # by identity: objects may refer to each other
+        self._slots: dict[int, int] = {}  # by identity: objects may refer to each other
 
     def of(self, value: Any) -> object:
         kind = type(value)
@@ -121,9 +121,9 @@ class _Description:
         if isinstance(value, dict):
             items = [item for item in value.items() if item[0] not in IGNORED]
             return tuple([(self.of(key), self.of(item)) for key, item in items])
-        if id(value) in self._places:
-            return "object", self._places[id(value)]
-        self._places[id(value)] = len(self._places)
+        if id(value) in self._slots:
+            return "object", self._slots[id(value)]
+        self._slots[id(value)] = len(self._slots)
         return kind.__name__, self.of(value.__getstate__())
 
 

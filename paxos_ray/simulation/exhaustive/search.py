@@ -14,13 +14,13 @@ from paxos_ray.core.describe import (
     describe_request,
 )
 from paxos_ray.simulation.exhaustive.bounds import Bounds
-from paxos_ray.simulation.exhaustive.citizens import LOST, LocalState
-from paxos_ray.simulation.exhaustive.states import DEAD, Event, Model, State
+from paxos_ray.simulation.exhaustive.citizens import LOST, CitizenState
+from paxos_ray.simulation.exhaustive.states import DEAD, SearchEvent, SearchState, StateSpace
 from paxos_ray.simulation.world.monitor import Violation
 
 STATES_PER_REPORT = 200
 
-SAYINGS = {
+EVENT_TEXTS = {
     "read": "is asked for a read",
     "emigrate": "is asked to remove {}",
     "embark": "is asked to add {}",
@@ -80,93 +80,97 @@ def explore(
     `reduced`: leave out deaths that nobody can notice yet. `report` is called now and then with the
     progress. `jobs` has no effect: one process searches.
     """
-    search = _Search(Model(bounds, reduced), Exploration(bounds, reduced), report)
+    search = _BreadthFirstSearch(StateSpace(bounds, reduced), Exploration(bounds, reduced), report)
     search.run(limit)
     return search.exploration
 
 
-class _Search:
+class _BreadthFirstSearch:
     """One search."""
 
-    def __init__(self, model: Model, exploration: Exploration, report: Report | None) -> None:
-        self._model = model
+    def __init__(self, space: StateSpace, exploration: Exploration, report: Report | None) -> None:
+        self._space = space
         self.exploration = exploration
         self._report = report
-        self._origins: dict[State, State | None] = {}  # of each state found: the one before it
-        self._waiting: deque[State] = deque()  # states whose successors are not known yet
+        self._origins: dict[
+            SearchState, SearchState | None
+        ] = {}  # of each state found: the one before it
+        self._waiting: deque[SearchState] = deque()  # states whose successors are not known yet
 
     def run(self, limit: int | None) -> None:
         """Search until the end, the limit, or a violation."""
-        model, exploration = self._model, self.exploration
-        self._find(model.first, None)
+        space, exploration = self._space, self.exploration
+        self._add_state(space.first, None)
         visited = 0
         while self._waiting and (limit is None or exploration.states < limit):
             if visited % STATES_PER_REPORT == 0:
-                self._tell()
+                self._report_progress()
             visited += 1
             state = self._waiting.popleft()
-            for event, after in model.successors(state):
+            for event, after in space.successors(state):
                 exploration.transitions += 1
                 if isinstance(after, Violation):
-                    path = (*self._path(state), _describe(model, state, event, after))
+                    path = (*self._path(state), _describe(space, state, event, after))
                     exploration.finding = Finding(after.name, after.detail, path)
-                    self._tell()
+                    self._report_progress()
                     return
                 if after not in self._origins:
-                    self._find(after, state)
+                    self._add_state(after, state)
         exploration.complete = not self._waiting
-        self._tell()
+        self._report_progress()
 
-    def _find(self, state: State, origin: State | None) -> None:
+    def _add_state(self, state: SearchState, origin: SearchState | None) -> None:
         """Note a new state."""
         self._origins[state] = origin
         self._waiting.append(state)
         self.exploration.states += 1
         self.exploration.quiet += state.is_quiet
 
-    def _tell(self) -> None:
+    def _report_progress(self) -> None:
         """Bring the progress up to date, and report it."""
-        model, exploration = self._model, self.exploration
-        exploration.depth = len(self._way(next(reversed(self._origins)))) - 1
+        space, exploration = self._space, self.exploration
+        exploration.depth = len(self._states_to(next(reversed(self._origins)))) - 1
         exploration.frontier = len(self._waiting)
-        exploration.postures = len(model.citizens.states)
-        exploration.steps = len(model.citizens.steps)
-        exploration.courts = len(model.memories)
+        exploration.postures = len(space.citizens.states)
+        exploration.steps = len(space.citizens.steps)
+        exploration.courts = len(space.checker_states)
         if self._report is not None:
             self._report(exploration)
 
-    def _way(self, state: State) -> list[State]:
+    def _states_to(self, state: SearchState) -> list[SearchState]:
         """Return the states from the first one to this one."""
-        way = [state]
-        while (origin := self._origins[way[-1]]) is not None:
-            way.append(origin)
-        return way[::-1]
+        states = [state]
+        while (origin := self._origins[states[-1]]) is not None:
+            states.append(origin)
+        return states[::-1]
 
-    def _path(self, last: State) -> Iterator[str]:
+    def _path(self, last: SearchState) -> Iterator[str]:
         """Describe the events that lead to a state."""
-        for state, following in pairwise(self._way(last)):
-            successors = self._model.successors(state)
+        for state, following in pairwise(self._states_to(last)):
+            successors = self._space.successors(state)
             event = next(event for event, after in successors if after == following)
-            yield _describe(self._model, state, event, following)
+            yield _describe(self._space, state, event, following)
 
 
-def _describe(model: Model, before: State, event: Event, after: State | Violation) -> str:
+def _describe(
+    space: StateSpace, before: SearchState, event: SearchEvent, after: SearchState | Violation
+) -> str:
     """Return one line: what happens, and what has changed at that citizen."""
-    line = f"{model.ids[event.citizen]} {_describe_event(model, before, event)}"
+    line = f"{space.ids[event.citizen]} {_describe_event(space, before, event)}"
     if isinstance(after, Violation):
         return f"{line}: {after.name}"
-    states = model.citizens.states.values
+    states = space.citizens.states.values
     old, new = before.citizens[event.citizen], after.citizens[event.citizen]
     if DEAD in (old, new):
         return line
     return "; ".join((line, *_describe_changes(states[old], states[new])))
 
 
-def _describe_event(model: Model, before: State, event: Event) -> str:
-    messages = model.citizens.messages.values
-    match event.given:
+def _describe_event(space: StateSpace, before: SearchState, event: SearchEvent) -> str:
+    messages = space.citizens.messages.values
+    match event.action:
         case ("receive", request):
-            step = model.citizens.step(before.citizens[event.citizen], event.given)
+            step = space.citizens.step(before.citizens[event.citizen], event.action)
             assert step is not None
             reply = "" if step.reply == LOST else f" / {describe_reply(messages[step.reply])}"
             return f"{RECEIVES[event.how]} {describe_request(messages[request])}{reply}"
@@ -178,11 +182,11 @@ def _describe_event(model: Model, before: State, event: Event) -> str:
         case ("write", body):
             return f"is asked to write {body.decode()}"
         case (name, *subject):
-            return SAYINGS[name].format(*subject)
+            return EVENT_TEXTS[name].format(*subject)
     raise AssertionError(event)
 
 
-def _describe_changes(old: LocalState, new: LocalState) -> Iterator[str]:
+def _describe_changes(old: CitizenState, new: CitizenState) -> Iterator[str]:
     before, after = old.visible, new.visible
     if before.top != after.top:
         yield f"it has committed {after.top}"

@@ -6,20 +6,20 @@ from collections.abc import Iterator
 from typing import NamedTuple, TypeVar
 
 from paxos_ray.simulation.exhaustive.bounds import Amounts, Bounds
-from paxos_ray.simulation.exhaustive.checks import Checks
+from paxos_ray.simulation.exhaustive.checks import CheckerState
 from paxos_ray.simulation.exhaustive.citizens import (
     LOST,
     NEWCOMER,
-    Citizens,
+    CitizenState,
+    CitizenTransitions,
     Input,
-    LocalState,
-    Step,
+    Transition,
 )
 from paxos_ray.simulation.exhaustive.copying import Copier, Table
 from paxos_ray.simulation.scenario.run_until import grow, run
-from paxos_ray.simulation.scenario.scripted_world import Stage
-from paxos_ray.simulation.world.base import Settings
-from paxos_ray.simulation.world.monitor import Violation, Watch
+from paxos_ray.simulation.scenario.scripted_world import ScriptedWorld
+from paxos_ray.simulation.world.base import CitizenSettings
+from paxos_ray.simulation.world.monitor import Monitor, Violation
 
 T = TypeVar("T")
 
@@ -30,7 +30,7 @@ WAITING = -2
 """Stands for the number of a reply, while the request is in flight."""
 
 
-class Sent(NamedTuple):
+class SentRequest(NamedTuple):
     """One request of a pulse: its recipient, its number, and the number of the reply."""
 
     to: int
@@ -41,12 +41,12 @@ class Sent(NamedTuple):
 class PulseInFlight(NamedTuple):
     """A pulse whose replies its sender waits for, and gets all together.
 
-    `place`: its place among those that the sender waits for.
+    `slot`: its place among those that the sender waits for.
     """
 
     sender: int
-    place: int
-    requests: tuple[Sent, ...]
+    slot: int
+    requests: tuple[SentRequest, ...]
 
     def answered(self, index: int, reply: int) -> PulseInFlight:
         """Return the pulse with the reply to one of its requests."""
@@ -59,7 +59,7 @@ class PulseInFlight(NamedTuple):
         return tuple((to, request) for to, request, reply in self.requests if reply == WAITING)
 
 
-class State(NamedTuple):
+class SearchState(NamedTuple):
     """One state of the search. Everything in it is a value.
 
     `citizens`: the number of each citizen's local state, or `DEAD`. `pulses`: the pulses in flight.
@@ -79,21 +79,21 @@ class State(NamedTuple):
         return not self.pulses and not self.late
 
 
-class Event(NamedTuple):
+class SearchEvent(NamedTuple):
     """What happens at a citizen: an input, `("dies",)` or `("misses", request)`.
 
     `how` tells a request that arrives `late`, and one of which a copy is `repeated` later.
     """
 
     citizen: int
-    given: Input
+    action: Input
     how: str = ""
 
 
-Successors = Iterator[tuple[Event, State | Violation]]
+Successors = Iterator[tuple[SearchEvent, SearchState | Violation]]
 
 
-class Model:
+class StateSpace:
     """What is searched: the first state of an island, and the states that can follow each.
 
     `reduced`: a citizen dies only while somebody waits for its reply. Before that, a death changes
@@ -102,18 +102,20 @@ class Model:
 
     def __init__(self, bounds: Bounds, reduced: bool) -> None:
         self._copier = Copier()
-        self.citizens = Citizens(self._copier)
-        self.memories: Table[bytes] = Table()
+        self.citizens = CitizenTransitions(self._copier)
+        self.checker_states: Table[bytes] = Table()
         self._bounds = bounds
         self._reduced = reduced
         self._checked: dict[tuple[int, object], int | Violation] = {}
-        stage = _found(bounds)
-        self.ids = list(stage.citizens)
-        now = stage.agenda.now
-        citizens = tuple(self.citizens.add(who.legislator, now) for who in stage.living())
-        self.first = State(citizens, (), (), bounds.amounts, self._remember(Checks(stage)))
+        world = _found(bounds)
+        self.ids = list(world.citizens)
+        now = world.clock.now
+        citizens = tuple(self.citizens.add(each.legislator, now) for each in world.living())
+        self.first = SearchState(
+            citizens, (), (), bounds.amounts, self._remember(CheckerState(world))
+        )
 
-    def successors(self, state: State) -> Successors:
+    def successors(self, state: SearchState) -> Successors:
         """Yield everything that can happen next, in a fixed order, and the state after it."""
         for index, pulse in enumerate(state.pulses):
             others = state._replace(pulses=state.pulses[:index] + state.pulses[index + 1 :])
@@ -124,13 +126,13 @@ class Model:
         yield from self._deliver_late(state)
         for citizen, number in enumerate(state.citizens):
             if number != DEAD:
-                yield from self._ask(state, citizen)
+                yield from self._external_inputs(state, citizen)
         if state.left.crashes:
             yield from self._kill(state)
 
     # -- what can happen -----------------------------------------------------------------
 
-    def _deliver(self, others: State, pulse: PulseInFlight) -> Successors:
+    def _deliver(self, others: SearchState, pulse: PulseInFlight) -> Successors:
         """A request arrives and is answered. For one fault a copy of it arrives later, or its
         sender misses the reply, while the request itself may still arrive."""
         for index, (to, request, reply) in enumerate(pulse.requests):
@@ -146,31 +148,33 @@ class Model:
                 repeated = faulty._replace(pulses=answered.pulses)
                 yield event._replace(how="repeated"), self._after(repeated, to, step)
                 missed = faulty._replace(pulses=(*others.pulses, pulse.answered(index, LOST)))
-                yield Event(pulse.sender, ("misses", request)), _tidy(missed)
+                yield SearchEvent(pulse.sender, ("misses", request)), _normalized(missed)
 
-    def _deliver_late(self, state: State) -> Successors:
+    def _deliver_late(self, state: SearchState) -> Successors:
         """A request arrives that nobody waits for any more."""
         for index, (to, request) in enumerate(state.late):
             event, step = self._input(state, to, ("receive", request))
             others = state._replace(late=state.late[:index] + state.late[index + 1 :])
             yield event._replace(how="late"), self._after(others, to, step)
 
-    def _return(self, others: State, pulse: PulseInFlight) -> tuple[Event, State | Violation]:
+    def _return(
+        self, others: SearchState, pulse: PulseInFlight
+    ) -> tuple[SearchEvent, SearchState | Violation]:
         """The sender of a pulse gets the replies."""
         replies = tuple((self.ids[to], reply) for to, _, reply in pulse.requests)
-        event, step = self._input(others, pulse.sender, ("results", pulse.place, replies))
+        event, step = self._input(others, pulse.sender, ("results", pulse.slot, replies))
         return event, self._after(others, pulse.sender, step)
 
-    def _ask(self, state: State, citizen: int) -> Successors:
+    def _external_inputs(self, state: SearchState, citizen: int) -> Successors:
         """A citizen is asked or told something, or a timer of it expires."""
         number = state.citizens[citizen]
-        for kind, given in self._inputs(state.left, self.citizens.states.values[number]):
-            step = self.citizens.step(number, given)
+        for kind, action in self._inputs(state.left, self.citizens.states.values[number]):
+            step = self.citizens.step(number, action)
             if step is not None:
                 after = state._replace(left=state.left.less(kind)) if kind else state
-                yield Event(citizen, given), self._after(after, citizen, step)
+                yield SearchEvent(citizen, action), self._after(after, citizen, step)
 
-    def _inputs(self, left: Amounts, citizen: LocalState) -> Iterator[tuple[str, Input]]:
+    def _inputs(self, left: Amounts, citizen: CitizenState) -> Iterator[tuple[str, Input]]:
         """Yield what a citizen can be asked or told, and the bound that it counts for."""
         if citizen.leads and left.entries:
             yield "entries", ("write", b"%d" % (self._bounds.entries - left.entries + 1))
@@ -188,24 +192,29 @@ class Model:
         if left.alarms and citizen.wakeup is not None:
             yield "alarms", ("alarm",)
 
-    def _kill(self, state: State) -> Successors:
+    def _kill(self, state: SearchState) -> Successors:
         """A citizen dies for good."""
         awaited = [to for pulse in state.pulses for to, _ in pulse.undelivered]
         left = state.left.less("crashes")
         for citizen, number in enumerate(state.citizens):
             if number != DEAD and (citizen in awaited or not self._reduced):
                 citizens = _replaced(state.citizens, citizen, DEAD)
-                yield Event(citizen, ("dies",)), _tidy(state._replace(citizens=citizens, left=left))
+                yield (
+                    SearchEvent(citizen, ("dies",)),
+                    _normalized(state._replace(citizens=citizens, left=left)),
+                )
 
     # -- what comes of it ----------------------------------------------------------------
 
-    def _input(self, state: State, citizen: int, given: Input) -> tuple[Event, Step]:
+    def _input(
+        self, state: SearchState, citizen: int, action: Input
+    ) -> tuple[SearchEvent, Transition]:
         """Return an input that is never refused as an event, and its result."""
-        step = self.citizens.step(state.citizens[citizen], given)
+        step = self.citizens.step(state.citizens[citizen], action)
         assert step is not None
-        return Event(citizen, given), step
+        return SearchEvent(citizen, action), step
 
-    def _after(self, state: State, citizen: int, step: Step) -> State | Violation:
+    def _after(self, state: SearchState, citizen: int, step: Transition) -> SearchState | Violation:
         """Return the state after a citizen has made a step, or what is wrong with it."""
         if step.error is not None:
             return Violation("no exception in the core", step.error)
@@ -214,69 +223,76 @@ class Model:
             return checks
         pulses: list[PulseInFlight] = []
         late = [*state.late]
-        places = [
-            (step.places[pulse.place] if pulse.sender == citizen else pulse.place, pulse)
+        slots = [
+            (step.slots[pulse.slot] if pulse.sender == citizen else pulse.slot, pulse)
             for pulse in state.pulses
         ]
-        for place, requests in step.sent:
-            sent = tuple(Sent(self.ids.index(id), request) for id, request in requests)
-            places.append((place, PulseInFlight(citizen, 0, sent)))
-        for place, pulse in places:
-            if place is None:  # its sender does not wait for replies any more
+        for slot, requests in step.sent:
+            sent = tuple(SentRequest(self.ids.index(id), request) for id, request in requests)
+            slots.append((slot, PulseInFlight(citizen, 0, sent)))
+        for slot, pulse in slots:
+            if slot is None:  # its sender does not wait for replies any more
                 late += pulse.undelivered
             else:
-                pulses.append(pulse._replace(place=place))
+                pulses.append(pulse._replace(slot=slot))
         citizens = _replaced(state.citizens, citizen, step.after)
-        return _tidy(State(citizens, tuple(pulses), tuple(late), state.left, checks))
+        return _normalized(SearchState(citizens, tuple(pulses), tuple(late), state.left, checks))
 
-    def _check(self, number: int, step: Step) -> int | Violation:
+    def _check(self, number: int, step: Transition) -> int | Violation:
         """Return what the checkers remember after a step, or the violation that they find."""
-        sight = step.sight
-        if sight is None:
+        observation = step.observation
+        if observation is None:
             return number
-        if (number, sight) not in self._checked:
-            checks: Checks = self._copier.thaw(self.memories.values[number])
-            checks.agenda.now += sight.elapsed
-            legislator = self.citizens.legislator(sight.visible)
+        if (number, observation) not in self._checked:
+            checks: CheckerState = self._copier.thaw(self.checker_states.values[number])
+            checks.clock.now += observation.elapsed
+            legislator = self.citizens.legislator(observation.visible)
             try:
-                checks.check(legislator, sight.asked, sight.outcomes)
-                self._checked[number, sight] = self._remember(checks)
+                checks.check(legislator, observation.new_ticket, observation.outcomes)
+                self._checked[number, observation] = self._remember(checks)
             except Violation as violation:
-                self._checked[number, sight] = violation
-        return self._checked[number, sight]
+                self._checked[number, observation] = violation
+        return self._checked[number, observation]
 
-    def _remember(self, checks: Checks) -> int:
+    def _remember(self, checks: CheckerState) -> int:
         form = self._copier.normal_form(checks)
-        return self.memories.number(form, lambda: self._copier.freeze(checks))
+        return self.checker_states.number(form, lambda: self._copier.freeze(checks))
 
 
-def _found(bounds: Bounds) -> Stage:
+def _found(bounds: Bounds) -> ScriptedWorld:
     """Return the island that the search begins with: every citizen has its seat, and no message is
     in flight."""
-    settings = Settings(parliament_size=bounds.citizens, parliament_floor=min(bounds.citizens, 3))
-    stage = Stage(settings)
-    stage.watch = Watch(stage.history, ())  # what a bug does in the founding has no path to tell
-    grow(stage, "abcde"[: bounds.citizens])
-    founder = stage.citizens["a"]
+    settings = CitizenSettings(
+        parliament_size=bounds.citizens, parliament_floor=min(bounds.citizens, 3)
+    )
+    world = ScriptedWorld(settings)
+    world.monitor = Monitor(
+        world.global_log, ()
+    )  # what a bug does in the founding has no path to tell
+    grow(world, "abcde"[: bounds.citizens])
+    founder = world.citizens["a"]
     wakeup = founder.legislator.wakeup
     assert wakeup is not None
-    run(stage, wakeup - founder.now)  # all have just heard from it
+    run(world, wakeup - founder.now)  # all have just heard from it
     if bounds.changes and bounds.change == "embark":
-        stage.launch(NEWCOMER.id, NEWCOMER.cookie)
-    return stage
+        world.launch(NEWCOMER.id, NEWCOMER.cookie)
+    return world
 
 
-def _tidy(state: State) -> State:
+def _normalized(state: SearchState) -> SearchState:
     """Return the same state with its messages in order. Those that the dead cannot receive, and
     replies that they cannot give or get, are left out."""
     citizens, pulses, late = state.citizens, [*state.pulses], [*state.late]
     if DEAD in citizens:
-        for place, pulse in enumerate(pulses):
+        for slot, pulse in enumerate(pulses):
             for index, (to, _, reply) in enumerate(pulse.requests):
                 if citizens[to] == DEAD and reply == WAITING:
-                    pulses[place] = pulses[place].answered(index, LOST)
+                    pulses[slot] = pulses[slot].answered(index, LOST)
         late += [
-            it for pulse in pulses if citizens[pulse.sender] == DEAD for it in pulse.undelivered
+            message
+            for pulse in pulses
+            if citizens[pulse.sender] == DEAD
+            for message in pulse.undelivered
         ]
         pulses = [pulse for pulse in pulses if citizens[pulse.sender] != DEAD]
         late = [(to, request) for to, request in late if citizens[to] != DEAD]

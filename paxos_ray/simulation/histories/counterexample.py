@@ -11,10 +11,10 @@ from paxos_ray.simulation.histories.history import Operation
 WIDTH = 40
 """Characters in the timeline."""
 
-MOST = 30
+MAX_ROWS = 30
 """The maximum number of rows, and of states, that are shown. The others are counted."""
 
-MOST_TAKEN = 5
+MAX_TAKEN = 5
 """The maximum number of calls that are shown for a state."""
 
 
@@ -28,8 +28,8 @@ class Beginning(NamedTuple):
     def __str__(self) -> str:
         if not self.taken:
             return repr(self.state)
-        shown = ", ".join(f"{each.client}: {each.call}" for each in self.taken[:MOST_TAKEN])
-        more = len(self.taken) - MOST_TAKEN
+        shown = ", ".join(f"{each.client}: {each.call}" for each in self.taken[:MAX_TAKEN])
+        more = len(self.taken) - MAX_TAKEN
         return f"{self.state!r} after {shown}{f' and {more} more' if more > 0 else ''}"
 
 
@@ -80,17 +80,17 @@ class Window:
             and id(operation) not in spent
         ]
         operations.sort(key=lambda operation: operation.invoked)
-        told = [
+        without_spent = [
             Beginning(state, tuple(o for o in taken if id(o) not in spent))
             for state, taken in beginnings
         ]
-        return cls(culprit, tuple(operations), tuple(sorted(told, key=repr)))
+        return cls(culprit, tuple(operations), tuple(sorted(without_spent, key=repr)))
 
     def __str__(self) -> str:
         begin, end = self.culprit.invoked, self.culprit.returned
         assert end is not None
-        states = "; ".join(map(str, self.beginnings[:MOST]))
-        left = len(self.beginnings) - MOST
+        states = "; ".join(map(str, self.beginnings[:MAX_ROWS]))
+        left = len(self.beginnings) - MAX_ROWS
         more = f" and {left} more" if left > 0 else ""
         shown = _nearest(self.operations, self.culprit)
         left_out = len(self.operations) - len(shown)
@@ -115,12 +115,13 @@ class Window:
 
 
 def _nearest(operations: Sequence[Operation], culprit: Operation) -> list[Operation]:
-    """At most `MOST` operations. Those with known outcomes are preferred, then the latest ones."""
+    """At most `MAX_ROWS` operations. Those with known outcomes are preferred, then the latest
+    ones."""
     ranked = sorted(
         operations,
         key=lambda o: (o is not culprit, o.returned is None, -o.invoked),
     )
-    return sorted(ranked[:MOST], key=lambda o: o.invoked)
+    return sorted(ranked[:MAX_ROWS], key=lambda o: o.invoked)
 
 
 def _bar(operation: Operation, begin: int, end: int) -> str:

@@ -20,13 +20,13 @@ REFUSED = object()
 class Attempt:
     """An operation that a client wants to be applied once.
 
-    `places` are all places under which it was sent. `acknowledged` is False if the outcome is
-    unknown; `result` then means nothing.
+    `operation_ids` are all places under which it was sent. `acknowledged` is False if the outcome
+    is unknown; `result` then means nothing.
     """
 
     client: str
     call: Call
-    places: Sequence[OperationId]
+    operation_ids: Sequence[OperationId]
     acknowledged: bool = False
     result: Any = None
 
@@ -39,7 +39,7 @@ class AppliedOperation(NamedTuple):
     position: Position
 
 
-class Told(Protocol):
+class ReplayedLog(Protocol):
     """A log that was replayed."""
 
     @property
@@ -48,40 +48,47 @@ class Told(Protocol):
         ...
 
 
-def find_violations(replay: Told, attempts: Sequence[Attempt]) -> list[str]:
+def find_violations(replay: ReplayedLog, attempts: Sequence[Attempt]) -> list[str]:
     """Compare the log with what clients know. Returns a sentence for each fault.
 
     Each acknowledged operation must have been applied once, with the result that the client was
     told; each operation with an unknown outcome, at most once; and no other operation at all.
     """
-    found: list[str] = []
+    violations: list[str] = []
     expected: dict[OperationId, Attempt] = {}
     for attempt in attempts:
-        what = f"{attempt.client}: {attempt.call}"
-        there = [replay.applied[place] for place in attempt.places if place in replay.applied]
-        found += [
-            f"{what} and {expected[place].call} were both sent as {_name(place)}"
-            for place in attempt.places
-            if expected.setdefault(place, attempt) is not attempt
+        description = f"{attempt.client}: {attempt.call}"
+        applications = [
+            replay.applied[operation_id]
+            for operation_id in attempt.operation_ids
+            if operation_id in replay.applied
         ]
-        if len(there) > 1:
-            positions = ", ".join(str(applied.position) for applied in there)
-            found.append(f"{what} is applied {len(there)} times, at {positions}")
-        elif attempt.acknowledged and not there:
-            found.append(f"{what} was acknowledged and is not applied")
-        for applied in there[:1]:
+        violations += [
+            f"{description} and {expected[operation_id].call} were both sent as "
+            f"{_name(operation_id)}"
+            for operation_id in attempt.operation_ids
+            if expected.setdefault(operation_id, attempt) is not attempt
+        ]
+        if len(applications) > 1:
+            positions = ", ".join(str(applied.position) for applied in applications)
+            violations.append(f"{description} is applied {len(applications)} times, at {positions}")
+        elif attempt.acknowledged and not applications:
+            violations.append(f"{description} was acknowledged and is not applied")
+        for applied in applications[:1]:
             if applied.call != attempt.call:
-                found.append(f"{what} is in the log as {applied.call}, at {applied.position}")
+                violations.append(
+                    f"{description} is in the log as {applied.call}, at {applied.position}"
+                )
             elif attempt.acknowledged and applied.result != attempt.result:
-                told = f"{attempt.result!r} was told, {applied.result!r} is right"
-                found.append(f"{what}, at {applied.position}: {told}")
-    found += [
-        f"{applied.call} at {applied.position}, sent as {_name(place)}, is of nobody"
-        for place, applied in replay.applied.items()
-        if place not in expected
+                mismatch = f"{attempt.result!r} was told, {applied.result!r} is right"
+                violations.append(f"{description}, at {applied.position}: {mismatch}")
+    violations += [
+        f"{applied.call} at {applied.position}, sent as {_name(operation_id)}, is of nobody"
+        for operation_id, applied in replay.applied.items()
+        if operation_id not in expected
     ]
-    return found
+    return violations
 
 
-def _name(place: OperationId) -> str:
-    return f"{place[1]} of session {place[0]}"
+def _name(operation_id: OperationId) -> str:
+    return f"{operation_id[1]} of session {operation_id[0]}"

@@ -11,7 +11,7 @@ from typing import Any, NamedTuple
 from paxos_ray.core.errors import PaxosError
 from paxos_ray.simulation.histories.history import Effect, Model, Operation
 
-MOST_SPARE = 8
+MAX_SPARE = 8
 """Up to this number of spare calls, it is examined whether they can replace others."""
 
 Used = tuple[int, ...]
@@ -26,7 +26,7 @@ class TooManyOrders(PaxosError, RuntimeError):
     That happens if many calls with unknown outcomes differ from each other."""
 
 
-class Work:
+class StepCounter:
     """Counts the steps of a search."""
 
     def __init__(self, limit: int, operations: Sequence[Operation]) -> None:
@@ -39,8 +39,8 @@ class Work:
         self._done += steps
         if self._done > self._limit:
             unknown = sum(operation.returned is None for operation in self._operations)
-            many = f"{len(self._operations)} calls, {unknown} of them unknown"
-            raise TooManyOrders(f"more than {self._limit} steps: {many}")
+            number = f"{len(self._operations)} calls, {unknown} of them unknown"
+            raise TooManyOrders(f"more than {self._limit} steps: {number}")
 
 
 class Reach(NamedTuple):
@@ -52,12 +52,14 @@ class Reach(NamedTuple):
     left: int
 
 
-class Unknown:
+class IndeterminateCalls:
     """The calls with unknown outcomes, by kind. `available` counts those invoked so far; `members`
     are all, in the order of their invocation."""
 
-    def __init__(self, operations: Iterable[Operation], model: Model, work: Work) -> None:
-        self._work = work
+    def __init__(
+        self, operations: Iterable[Operation], model: Model, steps_taken: StepCounter
+    ) -> None:
+        self._steps_taken = steps_taken
         self.kinds: dict[Hashable, int] = {}
         self.calls: list[tuple[Operation, Effect]] = []  # one of each kind
         self.of: dict[int, int] = {}  # by id of an operation
@@ -79,7 +81,7 @@ class Unknown:
             self.of[id(operation)] = kind
         self.available = [0] * len(self.calls)
         self.steps = [steps_of(operation, effect, model) for operation, effect in self.calls]
-        self.wild = any(e.shift is None and e.before is None for _, e in self.calls)
+        self.unlisted = any(e.shift is None and e.before is None for _, e in self.calls)
         self._gains = [_gain(operation, effect, model) for operation, effect in self.calls]
         self._ways: dict[tuple[int, int, Used], list[Used]] = {}
         self.shifts = [(k, e.shift) for k, (_, e) in enumerate(self.calls) if e.shift is not None]
@@ -103,10 +105,10 @@ class Unknown:
         left = sum(self.available[kind] - used[kind] for kind, _ in self.shifts)
         return Reach(*self.bounds(used, self.available), left)
 
-    def longest(self, state: Any, farthest: int, reach: Reach, wild: bool) -> int:
+    def longest(self, state: Any, farthest: int, reach: Reach, unlisted: bool) -> int:
         """The largest useful number of unknown calls in one step from this state. `farthest` is the
-        largest difference to a state in which an open call is possible; `wild` says that there may
-        be others.
+        largest difference to a state in which an open call is possible; `unlisted` says that there
+        may be others.
 
         To make up a difference, a call is taken that adds if the difference is positive, and one
         that subtracts if it is negative. So no difference occurs twice: the calls between would
@@ -118,16 +120,16 @@ class Unknown:
             if first <= last:
                 farthest = max(farthest, state - self._states[first], self._states[last] - state)
         most = min(reach.left, farthest + self._high - self._low) if farthest else 0
-        return max(most + bool(self.others), int(wild))
+        return max(most + bool(self.others), int(unlisted))
 
-    def near(self, state: Any, used: Used, many: int) -> list[tuple[int, Any]]:
+    def near(self, state: Any, used: Used, number: int) -> list[tuple[int, Any]]:
         """The available kinds that do not only add, each with a state in which it has an effect and
-        that exactly `many` calls that only add can reach."""
-        if many == 0:
+        that exactly `number` calls that only add can reach."""
+        if number == 0:
             states = [state]
         else:
-            first = bisect_left(self._states, state + many * self._low)
-            states = self._states[first : bisect_right(self._states, state + many * self._high)]
+            first = bisect_left(self._states, state + number * self._low)
+            states = self._states[first : bisect_right(self._states, state + number * self._high)]
         return [
             (kind, to)
             for to in states
@@ -135,27 +137,27 @@ class Unknown:
             if used[kind] < self.available[kind]
         ]
 
-    def ways(self, to: Any, state: Any, used: Used, many: int) -> list[Used]:
-        """`used` after exactly `many` more calls that only add and lead from `state` to `to`. All
+    def ways(self, to: Any, state: Any, used: Used, number: int) -> list[Used]:
+        """`used` after exactly `number` more calls that only add and lead from `state` to `to`. All
         ways are returned that contain no calls that cancel each other out, and some that do."""
-        if many < 1 or not self.shifts:
+        if number < 1 or not self.shifts:
             return []
         difference = to - state
-        if not self._low * many <= difference <= self._high * many:
+        if not self._low * number <= difference <= self._high * number:
             return []
-        left = tuple(min(many, self.available[kind] - used[kind]) for kind, _ in self.shifts)
-        key = (difference, many, left)
+        left = tuple(min(number, self.available[kind] - used[kind]) for kind, _ in self.shifts)
+        key = (difference, number, left)
         if key not in self._ways:
-            self._ways[key] = self._sums(difference, many, left)
+            self._ways[key] = self._sums(difference, number, left)
         return [tuple(map(int.__add__, used, more)) for more in self._ways[key]]
 
-    def stood_for(self, used: Used, others: list[Used]) -> bool:
+    def is_dominated(self, used: Used, others: list[Used]) -> bool:
         """Whether one of `others` makes this configuration redundant: its unused calls can do the
         same."""
-        self._work.count(len(others))
-        return any(self._stands_for(other, used) for other in others)
+        self._steps_taken.count(len(others))
+        return any(self._dominates(other, used) for other in others)
 
-    def _stands_for(self, one: Used, other: Used) -> bool:
+    def _dominates(self, one: Used, other: Used) -> bool:
         """Whether the unused calls of `one` can do everything that the unused calls of `other` can.
         Each call that only `other` has must be a sum of calls that only `one` has."""
         lacks: list[int] = []
@@ -170,18 +172,18 @@ class Unknown:
                 spare += [gain] * -more
         if not lacks:
             return True
-        if len(lacks) > len(spare) or len(spare) > MOST_SPARE:
+        if len(lacks) > len(spare) or len(spare) > MAX_SPARE:
             return False
-        return _made_of(tuple(sorted(lacks)), tuple(sorted(spare)))
+        return _are_sums_of(tuple(sorted(lacks)), tuple(sorted(spare)))
 
-    def _sums(self, difference: int, many: int, left: Used) -> list[Used]:
-        """The selections of exactly `many` unused calls that only add, whose sum is `difference`.
+    def _sums(self, difference: int, number: int, left: Used) -> list[Used]:
+        """The selections of exactly `number` unused calls that only add, whose sum is `difference`.
         See `longest` for the order in which they are taken."""
         found = []
         first = (difference, (0,) * len(self.calls))
-        stack, seen = [(*first, many)], {first}
+        stack, seen = [(*first, number)], {first}
         while stack:
-            self._work.count()
+            self._steps_taken.count()
             missing, taken, rest = stack.pop()
             if missing == 0 or rest == 0:
                 if missing == rest == 0:
@@ -222,17 +224,17 @@ def _gain(operation: Operation, effect: Effect, model: Model) -> int | None:
 
 
 @lru_cache(maxsize=1 << 16)
-def _made_of(lacks: tuple[int, ...], spare: tuple[int, ...]) -> bool:
+def _are_sums_of(lacks: tuple[int, ...], spare: tuple[int, ...]) -> bool:
     """Whether each of `lacks` is a sum of some numbers in `spare`, each used at most once. The
     recursion is at most as deep as `lacks` is long."""
     if not lacks:
         return True
-    for many in range(1, len(spare) - len(lacks) + 2):
-        for some in combinations(spare, many):
-            if sum(some) == lacks[0]:
+    for number in range(1, len(spare) - len(lacks) + 2):
+        for selection in combinations(spare, number):
+            if sum(selection) == lacks[0]:
                 rest = list(spare)
-                for each in some:
-                    rest.remove(each)
-                if _made_of(lacks[1:], tuple(rest)):
+                for summand in selection:
+                    rest.remove(summand)
+                if _are_sums_of(lacks[1:], tuple(rest)):
                     return True
     return False

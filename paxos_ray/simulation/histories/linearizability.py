@@ -36,11 +36,11 @@ from typing import Any, NamedTuple
 from paxos_ray.simulation.histories.counterexample import Beginning, Window
 from paxos_ray.simulation.histories.history import CounterModel, Effect, Model, Operation, by_object
 from paxos_ray.simulation.histories.indeterminate_calls import (
+    IndeterminateCalls,
+    StepCounter,
     Steps,
     TooManyOrders,
-    Unknown,
     Used,
-    Work,
     plus,
     steps_of,
 )
@@ -66,7 +66,7 @@ class Configuration(NamedTuple):
     used: Used
 
 
-class Known(NamedTuple):
+class ReturnedCall(NamedTuple):
     """A call that has returned. `steps` are the state changes that it can make; `listed` says
     whether these are all. `invoked` and `until` are the numbers of the events of its invocation and
     return."""
@@ -79,11 +79,11 @@ class Known(NamedTuple):
     until: int
 
 
-class Start(NamedTuple):
+class InvocationState(NamedTuple):
     """The configurations when a call was invoked, and the open calls by bit."""
 
     configurations: Sequence[Configuration]
-    open: dict[int, Known]
+    open: dict[int, ReturnedCall]
 
 
 def check(
@@ -98,20 +98,20 @@ def check(
     windows = [
         window
         for history in by_object(operations).values()
-        if (window := _Search(history, model, limit).run()) is not None
+        if (window := _OrderSearch(history, model, limit).run()) is not None
     ]
     return min(windows, key=lambda window: len(window.operations), default=None)
 
 
-class _Search:
+class _OrderSearch:
     """The search for one object."""
 
     def __init__(self, operations: list[Operation], model: Model, limit: int) -> None:
         self._model = model
         self._operations = operations
         self._events = _events(operations)
-        self._work = Work(limit, operations)
-        self._unknown = Unknown(operations, model, self._work)
+        self._steps_taken = StepCounter(limit, operations)
+        self._unknown = IndeterminateCalls(operations, model, self._steps_taken)
         returns = {id(event[2]): n for n, event in enumerate(self._events) if event[1]}
         self._known = [
             self._describe(operation, number, returns[id(operation)])
@@ -119,21 +119,21 @@ class _Search:
             if not is_return and operation.returned is not None
         ]
 
-    def _describe(self, operation: Operation, invoked: int, until: int) -> Known:
+    def _describe(self, operation: Operation, invoked: int, until: int) -> ReturnedCall:
         method, arguments, outcome = operation.method, operation.arguments, operation.outcome
         effect = self._model.effect(method, arguments, outcome)
         listed = not effect.changes or effect.before is not None
         steps = steps_of(operation, effect, self._model)
-        return Known(operation, effect, steps, listed, invoked, until)
+        return ReturnedCall(operation, effect, steps, listed, invoked, until)
 
     def run(self) -> Window | None:
         """Returns None, or the window that cannot be explained."""
         for slack in SLACKS:
-            refused = self._attempt(slack, len(self._events))
-            if refused is None:
+            unexplained = self._attempt(slack, len(self._events))
+            if unexplained is None:
                 return None
-            if not self._left_out:
-                return self._window(refused if slack is not None else self._first())
+            if not self._pruned:
+                return self._window(unexplained if slack is not None else self._first_unexplained())
         raise AssertionError("with no slack set, none is left out")
 
     def _attempt(self, slack: int | None, horizon: int) -> int | None:
@@ -142,10 +142,10 @@ class _Search:
         event `horizon` are ignored."""
         self._slack = slack
         self._horizon = horizon
-        self._left_out = False
+        self._pruned = False
         self._invoked = 0  # how many known calls
-        self._open: dict[int, Known] = {}  # by bit
-        self._at_start: dict[int, Start] = {}  # by bit
+        self._open: dict[int, ReturnedCall] = {}  # by bit
+        self._at_start: dict[int, InvocationState] = {}  # by bit
         self._unknown.available = [0] * len(self._unknown.calls)
         nothing = (0,) * len(self._unknown.calls)
         configurations: Sequence[Configuration]
@@ -164,14 +164,14 @@ class _Search:
                 if key in self._unknown.of:
                     self._unknown.available[self._unknown.of[key]] += 1
             else:
-                bits[key] = bit = _free(self._open)
-                self._at_start[bit] = Start(configurations, dict(self._open))
+                bits[key] = bit = _free_bit(self._open)
+                self._at_start[bit] = InvocationState(configurations, dict(self._open))
                 self._open[bit] = self._known[self._invoked]
                 self._invoked += 1
-                configurations = tuple(dict.fromkeys(map(self._quietly, configurations)))
+                configurations = tuple(dict.fromkeys(map(self._after_reads, configurations)))
         return None
 
-    def _first(self) -> int:
+    def _first_unexplained(self) -> int:
         """The bit of the call whose return is the first that cannot be explained, after a pass that
         has dropped no configuration. That pass may have ended early, because of later returns of
         open calls. If no earlier return is the first, it is the last of these."""
@@ -217,100 +217,100 @@ class _Search:
         number = count(0, -1)  # of equal ones, the latest comes first
         seen = set(start)
         # The last item is the number of unknown calls in the next steps.
-        heap = [(sum(each.used), next(number), each, 0) for each in start]
+        heap = [(sum(candidate.used), next(number), candidate, 0) for candidate in start]
         heap.sort()
         alike: dict[tuple[Any, int], list[Used]] = {}
         explained: list[Configuration] = []
         most: int | None = None
         while heap:
-            used, _, here, more = heappop(heap)
+            used, _, current, more = heappop(heap)
             if most is not None and used > most:
-                self._left_out = True
+                self._pruned = True
                 break
-            self._work.count()
+            self._steps_taken.count()
             if more == 0:
-                others = alike.setdefault((here.state, here.done), [])
-                if self._unknown.stood_for(here.used, others):
+                others = alike.setdefault((current.state, current.done), [])
+                if self._unknown.is_dominated(current.used, others):
                     continue
-                others.append(here.used)
-            if here.done & bit:
-                explained.append(here._replace(done=here.done & ~bit))
+                others.append(current.used)
+            if current.done & bit:
+                explained.append(current._replace(done=current.done & ~bit))
                 if most is None and self._slack is not None:
                     most = used + self._slack
                 continue
-            moves, further = self._moves(here, more)
+            moves, further = self._moves(current, more)
             for after in moves:
                 if after in seen:
                     continue
                 seen.add(after)
-                if more == 0 or self._slack is not None or self._hopeful(after):
+                if more == 0 or self._slack is not None or self._is_feasible(after):
                     heappush(heap, (sum(after.used), next(number), after, 0))
             if further:
-                heappush(heap, (used + 1, next(number), here, more + 1))
+                heappush(heap, (used + 1, next(number), current, more + 1))
         return explained
 
-    def _moves(self, here: Configuration, more: int) -> tuple[list[Configuration], bool]:
+    def _moves(self, current: Configuration, more: int) -> tuple[list[Configuration], bool]:
         """The configurations after one more step, and whether there are further steps with more
         unknown calls. A step uses exactly `more` unknown calls. Either all of them only add, and
         then an open call takes effect; or the last one does something else."""
         unknown = self._unknown
-        reach = unknown.reach(here.used)
+        reach = unknown.reach(current.used)
         moves: list[Configuration] = []
-        wild = unknown.wild  # whether a call may be possible in states that are not listed
+        unlisted = unknown.unlisted  # whether a call may be possible in states that are not listed
         farthest = 0
         for bit, known in self._open.items():
-            if here.done & bit:
+            if current.done & bit:
                 continue
             operation, before = known.operation, known.effect.before
             if before is None:
-                wild = True
-                if more == 0 and _same(self._step(here.state, operation)[1], operation.result):
-                    moves.append(self._applied(here, operation, bit))
+                unlisted = True
+                if more == 0 and _same(self._step(current.state, operation)[1], operation.result):
+                    moves.append(self._applied(current, operation, bit))
                 continue
             for to in before:
-                if reach.left and reach.low <= to - here.state <= reach.high:
-                    farthest = max(farthest, abs(to - here.state))
-                ready = self._ready(here, to, more)
-                moves += [self._applied(each, operation, bit) for each in ready]
+                if reach.left and reach.low <= to - current.state <= reach.high:
+                    farthest = max(farthest, abs(to - current.state))
+                ready = self._ready(current, to, more)
+                moves += [self._applied(candidate, operation, bit) for candidate in ready]
         if more and unknown.others:
-            for kind, to in unknown.near(here.state, here.used, more - 1):
+            for kind, to in unknown.near(current.state, current.used, more - 1):
                 operation = unknown.calls[kind][0]
-                for each in self._ready(here, to, more - 1):
-                    after = self._applied(each, operation, 0)
+                for candidate in self._ready(current, to, more - 1):
+                    after = self._applied(candidate, operation, 0)
                     moves.append(after._replace(used=plus(after.used, kind, 1)))
-        if wild and more == 1:
-            moves += self._anywhere(here)
-        return moves, more < unknown.longest(here.state, farthest, reach, wild)
+        if unlisted and more == 1:
+            moves += self._after_unlisted(current)
+        return moves, more < unknown.longest(current.state, farthest, reach, unlisted)
 
-    def _ready(self, here: Configuration, to: Any, more: int) -> list[Configuration]:
+    def _ready(self, current: Configuration, to: Any, more: int) -> list[Configuration]:
         """The configurations with the state `to`, after exactly `more` unknown calls that only
         add."""
-        state, done, used = here
+        state, done, used = current
         if to == state:
-            return [here] if more == 0 else []
+            return [current] if more == 0 else []
         return [
-            self._quietly(Configuration(to, done, after))
+            self._after_reads(Configuration(to, done, after))
             for after in self._unknown.ways(to, state, used, more)
         ]
 
-    def _anywhere(self, here: Configuration) -> Iterator[Configuration]:
+    def _after_unlisted(self, current: Configuration) -> Iterator[Configuration]:
         """The configurations after an unknown call whose possible states are not listed."""
-        state, done, used = here
+        state, done, used = current
         unknown = self._unknown
         for kind, (operation, effect) in enumerate(unknown.calls):
             if effect.before is None and used[kind] < unknown.available[kind]:
                 after = self._step(state, operation)[0]
                 if after != state:
-                    yield self._quietly(Configuration(after, done, plus(used, kind, 1)))
+                    yield self._after_reads(Configuration(after, done, plus(used, kind, 1)))
 
     def _step(self, state: Any, operation: Operation) -> tuple[Any, Any]:
         return self._model.step(state, operation.method, operation.arguments)
 
     def _applied(self, ready: Configuration, operation: Operation, bit: int) -> Configuration:
         state = self._step(ready.state, operation)[0]
-        return self._quietly(Configuration(state, ready.done | bit, ready.used))
+        return self._after_reads(Configuration(state, ready.done | bit, ready.used))
 
-    def _quietly(self, configuration: Configuration) -> Configuration:
+    def _after_reads(self, configuration: Configuration) -> Configuration:
         """The configuration after all open calls that change nothing and have the right result."""
         state, done, used = configuration
         for bit, known in self._open.items():
@@ -328,7 +328,7 @@ class _Search:
 
     # -- what is hopeless ----------------------------------------------------------------
 
-    def _hopeful(self, configuration: Configuration) -> bool:
+    def _is_feasible(self, configuration: Configuration) -> bool:
         """Whether each open call may still find a state with its result: the present one, or one
         that another call leaves which is open or invoked in time, in either case plus what unknown
         calls add. This is necessary, but not sufficient, since one call may be counted for
@@ -339,13 +339,13 @@ class _Search:
             for bit, known in self._open.items()
             if known.until <= self._horizon and not done & bit and known.effect.before
         ]
-        if not goals or self._unknown.wild:
+        if not goals or self._unknown.unlisted:
             return True
         low, high = self._unknown.bounds(used, self._unknown.total)
         steps = self._others(used)
         until = max(goal.until for goal in goals)
-        for place in range(self._invoked, len(self._known)):
-            known = self._known[place]
+        for index in range(self._invoked, len(self._known)):
+            known = self._known[index]
             if known.invoked > until:
                 break
             if not known.listed:
@@ -356,7 +356,7 @@ class _Search:
                 if not known.listed:
                     return True
                 steps += known.steps
-        reached, many = [state], len(steps)
+        reached, number = [state], len(steps)
         for source in reached:  # the list grows
             left = []
             for step in steps:
@@ -366,7 +366,7 @@ class _Search:
                 else:
                     left.append(step)
             steps = left
-        self._work.count(1 + len(reached) * many // 100)
+        self._steps_taken.count(1 + len(reached) * number // 100)
         return all(
             any(_within(goal.effect.before or (), source, low, high) for source in reached)
             for goal in goals
@@ -396,13 +396,13 @@ def _events(operations: list[Operation]) -> list[tuple[int, bool, Operation]]:
     return sorted(events, key=lambda event: event[:2])
 
 
-def _free(open: dict[int, Known]) -> int:
+def _free_bit(open: dict[int, ReturnedCall]) -> int:
     bit = 1
     while bit in open:
         bit <<= 1
     return bit
 
 
-def _same(result: Any, told: Any) -> bool:
+def _same(result: Any, expected: Any) -> bool:
     """Equality that distinguishes True from 1."""
-    return type(result) is type(told) and bool(result == told)
+    return type(result) is type(expected) and bool(result == expected)

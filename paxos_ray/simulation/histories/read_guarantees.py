@@ -50,8 +50,8 @@ def check_sessions(
         if operation.returned is not None and version(operation) is not None:
             sessions.setdefault(operation.client, []).append(operation)
     found = [_check(operations, version, writes, weak) for operations in sessions.values()]
-    broken = [each for each in found if each is not None]
-    return min(broken, key=lambda each: each.after.invoked, default=None)
+    broken = [violation for violation in found if violation is not None]
+    return min(broken, key=lambda violation: violation.after.invoked, default=None)
 
 
 def _check(
@@ -60,12 +60,12 @@ def _check(
     writes: Collection[str],
     weak: Collection[str],
 ) -> Broken | None:
-    under_way: list[tuple[int, int, Operation]] = []  # by the time of their return
+    in_flight: list[tuple[int, int, Operation]] = []  # by the time of their return
     newest: Operation | None = None  # the highest version that had returned
     operations = sorted(operations, key=lambda operation: operation.invoked)
     for number, operation in enumerate(operations):
-        while under_way and under_way[0][0] < operation.invoked:
-            returned = heappop(under_way)[2]
+        while in_flight and in_flight[0][0] < operation.invoked:
+            returned = heappop(in_flight)[2]
             if newest is None or version(returned) > version(newest):
                 newest = returned
         stale = newest is not None and version(operation) < version(newest)
@@ -73,7 +73,7 @@ def _check(
             assert newest is not None
             return Broken(_guarantee(newest, operation, writes), newest, operation)
         assert operation.returned is not None
-        heappush(under_way, (operation.returned, number, operation))
+        heappush(in_flight, (operation.returned, number, operation))
     return None
 
 

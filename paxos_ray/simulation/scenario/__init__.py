@@ -13,14 +13,14 @@ from dataclasses import dataclass, field
 
 from paxos_ray.core.errors import InvalidArgument
 from paxos_ray.core.legislator import Legislator
-from paxos_ray.simulation.scenario.commands import Misused, Script
-from paxos_ray.simulation.scenario.scripted_world import Unknown
+from paxos_ray.simulation.scenario.commands import InvalidCommand, Script
+from paxos_ray.simulation.scenario.scripted_world import UnknownReference
+from paxos_ray.simulation.world.base import MakeLegislator
 from paxos_ray.simulation.world.monitor import Violation
-from paxos_ray.simulation.world.random_world import Make
 
 RULE = "----"
 GUARDS = "guards against:"
-NOTHING_TOLD = "(nothing)"
+NO_OUTPUT = "(nothing)"
 NOT_REACHED = "(not reached)"
 
 
@@ -95,8 +95,10 @@ def _paragraph(path: str, first: int, lines: list[str]) -> Paragraph:
     if at == 0:
         raise ScenarioError(path, first, f"no command above {RULE}")
     if RULE in lines[at + 1 :]:
-        again = first + at + 1 + lines[at + 1 :].index(RULE)
-        raise ScenarioError(path, again, f"a second {RULE} in one block: a blank line is missing")
+        second_rule = first + at + 1 + lines[at + 1 :].index(RULE)
+        raise ScenarioError(
+            path, second_rule, f"a second {RULE} in one block: a blank line is missing"
+        )
     return Paragraph(first, lines[:at], lines[at + 1 :])
 
 
@@ -113,7 +115,9 @@ def render(scenario: Scenario, performance: Performance | None = None) -> str:
     return "\n\n".join(texts) + "\n"
 
 
-def perform(scenario: Scenario, lenient: bool = False, make: Make = Legislator) -> Performance:
+def perform(
+    scenario: Scenario, lenient: bool = False, make: MakeLegislator = Legislator
+) -> Performance:
     """Run a scenario, up to the first violation.
 
     A command that refers to something that does not exist is skipped if `lenient`; otherwise it
@@ -127,13 +131,13 @@ def perform(scenario: Scenario, lenient: bool = False, make: Make = Legislator) 
 
 
 def outcomes(
-    scenario: Scenario, lenient: bool = False, make: Make = Legislator
+    scenario: Scenario, lenient: bool = False, make: MakeLegislator = Legislator
 ) -> Iterator[tuple[list[str], Violation | None]]:
     """Run a scenario block by block. Yields the output of each, and the violation so far; see
     `perform`."""
-    told: list[str] = []
+    output: list[str] = []
     violation: Violation | None = None
-    script = Script(told.append, lenient, make)
+    script = Script(output.append, lenient, make)
     for paragraph in scenario.paragraphs:
         if paragraph.outcome is None:
             continue
@@ -143,20 +147,22 @@ def outcomes(
         for number, line in enumerate(paragraph.lines, paragraph.line):
             violation = _step(script, scenario.path, number, line)
             if violation is not None:
-                told.append(f"VIOLATED {violation}")
+                output.append(f"VIOLATED {violation}")
                 break
-        yield list(told) or [NOTHING_TOLD], violation
-        told.clear()
+        yield list(output) or [NO_OUTPUT], violation
+        output.clear()
 
 
-def play(commands: Iterable[str], lenient: bool = True, make: Make = Legislator) -> Performance:
+def play(
+    commands: Iterable[str], lenient: bool = True, make: MakeLegislator = Legislator
+) -> Performance:
     """Run commands without output, to see whether they violate an invariant."""
     script = Script(None, lenient, make)
     steps = (_step(script, "commands", number, line) for number, line in enumerate(commands, 1))
     return Performance([], next(filter(None, steps), None))
 
 
-def compose(why: str, commands: Iterable[str], make: Make = Legislator) -> str:
+def compose(why: str, commands: Iterable[str], make: MakeLegislator = Legislator) -> str:
     """The text of a scenario that consists of one block of commands, with their output."""
     block = Paragraph(0, [*commands], [])
     scenario = Scenario("scenario", [Paragraph(0, why.splitlines()), block])
@@ -167,14 +173,14 @@ def failure_of(script: Script, line: str) -> Violation | None:
     """Run one command, and return the violation or None. An exception in the core counts as a
     violation.
 
-    Raises `Misused` and `Unknown` as `Script.do` does.
+    Raises `InvalidCommand` and `UnknownReference` as `Script.do` does.
     """
     try:
         script.do(line)
-    except (Misused, Unknown):
+    except (InvalidCommand, UnknownReference):
         raise
     except InvalidArgument as error:
-        raise Misused(str(error)) from None
+        raise InvalidCommand(str(error)) from None
     except Violation as violation:
         return violation
     except Exception as error:  # noqa: BLE001 - whatever a broken core raises is an outcome
@@ -186,5 +192,5 @@ def failure_of(script: Script, line: str) -> Violation | None:
 def _step(script: Script, path: str, number: int, line: str) -> Violation | None:
     try:
         return failure_of(script, line)
-    except (Misused, Unknown) as error:
+    except (InvalidCommand, UnknownReference) as error:
         raise ScenarioError(path, number, str(error)) from None

@@ -15,15 +15,19 @@ from typing import TypeVar
 
 from paxos_ray.core.legislator import Legislator
 from paxos_ray.simulation.scenario import run_until
-from paxos_ray.simulation.scenario.scripted_world import STORY, Stage, Unknown
-from paxos_ray.simulation.world.base import REPUBLIC, Make, Settings
+from paxos_ray.simulation.scenario.scripted_world import (
+    SCENARIO_SETTINGS,
+    ScriptedWorld,
+    UnknownReference,
+)
+from paxos_ray.simulation.world.base import REPUBLIC, CitizenSettings, MakeLegislator
 from paxos_ray.simulation.world.describe import describe_citizen, describe_log
 
-Tell = Callable[[str], None]
+Trace = Callable[[str], None]
 Method = TypeVar("Method", bound=Callable[..., None])
 
 
-class Misused(Exception):
+class InvalidCommand(Exception):
     """An unknown command, or wrong arguments."""
 
 
@@ -41,7 +45,7 @@ _signature = cache(signature)
 
 
 def _bound(method: Callable[..., None], script: Script, words: list[str]) -> BoundArguments:
-    """The arguments of a command for these words. Raises `Misused`."""
+    """The arguments of a command for these words. Raises `InvalidCommand`."""
     accepted = _signature(method)
     parameters = accepted.parameters
     has_options = any(
@@ -53,14 +57,14 @@ def _bound(method: Callable[..., None], script: Script, words: list[str]) -> Bou
         bound = accepted.bind(script, *plain, **dict(word.split("=", 1) for word in options))
     except TypeError as error:
         usage = " ".join((method.__doc__ or "").split())
-        raise Misused(f"{error}. {usage}") from None
-    for name, given in bound.arguments.items():
+        raise InvalidCommand(f"{error}. {usage}") from None
+    for name, value in bound.arguments.items():
         if "int" not in str(parameters[name].annotation):
             continue
-        if type(given) is dict:
-            bound.arguments[name] = {each: _number(word) for each, word in given.items()}
+        if type(value) is dict:
+            bound.arguments[name] = {each: _number(word) for each, word in value.items()}
         else:
-            bound.arguments[name] = _number(given)
+            bound.arguments[name] = _number(value)
     return bound
 
 
@@ -68,39 +72,40 @@ def _number(word: str) -> int:
     try:
         return int(word)
     except ValueError:
-        raise Misused(f"{word} is no whole number") from None
+        raise InvalidCommand(f"{word} is no whole number") from None
 
 
 class Script:
     """Runs commands on a `world` of its own.
 
-    If a command refers to something that does not exist, nothing is changed, and `Unknown` is
-    raised; a `lenient` script skips the command instead.
+    If a command refers to something that does not exist, nothing is changed, and `UnknownReference`
+    is raised; a `lenient` script skips the command instead.
     """
 
     def __init__(
-        self, tell: Tell | None = None, lenient: bool = False, make: Make = Legislator
+        self, trace: Trace | None = None, lenient: bool = False, make: MakeLegislator = Legislator
     ) -> None:
-        self.world = Stage(STORY, make, tell)
+        self.world = ScriptedWorld(SCENARIO_SETTINGS, make, trace)
         self.lenient = lenient
 
     def do(self, line: str) -> None:
         """Run one command. An empty line or a comment does nothing.
 
-        Raises `Misused`, `Unknown`, `Violation`, and any exception of a core with a bug.
+        Raises `InvalidCommand`, `UnknownReference`, `Violation`, and any exception of a core with a
+        bug.
         """
         try:
             words = shlex.split(line, comments=True)
         except ValueError as error:
-            raise Misused(str(error)) from None
+            raise InvalidCommand(str(error)) from None
         if not words:
             return
         if words[0] not in COMMANDS:
-            raise Misused(f"there is no command {words[0]}, only {', '.join(COMMANDS)}")
+            raise InvalidCommand(f"there is no command {words[0]}, only {', '.join(COMMANDS)}")
         bound = _bound(COMMANDS[words[0]], self, words[1:])
         try:
             COMMANDS[words[0]](*bound.args, **bound.kwargs)
-        except Unknown:
+        except UnknownReference:
             if not self.lenient:
                 raise
 
@@ -110,11 +115,13 @@ class Script:
     def settings(self, **options: int) -> None:
         """`settings NAME=NUMBER …`: set the options of all citizens. Must come first."""
         if self.world.citizens:
-            raise Misused("settings must come first")
-        if strange := options.keys() - Settings.__slots__:
-            raise Misused(f"no setting {min(strange)}; there is {', '.join(Settings.__slots__)}")
+            raise InvalidCommand("settings must come first")
+        if unknown := options.keys() - CitizenSettings.__slots__:
+            raise InvalidCommand(
+                f"no setting {min(unknown)}; there is {', '.join(CitizenSettings.__slots__)}"
+            )
         settings = replace(self.world.settings, **options)
-        self.world = Stage(settings, self.world.make, self.world.tell)
+        self.world = ScriptedWorld(settings, self.world.make, self.world.trace)
 
     @command
     def citizens(self, id: str, *more: str) -> None:
@@ -126,7 +133,7 @@ class Script:
     @command
     def anew(self) -> None:
         """`anew`: begin with another island, with the same settings."""
-        self.world = Stage(self.world.settings, self.world.make, self.world.tell)
+        self.world = ScriptedWorld(self.world.settings, self.world.make, self.world.trace)
 
     @command
     def found(self, id: str, *, seed: int | None = None, ahead: int | None = None) -> None:
@@ -161,19 +168,19 @@ class Script:
     @command
     def resume(self, id: str, *more: str) -> None:
         """`resume ID …`: include them again."""
-        self.world.paused.difference_update(self.world.who(each).id for each in (id, *more))
+        self.world.paused.difference_update(self.world.citizen(each).id for each in (id, *more))
 
     # -- time --------------------------------------------------------------------------------
 
     @command
     def wait(self, ms: int) -> None:
         """`wait MS`: let time pass. No citizen does anything."""
-        self.world.agenda.now += _duration(ms)
+        self.world.clock.now += _duration(ms)
 
     @command
     def at(self, ms: int) -> None:
         """`at MS`: set the time, unless it is later already."""
-        self.world.agenda.now = max(self.world.agenda.now, _duration(ms))
+        self.world.clock.now = max(self.world.clock.now, _duration(ms))
 
     @command
     def tick(self, id: str, *more: str) -> None:
@@ -192,29 +199,29 @@ class Script:
     @command
     def confirm(self, id: str) -> None:
         """`confirm ID`: read."""
-        self.world.confirm(self.world.alive(id), self.world.history.acknowledged)
+        self.world.confirm(self.world.alive(id), self.world.global_log.acknowledged)
 
     @command
     def embark(self, id: str, newcomer: str, acclimated: str = "") -> None:
         """`embark ID NEWCOMER [acclimated]`: ask ID to add the newcomer."""
         if acclimated not in ("", "acclimated"):
-            raise Misused(f"embark takes the word acclimated or none, not {acclimated}")
-        self.world.embark(self.world.alive(id), self.world.who(newcomer), bool(acclimated))
+            raise InvalidCommand(f"embark takes the word acclimated or none, not {acclimated}")
+        self.world.embark(self.world.alive(id), self.world.citizen(newcomer), bool(acclimated))
 
     @command
     def emigrate(self, id: str, leaving: str) -> None:
         """`emigrate ID LEAVING`: ask ID to remove a citizen."""
-        self.world.emigrate(self.world.alive(id), self.world.who(leaving))
+        self.world.emigrate(self.world.alive(id), self.world.citizen(leaving))
 
     @command
     def hand_over(self, id: str, successor: str) -> None:
         """`hand_over ID SUCCESSOR`: hint to the leader ID that SUCCESSOR should lead."""
-        self.world.hand_over(self.world.alive(id), self.world.who(successor))
+        self.world.hand_over(self.world.alive(id), self.world.citizen(successor))
 
     @command
     def hint(self, id: str, dead: str) -> None:
         """`hint ID DEAD`: report to ID that DEAD is dead."""
-        self.world.hint(self.world.alive(id), self.world.who(dead).id)
+        self.world.hint(self.world.alive(id), self.world.citizen(dead).id)
 
     # -- messages ----------------------------------------------------------------------------
 
@@ -242,7 +249,7 @@ class Script:
     def drop(self, pulse: str, *more: str) -> None:
         """`drop PULSE …`: a run does not deliver these pulses, and the sender gets no results."""
         for each in (pulse, *more):
-            self.world.take_up(self.world.flight(each))
+            self.world.withhold(self.world.flight(each))
 
     @command
     def carry(self, pulse: str, *ids: str) -> None:
@@ -261,13 +268,13 @@ class Script:
     def restore(self, id: str, snapshot: str) -> None:
         """`restore ID SNAPSHOT`: load that snapshot."""
         if not self.world.restore(self.world.alive(id), snapshot):
-            self.world.say(f"the log of {id} does not continue from {snapshot}")
+            self.world.report(f"the log of {id} does not continue from {snapshot}")
 
     @command
     def load(self, id: str, donor: str) -> None:
         """`load ID DONOR`: make a snapshot of the donor's application and load it."""
         if not run_until.load(self.world, id, donor):
-            self.world.say(f"the log of {id} does not continue from the state of {donor}")
+            self.world.report(f"the log of {id} does not continue from the state of {donor}")
 
     @command
     def idle(self, id: str, *more: str) -> None:
@@ -283,9 +290,9 @@ class Script:
         at = next((n for n, word in enumerate(words) if word in ("|", "->")), 0)
         left, right = words[:at], words[at + 1 :]
         if not left or not right:
-            raise Misused("cut takes ids on both sides of | or ->")
+            raise InvalidCommand("cut takes ids on both sides of | or ->")
         for id in (*left, *right):
-            self.world.who(id)
+            self.world.citizen(id)
         self.world.cut.update((one, other) for one in left for other in right)
         if words[at] == "|":
             self.world.cut.update((other, one) for one in left for other in right)
@@ -304,19 +311,19 @@ class Script:
         if ms == "until":
             self._run_until(*words)
         elif words and (words[0] != "only" or len(words) < 2):
-            raise Misused("only is followed by ids: run MS only ID …")
+            raise InvalidCommand("only is followed by ids: run MS only ID …")
         else:
             run_until.run(self.world, _duration(_number(ms)), only=words[1:] or None)
 
-    def _run_until(self, id: str = "", what: str = "", *_: str) -> None:
-        if what not in run_until.CONDITIONS:
-            raise Misused(f"run until ID leads, stands or writes, not {what}")
+    def _run_until(self, id: str = "", condition: str = "", *_: str) -> None:
+        if condition not in run_until.CONDITIONS:
+            raise InvalidCommand(f"run until ID leads, stands or writes, not {condition}")
         self.world.alive(id)
         ms = run_until.PATIENCE * self.world.settings.timeout
         if not run_until.run(
-            self.world, ms, until=lambda world: run_until.CONDITIONS[what](world, id)
+            self.world, ms, until=lambda world: run_until.CONDITIONS[condition](world, id)
         ):
-            self.world.say(f"not within {ms} ms")
+            self.world.report(f"not within {ms} ms")
 
     @command
     def settle(self) -> None:
@@ -328,17 +335,17 @@ class Script:
     @command
     def show(self, *ids: str) -> None:
         """`show [ID …]`: describe these citizens, or all that live."""
-        for id in ids or [who.id for who in self.world.living()]:
-            self.world.say(describe_citizen(self.world.who(id)))
+        for id in ids or [citizen.id for citizen in self.world.living()]:
+            self.world.report(describe_citizen(self.world.citizen(id)))
 
     @command
     def log(self, id: str) -> None:
         """`log ID`: describe the log of a citizen."""
-        for line in describe_log(self.world.who(id)):
-            self.world.say(line)
+        for line in describe_log(self.world.citizen(id)):
+            self.world.report(line)
 
 
 def _duration(ms: int) -> int:
     if ms < 0:
-        raise Misused(f"a time cannot be negative: {ms}")
+        raise InvalidCommand(f"a time cannot be negative: {ms}")
     return ms

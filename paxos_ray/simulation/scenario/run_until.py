@@ -9,21 +9,25 @@ from collections.abc import Callable, Iterator, Sequence
 
 from paxos_ray.core.government import Government
 from paxos_ray.core.messages import Prepare, Request, Write
-from paxos_ray.simulation.scenario.scripted_world import PulseFlight, Stage, Unknown
+from paxos_ray.simulation.scenario.scripted_world import (
+    PulseFlight,
+    ScriptedWorld,
+    UnknownReference,
+)
 from paxos_ray.simulation.world.citizen import SimulatedCitizen
 from paxos_ray.simulation.world.monitor import Violation
 
-ENOUGH = 10_000
+MAX_PULSES_AT_ONCE = 10_000
 """If more pulses than this are sent at one moment, they would never end."""
 
 PATIENCE = 60
 """How many timeouts to wait for a condition."""
 
-Condition = Callable[[Stage], bool]
+Condition = Callable[[ScriptedWorld], bool]
 
 
 def run(
-    stage: Stage, ms: int, only: Sequence[str] | None = None, until: Condition | None = None
+    world: ScriptedWorld, ms: int, only: Sequence[str] | None = None, until: Condition | None = None
 ) -> bool:
     """Run all citizens, or `only` those, for `ms`, or until the condition is true. Returns whether
     it is.
@@ -31,139 +35,151 @@ def run(
     Pulses that no command has used are delivered. Citizens that do not run receive nothing.
     """
     for id in only or ():
-        stage.alive(id)
-    end = stage.agenda.now + ms
-    before, stage.running = stage.running, True
+        world.alive(id)
+    end = world.clock.now + ms
+    before, world.running = world.running, True
     try:
         while True:
-            if _carry_all(stage, only, until):
+            if _carry_all(world, only, until):
                 return True
-            due = [at for who in _those(stage, only) if (at := _due(stage, who)) is not None]
-            if stage.agenda.now >= end:
+            due = [
+                at
+                for citizen in _running_citizens(world, only)
+                if (at := _due(world, citizen)) is not None
+            ]
+            if world.clock.now >= end:
                 return False
-            stage.agenda.now = min([end, *due])
-            for who in _those(stage, only):
-                wakeup = who.legislator.wakeup
-                if wakeup is not None and wakeup <= who.now:
-                    stage.tick(who)
-                    if until is not None and until(stage):
+            world.clock.now = min([end, *due])
+            for citizen in _running_citizens(world, only):
+                wakeup = citizen.legislator.wakeup
+                if wakeup is not None and wakeup <= citizen.now:
+                    world.tick(citizen)
+                    if until is not None and until(world):
                         return True
     finally:
-        stage.running = before
+        world.running = before
         if not before:
-            stage.name_flights()
+            world.name_flights()
 
 
-def settle(stage: Stage) -> None:
+def settle(world: ScriptedWorld) -> None:
     """Run until nothing has changed for two timeouts."""
-    timeout = stage.settings.timeout
-    end = stage.agenda.now + PATIENCE * timeout
+    timeout = world.settings.timeout
+    end = world.clock.now + PATIENCE * timeout
     before = None
-    while stage.agenda.now < end:
-        run(stage, 2 * timeout)
+    while world.clock.now < end:
+        run(world, 2 * timeout)
         now = [
-            (who.id, who.top, who.minimum, who.legislator.inspect().role, len(who.tickets))
-            for who in stage.living()
+            (
+                citizen.id,
+                citizen.top,
+                citizen.minimum,
+                citizen.legislator.inspect().role,
+                len(citizen.tickets),
+            )
+            for citizen in world.living()
         ]
         if now == before:
             return
         before = now
-    stage.say(f"not at rest within {PATIENCE * timeout} ms")
+    world.report(f"not at rest within {PATIENCE * timeout} ms")
 
 
-def grow(stage: Stage, ids: Sequence[str]) -> None:
+def grow(world: ScriptedWorld, ids: Sequence[str]) -> None:
     """Found an island and add the other citizens one by one. Only the result is reported."""
-    tell, stage.tell, stage.running = stage.tell, _ignore, True
+    trace, world.trace, world.running = world.trace, _ignore, True
     try:
-        founder = stage.found(ids[0])
+        founder = world.found(ids[0])
         for id in ids[1:]:
-            stage.embark(founder, stage.launch(id))
-            if not run(stage, PATIENCE * stage.settings.timeout, until=_has_state(founder, id)):
-                raise Unknown(f"{id} was not added")
-        run(stage, 2 * stage.settings.timeout)
+            world.embark(founder, world.launch(id))
+            if not run(world, PATIENCE * world.settings.timeout, until=_has_state(founder, id)):
+                raise UnknownReference(f"{id} was not added")
+        run(world, 2 * world.settings.timeout)
     finally:
-        stage.tell, stage.running = tell, False
+        world.trace, world.running = trace, False
 
 
 def _ignore(line: str) -> None:
     """Report nothing, but have the stage note what it has reported."""
 
 
-def _requests(stage: Stage, id: str) -> Iterator[Request]:
+def _requests(world: ScriptedWorld, id: str) -> Iterator[Request]:
     """The first request of each pulse that `id` has sent and no command has used."""
-    for flight in stage.untouched.values():
+    for flight in world.untouched.values():
         if flight.pulse.sender == id:
             yield flight.pulse.envelopes[0].request
 
 
-CONDITIONS: dict[str, Callable[[Stage, str], bool]] = {
-    "leads": lambda stage, id: stage.who(id).leads,
-    "stands": lambda stage, id: any(isinstance(it, Prepare) for it in _requests(stage, id)),
-    "writes": lambda stage, id: any(
-        isinstance(it, Write) and isinstance(it.proposals[-1].body, Government)
-        for it in _requests(stage, id)
+CONDITIONS: dict[str, Callable[[ScriptedWorld, str], bool]] = {
+    "leads": lambda world, id: world.citizen(id).leads,
+    "stands": lambda world, id: any(
+        isinstance(request, Prepare) for request in _requests(world, id)
+    ),
+    "writes": lambda world, id: any(
+        isinstance(request, Write) and isinstance(request.proposals[-1].body, Government)
+        for request in _requests(world, id)
     ),
 }
 """What a run can wait for: that a citizen leads, asks for promises, or writes a government."""
 
 
 def _has_state(leader: SimulatedCitizen, id: str) -> Condition:
-    def has(_: Stage) -> bool:
+    def has(_: ScriptedWorld) -> bool:
         government = leader.legislator.government
         return government is not None and id in government.acclimated
 
     return has
 
 
-def _those(stage: Stage, only: Sequence[str] | None) -> list[SimulatedCitizen]:
+def _running_citizens(world: ScriptedWorld, only: Sequence[str] | None) -> list[SimulatedCitizen]:
     """The citizens that run."""
     return [
-        who
-        for who in stage.living()
-        if who.id not in stage.paused and (only is None or who.id in only)
+        citizen
+        for citizen in world.living()
+        if citizen.id not in world.paused and (only is None or citizen.id in only)
     ]
 
 
-def _due(stage: Stage, who: SimulatedCitizen) -> int | None:
-    """When the next tick of `who` is due, in the stage's time."""
-    wakeup = who.legislator.wakeup
-    return None if wakeup is None else max(wakeup - who.offset, stage.agenda.now + 1)
+def _due(world: ScriptedWorld, citizen: SimulatedCitizen) -> int | None:
+    """When the next tick of `citizen` is due, in the stage's time."""
+    wakeup = citizen.legislator.wakeup
+    return None if wakeup is None else max(wakeup - citizen.offset, world.clock.now + 1)
 
 
-def _carry_all(stage: Stage, only: Sequence[str] | None, until: Condition | None) -> bool:
+def _carry_all(world: ScriptedWorld, only: Sequence[str] | None, until: Condition | None) -> bool:
     """Deliver pulses and load snapshots until there is nothing left to do at this moment."""
-    for _ in range(ENOUGH):
-        if until is not None and until(stage):
+    for _ in range(MAX_PULSES_AT_ONCE):
+        if until is not None and until(world):
             return True
-        running = [who.id for who in _those(stage, only)]
-        flight = _next(stage, running)
+        running = [citizen.id for citizen in _running_citizens(world, only)]
+        flight = _next_flight(world, running)
         if flight is not None:
-            stage.carry(flight, running)
-        elif not _load(stage, running):
+            world.carry(flight, running)
+        elif not _load(world, running):
             return False
-    raise Violation("pulses end", f"{ENOUGH} were carried at {stage.agenda.now} ms")
+    raise Violation("pulses end", f"{MAX_PULSES_AT_ONCE} were carried at {world.clock.now} ms")
 
 
-def _next(stage: Stage, running: Sequence[str]) -> PulseFlight | None:
-    return next((f for f in stage.untouched.values() if f.pulse.sender in running), None)
+def _next_flight(world: ScriptedWorld, running: Sequence[str]) -> PulseFlight | None:
+    return next((f for f in world.untouched.values() if f.pulse.sender in running), None)
 
 
-def _load(stage: Stage, running: Sequence[str]) -> bool:
+def _load(world: ScriptedWorld, running: Sequence[str]) -> bool:
     """Load the snapshot that some citizen needs. Returns whether there was one."""
     for id in running:
-        who = stage.citizens[id]
-        donor = None if who.stateful or id in stage.idle else who.legislator.donor
-        if donor is None or donor not in running or not stage.reaches(donor, id):
+        citizen = world.citizens[id]
+        donor = None if citizen.stateful or id in world.idle else citizen.legislator.donor
+        if donor is None or donor not in running or not world.reaches(donor, id):
             continue
-        if stage.citizens[donor].stateful and load(stage, id, donor):
+        if world.citizens[donor].stateful and load(world, id, donor):
             return True
     return False
 
 
-def load(stage: Stage, id: str, donor: str) -> bool:
+def load(world: ScriptedWorld, id: str, donor: str) -> bool:
     """Make a snapshot of the donor's application and load it at once."""
-    name = stage.snapshot(stage.alive(donor))
-    done = stage.restore(stage.alive(id), name)
-    if stage.running:
-        del stage.snapshots[name]
+    name = world.snapshot(world.alive(donor))
+    done = world.restore(world.alive(id), name)
+    if world.running:
+        del world.snapshots[name]
     return done

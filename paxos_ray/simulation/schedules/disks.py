@@ -22,20 +22,20 @@ from paxos_ray.core.legislator import Legislator
 from paxos_ray.core.log import NOTHING, Entry
 from paxos_ray.core.messages import Envelope, Pulse, Reply
 from paxos_ray.core.position import Position
-from paxos_ray.simulation.schedules.plan import PLENTY, Plan
+from paxos_ray.simulation.schedules.plan import PLENTY, SchedulePlan
 from paxos_ray.simulation.schedules.schedule import Schedule
-from paxos_ray.simulation.world.base import REPUBLIC, Make
-from paxos_ray.simulation.world.citizen import SimulatedCitizen, Ticket
+from paxos_ray.simulation.world.base import REPUBLIC, MakeLegislator
+from paxos_ray.simulation.world.citizen import OpenTicket, SimulatedCitizen
 from paxos_ray.simulation.world.invariants import Positions, Receipts
 from paxos_ray.simulation.world.monitor import Checker
-from paxos_ray.simulation.world.random_world import Island
+from paxos_ray.simulation.world.random_world import RandomWorld
 from paxos_ray.storage.contents import FileContents
 from paxos_ray.storage.journal import DiskChange, Journal
 
 Action = Callable[[], object]
 
 
-class Disk:
+class SimulatedDisk:
     """The disk of a citizen: `contents`, and what is still to be written, in order. The first
     `done` changes are on it; `waiting` are actions, each with the change that it waits for."""
 
@@ -56,7 +56,7 @@ class Disk:
         self.saving = False  # whether the state is being copied for a checkpoint
 
 
-class _Log:
+class _StoredLog:
     """The log on a disk, as far as a `Log` is needed here. It is valid until the next write."""
 
     def __init__(self, entries: list[Entry]) -> None:
@@ -78,12 +78,12 @@ class _Log:
         return entries[index + 1 :] if known else None
 
 
-class _OnDisk:
+class _DurableView:
     """A Legislator, but with the log that is on the disk."""
 
     def __init__(self, legislator: Legislator, contents: FileContents) -> None:
         self._legislator, self._contents = legislator, contents
-        self.log = _Log(contents.entries)
+        self.log = _StoredLog(contents.entries)
         self.top, self.register = self.log.top, contents.register
         self.promised, self.stateful = contents.promised, contents.stateful
 
@@ -95,65 +95,65 @@ class _OnDisk:
         return getattr(self._legislator, name)
 
 
-class IslandWithDisks(Island):
+class WorldWithDisks(RandomWorld):
     """See the top of this file. A write takes up to `write_ms`."""
 
     write_ms = 1
 
     def __init__(self, *arguments: Any) -> None:
         super().__init__(*arguments)
-        self.disks: dict[tuple[str, object], Disk] = {}
-        self._luck = Random(self.random.getrandbits(64))
+        self.disks: dict[tuple[str, object], SimulatedDisk] = {}
+        self._disk_random = Random(self.random.getrandbits(64))
 
     # -- writing -----------------------------------------------------------------------------
 
-    def _disk(self, who: SimulatedCitizen) -> Disk:
-        disk = self.disks.get((who.id, who.cookie))
+    def _disk(self, citizen: SimulatedCitizen) -> SimulatedDisk:
+        disk = self.disks.get((citizen.id, citizen.cookie))
         if disk is None:
-            disk = self.disks[who.id, who.cookie] = Disk()
+            disk = self.disks[citizen.id, citizen.cookie] = SimulatedDisk()
         return disk
 
-    def _follow(self, who: SimulatedCitizen) -> Journal:
+    def _write_changes(self, citizen: SimulatedCitizen) -> Journal:
         """Have everything written that has changed."""
-        disk = self._disk(who)
-        change = disk.journal.follow(who.legislator)
+        disk = self._disk(citizen)
+        change = disk.journal.follow(citizen.legislator)
         if change is not None:
-            self._write(who, disk, partial(self._add, who, disk, change))
+            self._write(citizen, disk, partial(self._add, citizen, disk, change))
         return disk.journal
 
-    def _write(self, who: SimulatedCitizen, disk: Disk, action: Action) -> None:
+    def _write(self, citizen: SimulatedCitizen, disk: SimulatedDisk, action: Action) -> None:
         """Have the disk do this, together with all else that comes before the next write begins."""
         disk.pending.append(action)
-        now = self.agenda.now
+        now = self.clock.now
         if now >= disk.begins_ms:
             disk.begins_ms = max(disk.ends_ms, now)
-            disk.ends_ms = disk.begins_ms + int(self._luck.random() * (self.write_ms + 1))
-        self.agenda.at(disk.ends_ms, self._written, who, disk, action)
+            disk.ends_ms = disk.begins_ms + int(self._disk_random.random() * (self.write_ms + 1))
+        self.clock.at(disk.ends_ms, self._written, citizen, disk, action)
 
-    def _written(self, who: SimulatedCitizen, disk: Disk, action: Action) -> None:
-        if who.alive and action in disk.pending:
+    def _written(self, citizen: SimulatedCitizen, disk: SimulatedDisk, action: Action) -> None:
+        if citizen.alive and action in disk.pending:
             while disk.pending.popleft() is not action:
                 raise AssertionError("changes are written in order")
             action()
-            self._observe(who)
-            self._apply(who)
+            self._observe(citizen)
+            self._apply(citizen)
             self._release(disk)
 
-    def _release(self, disk: Disk) -> None:
+    def _release(self, disk: SimulatedDisk) -> None:
         ready = [action for number, action in disk.waiting if number <= disk.done]
-        disk.waiting = [each for each in disk.waiting if each[0] > disk.done]
+        disk.waiting = [waiter for waiter in disk.waiting if waiter[0] > disk.done]
         for action in ready:
             action()
 
-    def _add(self, who: SimulatedCitizen, disk: Disk, change: DiskChange) -> None:
+    def _add(self, citizen: SimulatedCitizen, disk: SimulatedDisk, change: DiskChange) -> None:
         disk.contents.write(change)
         disk.done = change.number
-        if who.alive:
-            who.legislator.stored(who.now, change.top)
+        if citizen.alive:
+            citizen.legislator.stored(citizen.now, change.top)
 
-    def _when(self, who: SimulatedCitizen, number: int, action: Action) -> None:
+    def _after_write(self, citizen: SimulatedCitizen, number: int, action: Action) -> None:
         """Run `action` when the change with this number is on the disk."""
-        disk = self._disk(who)
+        disk = self._disk(citizen)
         if number <= disk.done:
             action()
         else:
@@ -161,193 +161,208 @@ class IslandWithDisks(Island):
 
     # -- what waits for it -------------------------------------------------------------------
 
-    def _after_input(self, who: SimulatedCitizen) -> int | None:
-        self._follow(who)
-        return super()._after_input(who)
+    def _after_input(self, citizen: SimulatedCitizen) -> int | None:
+        self._write_changes(citizen)
+        return super()._after_input(citizen)
 
-    def _observe(self, who: SimulatedCitizen) -> None:
-        shown = self._as_it_counts(who)
+    def _observe(self, citizen: SimulatedCitizen) -> None:
+        view = self._durable_view(citizen)
         # Entries before a change of government may have counted before they are on the disk.
-        if not isinstance(shown, _OnDisk) or shown.top >= who.top:
-            self._show(who, shown, super()._observe)
+        if not isinstance(view, _DurableView) or view.top >= citizen.top:
+            self._with_view(citizen, view, super()._observe)
 
-    def _apply(self, who: SimulatedCitizen) -> None:
-        self._show(who, self._as_it_counts(who), super()._apply)
+    def _apply(self, citizen: SimulatedCitizen) -> None:
+        self._with_view(citizen, self._durable_view(citizen), super()._apply)
 
-    def _as_it_counts(self, who: SimulatedCitizen) -> Legislator | _OnDisk:
+    def _durable_view(self, citizen: SimulatedCitizen) -> Legislator | _DurableView:
         """The Legislator, but only with the committed entries that count, see `Journal.commits`."""
-        disk = self._disk(who)
-        if self._follow(who).commits <= disk.done:
-            return who.legislator
-        return _OnDisk(who.legislator, disk.contents)
+        disk = self._disk(citizen)
+        if self._write_changes(citizen).commits <= disk.done:
+            return citizen.legislator
+        return _DurableView(citizen.legislator, disk.contents)
 
-    def _show(
+    def _with_view(
         self,
-        who: SimulatedCitizen,
-        shown: Legislator | _OnDisk,
-        look: Callable[[SimulatedCitizen], None],
+        citizen: SimulatedCitizen,
+        view: Legislator | _DurableView,
+        check: Callable[[SimulatedCitizen], None],
     ) -> None:
-        """Call `look` with the citizen, which has `shown` in place of its Legislator meanwhile."""
-        legislator, who.legislator = who.legislator, shown  # type: ignore[assignment]
-        look(who)
-        who.legislator = legislator
+        """Call `check` with the citizen, which has `view` in place of its Legislator meanwhile."""
+        legislator, citizen.legislator = citizen.legislator, view  # type: ignore[assignment]
+        check(citizen)
+        citizen.legislator = legislator
 
     def _send(self, pulse: Pulse) -> None:
-        who = self.citizens[pulse.sender]
-        self._when(who, self._follow(who).pulses, partial(super()._send, pulse))
+        citizen = self.citizens[pulse.sender]
+        self._after_write(
+            citizen, self._write_changes(citizen).pulses, partial(super()._send, pulse)
+        )
 
-    def _settled(self, who: SimulatedCitizen, ticket: Ticket, position: Position | None) -> None:
-        settle = partial(super()._settled, who, ticket, position)
-        self._when(who, self._follow(who).commits, settle)
+    def _settled(
+        self, citizen: SimulatedCitizen, ticket: OpenTicket, position: Position | None
+    ) -> None:
+        settle = partial(super()._settled, citizen, ticket, position)
+        self._after_write(citizen, self._write_changes(citizen).commits, settle)
 
     def _deliver(self, envelope: Envelope, answer: Callable[[Reply | None], None]) -> None:
-        who = self.citizens.get(envelope.to)
+        citizen = self.citizens.get(envelope.to)
 
         def replied(reply: Reply | None) -> None:
-            if who is None or reply is None:
+            if citizen is None or reply is None:
                 answer(reply)
             else:
-                self._when(who, self._follow(who).replies, partial(answer, reply))
+                self._after_write(
+                    citizen, self._write_changes(citizen).replies, partial(answer, reply)
+                )
 
         super()._deliver(envelope, replied)
 
     def _give_back(self, pulse: Pulse, replies: dict[str, Reply | None]) -> None:
-        who = self.citizens[pulse.sender]
-        if who.alive:
-            take = partial(super()._give_back, pulse, replies)
-            self._when(who, self._follow(who).replies, take)
+        citizen = self.citizens[pulse.sender]
+        if citizen.alive:
+            give_back = partial(super()._give_back, pulse, replies)
+            self._after_write(citizen, self._write_changes(citizen).replies, give_back)
 
     # -- the application's state -------------------------------------------------------------
 
-    def _load(self, who: SimulatedCitizen, snapshot: Any) -> bool:
+    def _load(self, citizen: SimulatedCitizen, snapshot: Any) -> bool:
         """Load a snapshot. The citizen says that it has the state when that is on its disk."""
-        if not who.restore(snapshot):
+        if not citizen.restore(snapshot):
             return False
-        load, who.loading = super()._load, "its disk"
+        load, citizen.loading = super()._load, "its disk"
 
         def done() -> None:
-            who.loading = None
-            if who.alive and not who.legislator.stateful and not load(who, snapshot):
-                self.agenda.after(self.settings.ping, self._ask_again, who)
+            citizen.loading = None
+            if citizen.alive and not citizen.legislator.stateful and not load(citizen, snapshot):
+                self.clock.after(self.settings.ping, self._retry_snapshot, citizen)
 
-        self._save(who, snapshot, who.legislator.minimum, done)
+        self._save(citizen, snapshot, citizen.legislator.minimum, done)
         return True
 
-    def save(self, who: SimulatedCitizen, takes_ms: int) -> None:
+    def save(self, citizen: SimulatedCitizen, takes_ms: int) -> None:
         """Have a citizen replace its checkpoint, if it has the state and is not doing so already.
         The copy takes so long that the log goes on meanwhile."""
-        disk, applied = self._disk(who), who.application.state.applied
-        if who.alive and who.stateful and not disk.saving and applied == who.legislator.log.top:
+        disk, applied = self._disk(citizen), citizen.application.state.applied
+        if (
+            citizen.alive
+            and citizen.stateful
+            and not disk.saving
+            and applied == citizen.legislator.log.top
+        ):
             disk.saving = True
-            copy, minimum = who.application.snapshot(), who.legislator.minimum
-            self.agenda.after(takes_ms, self._saved, who, disk.journal, copy, minimum)
+            copy, minimum = citizen.application.snapshot(), citizen.legislator.minimum
+            self.clock.after(takes_ms, self._saved, citizen, disk.journal, copy, minimum)
 
-    def _saved(self, who: SimulatedCitizen, journal: Journal, copy: Any, minimum: Position) -> None:
-        disk = self._disk(who)
-        if who.alive and disk.journal is journal:
+    def _saved(
+        self, citizen: SimulatedCitizen, journal: Journal, copy: Any, minimum: Position
+    ) -> None:
+        disk = self._disk(citizen)
+        if citizen.alive and disk.journal is journal:
             disk.saving = False
-            self._save(who, copy, minimum, lambda: None)
+            self._save(citizen, copy, minimum, lambda: None)
 
-    def _save(self, who: SimulatedCitizen, snapshot: Any, minimum: Position, done: Action) -> None:
-        self._follow(who)
-        disk = self._disk(who)
+    def _save(
+        self, citizen: SimulatedCitizen, snapshot: Any, minimum: Position, done: Action
+    ) -> None:
+        self._write_changes(citizen)
+        disk = self._disk(citizen)
 
         def save() -> None:
             disk.contents.save(snapshot.applied, snapshot, minimum)
-            if who.alive:
-                self.agenda.after(0, done)
+            if citizen.alive:
+                self.clock.after(0, done)
 
-        self._write(who, disk, save)
+        self._write(citizen, disk, save)
 
     # -- the end of a process, and its return ------------------------------------------------
 
-    def lasting(self, who: SimulatedCitizen) -> Government | None:
-        """See `Island.lasting`."""
-        return self._disk(who).contents.government
+    def durable_government(self, citizen: SimulatedCitizen) -> Government | None:
+        """See `RandomWorld.durable_government`."""
+        return self._disk(citizen).contents.government
 
-    def stop(self, who: SimulatedCitizen) -> None:
+    def stop(self, citizen: SimulatedCitizen) -> None:
         """See `World.stop`. Some of the last changes may still reach the disk."""
-        super().stop(who)
-        disk = self._disk(who)
-        disk.seen = who.top
-        for _ in range(int(self._luck.random() * (len(disk.pending) + 1))):
+        super().stop(citizen)
+        disk = self._disk(citizen)
+        disk.seen = citizen.top
+        for _ in range(int(self._disk_random.random() * (len(disk.pending) + 1))):
             disk.pending.popleft()()
         disk.begin()
-        self._remember(who, disk.contents)
+        self._show_disk_contents(citizen, disk.contents)
 
-    def _remember(self, who: SimulatedCitizen, contents: FileContents) -> None:
+    def _show_disk_contents(self, citizen: SimulatedCitizen, contents: FileContents) -> None:
         """For the checkers, a citizen has what is on its disk, also while its process is ended."""
-        who.top = contents.entries[-1].position if contents.entries else NOTHING
-        who.register, who.promised = contents.register, contents.promised
-        who.stateful = contents.stateful
+        citizen.top = contents.entries[-1].position if contents.entries else NOTHING
+        citizen.register, citizen.promised = contents.register, contents.promised
+        citizen.stateful = contents.stateful
 
     def _start(self, id: str, cookie: Cookie, seed: int, ahead_ms: int) -> SimulatedCitizen:
-        who = super()._start(id, cookie, seed, ahead_ms)
-        who.legislator.stored(who.now, NOTHING)
-        return who
+        citizen = super()._start(id, cookie, seed, ahead_ms)
+        citizen.legislator.stored(citizen.now, NOTHING)
+        return citizen
 
     def found(
         self, id: str, seed: int | None = None, ahead_ms: int | None = None
     ) -> SimulatedCitizen:
         """See `World.found`. There is an island when its beginning is on the disk."""
-        who = super().found(id, seed, ahead_ms)
-        for action in tuple(self._disk(who).pending):
-            self._written(who, self._disk(who), action)
-        return who
+        citizen = super().found(id, seed, ahead_ms)
+        for action in tuple(self._disk(citizen).pending):
+            self._written(citizen, self._disk(citizen), action)
+        return citizen
 
-    def start_again(self, who: SimulatedCitizen) -> None:
+    def restart(self, citizen: SimulatedCitizen) -> None:
         """Start the process of a citizen again."""
-        who.returns = False
-        if who.alive or self.citizens[who.id] is not who or who.cookie is None:
+        citizen.will_restart = False
+        if citizen.alive or self.citizens[citizen.id] is not citizen or citizen.cookie is None:
             return
-        disk = self._disk(who)
+        disk = self._disk(citizen)
         disk.starts += 1
         contents = disk.contents
-        kept = contents.kept(REPUBLIC, who.cookie, disk.starts)
+        kept = contents.kept(REPUBLIC, citizen.cookie, disk.starts)
         if kept is None:
             return
-        seed, ahead_ms = self._chosen(None, None)
-        self.log("again", who.id, f"seed={seed}", f"ahead={ahead_ms}")
-        again = self._start(who.id, who.cookie, seed, ahead_ms)
-        again.citizen, again.leaving = who.citizen, who.leaving
+        seed, ahead_ms = self._seed_and_offset(None, None)
+        self.log_command("again", citizen.id, f"seed={seed}", f"ahead={ahead_ms}")
+        restarted = self._start(citizen.id, citizen.cookie, seed, ahead_ms)
+        restarted.descriptor, restarted.leaving = citizen.descriptor, citizen.leaving
         if contents.checkpoint is not None:
-            again.application.restore(contents.checkpoint)
+            restarted.application.restore(contents.checkpoint)
         try:
-            again.legislator.resume(again.now, kept)
+            restarted.legislator.resume(restarted.now, kept)
         except InvalidArgument:  # the island has removed it
-            super().stop(again)
+            super().stop(restarted)
             return
-        disk.journal.resume(again.legislator)
-        self._remember(again, contents)
-        again.top = min(again.top, disk.seen)  # the last entries may be new to the checkers
-        self._observe(again)
-        self._apply(again)
-        self._after_input(again)
+        disk.journal.resume(restarted.legislator)
+        self._show_disk_contents(restarted, contents)
+        restarted.top = min(restarted.top, disk.seen)  # the last entries may be new to the checkers
+        self._observe(restarted)
+        self._apply(restarted)
+        self._after_input(restarted)
 
 
 class ScheduleWithDisks(Schedule):
     """A schedule in which processes end and start again: one, some, or all at once."""
 
-    island: IslandWithDisks
+    world: WorldWithDisks
 
     def __init__(
         self,
         seed: int,
-        make: Make | None = None,
+        make: MakeLegislator | None = None,
         note: Callable[[str], None] | None = None,
-        plan: Plan | None = None,
-        _: type[Island] = Island,
+        plan: SchedulePlan | None = None,
+        _: type[RandomWorld] = RandomWorld,
     ) -> None:
-        super().__init__(seed, make, note, plan, IslandWithDisks)
-        self._luck = Random(f"power {seed}")
+        super().__init__(seed, make, note, plan, WorldWithDisks)
+        self._disk_random = Random(f"power {seed}")
         ping = self.plan.settings.ping
-        self.island.write_ms = self._luck.choice((0, ping // 4, ping, 2 * ping))
-        self._often_ms = self._luck.choice((4, 10, 30)) * ping
-        self._ending = True
+        self.world.write_ms = self._disk_random.choice((0, ping // 4, ping, 2 * ping))
+        self._mean_interval_ms = self._disk_random.choice((4, 10, 30)) * ping
+        self._crashing = True
 
-    def _draw(self, seed: int) -> Plan:
+    def _draw_plan(self, seed: int) -> SchedulePlan:
         """Logs get longer here, so a citizen must catch up in steps that are not too small."""
-        plan = super()._draw(seed)
+        plan = super()._draw_plan(seed)
         catch_up = max(20, plan.settings.catch_up_entries)
         settings = replace(plan.settings, catch_up_entries=catch_up, catch_up_bytes=PLENTY)
         return replace(plan, settings=settings)
@@ -357,47 +372,49 @@ class ScheduleWithDisks(Schedule):
         next change of government is under way."""
         return [e for e in super()._invariants() if not isinstance(e, Positions | Receipts)]
 
-    def _trouble(self) -> None:
-        self._later(self._save)
-        self._later(self._end_some)
-        super()._trouble()
-        self._ending = False
+    def _inject_faults(self) -> None:
+        self._schedule(self._save)
+        self._schedule(self._crash_some)
+        super()._inject_faults()
+        self._crashing = False
 
     def _heal(self) -> None:
-        for who in list(self.island.citizens.values()):
-            if who.returns:
-                self.island.start_again(who)
-        self.island.write_ms = min(2, self.island.write_ms)
+        for citizen in list(self.world.citizens.values()):
+            if citizen.will_restart:
+                self.world.restart(citizen)
+        self.world.write_ms = min(2, self.world.write_ms)
         super()._heal()
 
-    def _later(self, action: Action) -> None:
-        self.island.agenda.after(1 + int(self._luck.expovariate(1 / self._often_ms)), action)
+    def _schedule(self, action: Action) -> None:
+        self.world.clock.after(
+            1 + int(self._disk_random.expovariate(1 / self._mean_interval_ms)), action
+        )
 
     def _save(self) -> None:
-        living = list(self.island.living())
+        living = list(self.world.living())
         if living:
-            takes_ms = int(self._luck.choice((0, 0, 0, 2)) * self.plan.settings.timeout)
-            self.island.save(self._luck.choice(living), takes_ms)
-        if self._ending:
-            self._later(self._save)
+            takes_ms = int(self._disk_random.choice((0, 0, 0, 2)) * self.plan.settings.timeout)
+            self.world.save(self._disk_random.choice(living), takes_ms)
+        if self._crashing:
+            self._schedule(self._save)
 
-    def _end_some(self) -> None:
+    def _crash_some(self) -> None:
         """End one process, some, or all, and start each again a little later."""
-        if not self._ending:
+        if not self._crashing:
             return
-        island, luck = self.island, self._luck
-        share = luck.choice((0.0, 0.5, 1.0, 1.0))
-        ending = [who for who in island.living() if luck.random() < share]
-        ending = ending or list(island.living())[:1]
-        island.say(f"-- the processes of {[str(who) for who in ending]} end")
-        for who in ending:
-            island.network.silence(who.id)
-            island.stop(who)
-            who.returns = True
-            pause_ms = luck.choice((0.1, 0.5, 1, 4)) * self.plan.settings.timeout
-            island.agenda.after(1 + int(luck.random() * pause_ms), self._start_again, who)
-        self._later(self._end_some)
+        world, random = self.world, self._disk_random
+        share = random.choice((0.0, 0.5, 1.0, 1.0))
+        victims = [citizen for citizen in world.living() if random.random() < share]
+        victims = victims or list(world.living())[:1]
+        world.report(f"-- the processes of {[str(citizen) for citizen in victims]} end")
+        for citizen in victims:
+            world.network.silence(citizen.id)
+            world.stop(citizen)
+            citizen.will_restart = True
+            pause_ms = random.choice((0.1, 0.5, 1, 4)) * self.plan.settings.timeout
+            world.clock.after(1 + int(random.random() * pause_ms), self._restart, citizen)
+        self._schedule(self._crash_some)
 
-    def _start_again(self, who: SimulatedCitizen) -> None:
-        if who.returns:
-            self.island.start_again(who)
+    def _restart(self, citizen: SimulatedCitizen) -> None:
+        if citizen.will_restart:
+            self.world.restart(citizen)

@@ -8,15 +8,15 @@ from paxos_ray.core.government import Government
 from paxos_ray.core.log import Entry
 from paxos_ray.core.messages import Accept, Promised, Write
 from paxos_ray.simulation.world.citizen import SimulatedCitizen
-from paxos_ray.simulation.world.random_world import Island
+from paxos_ray.simulation.world.random_world import RandomWorld
 
 
-def known_governments(who: SimulatedCitizen) -> Iterator[Government]:
-    """The governments that concern `who`: the committed one, and those that it has accepted."""
-    government = who.legislator.government
+def known_governments(citizen: SimulatedCitizen) -> Iterator[Government]:
+    """The governments that concern `citizen`: the committed one, and those that it has accepted."""
+    government = citizen.legislator.government
     if government is not None:
         yield government
-    register = who.legislator.register
+    register = citizen.legislator.register
     if register is not None:
         yield from _governments(register.entries)
 
@@ -25,7 +25,7 @@ def _governments(entries: Iterable[Entry]) -> Iterator[Government]:
     return (entry.body for entry in entries if entry.position.entry == 0)
 
 
-def may_stop(island: Island, victim: SimulatedCitizen) -> bool:
+def may_stop(world: RandomWorld, victim: SimulatedCitizen) -> bool:
     """Whether the island can go on without `victim`.
 
     The living citizens must have a majority in each parliament that is committed, accepted by a
@@ -33,23 +33,25 @@ def may_stop(island: Island, victim: SimulatedCitizen) -> bool:
     that has died unnoticed may still be given a seat: no island survives a pending parliament
     without a majority.
     """
-    living = {who.id: who.cookie for who in island.living() if who is not victim}
-    for government in _binding(island, victim):
-        if not _survives(government, living, victim, island):
+    living = {citizen.id: citizen.cookie for citizen in world.living() if citizen is not victim}
+    for government in _binding_governments(world, victim):
+        if not _survives(government, living, victim, world):
             return False
     return bool(living)
 
 
-def _binding(island: Island, victim: SimulatedCitizen) -> Iterator[Government]:
-    known = [who.legislator.government for who in island.living()]
+def _binding_governments(world: RandomWorld, victim: SimulatedCitizen) -> Iterator[Government]:
+    known = [citizen.legislator.government for citizen in world.living()]
     yield from _newest(known)
-    yield from _newest(island.lasting(who) for who in island.living() if who is not victim)
-    for who in island.living():
-        if who is not victim:
-            bound = list(known_governments(who))
-            if any(who.id in view.parliament for view in bound):
-                yield from bound
-    for message in island.network.under_way():
+    yield from _newest(
+        world.durable_government(citizen) for citizen in world.living() if citizen is not victim
+    )
+    for citizen in world.living():
+        if citizen is not victim:
+            governments = list(known_governments(citizen))
+            if any(citizen.id in view.parliament for view in governments):
+                yield from governments
+    for message in world.network.in_flight():
         if isinstance(message, Write):
             yield from _governments(message.proposals)
         elif isinstance(message, Accept):
@@ -63,7 +65,10 @@ def _newest(governments: Iterable[Government | None]) -> list[Government]:
 
 
 def _survives(
-    government: Government, living: Mapping[str, object], victim: SimulatedCitizen, island: Island
+    government: Government,
+    living: Mapping[str, object],
+    victim: SimulatedCitizen,
+    world: RandomWorld,
 ) -> bool:
     if not government.lists(victim.id, victim.cookie):
         return True
@@ -74,10 +79,8 @@ def _survives(
     unnoticed = sum(
         id not in alive and id in government.acclimated for id in government.constituents
     )
-    if seats <= island.settings.parliament_size - 2 and seated - min(2, unnoticed) < seats // 2:
+    if seats <= world.settings.parliament_size - 2 and seated - min(2, unnoticed) < seats // 2:
         return False
-    if seats > island.settings.odd_floor:  # a living member that is removed may take its seat along
-        unnoticed += sum(
-            id in alive and island.citizens[id].leaving for id in government.parliament
-        )
+    if seats > world.settings.odd_floor:  # a living member that is removed may take its seat along
+        unnoticed += sum(id in alive and world.citizens[id].leaving for id in government.parliament)
     return seated - min(1, unnoticed) >= government.quorum

@@ -4,17 +4,18 @@ from __future__ import annotations
 
 from paxos_ray.core.describe import describe_government
 from paxos_ray.core.government import Government
-from paxos_ray.simulation.schedules.drivers import Clients, Coordinator
-from paxos_ray.simulation.schedules.plan import Plan
-from paxos_ray.simulation.world.citizen import SimulatedCitizen, Ticket
+from paxos_ray.simulation.schedules.drivers import EntryClients, SimulatedCoordinator
+from paxos_ray.simulation.schedules.plan import SchedulePlan
+from paxos_ray.simulation.world.base import CitizenSettings
+from paxos_ray.simulation.world.citizen import OpenTicket, SimulatedCitizen
 from paxos_ray.simulation.world.monitor import Violation
-from paxos_ray.simulation.world.random_world import Island, Settings
+from paxos_ray.simulation.world.random_world import RandomWorld
 
 HEALING_PINGS = 400
 """An island must be at rest within this many pings and twenty timeouts after the last fault."""
 
 
-def patience_ms(settings: Settings) -> int:
+def patience_ms(settings: CitizenSettings) -> int:
     """How long an island with these settings may take to be at rest after the last fault."""
     return HEALING_PINGS * settings.ping + 20 * settings.timeout
 
@@ -26,109 +27,113 @@ class LivenessChecker:
     name = "progress after healing"
 
     def __init__(
-        self, island: Island, coordinator: Coordinator, clients: Clients, plan: Plan
+        self,
+        world: RandomWorld,
+        coordinator: SimulatedCoordinator,
+        clients: EntryClients,
+        plan: SchedulePlan,
     ) -> None:
         self.rested_ms = 0
-        self._island = island
+        self._world = world
         self._coordinator = coordinator
         self._clients = clients
         self._plan = plan
 
     def run(self) -> None:
         """Run a healed island until it is at rest. Raises `Violation` if that takes too long."""
-        island, settings = self._island, self._plan.settings
-        healed_ms = island.agenda.now
+        world, settings = self._world, self._plan.settings
+        healed_ms = world.clock.now
         deadline = healed_ms + patience_ms(settings)
         acknowledged = self._clients.acknowledged
         why: str | None = "no time has passed"
-        while why is not None and island.agenda.now < deadline:
-            island.agenda.run(island.agenda.now + settings.ping)
-            leaders = island.leaders()
+        while why is not None and world.clock.now < deadline:
+            world.clock.run(world.clock.now + settings.ping)
+            leaders = world.leaders()
             if self._clients.acknowledged < acknowledged + 3:
                 why = f"only {self._clients.acknowledged - acknowledged} writes were acknowledged"
                 for leader in leaders[-1:]:
                     self._clients.write(leader)
             else:
-                why = self._restless()
-        self.rested_ms = island.agenda.now - healed_ms
+                why = self._why_not_at_rest()
+        self.rested_ms = world.clock.now - healed_ms
         if why is not None:
             raise Violation(self.name, f"{self.rested_ms} ms after healing: {why}")
-        if self._plan.lasting:
-            self._stay()
+        if self._plan.checks_stability:
+            self._check_stability()
 
-    def _stay(self) -> None:
+    def _check_stability(self) -> None:
         """Check that the government does not change any more. One change is accepted: a late
         message may show that a silent citizen is back."""
-        island, settings = self._island, self._plan.settings
-        island.agenda.run(island.agenda.now + settings.timeout + 4 * settings.ping)
-        government = island.leaders()[-1].legislator.government
-        island.agenda.run(island.agenda.now + 2 * settings.timeout + 4 * settings.ping)
-        for leader in island.leaders():
+        world, settings = self._world, self._plan.settings
+        world.clock.run(world.clock.now + settings.timeout + 4 * settings.ping)
+        government = world.leaders()[-1].legislator.government
+        world.clock.run(world.clock.now + 2 * settings.timeout + 4 * settings.ping)
+        for leader in world.leaders():
             after = leader.legislator.government
             assert government is not None and after is not None
             if after.number != government.number:
                 lines = f"from {describe_government(government)} to {describe_government(after)}"
                 raise Violation(self.name, f"the government has changed again, {lines}")
 
-    def _restless(self) -> str | None:
+    def _why_not_at_rest(self) -> str | None:
         """Why the island is not at rest, or None."""
-        island = self._island
-        leaders = island.leaders()
+        world = self._world
+        leaders = world.leaders()
         if len(leaders) != 1:
-            return f"the leaders are {[str(who) for who in leaders]}"
+            return f"the leaders are {[str(citizen) for citizen in leaders]}"
         leader = leaders[0]
         government = leader.legislator.government
         assert government is not None
-        for who in island.living():
-            why = self._unsettled(who, leader, government)
+        for citizen in world.living():
+            why = self._why_behind(citizen, leader, government)
             if why is not None:
-                return f"{who} {why}, under {describe_government(government)}"
-        return self._unfinished(government)
+                return f"{citizen} {why}, under {describe_government(government)}"
+        return self._pending_change(government)
 
-    def _unsettled(
-        self, who: SimulatedCitizen, leader: SimulatedCitizen, government: Government
+    def _why_behind(
+        self, citizen: SimulatedCitizen, leader: SimulatedCitizen, government: Government
     ) -> str | None:
-        if not government.lists(who.id, who.cookie):
+        if not government.lists(citizen.id, citizen.cookie):
             # A dead citizen with the same id may have a seat that nobody can take.
-            waits = who.id in government.citizens or self._coordinator.arrived(who)
+            waits = citizen.id in government.citizens or self._coordinator.arrived(citizen)
             return None if waits else "is running and was not added"
-        if who.leaving and self._may_leave(who, government):
+        if citizen.leaving and self._may_leave(citizen, government):
             return "was to be removed and is still there"
-        if who.leaving and who.id in government.majority:
+        if citizen.leaving and citizen.id in government.majority:
             if any(self._takes_a_seat(id, government) for id in government.minority):
                 return "was to be removed and is still in the majority"
-        if who.id not in government.acclimated or not who.stateful:
-            return f"has no state (donor {who.legislator.donor})"
-        if who.top != leader.top:
-            return f"is at {who.top}, the leader at {leader.top}"
-        unsettled = [t for t in who.tickets.values() if not _waits(t, government)]
+        if citizen.id not in government.acclimated or not citizen.stateful:
+            return f"has no state (donor {citizen.legislator.donor})"
+        if citizen.top != leader.top:
+            return f"is at {citizen.top}, the leader at {leader.top}"
+        unsettled = [t for t in citizen.tickets.values() if not _awaits_removal(t, government)]
         if unsettled:
             return f"has open tickets: {[str(ticket) for ticket in unsettled]}"
         return None
 
-    def _may_leave(self, who: SimulatedCitizen, government: Government) -> bool:
-        """Whether `who` can be removed. It cannot if that takes a seat that nobody else can
+    def _may_leave(self, citizen: SimulatedCitizen, government: Government) -> bool:
+        """Whether `citizen` can be removed. It cannot if that takes a seat that nobody else can
         take."""
         seats = len(government.parliament)
-        if who.id in government.constituents:
+        if citizen.id in government.constituents:
             return True
-        if who.id in government.majority and not government.minority and seats % 2 == 0:
+        if citizen.id in government.majority and not government.minority and seats % 2 == 0:
             return seats > self._plan.settings.odd_floor  # no other member to change places with
         if seats > self._plan.settings.odd_floor:
             return len(government.citizens) > 1
         return any(self._takes_a_seat(id, government) for id in government.constituents)
 
     def _takes_a_seat(self, id: str, government: Government) -> bool:
-        who = self._island.incarnations[(id, government.citizens[id].cookie)]
-        return who.alive and not who.leaving
+        citizen = self._world.incarnations[(id, government.citizens[id].cookie)]
+        return citizen.alive and not citizen.leaving
 
-    def _unfinished(self, government: Government) -> str | None:
+    def _pending_change(self, government: Government) -> str | None:
         """Which change of government is still to come, or None."""
         settings, line = self._plan.settings, describe_government(government)
         living = [
             id
             for id, citizen in government.citizens.items()
-            if self._island.incarnations[(id, citizen.cookie)].alive
+            if self._world.incarnations[(id, citizen.cookie)].alive
         ]
         ready = [id for id in government.constituents if self._takes_a_seat(id, government)]
         dead = [id for id in government.citizens if id not in living]
@@ -146,7 +151,7 @@ class LivenessChecker:
         return None
 
 
-def _waits(ticket: Ticket, government: Government) -> bool:
+def _awaits_removal(ticket: OpenTicket, government: Government) -> bool:
     """Whether the ticket is for the removal of a citizen that is still there; see `_may_leave`."""
     subject = ticket.subject
     return ticket.kind == "emigrate" and government.lists(subject.id, subject.cookie)

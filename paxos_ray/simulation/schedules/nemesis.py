@@ -11,12 +11,12 @@ from random import Random
 
 from paxos_ray.core.government import Government
 from paxos_ray.core.replication_tree import ReplicationTree
-from paxos_ray.simulation.schedules.drivers import Clients, Coordinator
+from paxos_ray.simulation.schedules.drivers import EntryClients, SimulatedCoordinator
 from paxos_ray.simulation.schedules.fault_budget import known_governments, may_stop
-from paxos_ray.simulation.schedules.plan import Plan, slow, stormy
+from paxos_ray.simulation.schedules.plan import SchedulePlan, slow, stormy
 from paxos_ray.simulation.world.citizen import SimulatedCitizen
-from paxos_ray.simulation.world.network import Weather
-from paxos_ray.simulation.world.random_world import Island
+from paxos_ray.simulation.world.network import NetworkConditions
+from paxos_ray.simulation.world.random_world import RandomWorld
 
 Sides = tuple[Sequence[str], Sequence[str]]
 """Two groups of ids that are separated by a partition."""
@@ -27,14 +27,14 @@ class Nemesis:
 
     def __init__(
         self,
-        island: Island,
-        coordinator: Coordinator,
-        clients: Clients,
-        plan: Plan,
+        world: RandomWorld,
+        coordinator: SimulatedCoordinator,
+        clients: EntryClients,
+        plan: SchedulePlan,
         random: Random,
     ) -> None:
         self.deeds: dict[str, int] = {}
-        self._island = island
+        self._world = world
         self._coordinator = coordinator
         self._clients = clients
         self._plan = plan
@@ -45,12 +45,12 @@ class Nemesis:
             self._cut: plan.cut,
             self._emigrate: plan.emigrate,
             self._newcomer: plan.newcomer,
-            self._spurious: plan.spurious,
+            self._false_death_report: plan.spurious,
             self._lose_coordinator: plan.coordinator,
-            self._coup: plan.coup,
+            self._depose_leader: plan.coup,
             self._pause: plan.pause,
             self._storm: plan.storm,
-            self._blind: plan.blind,
+            self._cut_relay_tree: plan.blind,
             self._hand_over: plan.hand_over,
         }
         self._storms = 0
@@ -58,43 +58,43 @@ class Nemesis:
     def start(self) -> None:
         """Begin."""
         self._active = True
-        self._next()
+        self._schedule_next()
 
     def stop(self) -> None:
         """Inject no more faults, and resume paused citizens. Partitions remain until they are
         healed."""
         self._active = False
-        for who in list(self._island.living()):
-            self._resume(who)
+        for citizen in list(self._world.living()):
+            self._resume(citizen)
 
     # -- what the island tells it --------------------------------------------------------
 
-    def committed(self, who: SimulatedCitizen, before: Government, after: Government) -> None:
-        """`who` is the first citizen that has committed the government `after`."""
+    def committed(self, citizen: SimulatedCitizen, before: Government, after: Government) -> None:
+        """`citizen` is the first citizen that has committed the government `after`."""
         if self._active and self._random.random() < self._plan.ambush:
-            self._island.agenda.after(0, self._ambush, who, before, after)
+            self._world.clock.after(0, self._ambush, citizen, before, after)
 
-    def wrote(self, who: SimulatedCitizen) -> None:
-        """`who` is the first citizen that has committed some entries. No other knows yet that they
-        are committed."""
+    def wrote(self, citizen: SimulatedCitizen) -> None:
+        """`citizen` is the first citizen that has committed some entries. No other knows yet that
+        they are committed."""
         if self._active and self._random.random() < self._plan.ambush / 10:
-            self._did("ambush on entries", who.id)
-            self._island.agenda.after(0, self.crash, who)
+            self._count("ambush on entries", citizen.id)
+            self._world.clock.after(0, self.crash, citizen)
 
-    def recorded(self, who: SimulatedCitizen) -> None:
-        """`who` has accepted a government that is not committed."""
+    def recorded(self, citizen: SimulatedCitizen) -> None:
+        """`citizen` has accepted a government that is not committed."""
         if self._active and self._random.random() < self._plan.collapse:
-            self._soon(self._plan.settings.ping, self._spurious)
+            self._soon(self._plan.settings.ping, self._false_death_report)
         if self._active and self._plan.blind and self._random.random() < self._plan.blind / 5:
-            self._island.agenda.after(0, self._blind)
+            self._world.clock.after(0, self._cut_relay_tree)
 
     # -- deeds ---------------------------------------------------------------------------
 
-    def _next(self) -> None:
+    def _schedule_next(self) -> None:
         delay = 1 + int(self._random.expovariate(1 / self._plan.nemesis_ms))
-        self._island.agenda.after(delay, self._do)
+        self._world.clock.after(delay, self._inject)
 
-    def _do(self) -> None:
+    def _inject(self) -> None:
         if not self._active:
             return
         total = sum(self._kinds.values())
@@ -104,19 +104,19 @@ class Nemesis:
             if drawn < 0:
                 kind()
                 break
-        self._next()
+        self._schedule_next()
 
-    def _did(self, kind: str, detail: str = "") -> None:
+    def _count(self, kind: str, detail: str = "") -> None:
         self.deeds[kind] = self.deeds.get(kind, 0) + 1
-        if self._island.tell:
-            self._island.tell(f"-- nemesis: {kind} {detail}")
+        if self._world.trace:
+            self._world.trace(f"-- nemesis: {kind} {detail}")
 
     def _soon(self, ms: float, action: Callable[..., object], *arguments: object) -> None:
         """Call `action(*arguments)` at a random moment within `ms`."""
-        self._island.agenda.after(int(self._random.random() * ms), action, *arguments)
+        self._world.clock.after(int(self._random.random() * ms), action, *arguments)
 
     def _random_citizen(self) -> SimulatedCitizen | None:
-        living = list(self._island.living())
+        living = list(self._world.living())
         return self._random.choice(living) if living else None
 
     def _crash(self) -> None:
@@ -126,24 +126,24 @@ class Nemesis:
 
     def crash(self, victim: SimulatedCitizen) -> bool:
         """Kill `victim`, if the island can survive that. Returns whether it has."""
-        if not victim.alive or not may_stop(self._island, victim):
+        if not victim.alive or not may_stop(self._world, victim):
             return False
-        self._did("crash", victim.id)
-        island = self._island
+        self._count("crash", victim.id)
+        world = self._world
         if self._random.random() < 0.5:
-            island.network.silence(victim.id)
-        island.stop(victim)
-        for who in list(island.living()):
+            world.network.silence(victim.id)
+        world.stop(victim)
+        for citizen in list(world.living()):
             if self._random.random() < self._plan.hints:
-                self._soon(self._plan.settings.ping, self._obituary, who, victim)
+                self._soon(self._plan.settings.ping, self._report_death, citizen, victim)
         return True
 
-    def _obituary(self, who: SimulatedCitizen, victim: SimulatedCitizen) -> None:
-        if self._island.citizens[victim.id] is victim:
-            self._island.hint(who, victim.id)
+    def _report_death(self, citizen: SimulatedCitizen, victim: SimulatedCitizen) -> None:
+        if self._world.citizens[victim.id] is victim:
+            self._world.hint(citizen, victim.id)
 
     def _cut(self) -> None:
-        living = list(self._island.living())
+        living = list(self._world.living())
         if len(living) < 2:
             return
         kinds = (self._halves, self._alone, self._leader_from_one, self._from_some)
@@ -155,129 +155,135 @@ class Nemesis:
         self._cut_for(pairs, kind.__name__.strip("_"))
 
     def _cut_for(self, pairs: Sequence[tuple[str, str]], kind: str) -> None:
-        self._did("cut", f"{kind} {pairs}")
-        network = self._island.network
+        self._count("cut", f"{kind} {pairs}")
+        network = self._world.network
         key = network.cut(pairs)
-        self._island.agenda.after(self._while(), network.mend, key)
+        self._world.clock.after(self._duration_ms(), network.heal, key)
 
     def _halves(self, living: Sequence[SimulatedCitizen]) -> Sides:
-        side = [who.id for who in living if self._random.random() < 0.5]
-        return side, [who.id for who in living if who.id not in side]
+        side = [citizen.id for citizen in living if self._random.random() < 0.5]
+        return side, [citizen.id for citizen in living if citizen.id not in side]
 
     def _alone(self, living: Sequence[SimulatedCitizen]) -> Sides:
         one = self._random.choice(living).id
-        return [one], [who.id for who in living if who.id != one]
+        return [one], [citizen.id for citizen in living if citizen.id != one]
 
     def _from_some(self, living: Sequence[SimulatedCitizen]) -> Sides:
         one, others = self._alone(living)
         return one, [id for id in others if self._random.random() < 0.5]
 
     def _leader_from_one(self, living: Sequence[SimulatedCitizen]) -> Sides:
-        leaders = self._island.leaders()
+        leaders = self._world.leaders()
         leader = self._random.choice(leaders or living).id
-        one = self._random.choice([who.id for who in living if who.id != leader])
+        one = self._random.choice([citizen.id for citizen in living if citizen.id != leader])
         return [leader], [one]
 
     def _pause(self) -> None:
         """Suspend a citizen for some time. In half of the cases it is a leader."""
-        leaders = self._island.leaders()
-        who = self._random.choice(leaders) if leaders else self._random_citizen()
+        leaders = self._world.leaders()
+        citizen = self._random.choice(leaders) if leaders else self._random_citizen()
         if self._random.random() < 0.5:
-            who = self._random_citizen()
-        if who is None or who.paused:
+            citizen = self._random_citizen()
+        if citizen is None or citizen.paused:
             return
-        self._did("pause", who.id)
-        self._island.pause(who)
-        self._island.agenda.after(self._while(), self._resume, who)
+        self._count("pause", citizen.id)
+        self._world.pause(citizen)
+        self._world.clock.after(self._duration_ms(), self._resume, citizen)
 
-    def _resume(self, who: SimulatedCitizen) -> None:
-        if who.paused:
-            self._did("go on", who.id)
-            self._island.go_on(who)
+    def _resume(self, citizen: SimulatedCitizen) -> None:
+        if citizen.paused:
+            self._count("go on", citizen.id)
+            self._world.resume(citizen)
 
     def _storm(self) -> None:
         """Lose, duplicate and delay most messages for some time."""
-        self._did("storm")
-        self._change_weather(stormy(self._plan))
+        self._count("storm")
+        self._change_conditions(stormy(self._plan))
 
-    def _change_weather(self, weather: Weather) -> None:
+    def _change_conditions(self, conditions: NetworkConditions) -> None:
         self._storms += 1
-        self._island.network.weather = weather
-        self._island.agenda.after(self._while(), self._abate)
+        self._world.network.conditions = conditions
+        self._world.clock.after(self._duration_ms(), self._end_storm)
 
-    def _abate(self) -> None:
+    def _end_storm(self) -> None:
         self._storms -= 1
         if self._active and not self._storms:
-            self._island.network.weather = self._plan.weather
+            self._world.network.conditions = self._plan.conditions
 
-    def _while(self) -> int:
+    def _duration_ms(self) -> int:
         """The duration of a fault, ms."""
         return int(self._random.choice((0.5, 1, 2, 4)) * self._plan.settings.timeout)
 
     def _emigrate(self) -> None:
-        staying = [who for who in self._island.living() if who.listed and not who.leaving]
+        staying = [
+            citizen for citizen in self._world.living() if citizen.listed and not citizen.leaving
+        ]
         leaving = self._random.choice(staying) if len(staying) > 1 else None
         # Its seat may be removed before a death is noticed, so it must be as dispensable as one
         # that is killed.
-        if leaving is not None and may_stop(self._island, leaving):
+        if leaving is not None and may_stop(self._world, leaving):
             leaving.leaving = True
-            self._did("emigrate", leaving.id)
+            self._count("emigrate", leaving.id)
 
     def _newcomer(self) -> None:
-        if sum(1 for _ in self._island.living()) < self._coordinator.population + 2:
-            self._did("newcomer")
+        if sum(1 for _ in self._world.living()) < self._coordinator.population + 2:
+            self._count("newcomer")
             self._coordinator.newcomer()
 
     def _hand_over(self) -> None:
         """Hint to each citizen that considers itself leader that another one should lead."""
-        for leader in self._island.leaders():
+        for leader in self._world.leaders():
             successor = self._random_citizen()
             if successor is not None:
-                self._did("hand over", f"{leader}: {successor}")
-                self._island.hand_over(leader, successor)
+                self._count("hand over", f"{leader}: {successor}")
+                self._world.hand_over(leader, successor)
 
-    def _spurious(self) -> None:
+    def _false_death_report(self) -> None:
         """Report to a member of the majority that its leader is dead, so that it runs for
         election."""
-        members = [who for who in self._island.living() if self._leader_above(who) is not None]
+        members = [
+            citizen for citizen in self._world.living() if self._leader_above(citizen) is not None
+        ]
         if not members or not self._active:
             return
         member = self._random.choice(members)
         leader = self._leader_above(member)
         assert leader is not None
-        self._did("spurious", f"{member}: {leader}")
-        self._island.hint(member, leader)
+        self._count("spurious", f"{member}: {leader}")
+        self._world.hint(member, leader)
 
-    def _leader_above(self, who: SimulatedCitizen) -> str | None:
-        for government in reversed(list(known_governments(who))):
-            if who.id in government.majority[1:]:
+    def _leader_above(self, citizen: SimulatedCitizen) -> str | None:
+        for government in reversed(list(known_governments(citizen))):
+            if citizen.id in government.majority[1:]:
                 return government.leader
         return None
 
-    def _coup(self) -> None:
+    def _depose_leader(self) -> None:
         """Have the others elect a new leader while the old one is partitioned: it still considers
         itself leader."""
-        leaders = self._island.leaders()
+        leaders = self._world.leaders()
         if not leaders or len(next(known_governments(leaders[-1])).parliament) < 3:
             return
         leader = leaders[-1]
-        others = [who for who in self._island.living() if who is not leader and who.listed]
-        cut = [who.id for who in others if self._random.random() < 0.9]
+        others = [
+            citizen for citizen in self._world.living() if citizen is not leader and citizen.listed
+        ]
+        cut = [citizen.id for citizen in others if self._random.random() < 0.9]
         pairs = list(_between([leader.id], cut))
         if self._random.random() < 0.2:
             pairs = [pair for pair in pairs if pair[0] != leader.id]
         self._cut_for(pairs, "coup")
         settings = self._plan.settings
-        for who in others:
-            if who.id in cut and self._leader_above(who) == leader.id:
-                self._soon(settings.ping / 4, self._island.hint, who, leader.id)
+        for citizen in others:
+            if citizen.id in cut and self._leader_above(citizen) == leader.id:
+                self._soon(settings.ping / 4, self._world.hint, citizen, leader.id)
         for _ in range(8):
             self._soon(settings.timeout, self._clients.use_both_leaders)
 
-    def _blind(self) -> None:
+    def _cut_relay_tree(self) -> None:
         """Separate a citizen that relays the log from those below it in the tree, and perhaps
         report them dead. Messages may be slow meanwhile, and the leader ticks often."""
-        leaders = self._island.leaders()
+        leaders = self._world.leaders()
         if not leaders or not self._active:
             return
         leader, random = leaders[-1], self._random
@@ -293,51 +299,51 @@ class Nemesis:
             for id in lost:
                 self._soon(4, self._hint_at, one, id)
         if random.random() < 0.5:
-            self._change_weather(slow(self._plan))
+            self._change_conditions(slow(self._plan))
         for _ in range(4):
-            self._soon(self._plan.settings.timeout, self._island.tick, leader)
+            self._soon(self._plan.settings.timeout, self._world.tick, leader)
 
     def _hint_at(self, id: str, dead: str) -> None:
-        who = self._island.citizens.get(id)
-        if who is not None and self._active:
-            self._island.hint(who, dead)
+        citizen = self._world.citizens.get(id)
+        if citizen is not None and self._active:
+            self._world.hint(citizen, dead)
 
     def _lose_coordinator(self) -> None:
-        self._did("lose coordinator")
-        self._island.network.lose_carriers()
+        self._count("lose coordinator")
+        self._world.network.lose_carriers()
 
     # -- the ambush ----------------------------------------------------------------------
 
-    def _ambush(self, who: SimulatedCitizen, before: Government, after: Government) -> None:
-        """Only `who` has committed the new government. Kill it, or separate the old parliament from
-        the new one and let both sides run for election."""
-        if not self._active or not who.alive:
+    def _ambush(self, citizen: SimulatedCitizen, before: Government, after: Government) -> None:
+        """Only `citizen` has committed the new government. Kill it, or separate the old parliament
+        from the new one and let both sides run for election."""
+        if not self._active or not citizen.alive:
             return
         if self._random.random() < 0.4:
-            self._did("ambush by crash", f"{who} {after.position}")
-            self.crash(who)
+            self._count("ambush by crash", f"{citizen} {after.position}")
+            self.crash(citizen)
             return
         old = [id for id in before.parliament if id not in after.parliament]
         new = [id for id in after.parliament if id not in before.parliament]
         for id in after.parliament:
             if id in before.parliament:
                 (old if self._random.random() < 0.5 else new).append(id)
-        self._did("ambush", f"{after.position} {old} | {new}")
+        self._count("ambush", f"{after.position} {old} | {new}")
         if self._random.random() < 0.5:
-            self._island.network.silence(who.id)
+            self._world.network.silence(citizen.id)
         self._cut_for(list(_between(old, new)), "parliaments")
         for side in (old, new):
             for id in side:
                 if self._random.random() < 0.6:
-                    self._soon(self._plan.settings.timeout, self._stand, id)
+                    self._soon(self._plan.settings.timeout, self._start_election, id)
 
-    def _stand(self, id: str) -> None:
-        who = self._island.citizens.get(id)
-        if who is None or not who.alive or not self._active:
+    def _start_election(self, id: str) -> None:
+        citizen = self._world.citizens.get(id)
+        if citizen is None or not citizen.alive or not self._active:
             return
-        leader = self._leader_above(who)
+        leader = self._leader_above(citizen)
         if leader is not None:
-            self._island.hint(who, leader)
+            self._world.hint(citizen, leader)
 
 
 def _between(ones: Sequence[str], others: Sequence[str]) -> Iterator[tuple[str, str]]:

@@ -6,8 +6,8 @@ from dataclasses import dataclass, replace
 from random import Random
 from typing import Any
 
-from paxos_ray.simulation.world.network import Weather
-from paxos_ray.simulation.world.random_world import Settings
+from paxos_ray.simulation.world.base import CitizenSettings
+from paxos_ray.simulation.world.network import NetworkConditions
 
 RARE = (0.0, 0.0, 0.0, 0.002, 0.01, 0.03)
 OFTEN = (0.0, 0.0, 0.01, 0.05, 0.2)
@@ -31,15 +31,15 @@ RATES = {
 
 
 @dataclass(frozen=True, slots=True)
-class Plan:
+class SchedulePlan:
     """The plan of a schedule. Rates are probabilities; times are in ms, and intervals between
     events are means."""
 
-    settings: Settings
-    weather: Weather
+    settings: CitizenSettings
+    conditions: NetworkConditions
     population: int  # how many citizens the coordinator maintains
     founding: int  # how many citizens there are before the faults begin
-    trouble_ms: int  # how long there are faults
+    faults_ms: int  # how long there are faults
     write_ms: int
     read_ms: int
     nemesis_ms: int
@@ -60,12 +60,12 @@ class Plan:
     pause: float
     storm: float
     burst: int  # writes that sometimes come at once
-    lasting: bool  # whether to check that the island remains at rest
+    checks_stability: bool  # whether to check that the island remains at rest
     blind: float = 0.0  # relative frequency; and a fifth of that per pending government
     hand_over: float = 0.0  # relative frequency
 
 
-def draw(seed: int) -> Plan:
+def draw(seed: int) -> SchedulePlan:
     """The plan of a seed."""
     random = Random(f"plan {seed}")
     pick = random.choice
@@ -76,7 +76,7 @@ def draw(seed: int) -> Plan:
     catch_up = pick((2, 2, 3, PLENTY))
     catch_up_bytes = pick((48, PLENTY, PLENTY))
     population = pick((2, 3, 3, 4, 5, 5, 6, 7))
-    settings = Settings(
+    settings = CitizenSettings(
         parliament_size=size,
         parliament_floor=floor,
         ping=ping,
@@ -89,12 +89,12 @@ def draw(seed: int) -> Plan:
     # With two entries a pulse, a citizen never catches up with what is written meanwhile.
     unbounded = catch_up == catch_up_bytes == PLENTY
     longest = 12 * timeout if unbounded else 2 * timeout
-    plan = Plan(
+    plan = SchedulePlan(
         settings=settings,
-        weather=_weather(random, ping, timeout),
+        conditions=_conditions(random, ping, timeout),
         population=population,
         founding=pick((1, population, population, population)),
-        trouble_ms=ping * pick((12, 20, 30, 45)),
+        faults_ms=ping * pick((12, 20, 30, 45)),
         write_ms=int(ping * pick((0.2, 0.5, 1, 2))) + 1,
         read_ms=int(ping * pick((0.3, 1, 2))) + 1,
         nemesis_ms=int(ping * pick((1, 2, 4))),
@@ -104,19 +104,19 @@ def draw(seed: int) -> Plan:
         load_ms=min(pick((2, ping, 2 * timeout, 12 * timeout)), longest),
         **{name: pick(rates) for name, rates in RATES.items()},
         burst=pick((1, 1, 5, 20)) if unbounded else 1,
-        lasting=pick((True, False, False, False)),
+        checks_stability=pick((True, False, False, False)),
     )
     # A citizen that has no state for so long is removed. But without faults, each must be able to
     # receive the log and load the state in that time.
-    able = catch_up_bytes == PLENTY and plan.load_ms <= 2 * timeout
-    if pick((True, False, False)) and able:
+    can_load_in_time = catch_up_bytes == PLENTY and plan.load_ms <= 2 * timeout
+    if pick((True, False, False)) and can_load_in_time:
         plan = replace(plan, settings=replace(settings, acclimation=6 * timeout))
     plan = _growing(plan, random) if random.random() < 0.125 else plan
-    plan = _patient(plan, random) if random.random() < 0.0625 else plan
+    plan = _long_timeouts(plan, random) if random.random() < 0.0625 else plan
     return replace(plan, hand_over=2.0) if random.random() < 0.0625 else plan
 
 
-def _growing(plan: Plan, random: Random) -> Plan:
+def _growing(plan: SchedulePlan, random: Random) -> SchedulePlan:
     """A plan in which the island grows while clients write, and citizens are often slow or
     separated from each other. Other faults are rare."""
     pick = random.choice
@@ -137,10 +137,10 @@ def _growing(plan: Plan, random: Random) -> Plan:
     return replace(
         plan,
         settings=settings,
-        weather=replace(plan.weather, limit_ms=timeout - 1, patience=1.0),
+        conditions=replace(plan.conditions, limit_ms=timeout - 1, patience=1.0),
         population=pick((3, 5, 5, 5)),
         founding=pick((1, 1, 3)),
-        trouble_ms=60 * ping,
+        faults_ms=60 * ping,
         write_ms=int(ping * pick((0.2, 0.3, 0.5))) + 1,
         burst=1,
         load_ms=pick((2, ping, timeout)),
@@ -149,7 +149,7 @@ def _growing(plan: Plan, random: Random) -> Plan:
     )
 
 
-def _patient(plan: Plan, random: Random) -> Plan:
+def _long_timeouts(plan: SchedulePlan, random: Random) -> SchedulePlan:
     """A plan with a timeout of as many pings as on Ray, or more, and with carriers that wait as
     long."""
     pick = random.choice
@@ -159,18 +159,18 @@ def _patient(plan: Plan, random: Random) -> Plan:
     return replace(
         plan,
         settings=replace(plan.settings, timeout=timeout, acclimation=acclimation),
-        weather=replace(
-            plan.weather,
+        conditions=replace(
+            plan.conditions,
             slow_ms=pick((ping, timeout, 3 * timeout)),
             limit_ms=pick((timeout // 2, timeout * 4 // 5, timeout, 2 * timeout)),
         ),
-        trouble_ms=max(plan.trouble_ms, 4 * timeout),
+        faults_ms=max(plan.faults_ms, 4 * timeout),
     )
 
 
-def _weather(random: Random, ping: int, timeout: int) -> Weather:
+def _conditions(random: Random, ping: int, timeout: int) -> NetworkConditions:
     pick = random.choice
-    return Weather(
+    return NetworkConditions(
         lose_request=pick(RARE),
         lose_reply=pick(RARE),
         double=pick(OFTEN),
@@ -188,21 +188,25 @@ def _weather(random: Random, ping: int, timeout: int) -> Weather:
     )
 
 
-def stormy(plan: Plan) -> Weather:
+def stormy(plan: SchedulePlan) -> NetworkConditions:
     """A network that loses, duplicates or delays most messages."""
-    weather = plan.weather
-    slow_ms = max(weather.slow_ms, plan.settings.timeout)
-    return replace(weather, lose_request=0.3, lose_reply=0.3, double=0.3, slow=0.3, slow_ms=slow_ms)
+    conditions = plan.conditions
+    slow_ms = max(conditions.slow_ms, plan.settings.timeout)
+    return replace(
+        conditions, lose_request=0.3, lose_reply=0.3, double=0.3, slow=0.3, slow_ms=slow_ms
+    )
 
 
-def slow(plan: Plan) -> Weather:
+def slow(plan: SchedulePlan) -> NetworkConditions:
     """A network in which many messages take as long as the senders wait for them."""
     timeout = plan.settings.timeout
-    return replace(plan.weather, slow=0.6, slow_ms=timeout, limit_ms=timeout - 1, patience=1.0)
+    return replace(plan.conditions, slow=0.6, slow_ms=timeout, limit_ms=timeout - 1, patience=1.0)
 
 
-def calm(plan: Plan) -> Weather:
+def calm(plan: SchedulePlan) -> NetworkConditions:
     """The network without faults."""
-    weather = plan.weather
-    limit = max(weather.limit_ms, 2 * (weather.least_ms + weather.spread_ms) + 1)
-    return Weather(spread_ms=weather.spread_ms, limit_ms=limit, prompt=weather.prompt)
+    conditions = plan.conditions
+    limit = max(conditions.limit_ms, 2 * (conditions.least_ms + conditions.spread_ms) + 1)
+    return NetworkConditions(
+        spread_ms=conditions.spread_ms, limit_ms=limit, prompt=conditions.prompt
+    )

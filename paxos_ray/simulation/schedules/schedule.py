@@ -10,16 +10,17 @@ from random import Random
 from typing import Any
 
 from paxos_ray.core.position import Position
-from paxos_ray.simulation.schedules.drivers import Clients, Coordinator
+from paxos_ray.simulation.schedules.drivers import EntryClients, SimulatedCoordinator
 from paxos_ray.simulation.schedules.liveness import LivenessChecker
 from paxos_ray.simulation.schedules.nemesis import Nemesis
-from paxos_ray.simulation.schedules.plan import Plan, calm, draw
+from paxos_ray.simulation.schedules.plan import SchedulePlan, calm, draw
 from paxos_ray.simulation.world import invariants as checkers
 from paxos_ray.simulation.world.application import Application
-from paxos_ray.simulation.world.citizen import SimulatedCitizen, Ticket
-from paxos_ray.simulation.world.clock import Agenda
-from paxos_ray.simulation.world.monitor import Checker, History, Violation, Watch
-from paxos_ray.simulation.world.random_world import Island, Make, Settings
+from paxos_ray.simulation.world.base import CitizenSettings, MakeLegislator
+from paxos_ray.simulation.world.citizen import OpenTicket, SimulatedCitizen
+from paxos_ray.simulation.world.clock import VirtualClock
+from paxos_ray.simulation.world.monitor import Checker, GlobalLog, Monitor, Violation
+from paxos_ray.simulation.world.random_world import RandomWorld
 
 
 @dataclass(slots=True)
@@ -47,28 +48,28 @@ class Summary:
 
 
 def invariants(
-    history: History,
-    settings: Settings,
-    agenda: Agenda,
+    global_log: GlobalLog,
+    settings: CitizenSettings,
+    clock: VirtualClock,
     incarnations: Mapping[tuple[str, Any], SimulatedCitizen],
 ) -> list[Checker]:
     """All checkers of safety, for citizens with these settings. `incarnations` has all that ever
     lived, by id and incarnation id."""
     return [
-        checkers.OneEntry(history),
-        checkers.OneLog(history),
-        checkers.SameBallot(history),
-        checkers.Chosen(history, incarnations),
-        checkers.NothingLost(history),
-        checkers.NothingTwice(history),
-        checkers.FreshReads(history),
-        checkers.OneState(history),
-        checkers.ValidGovernments(history, settings.parliament_size, settings.odd_floor),
-        checkers.Positions(history),
-        checkers.Attached(history),
-        checkers.Minimum(history, incarnations),
-        checkers.Receipts(history, incarnations),
-        checkers.Stamps(history, partial(getattr, agenda, "now")),  # which can be copied
+        checkers.OneEntry(global_log),
+        checkers.OneLog(global_log),
+        checkers.SameBallot(global_log),
+        checkers.Chosen(global_log, incarnations),
+        checkers.NothingLost(global_log),
+        checkers.NothingTwice(global_log),
+        checkers.FreshReads(global_log),
+        checkers.OneState(global_log),
+        checkers.ValidGovernments(global_log, settings.parliament_size, settings.odd_floor),
+        checkers.Positions(global_log),
+        checkers.Attached(global_log),
+        checkers.Minimum(global_log, incarnations),
+        checkers.Receipts(global_log, incarnations),
+        checkers.Stamps(global_log, partial(getattr, clock, "now")),  # which can be copied
     ]
 
 
@@ -85,65 +86,67 @@ class Schedule:
     def __init__(
         self,
         seed: int,
-        make: Make | None = None,
+        make: MakeLegislator | None = None,
         note: Callable[[str], None] | None = None,
-        plan: Plan | None = None,
-        kind: type[Island] = Island,
+        plan: SchedulePlan | None = None,
+        kind: type[RandomWorld] = RandomWorld,
     ) -> None:
         self.seed = seed
-        self.plan = plan = plan or self._draw(seed)
+        self.plan = plan = plan or self._draw_plan(seed)
         self._random = random = Random(f"run {seed}")
-        founding = plan.weather if plan.founding < plan.population else calm(plan)
-        self.island = island = kind(random.getrandbits(64), plan.settings, founding, self)
-        island.application = self.application
+        founding = plan.conditions if plan.founding < plan.population else calm(plan)
+        self.world = world = kind(random.getrandbits(64), plan.settings, founding, self)
+        world.application = self.application
         if make is not None:
-            island.make = make
+            world.make = make
         if note is not None:
-            say = note
-            island.tell = lambda line: say(f"{island.agenda.now:6d} {line}")
-        island.skew_ms, island.late_ms, island.load_ms = plan.skew_ms, plan.late_ms, plan.load_ms
+            write_line = note
+            world.trace = lambda line: write_line(f"{world.clock.now:6d} {line}")
+        world.skew_ms, world.late_ms, world.load_ms = plan.skew_ms, plan.late_ms, plan.load_ms
         self.healed_ms = 0  # when the last fault ended
-        self.history = history = History()
-        self.watch = Watch(history, self._invariants())
-        self.clients = self._clients(self._child())
-        self.coordinator = Coordinator(island, history, plan, self._child())
-        self.nemesis = Nemesis(island, self.coordinator, self.clients, plan, self._child())
-        self.progress = LivenessChecker(island, self.coordinator, self.clients, plan)
+        self.global_log = global_log = GlobalLog()
+        self.monitor = Monitor(global_log, self._invariants())
+        self.clients = self._make_clients(self._child_random())
+        self.coordinator = SimulatedCoordinator(world, global_log, plan, self._child_random())
+        self.nemesis = Nemesis(world, self.coordinator, self.clients, plan, self._child_random())
+        self.progress = LivenessChecker(world, self.coordinator, self.clients, plan)
 
-    def _draw(self, seed: int) -> Plan:
+    def _draw_plan(self, seed: int) -> SchedulePlan:
         return draw(seed)
 
     def _invariants(self) -> list[Checker]:
-        island = self.island
-        return invariants(self.history, island.settings, island.agenda, island.incarnations)
+        world = self.world
+        return invariants(self.global_log, world.settings, world.clock, world.incarnations)
 
-    def _clients(self, random: Random) -> Clients:
-        return Clients(self.island, self.history, self.plan, random)
+    def _make_clients(self, random: Random) -> EntryClients:
+        return EntryClients(self.world, self.global_log, self.plan, random)
 
-    def _child(self) -> Random:
+    def _child_random(self) -> Random:
         return Random(self._random.getrandbits(64))
 
     # -- the island's observer -----------------------------------------------------------
 
-    def observe(self, who: SimulatedCitizen) -> None:
+    def observe(self, citizen: SimulatedCitizen) -> None:
         """Run the checkers, and inform the nemesis of new governments and entries."""
-        governments, chain = self.history.governments, self.history.chain
-        known, length, register = len(governments), len(chain), who.register
-        self.watch.observe(who)
+        governments, chain = self.global_log.governments, self.global_log.chain
+        known, length, register = len(governments), len(chain), citizen.register
+        self.monitor.observe(citizen)
         if len(chain) != length:
             if len(governments) > known > 0:
-                self.nemesis.committed(who, governments[known - 1], governments[-1])
+                self.nemesis.committed(citizen, governments[known - 1], governments[-1])
             else:
-                self.nemesis.wrote(who)
-        recorded = who.register
+                self.nemesis.wrote(citizen)
+        recorded = citizen.register
         if recorded is not None and recorded is not register:
             if any(entry.position.entry == 0 for entry in recorded.entries):
-                self.nemesis.recorded(who)
+                self.nemesis.recorded(citizen)
 
-    def settled(self, who: SimulatedCitizen, ticket: Ticket, position: Position | None) -> None:
+    def settled(
+        self, citizen: SimulatedCitizen, ticket: OpenTicket, position: Position | None
+    ) -> None:
         """Run the checkers for an outcome, and inform clients and coordinator."""
-        self.watch.settled(who, ticket, position)
-        self.clients.settled(ticket, position)
+        self.monitor.settled(citizen, ticket, position)
+        self.clients.settled(citizen, ticket, position)
         self.coordinator.settled(ticket, position)
 
     # -- the run -------------------------------------------------------------------------
@@ -153,7 +156,7 @@ class Schedule:
         summary = Summary(self.seed)
         try:
             self._found()
-            self._trouble()
+            self._inject_faults()
             self._heal()
         except Violation as violation:
             summary.failure, summary.detail = violation.name, violation.detail
@@ -165,50 +168,50 @@ class Schedule:
 
     def _found(self) -> None:
         """Found the island and wait until it has its first size."""
-        island, plan = self.island, self.plan
-        founder = island.found("a")
+        world, plan = self.world, self.plan
+        founder = world.found("a")
         self.clients.start()
         self.coordinator.population = plan.founding
         self.coordinator.start()
-        deadline = island.agenda.now + 100 * plan.settings.ping
-        while island.agenda.now < deadline:
-            island.agenda.run(island.agenda.now + plan.settings.ping)
+        deadline = world.clock.now + 100 * plan.settings.ping
+        while world.clock.now < deadline:
+            world.clock.run(world.clock.now + plan.settings.ping)
             government = founder.legislator.government
             assert government is not None
             seats = min(plan.founding, plan.settings.parliament_size)
             if len(government.parliament) >= seats - (seats + 1) % 2:
                 break
 
-    def _trouble(self) -> None:
-        island, plan = self.island, self.plan
-        island.network.weather = plan.weather
+    def _inject_faults(self) -> None:
+        world, plan = self.world, self.plan
+        world.network.conditions = plan.conditions
         self.coordinator.population = plan.population
         self.nemesis.start()
-        island.agenda.run(island.agenda.now + plan.trouble_ms)
+        world.clock.run(world.clock.now + plan.faults_ms)
         self.nemesis.stop()
 
     def _heal(self) -> None:
-        island = self.island
-        self.healed_ms = island.agenda.now
-        island.network.mend_all()
-        island.network.weather = calm(self.plan)
-        island.late_ms = 0
-        island.load_ms = self.plan.settings.ping
+        world = self.world
+        self.healed_ms = world.clock.now
+        world.network.heal_all()
+        world.network.conditions = calm(self.plan)
+        world.late_ms = 0
+        world.load_ms = self.plan.settings.ping
         self.clients.stop()
-        self.coordinator.stops_outcasts = 1.0
+        self.coordinator.stops_removed = 1.0
         self.progress.run()
 
     def _fill(self, summary: Summary) -> None:
-        island, clients = self.island, self.clients
-        summary.digest = hash((island.digest, self._random.getrandbits(32)))
-        summary.elapsed_ms = island.agenda.now
+        world, clients = self.world, self.clients
+        summary.digest = hash((world.digest, self._random.getrandbits(32)))
+        summary.elapsed_ms = world.clock.now
         summary.rested_ms = self.progress.rested_ms
         summary.rested_pings = -(-self.progress.rested_ms // self.plan.settings.ping)
-        summary.messages = island.network.delivered
-        summary.inputs = island.inputs
-        summary.entries = len(self.history.chain)
+        summary.messages = world.network.delivered
+        summary.inputs = world.inputs
+        summary.entries = len(self.global_log.chain)
         summary.written, summary.acknowledged = clients.written, clients.acknowledged
         summary.read, summary.confirmed = clients.read, clients.confirmed
         summary.undecided = self.undecided
         summary.deeds = dict(self.nemesis.deeds)
-        summary.changes = dict(self.history.changes)
+        summary.changes = dict(self.global_log.changes)

@@ -8,7 +8,8 @@ from __future__ import annotations
 from functools import cache
 from typing import Any
 
-from paxos_ray.machines import ERROR, RAISED, RESULT, Operation, Reply, value_of
+from paxos_ray.client.response import Response
+from paxos_ray.machines import Operation
 from paxos_ray.machines.classes.deployed_class import pack_for_deployment
 from paxos_ray.machines.pickling.by_value import pack, pack_function, unpack
 from paxos_ray.machines.standard.base import REGISTRY
@@ -21,29 +22,29 @@ Call = Operation
 and "retire" as methods of the bank."""
 
 
-def packed(call: Call) -> Operation:
+def to_operation(call: Call) -> Operation:
     """The log operation of a call."""
     name, method, arguments = call
     if name != BANK:
         return call
     if method == "deploy":
         cls, accounts, each = arguments
-        return REGISTRY, "deploy", (BANK, *_blueprint(cls), pack((accounts, {"each": each})))
+        return REGISTRY, "deploy", (BANK, *_deployment(cls), pack((accounts, {"each": each})))
     if method == "upgrade":
         present, cls, migration = arguments
-        successor = (*_blueprint(cls), _migration(migration), ())
-        return REGISTRY, "upgrade", (BANK, _blueprint(present)[0], *successor)
+        successor = (*_deployment(cls), _migration(migration), ())
+        return REGISTRY, "upgrade", (BANK, _deployment(present)[0], *successor)
     if method == "retire":
         return REGISTRY, "retire", (BANK,)
     return BANK, method, (pack((arguments, {})),)
 
 
-def unpacked(operation: Operation) -> Call:
+def from_operation(operation: Operation) -> Call:
     """The call of a log operation."""
     name, method, arguments = operation
     if name == BANK:
-        given, _ = unpack(arguments[0])
-        return BANK, method, given
+        positional, _ = unpack(arguments[0])
+        return BANK, method, positional
     if (name, method) == (REGISTRY, "deploy"):
         _, fingerprint, _, payload = arguments
         accounts, named = unpack(payload)
@@ -57,17 +58,14 @@ def unpacked(operation: Operation) -> Call:
     return operation
 
 
-def told(reply: Reply) -> Any:
-    """The result in a reply, as a hashable value; a `Refusal` if the call has raised."""
-    if reply.status is ERROR:
-        return Refusal(reply.value[0])
-    if reply.status is RAISED:
-        return Refusal(reply.value[1])
-    return hashable(value_of(reply)) if reply.status is RESULT else reply.value
+def result_of(response: Response[Any]) -> Any:
+    """The result of an answered call as a hashable value; a `Refusal` if the call has raised."""
+    error = response.error
+    return hashable(response.result()) if error is None else Refusal(type(error).__name__)
 
 
 def _class(fingerprint: str) -> str:
-    (cls,) = (each for each in CLASSES if _blueprint(each)[0] == fingerprint)
+    (cls,) = (each for each in CLASSES if _deployment(each)[0] == fingerprint)
     return cls
 
 
@@ -78,5 +76,5 @@ def _migration(name: str) -> bytes:
 
 
 @cache
-def _blueprint(cls: str) -> tuple[str, bytes]:
+def _deployment(cls: str) -> tuple[str, bytes]:
     return pack_for_deployment(CLASSES[cls])

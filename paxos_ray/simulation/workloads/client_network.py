@@ -1,4 +1,4 @@
-"""The connection between customers and citizens, in virtual time."""
+"""The network between simulated clients and citizens, in virtual time."""
 
 from __future__ import annotations
 
@@ -8,93 +8,124 @@ from random import Random
 from typing import Any
 
 from paxos_ray.core.position import Position
-from paxos_ray.simulation.schedules.plan import Plan
-from paxos_ray.simulation.world.citizen import SimulatedCitizen, Ticket
-from paxos_ray.simulation.world.random_world import Island
+from paxos_ray.simulation.schedules.plan import SchedulePlan
+from paxos_ray.simulation.world.citizen import OpenTicket, SimulatedCitizen
+from paxos_ray.simulation.world.random_world import RandomWorld
 
-Heard = Callable[[SimulatedCitizen, Position | None], None]
-"""Called with the outcome of a ticket, and the citizen that has reported it."""
+OnOutcome = Callable[[SimulatedCitizen, Position | None], None]
+"""Called with the citizen that reports the outcome of a ticket, and that outcome: a position, or
+None for "retry"."""
 
 
 @dataclass(frozen=True, slots=True)
-class Habits:
-    """The behaviour of all customers of a schedule: probabilities, and times in ms."""
+class ClientProfile:
+    """The behaviour of a schedule's clients and of their network. Rates are probabilities."""
 
-    customers: int
+    clients: int
     counters: int
-    lose: float
-    double: float
+    loss_rate: float
+    duplicate_rate: float
+    repeat_rate: float  # a request is accompanied by an older one, of any client
     delay_ms: int
-    lifetime_ms: int
-    patience_ms: int  # how long a caller waits for its call
-    again_ms: int  # after that time without an answer, all is sent again
+    lifetime_ms: int  # of a session
+    patience_ms: int  # a result that comes later is not recorded: its caller has given up
+    retry_ms: int  # a call without an answer is made again after this time
+    keepalives: bool  # whether idle clients keep their sessions open
 
 
-def habits(seed: int, plan: Plan) -> Habits:
-    """The habits that this seed chooses."""
+def draw_profile(seed: int, plan: SchedulePlan) -> ClientProfile:
+    """The profile of a seed."""
     random = Random(f"workload {seed}")
     pick, timeout, ping = random.choice, plan.settings.timeout, plan.settings.ping
-    return Habits(
-        customers=pick((2, 3, 5)),
+    return ClientProfile(
+        clients=pick((2, 3, 5)),
         counters=pick((1, 1, 2)),
-        lose=pick((0.0, 0.02, 0.1)),
-        double=pick((0.0, 0.05, 0.2)),
+        loss_rate=pick((0.0, 0.02, 0.1)),
+        duplicate_rate=pick((0.0, 0.05, 0.2)),
         delay_ms=pick((1, ping // 4, ping)),
-        lifetime_ms=pick((4, 12, 50)) * timeout,
+        lifetime_ms=pick((1, 4, 12, 50)) * timeout,
         patience_ms=pick((3, 10, 40)) * timeout,
-        again_ms=pick((1, 2)) * timeout,
+        retry_ms=pick((1, 2)) * timeout,
+        repeat_rate=pick((0.0, 0.1, 0.3)),
+        keepalives=pick((True, False)),
     )
 
 
-class Post:
-    """Carries messages between customers and citizens. It loses, duplicates and delays them while
-    it is `faulty`, which is until the island is healed."""
+class ClientNetwork:
+    """Carries requests and answers between clients and citizens.
 
-    def __init__(self, island: Island, habits: Habits, random: Random) -> None:
+    While it is `faulty`, which is until the island is healed, it loses, duplicates and delays them,
+    and delivers old batches again. So the citizens see more disorder than a client would cause.
+    """
+
+    def __init__(self, world: RandomWorld, profile: ClientProfile, random: Random) -> None:
         self.faulty = True
-        self._island = island
-        self._habits = habits
+        self._world = world
+        self._profile = profile
         self._random = random
-        self._heard: dict[tuple[int, int], Heard] = {}  # by incarnation and ticket
-        self._early: dict[tuple[int, int], Position | None] = {}  # outcomes known at once
+        self._carried: list[bytes] = []  # the bodies of all writes so far
+        # Both by the ordinal of a citizen and the number of its ticket.
+        self._callbacks: dict[tuple[int, int], OnOutcome] = {}
+        self._early_outcomes: dict[tuple[int, int], Position | None] = {}  # known at once
+
+    def believed_leader(self) -> SimulatedCitizen | None:
+        """The citizen that a request goes to: mostly the newest leader, sometimes the oldest."""
+        leaders = self._world.leaders()
+        if not leaders:
+            return None
+        return leaders[-1] if not self.faulty or self._random.random() < 0.8 else leaders[0]
 
     def send(self, action: Callable[..., object], *arguments: Any) -> None:
         """Call `action(*arguments)` a little later; if faulty, perhaps never or twice."""
-        drawn = self._random.random()
-        habits = self._habits
+        drawn, profile = self._random.random(), self._profile
         copies = 1
         if self.faulty:
-            copies = 0 if drawn < habits.lose else 2 if drawn > 1 - habits.double else 1
+            copies = 0 if drawn < profile.loss_rate else 1 + (drawn > 1 - profile.duplicate_rate)
         for _ in range(copies):
             late = self.faulty and self._random.random() < 0.05
-            most = habits.delay_ms * (40 if late else 1)
-            self._island.agenda.after(1 + int(self._random.random() * most), action, *arguments)
+            max_delay_ms = profile.delay_ms * (40 if late else 1)
+            delay_ms = 1 + int(self._random.random() * max_delay_ms)
+            self._world.clock.after(delay_ms, action, *arguments)
 
-    def write(self, who: SimulatedCitizen, body: bytes, heard: Heard) -> None:
-        """Propose an entry at `who`, if it is running."""
-        if who.alive and not who.paused:
-            self._await(who, self._island.enqueue(who, body).ticket, heard)
+    def write(
+        self, citizen: SimulatedCitizen, body: bytes, on_outcome: OnOutcome | None = None
+    ) -> None:
+        """Send an entry for `citizen` to propose."""
+        self.send(self._propose, citizen, body, on_outcome)
+        self._carried.append(body)
+        if self.faulty and self._random.random() < self._profile.repeat_rate:
+            self.send(self._propose, citizen, self._random.choice(self._carried), None)
 
-    def read(self, who: SimulatedCitizen, floor: Position, heard: Heard) -> None:
-        """Have `who` confirm that it leads, if it is running."""
-        if who.alive and not who.paused:
-            self._await(who, self._island.confirm(who, floor).ticket, heard)
+    def read(self, citizen: SimulatedCitizen, floor: Position, on_outcome: OnOutcome) -> None:
+        """Have `citizen` confirm that it leads, if it is running. See `World.confirm`."""
+        if citizen.alive and not citizen.paused:
+            self._await(citizen, self._world.confirm(citizen, floor).ticket, on_outcome)
 
-    def _await(self, who: SimulatedCitizen, ticket: int | None, heard: Heard) -> None:
+    def settled(
+        self, citizen: SimulatedCitizen, ticket: OpenTicket, position: Position | None
+    ) -> None:
+        """Pass on the outcome of a ticket that `citizen` has reported."""
+        key = (citizen.ordinal, ticket.number)
+        on_outcome = self._callbacks.pop(key, None)
+        if on_outcome is not None:
+            on_outcome(citizen, position)
+        else:
+            self._early_outcomes[key] = position
+
+    def _propose(
+        self, citizen: SimulatedCitizen, body: bytes, on_outcome: OnOutcome | None
+    ) -> None:
+        if citizen.alive and not citizen.paused:
+            ticket = self._world.enqueue(citizen, body).ticket
+            if on_outcome is not None:
+                self._await(citizen, ticket, on_outcome)
+
+    def _await(self, citizen: SimulatedCitizen, ticket: int | None, on_outcome: OnOutcome) -> None:
         if ticket is None:
-            heard(who, None)
+            on_outcome(citizen, None)
             return
-        key = (who.ordinal, ticket)
-        if key in self._early:
-            heard(who, self._early.pop(key))
+        key = (citizen.ordinal, ticket)
+        if key in self._early_outcomes:
+            on_outcome(citizen, self._early_outcomes.pop(key))
         else:
-            self._heard[key] = heard
-
-    def settled(self, who: SimulatedCitizen, ticket: Ticket, position: Position | None) -> None:
-        """`who` has reported the outcome of a ticket."""
-        key = (who.ordinal, ticket.number)
-        heard = self._heard.pop(key, None)
-        if heard is not None:
-            heard(who, position)
-        else:
-            self._early[key] = position
+            self._callbacks[key] = on_outcome

@@ -1,333 +1,295 @@
-"""Clients as on Ray, in virtual time: with sessions, batches and retries.
+"""Simulated clients. They run the real client's code, `paxos_ray.client.leader_calls`, in virtual
+time: its sessions, batches and retries.
 
-Messages between a customer and the citizens can be late, duplicated or lost. A customer sends new
-operations at once. It sends all unanswered ones again if the answer is `retry` or `gap`, or if
-there is none for some time. When its session expires, or its patience ends, the outcome of an
-operation remains unknown.
+A `SimulatedClient` takes the place of Ray and of the coordinator: it carries the calls of its
+`LeaderCalls` to a citizen, and the answers back. A `CallGenerator` chooses the operations. If a
+session expires, or a result comes too late, the outcome of an operation remains unknown.
 """
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import dataclass, field
+from functools import partial
 from random import Random
-from typing import Any
+from typing import Any, Protocol
 
+from paxos_ray.client.leader_calls import OPEN, WRITE, LeaderCall, LeaderCalls
+from paxos_ray.client.response import Response
 from paxos_ray.core.position import Position
-from paxos_ray.machines import (
-    ERROR,
-    EXPIRED,
-    GAP,
-    OK,
-    RAISED,
-    RESULT,
-    Operation,
-    Reply,
-    encode_batch,
-    encode_open,
-)
+from paxos_ray.machines import Operation, encode_close, encode_open, encode_replies
 from paxos_ray.simulation.histories.exactly_once import Attempt, OperationId
 from paxos_ray.simulation.histories.history import HistoryRecorder, OpenCall
-from paxos_ray.simulation.schedules.drivers import Clients
-from paxos_ray.simulation.schedules.plan import Plan
-from paxos_ray.simulation.workloads.bank_calls import packed, told
-from paxos_ray.simulation.workloads.client_network import Post, habits
-from paxos_ray.simulation.workloads.replica_application import Counters
-from paxos_ray.simulation.world.citizen import SimulatedCitizen
-from paxos_ray.simulation.world.monitor import History, Violation
-from paxos_ray.simulation.world.random_world import Island
+from paxos_ray.simulation.schedules.drivers import EntryClients
+from paxos_ray.simulation.schedules.plan import SchedulePlan
+from paxos_ray.simulation.workloads.bank_calls import result_of, to_operation
+from paxos_ray.simulation.workloads.client_network import ClientNetwork, draw_profile
+from paxos_ray.simulation.workloads.replica_application import ReplicaApplication
+from paxos_ray.simulation.world.citizen import OpenTicket, SimulatedCitizen
+from paxos_ray.simulation.world.monitor import GlobalLog, Violation
+from paxos_ray.simulation.world.random_world import RandomWorld
+from paxos_ray.wire.errors import OutcomeUnknown, TimedOut
+from paxos_ray.wire.messages import ClientAnswer
 
-MOST_UNANSWERED = 6
+MAX_UNANSWERED = 6
+"""A client with this many unanswered writes makes no new ones."""
+
+PIPELINE_AT = 1
+"""A single operation is enough for a second batch in flight, so that batches overtake each other
+and leave gaps. On Ray, that takes hundreds."""
 
 
 @dataclass(slots=True, eq=False, kw_only=True)
 class PendingWrite(Attempt):
-    """An operation that a customer wants to be applied once, and its call in the history."""
+    """An operation that a client wants to be applied once, and its call in the history."""
 
-    places: list[OperationId] = field(default_factory=list)
+    operation_ids: list[OperationId] = field(default_factory=list)
     open: OpenCall
-    asked_ms: int = 0
+    invoked_ms: int = 0
 
 
-class Customer:
-    """A client of counters, with one session at a time."""
+class CallGenerator(Protocol):
+    """Chooses the calls of one client, which may depend on earlier results."""
 
-    def __init__(self, name: str, customers: Customers, random: Random) -> None:
-        self.name = name
-        self.wishes: list[PendingWrite] = []
-        self.session: Position | None = None
-        self._had: set[Position] = set()  # sessions, which a duplicate answer must not open again
-        self._customers = customers
-        self._random = random
-        self._waiting: list[PendingWrite] = []  # not sent yet
-        # By sequence number, from the first unanswered one. Later ones may be answered already, but
-        # are sent again with it: a batch has no gaps.
-        self._unanswered: dict[int, PendingWrite] = {}
-        self._next = 1
-        self._sent_ms = 0
-        self._attempt = 0  # how often all unanswered operations were sent again
-        self._seen = 0  # the last value of a counter
+    def begin_session(self) -> list[Operation]:
+        """The writes that a new session begins with."""
 
-    @property
-    def busy(self) -> bool:
-        """Whether anything is unanswered."""
-        return bool(self._waiting or self._unanswered)
+    def next_write(self) -> Operation:
+        """A random call that may change an object."""
 
-    # -- calls -------------------------------------------------------------------------------
+    def next_query(self) -> Operation:
+        """A random query."""
 
-    def want(self, leader: SimulatedCitizen) -> None:
-        """Make one or more calls that write."""
-        if len(self._waiting) + len(self._unanswered) < MOST_UNANSWERED:
-            for _ in range(self._random.choice((1, 1, 1, 2, 3))):
-                self._waiting.append(self._wish(self._choose()))
-        self.flush(leader)
+    def on_write_result(self, call: Operation, result: Any) -> Any:
+        """Remember the result of a write. Returns it in its form for the history."""
 
-    def _wish(self, call: Operation) -> PendingWrite:
-        name, method, arguments = call
-        open = self._customers.recorder.begin(self.name, name, method, *arguments)
-        self.wishes.append(PendingWrite(self.name, call, open=open, asked_ms=self._customers.now))
-        return self.wishes[-1]
-
-    def _choose(self) -> Operation:
-        """A random call that writes."""
-        pick = self._random.choice
-        counter = self._customers.counter(self._random)
-        if self._random.random() < 0.25:
-            return counter, "compare_and_set", (self._seen, self._seen + pick((-3, -1, 1, 7)))
-        return counter, "increment", (pick((1, 1, 2, 3)),)
-
-    def _choose_query(self) -> Operation:
-        """A random call that reads."""
-        return self._customers.counter(self._random), "value", ()
-
-    def look(self, leader: SimulatedCitizen) -> None:
-        """Make a call that reads."""
-        name, method, arguments = call = self._choose_query()
-        open = self._customers.recorder.begin(self.name, name, method, *arguments)
-        self._customers.reads.append(open)
-        self._read(leader, call, open, 3)
-
-    def _read(self, who: SimulatedCitizen, call: Operation, open: OpenCall, attempts: int) -> None:
-        customers = self._customers
-
-        def heard(at: SimulatedCitizen, position: Position | None) -> None:
-            if position is not None and at.stateful:
-                assert isinstance(at.application, Counters)
-                customers.post.send(answered, self._query(at.application, call))
-            elif attempts:
-                again = customers.believed_leader(self._random)
-                customers.post.send(self._read, again or at, call, open, attempts - 1)
-
-        def answered(value: Any) -> None:
-            if customers.answer(open, value):
-                self._seen = value
-
-        customers.post.read(who, customers.acknowledged_position, heard)
-
-    def _query(self, application: Counters, call: Operation) -> Any:
-        """The answer of a citizen to a call that reads."""
-        return application.value(call[0])
-
-    # -- sending -----------------------------------------------------------------------------
-
-    def flush(self, leader: SimulatedCitizen) -> None:
-        """Send what was not sent yet. Without a session, open one first."""
-        if self.session is None:
-            self._open_session(leader)
-        elif self._waiting:
-            first = self._next
-            for wish in self._waiting:
-                self._unanswered[self._next] = wish
-                wish.places.append((self.session, self._next))
-                self._next += 1
-            self._send(leader, first, self._waiting)
-            self._waiting = []
-
-    def _flush_to_leader(self) -> None:
-        leader = self._customers.believed_leader(self._random)
-        if leader is not None:
-            self.flush(leader)
-
-    def again(self) -> None:
-        """Send all unanswered operations again, in one batch."""
-        leader = self._customers.believed_leader(self._random)
-        if leader is not None and self._unanswered:
-            self._attempt += 1
-            first = min(self._unanswered)
-            self._send(leader, first, [self._unanswered[n] for n in sorted(self._unanswered)])
-
-    def _send(self, leader: SimulatedCitizen, first: int, wishes: list[PendingWrite]) -> None:
-        session, attempt = self.session, self._attempt
-        assert session is not None
-        acknowledged = min(self._unanswered, default=first) - 1
-        body = encode_batch(session, first, acknowledged, [packed(wish.call) for wish in wishes])
-        post = self._customers.post
-        self._sent_ms = self._customers.now
-
-        def heard(at: SimulatedCitizen, position: Position | None) -> None:
-            if position is None:
-                post.send(self._told_retry, session, attempt)
-                return
-            assert isinstance(at.application, Counters)
-            replies = at.application.replies.get(position)
-            if replies is not None:  # it has them only if it has applied the entry itself
-                post.send(self._told, session, attempt, first, replies)
-
-        post.send(post.write, leader, body, heard)
-
-    def _open_session(self, leader: SimulatedCitizen) -> None:
-        self._sent_ms = self._customers.now
-        post = self._customers.post
-
-        def heard(at: SimulatedCitizen, position: Position | None) -> None:
-            if position is not None:
-                post.send(self._opened, position)
-
-        post.send(post.write, leader, encode_open(self._customers.habits.lifetime_ms), heard)
-
-    # -- answers -----------------------------------------------------------------------------
-
-    def _takes(self, session: Position) -> bool:
-        return self.session is None and session not in self._had
-
-    def _opened(self, session: Position) -> None:
-        if self._takes(session):
-            self.session, self._next = session, 1
-            self._had.add(session)
-            self._flush_to_leader()
-
-    def _told_retry(self, session: Position, attempt: int) -> None:
-        # Only for the latest attempt: else the number of batches would grow without limit.
-        if session == self.session and attempt == self._attempt:
-            self.again()
-
-    def _told(self, session: Position, attempt: int, first: int, replies: list[Reply]) -> None:
-        if session != self.session:
-            return
-        if replies[-1].status is EXPIRED:
-            self._expired()
-        elif replies[-1].status is GAP:
-            self._told_retry(session, attempt)
-        else:
-            for sequence, reply in enumerate(replies, first):
-                self._answered(sequence, reply)
-
-    def _answered(self, sequence: int, reply: Reply) -> None:
-        wish = self._unanswered.get(sequence)
-        if wish is None or wish.acknowledged:
-            return
-        if reply.status not in (OK, ERROR, RESULT, RAISED):
-            raise Violation("exactly once", f"{self.name}'s {sequence} is unanswered: {reply}")
-        wish.acknowledged = True
-        wish.result = told(reply)
-        while self._unanswered and self._unanswered[min(self._unanswered)].acknowledged:
-            del self._unanswered[min(self._unanswered)]
-        recorded = self._learn(wish.call, wish.result)
-        if self._customers.now - wish.asked_ms <= self._customers.habits.patience_ms:
-            self._customers.answer(wish.open, recorded)
-
-    def _learn(self, call: Operation, result: Any) -> Any:
-        """Remember the result of a call. Returns it as the history is to have it."""
-        if type(result) is int:
-            self._seen = result
-        return result
-
-    def _expired(self) -> None:
-        """The session has expired: the outcome of all unanswered operations remains unknown."""
-        self._unanswered.clear()
-        self.session = None
-
-    def resend_if_late(self) -> None:
-        """Send all again if there was no answer for some time."""
-        if self.busy and self._customers.now - self._sent_ms > self._customers.habits.again_ms:
-            self.again()
-            self._flush_to_leader()
+    def on_query_result(self, call: Operation, result: Any) -> Any:
+        """The same for a query."""
 
 
-class Customers(Clients):
-    """All customers of an island. `recorder` has their calls; `reads` are the queries."""
+class SimulatedClient:
+    """A client with one session at a time. `writes` are all that it has made."""
 
     def __init__(
-        self, seed: int, island: Island, history: History, plan: Plan, random: Random
+        self, name: str, group: SessionClients, generator: CallGenerator, random: Random
     ) -> None:
-        super().__init__(island, history, plan, random)
-        self.habits = habits(seed, plan)
+        self.name = name
+        self.writes: list[PendingWrite] = []
+        self._group = group
+        self._generator = generator
+        self._random = random
+        self._calls = LeaderCalls(pipeline_at=PIPELINE_AT)
+        self._open_writes: dict[Response[Any], PendingWrite] = {}
+
+    # -- calls of the program ----------------------------------------------------------------
+
+    def write(self, leader: SimulatedCitizen) -> None:
+        """Make a few random writes. If the client can send now, it sends to `leader`."""
+        if len(self._open_writes) < MAX_UNANSWERED:
+            for _ in range(self._random.choice((1, 1, 1, 2, 3))):
+                self.submit(self._generator.next_write())
+        self._send_due(leader)
+
+    def submit(self, call: Operation) -> None:
+        """Queue a write."""
+        self._calls.waiting.append(self._begin_write(call))
+
+    def read(self, leader: SimulatedCitizen) -> None:
+        """Make a random query. If the client can send now, it sends to `leader`."""
+        query = self._generator.next_query()
+        open, response = self._begin(query), Response[Any]()
+        self._group.reads.append(open)
+        response.when_done(partial(self._query_done, query, open, response))
+        self._calls.read(to_operation(query), response)
+        self._send_due(leader)
+
+    def restart(self, leader: SimulatedCitizen) -> None:
+        """Close the session, if there is one, and begin anew. The outcome of all unanswered calls
+        remains unknown."""
+        calls = self._calls
+        if calls.session is not None:
+            self._group.network.write(leader, encode_close(calls.session.name))
+            self._calls = LeaderCalls(pipeline_at=PIPELINE_AT)
+            calls.end(OutcomeUnknown("the client was closed"))
+
+    def poll(self) -> None:
+        """Give up calls that have had no answer for too long, and send what is due."""
+        calls, now_s, profile = self._calls, self._now_s, self._group.profile
+        for call in [call for call in calls.open if now_s - call.began > profile.retry_ms / 1000]:
+            calls.failed(call, TimedOut("no answer"), now_s, pauses=False)
+        if calls.waits or (profile.keepalives and self._group.active):
+            self._send_due()
+
+    def _begin(self, call: Operation) -> OpenCall:
+        name, method, arguments = call
+        return self._group.recorder.begin(self.name, name, method, *arguments)
+
+    def _begin_write(self, call: Operation) -> tuple[Operation, Response[Any]]:
+        write = PendingWrite(self.name, call, open=self._begin(call), invoked_ms=self._group.now_ms)
+        response = Response[Any]()
+        self.writes.append(write)
+        self._open_writes[response] = write
+        response.when_done(partial(self._write_done, response))
+        return to_operation(call), response
+
+    def _write_done(self, response: Response[Any]) -> None:
+        write, group = self._open_writes.pop(response), self._group
+        if isinstance(response.error, OutcomeUnknown):
+            if self._calls.session is not None:  # only the end of the session excuses that
+                raise Violation("exactly once", f"{self.name}: {write.call}: {response.error}")
+            return
+        write.acknowledged, write.result = True, result_of(response)
+        result = self._generator.on_write_result(write.call, write.result)
+        if group.now_ms - write.invoked_ms <= group.profile.patience_ms:
+            write.open.returned(result)
+
+    def _query_done(self, query: Operation, open: OpenCall, response: Response[Any]) -> None:
+        if not isinstance(response.error, OutcomeUnknown):
+            open.returned(self._generator.on_query_result(query, result_of(response)))
+
+    # -- calls to the leader -----------------------------------------------------------------
+
+    @property
+    def _now_s(self) -> float:
+        return self._group.now_ms / 1000
+
+    def _send_due(self, leader: SimulatedCitizen | None = None) -> None:
+        while (call := self._calls.next(self._now_s)) is not None:
+            self._send(call, leader or self._group.network.believed_leader())
+
+    def _send(self, call: LeaderCall, leader: SimulatedCitizen | None) -> None:
+        group, on_outcome = self._group, partial(self._answer, call)
+        if leader is None:
+            group.network.send(self._receive, call, self._failed)
+        elif call.method == OPEN:
+            group.network.write(leader, encode_open(group.profile.lifetime_ms), on_outcome)
+        elif call.method == WRITE:
+            self._note_operation_ids(call)
+            group.network.write(leader, call.arguments[0], on_outcome)
+        else:
+            group.network.read(leader, group.acknowledged_position, on_outcome)
+
+    def _note_operation_ids(self, call: LeaderCall) -> None:
+        assert call.session is not None and call.batch is not None
+        for sequence, response in enumerate(call.batch.responses, call.batch.first):
+            write, operation_id = self._open_writes.get(response), (call.session.name, sequence)
+            if write is not None and operation_id not in write.operation_ids:
+                write.operation_ids.append(operation_id)
+
+    def _answer(
+        self, call: LeaderCall, citizen: SimulatedCitizen, position: Position | None
+    ) -> None:
+        """The citizen's side: send the answer to a call whose ticket has this outcome."""
+        application, answer = citizen.application, partial(self._group.network.send, self._receive)
+        assert isinstance(application, ReplicaApplication)
+        if position is None or (call.queries and not citizen.stateful):
+            answer(call, self._failed)
+        elif call.method == OPEN:
+            answer(call, self._opened, position)
+        elif call.method == WRITE:
+            replies = application.replies.get(position)
+            if replies is not None:  # it has them only if it has applied the entry itself
+                answer(call, self._answered, ClientAnswer(position, encode_replies(replies)))
+        else:
+            replies = [application.replica.ask(*query) for query, _ in call.queries]
+            answer(call, self._answered, ClientAnswer(position, encode_replies(replies)))
+
+    def _receive(self, call: LeaderCall, handle: Callable[..., None], *arguments: Any) -> None:
+        """Handle an answer, unless it is a duplicate or the call was given up."""
+        if call in self._calls.open:
+            handle(call, *arguments)
+            self._send_due()
+
+    def _failed(self, call: LeaderCall) -> None:
+        self._calls.failed(call, TimedOut("the leader has changed"), self._now_s)
+
+    def _opened(self, call: LeaderCall, session: Position) -> None:
+        self._calls.opened(call, session, self._group.profile.lifetime_ms)
+        setup = [self._begin_write(write) for write in self._generator.begin_session()]
+        self._calls.waiting.extendleft(reversed(setup))
+
+    def _answered(self, call: LeaderCall, answer: ClientAnswer) -> None:
+        try:
+            self._calls.answered(call, answer)
+        except ValueError as error:  # on Ray, the client would retry for ever
+            detail = f"{self.name} cannot use the replies of {answer.position}: {error}"
+            raise Violation("exactly once", detail) from error
+
+
+class SessionClients(EntryClients):
+    """All clients of a schedule, and their network. `recorder` has the history of their calls;
+    `reads` are the queries in it."""
+
+    def __init__(
+        self,
+        seed: int,
+        world: RandomWorld,
+        global_log: GlobalLog,
+        plan: SchedulePlan,
+        random: Random,
+    ) -> None:
+        super().__init__(world, global_log, plan, random)
+        self.profile = draw_profile(seed, plan)
         self.recorder = HistoryRecorder()
         self.reads: list[OpenCall] = []
-        own = Random(f"customers {seed}")
-        self.post = Post(island, self.habits, Random(own.getrandbits(64)))
-        self._agenda = island.agenda
-        self._own = own
-        self._answered: set[OpenCall] = set()
-        self._customers = [
-            Customer(f"customer-{number}", self, Random(own.getrandbits(64)))
-            for number in range(self.habits.customers)
+        self._client_random = Random(f"clients {seed}")
+        self.network = ClientNetwork(world, self.profile, self._child_random())
+        self.members = [
+            SimulatedClient(name, self, self._new_generator(name), self._child_random())
+            for name in (f"client-{number}" for number in range(self.profile.clients))
         ]
 
-    def add(self, customer: Customer) -> None:
-        """Add another customer."""
-        self._customers.append(customer)
+    def _new_generator(self, client: str) -> CallGenerator:
+        """The generator of calls for the client with this name."""
+        raise NotImplementedError
+
+    def _child_random(self) -> Random:
+        return Random(self._client_random.getrandbits(64))
 
     @property
-    def serving(self) -> bool:
-        """Whether customers still make new calls."""
-        return self._open
-
-    @property
-    def now(self) -> int:
-        """The virtual time, ms."""
-        return self._agenda.now
+    def now_ms(self) -> int:
+        """The virtual time."""
+        return self._world.clock.now
 
     @property
     def acknowledged_position(self) -> Position:
         """The position that a read that begins now must reflect."""
-        return self._history.acknowledged
-
-    def counter(self, random: Random) -> str:
-        """The name of a random counter."""
-        return f"counter-{random.randrange(self.habits.counters)}"
-
-    def believed_leader(self, random: Random) -> SimulatedCitizen | None:
-        """The citizen that a customer considers the leader: mostly the newest."""
-        leaders = self._island.leaders()
-        if not leaders:
-            return None
-        return leaders[-1] if not self.post.faulty or random.random() < 0.8 else leaders[0]
-
-    def answer(self, open: OpenCall, result: Any) -> bool:
-        """Record the result of a call. Returns False if there is one already."""
-        if open in self._answered:
-            return False
-        self._answered.add(open)
-        open.returned(result)
-        return True
+        return self._global_log.acknowledged
 
     def attempts(self) -> list[PendingWrite]:
-        """All operations that customers want to be applied once."""
-        return [wish for customer in self._customers for wish in customer.wishes]
-
-    # -- as `Clients` ------------------------------------------------------------------------
+        """The writes of all clients."""
+        return [write for client in self.members for write in client.writes]
 
     def start(self) -> None:
         """Begin to write and read."""
         super().start()
-        self._agenda.after(self._plan.settings.ping, self._resend_if_late)
+        self._world.clock.after(self._plan.settings.ping, self._poll)
 
     def stop(self) -> None:
         """Make no new calls. Go on with the unanswered ones, without faults."""
         super().stop()
-        self.post.faulty = False
+        self.network.faulty = False
 
     def write(self, leader: SimulatedCitizen) -> None:
-        """Have a random customer write."""
+        """Have a random client write."""
         self.written += 1
-        self._own.choice(self._customers).want(leader)
+        self._client_random.choice(self.members).write(leader)
 
     def read_at(self, leader: SimulatedCitizen) -> None:
-        """Have a random customer read."""
+        """Have a random client read."""
         self.read += 1
-        self._own.choice(self._customers).look(leader)
+        self._client_random.choice(self.members).read(leader)
 
-    def _resend_if_late(self) -> None:
-        for customer in self._customers:
-            customer.resend_if_late()
-        self._agenda.after(self._plan.settings.ping, self._resend_if_late)
+    def settled(
+        self, citizen: SimulatedCitizen, ticket: OpenTicket, position: Position | None
+    ) -> None:
+        """Count an outcome, and pass it to the call that waits for it."""
+        super().settled(citizen, ticket, position)
+        if ticket.kind in ("write", "read"):
+            self.network.settled(citizen, ticket, position)
+
+    def _poll(self) -> None:
+        """Runs once a ping."""
+        for client in self.members:
+            client.poll()
+        self._world.clock.after(self._plan.settings.ping, self._poll)

@@ -1,22 +1,20 @@
-"""Customers that use standard objects, and one of a user's class."""
+"""Clients that use standard objects, and one of a user's class."""
 
 from __future__ import annotations
 
 from random import Random
 from typing import Any
 
-from paxos_ray.core.position import Position
-from paxos_ray.machines import (
-    LEVEL,
-    Operation,
-    encode_close,
-    encode_pass,
-    encode_raise,
+from paxos_ray.machines import LEVEL, Operation, encode_pass, encode_raise
+from paxos_ray.simulation.schedules.plan import SchedulePlan
+from paxos_ray.simulation.workloads.clients import SessionClients
+from paxos_ray.simulation.workloads.models import (
+    BANK,
+    MODELS,
+    STANDARD,
+    UNKNOWN_OBJECT,
+    CallContext,
 )
-from paxos_ray.simulation.schedules.plan import Plan
-from paxos_ray.simulation.workloads.bank_calls import packed, told
-from paxos_ray.simulation.workloads.clients import Customer, Customers
-from paxos_ray.simulation.workloads.models import BANK, MODELS, STANDARD, CallContext, Refusal
 from paxos_ray.simulation.workloads.random_calls import (
     ClientKnowledge,
     random_query,
@@ -24,143 +22,133 @@ from paxos_ray.simulation.workloads.random_calls import (
     setup_calls,
     untimed,
 )
-from paxos_ray.simulation.workloads.replica_application import Counters
+from paxos_ray.simulation.workloads.replica_application import ReplicaApplication
 from paxos_ray.simulation.world.citizen import SimulatedCitizen
-from paxos_ray.simulation.world.monitor import History
-from paxos_ray.simulation.world.random_world import Island
+from paxos_ray.simulation.world.monitor import GlobalLog
+from paxos_ray.simulation.world.random_world import RandomWorld
 
 KINDS_AT_ONCE = 2
-"""The number of objects in a schedule. Each is of another kind, and has its name."""
+"""The number of objects in a schedule. Each is of another kind, and is named after it."""
 
-CLOSING = 0.05
-"""The probability that a customer closes its session, each ping, if the feature level permits it.
-Only with some seeds do customers close sessions."""
+RESTART_RATE = 0.05
+"""The probability, each ping, that a client closes its session. Only some seeds have such clients,
+and the feature level must permit it."""
 
-PASSING = 0.1
-"""The probability that a leader only lets log time pass, each ping."""
+PASS_RATE = 0.1
+"""The probability, each ping, of an entry that only advances log time."""
 
-LATER = ("list", "set")
-"""The kinds that there are from the highest feature level on."""
-
-ABSENT = Refusal("UnknownObject")
+HIGHEST_LEVEL_KINDS = ("list", "set")
+"""The kinds that are used only once the island has the highest feature level."""
 
 
-class ObjectCustomer(Customer):
-    """A client of objects. In each session it first creates those that do not exist."""
+class ObjectCalls:
+    """The `CallGenerator` of a client that uses one object of each of the `kinds`."""
 
-    def __init__(self, name: str, customers: ObjectCustomers, random: Random, timeout: int) -> None:
-        super().__init__(name, customers, random)
-        self._kinds = customers.kinds
-        self.known = {kind: ClientKnowledge(name, timeout, random) for kind in customers.kinds}
+    def __init__(self, client: str, kinds: list[str], timeout: int, random: Random) -> None:
+        self._random = random
+        self._knowledge = {kind: ClientKnowledge(client, timeout, random) for kind in kinds}
+        self._kinds = [kind for kind in kinds if kind not in HIGHEST_LEVEL_KINDS]  # in use
 
-    @property
-    def _present(self) -> list[str]:
-        """The kinds of objects that this client knows to be possible."""
-        return [kind for kind in self._kinds if kind not in LATER or self.known[kind].newest]
+    def use_highest_level(self) -> list[Operation]:
+        """From now on, use all that the highest feature level has. Returns the writes that create
+        the additional objects."""
+        added = [kind for kind in self._knowledge if kind not in self._kinds]
+        self._kinds += added
+        for knowledge in self._knowledge.values():
+            knowledge.highest_level = True
+        return [_create(kind) for kind in added]
 
-    def advance(self) -> None:
-        """From now on use all that the highest feature level has."""
-        if any(known.newest for known in self.known.values()):
-            return
-        for kind, known in self.known.items():
-            known.newest = True
-            if kind in LATER:
-                self._waiting.append(self._wish(("", "create", (kind, kind))))
+    def begin_session(self) -> list[Operation]:
+        """Forget what the last session held, and create the objects that do not exist."""
+        writes: list[Operation] = []
+        for kind in self._kinds:
+            self._knowledge[kind].forget()
+            if kind != BANK:
+                writes.append(_create(kind))
+            writes += [(kind, *call) for call in setup_calls(kind)]
+        return writes
 
-    def _choose(self) -> Operation:
-        kind = self._random.choice(self._present)
-        return kind, *random_write(kind, self.known[kind])
+    def next_write(self) -> Operation:
+        """A write of a random object."""
+        kind = self._random.choice(self._kinds)
+        return kind, *random_write(kind, self._knowledge[kind])
 
-    def _choose_query(self) -> Operation:
-        kind = self._random.choice(self._present)
-        return kind, *random_query(kind, self.known[kind])
+    def next_query(self) -> Operation:
+        """A query of a random object."""
+        kind = self._random.choice(self._kinds)
+        return kind, *random_query(kind, self._knowledge[kind])
 
-    def _query(self, application: Counters, call: Operation) -> Any:
-        name, method, arguments = packed(call)
-        answer = told(application.replica.ask(name, method, arguments))
-        if answer == ABSENT:  # not created yet, or retired
-            model = MODELS[call[0]]
-            answer = model.step(model.initial, call[1], (CallContext((0, 0), None), *call[2]))[1]
-        return untimed(call[1], answer)
-
-    def _opened(self, session: Position) -> None:
-        if self._takes(session):
-            first = []
-            for kind in self._present:
-                if kind != BANK:
-                    first.append(self._wish(("", "create", (kind, kind))))
-                first += [self._wish((kind, *call)) for call in setup_calls(kind)]
-            self._waiting[:0] = first
-        super()._opened(session)
-
-    def _learn(self, call: Operation, result: Any) -> Any:
+    def on_write_result(self, call: Operation, result: Any) -> Any:
+        """Remember the numbers and versions in the result. Returns it without times."""
         name, method, arguments = call
-        if name in self.known:
-            self.known[name].learn(method, arguments, result)
+        if name in self._knowledge:
+            self._knowledge[name].learn(method, arguments, result)
         return untimed(method, result)
 
-    def close_session(self, leader: SimulatedCitizen) -> None:
-        """Close the session. The outcome of unanswered operations remains unknown."""
-        if self.session is not None:
-            post = self._customers.post
-            post.send(post.write, leader, encode_close(self.session), lambda *_: None)
-            self._expired()
-
-    def _expired(self) -> None:
-        super()._expired()
-        for known in self.known.values():
-            known.forget()
+    def on_query_result(self, call: Operation, result: Any) -> Any:
+        """The result without times. An object that was not created yet, or was retired, counts as
+        being in its initial state."""
+        name, method, arguments = call
+        if result == UNKNOWN_OBJECT:
+            model = MODELS[name]
+            _, result = model.step(model.initial, method, (CallContext((0, 0), None), *arguments))
+        return untimed(method, result)
 
 
-class ObjectCustomers(Customers):
-    """All customers of objects. The seed chooses the `kinds`."""
+def _create(kind: str) -> Operation:
+    return "", "create", (kind, kind)
+
+
+class ObjectClients(SessionClients):
+    """The clients of objects, whose `kinds` the seed chooses. It also writes the entries that a
+    coordinator would: those that raise the feature level, and those that advance log time."""
 
     def __init__(
-        self, seed: int, island: Island, history: History, plan: Plan, random: Random
+        self,
+        seed: int,
+        world: RandomWorld,
+        global_log: GlobalLog,
+        plan: SchedulePlan,
+        random: Random,
     ) -> None:
-        super().__init__(seed, island, history, plan, random)
-        chance = Random(f"objects {seed}")
-        self.kinds = sorted(chance.sample(sorted(STANDARD.keys() - {*LATER}), KINDS_AT_ONCE))
-        # What follows is not drawn at random, but depends on the seed directly: so the schedules of
-        # all other seeds remain what they were before it was added.
+        self._object_random = Random(f"objects {seed}")
+        candidates = sorted(STANDARD.keys() - {*HIGHEST_LEVEL_KINDS})
+        self.kinds = sorted(self._object_random.sample(candidates, KINDS_AT_ONCE))
+        # These depend on the seed directly, so that it is easy to find seeds that have them.
         if seed % 5 == 3:
             self.kinds.append(BANK)
-        self._closing = Random(f"goodbyes {seed}") if seed % 7 == 6 else None
-        # Customers use all that the highest feature level has; seeds of the first kind have a bank.
-        self._newest = seed % 25 == 13 or seed % 7 == 6
         if seed % 14 == 13:
-            self.kinds += LATER
-        self._chance = chance
-        timeout = plan.settings.timeout
-        self.objects = [
-            ObjectCustomer(each.name, self, Random(chance.getrandbits(64)), timeout)
-            for each in self._customers
-        ]
-        self._customers = list[Customer](self.objects)
+            self.kinds += HIGHEST_LEVEL_KINDS
+        self._restarts = seed % 7 == 6
+        self._raises_level = self._restarts or seed % 25 == 13  # the latter seeds have a bank
+        self._generators: list[ObjectCalls] = []
+        super().__init__(seed, world, global_log, plan, random)
 
-    def _resend_if_late(self) -> None:
-        super()._resend_if_late()
-        leader = self.believed_leader(self._chance)
-        if leader is not None and self._chance.random() < PASSING:
-            self.post.send(self.post.write, leader, encode_pass(), lambda *_: None)
-        if leader is not None and self._newest and not self._raise_level(leader):
-            for each in self.objects:
-                each.advance()
-        if leader is not None and self._closing is not None:
-            self._close_a_session(leader, self._closing)
+    def _new_generator(self, client: str) -> ObjectCalls:
+        timeout = self._plan.settings.timeout
+        self._generators.append(ObjectCalls(client, self.kinds, timeout, self._child_random()))
+        return self._generators[-1]
 
-    def _close_a_session(self, leader: SimulatedCitizen, random: Random) -> None:
-        if random.random() >= CLOSING or leader.legislator.government is None:
+    def _poll(self) -> None:
+        super()._poll()
+        leader, random = self.network.believed_leader(), self._object_random
+        if leader is None:
             return
-        if not self._raise_level(leader):
-            random.choice(self.objects).close_session(leader)
+        if random.random() < PASS_RATE:
+            self.network.write(leader, encode_pass())
+        if self._raises_level and self._raise_level(leader):
+            for client, generator in zip(self.members, self._generators, strict=True):
+                for write in generator.use_highest_level():
+                    client.submit(write)
+            if self._restarts and random.random() < RESTART_RATE:
+                random.choice(self.members).restart(leader)
 
     def _raise_level(self, leader: SimulatedCitizen) -> bool:
-        """Raise the feature level. Returns False if the leader has the highest already."""
-        assert isinstance(leader.application, Counters)
+        """Propose the highest feature level, unless the leader has it. Returns whether it has."""
+        assert isinstance(leader.application, ReplicaApplication)
+        if leader.application.replica.level == LEVEL:
+            return True
         government = leader.legislator.government
-        if government is None or leader.application.replica.level == LEVEL:
-            return False
-        raised = encode_raise(LEVEL, sorted(government.citizens))
-        self.post.send(self.post.write, leader, raised, lambda *_: None)
-        return True
+        assert government is not None
+        self.network.write(leader, encode_raise(LEVEL, sorted(government.citizens)))
+        return False

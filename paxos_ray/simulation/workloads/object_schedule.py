@@ -6,16 +6,18 @@ from collections.abc import Callable
 from random import Random
 from typing import Any
 
+from paxos_ray.client.response import Response
+from paxos_ray.client.session import deliver
 from paxos_ray.simulation.histories.history import OpenCall
 from paxos_ray.simulation.schedules.schedule import Summary
-from paxos_ray.simulation.workloads.bank_calls import packed, told
-from paxos_ray.simulation.workloads.counter_schedule import CustomerSchedule
-from paxos_ray.simulation.workloads.object_clients import ObjectCustomers
-from paxos_ray.simulation.workloads.order_check import misplaced
-from paxos_ray.simulation.workloads.reference_replay import ObjectReplay
-from paxos_ray.simulation.workloads.replica_application import Counters
+from paxos_ray.simulation.workloads.bank_calls import result_of, to_operation
+from paxos_ray.simulation.workloads.counter_schedule import CounterSchedule
+from paxos_ray.simulation.workloads.object_clients import ObjectClients
+from paxos_ray.simulation.workloads.order_check import find_misplaced_call
+from paxos_ray.simulation.workloads.reference_replay import ReferenceReplay
+from paxos_ray.simulation.workloads.replica_application import ReplicaApplication
+from paxos_ray.simulation.world.base import MakeLegislator
 from paxos_ray.simulation.world.monitor import Violation
-from paxos_ray.simulation.world.random_world import Make
 
 STATE_QUERIES: dict[str, tuple[tuple[Any, ...], ...]] = {
     "bank": (("accounts",), ("held",)),
@@ -32,44 +34,44 @@ STATE_QUERIES: dict[str, tuple[tuple[Any, ...], ...]] = {
 """Queries that together show the whole state of an object."""
 
 
-class ObjectSchedule(CustomerSchedule):
+class ObjectSchedule(CounterSchedule):
     """The schedule of a seed, with customers that use objects."""
 
-    def _clients(self, random: Random) -> ObjectCustomers:
-        self.customers: ObjectCustomers
-        self.customers = ObjectCustomers(self.seed, self.island, self.history, self.plan, random)
-        return self.customers
+    def _make_clients(self, random: Random) -> ObjectClients:
+        return ObjectClients(self.seed, self.world, self.global_log, self.plan, random)
 
-    def _compare(self, id: str, application: Counters, replay: ObjectReplay) -> None:
-        """See `CustomerSchedule._compare`. Each query must have the answer that the log implies."""
+    def _compare(self, id: str, application: ReplicaApplication, replay: ReferenceReplay) -> None:
+        """See `CounterSchedule._compare`. Each query must have the answer that the log implies."""
         replica = application.replica
         for name, kind in replay.kinds.items():
             for method, *arguments in STATE_QUERIES[kind]:
-                held = told(replica.ask(*packed((name, method, tuple(arguments)))))
-                right = replay.ask(name, method, *arguments)
-                if held != right:
-                    said = f"{id} says {held} of {name}.{method}, the log {right}"
-                    raise Violation("one state", said)
+                response = Response[Any]()
+                deliver(response, replica.ask(*to_operation((name, method, tuple(arguments)))))
+                actual, expected = result_of(response), replay.query(name, method, *arguments)
+                if actual != expected:
+                    detail = f"{name}.{method} returns {actual} at {id}; the log implies {expected}"
+                    raise Violation("one state", detail)
 
-    def _check_history(self, replay: ObjectReplay) -> None:
+    def _check_history(self, replay: ReferenceReplay) -> None:
         """Check that the calls are linearizable."""
-        opened: list[tuple[OpenCall, int | None]] = [(read, None) for read in self.customers.reads]
-        opened += [
-            (wish.open, replay.moments[place])
-            for customer in self.customers.objects
-            for wish in customer.wishes
-            for place in wish.places
-            if place in replay.moments
+        clients = self.clients
+        moments: dict[OpenCall, int | None] = dict.fromkeys(clients.reads)
+        for write in clients.attempts():
+            for operation_id in write.operation_ids:
+                if operation_id in replay.moments:
+                    moments[write.open] = replay.moments[operation_id]
+        calls = [
+            (operation, moment)
+            for open, moment in moments.items()
+            if (operation := clients.recorder.operation(open)) is not None
         ]
-        recorded = self.customers.recorder.operation
-        calls = [(call, moment) for open, moment in opened if (call := recorded(open)) is not None]
-        wrong = misplaced(calls, replay)
-        if wrong is not None:
-            raise Violation("linearizable", wrong)
+        misplaced = find_misplaced_call(calls, replay)
+        if misplaced is not None:
+            raise Violation("linearizable", misplaced)
 
 
 def run_objects(
-    seed: int, make: Make | None = None, note: Callable[[str], None] | None = None
+    seed: int, make: MakeLegislator | None = None, note: Callable[[str], None] | None = None
 ) -> Summary:
     """Run the schedule of that seed with objects; see `run_customers`."""
     return ObjectSchedule(seed, make, note).run()

@@ -11,14 +11,16 @@ from collections.abc import Iterable
 from paxos_ray.simulation.histories.history import Operation
 from paxos_ray.simulation.workloads.models import MODELS, CallContext
 from paxos_ray.simulation.workloads.random_calls import untimed
-from paxos_ray.simulation.workloads.reference_replay import ObjectReplay
+from paxos_ray.simulation.workloads.reference_replay import ReferenceReplay
 
 
-def misplaced(calls: Iterable[tuple[Operation, int | None]], replay: ObjectReplay) -> str | None:
+def find_misplaced_call(
+    calls: Iterable[tuple[Operation, int | None]], replay: ReferenceReplay
+) -> str | None:
     """Says which call has taken effect too early or too late, or returns None.
 
-    The calls are changes with their moment (see `ObjectReplay`), and queries with None. A query may
-    have seen any state from the latest that an earlier answer has shown.
+    The calls are changes with their moment (see `ReferenceReplay`), and queries with None. A query
+    may have seen any state from the latest that an earlier answer has shown.
     """
     events = {}
     for operation, moment in calls:
@@ -34,14 +36,14 @@ def misplaced(calls: Iterable[tuple[Operation, int | None]], replay: ObjectRepla
                 return f"{operation}, which an earlier answer has shown"
             continue
         if moment is None:
-            moment = _seen(operation, since[operation.invoked], replay)
+            moment = _first_matching_moment(operation, since[operation.invoked], replay)
             if moment is None:
                 return f"{operation}, which was not so at any time since the call"
         shown = max(shown, moment)
     return None
 
 
-def _seen(query: Operation, since: int, replay: ObjectReplay) -> int | None:
+def _first_matching_moment(query: Operation, since: int, replay: ReferenceReplay) -> int | None:
     """The first moment from `since` on at which the query has its result."""
     model, arguments = MODELS[query.object], (CallContext((0, 0), None), *query.arguments)
     for moment, state in replay.states_since(query.object, since):

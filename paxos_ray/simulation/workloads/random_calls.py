@@ -18,39 +18,43 @@ KEYS = ("a", "b", "c")
 PERMITS = 3
 PARTIES = 2
 LIMIT = 6
-MOST_NUMBERS = 3
+MAX_NUMBERS = 3
 """A customer remembers this many numbers of an object, the latest ones."""
 
 
-_ASKS = ("acquire", "share", "campaign", "arrive", "take", "claim")
+_GRANTING = ("acquire", "share", "campaign", "arrive", "take", "claim")
 """Methods whose result has a new number in its second place."""
 
-_ENDS = (
+_RELEASING = (
     *("release", "resign", "acknowledge", "leave", "settle"),
     *("retry", "bury", "answer", "untake"),
 )
 """Methods after which a number is used up."""
 
-_OVER = (("cancel", "cancelled"), ("confirm", "cancelled"), ("collect", ("gone", None)))
+_RELEASING_RESULTS = (
+    ("cancel", "cancelled"),
+    ("confirm", "cancelled"),
+    ("collect", ("gone", None)),
+)
 """The same of results of other methods."""
 
 
-_LATE = {kind: frozenset[str]() for kind in READS}
-_LATE |= {"queue": frozenset(("dead", "outcome")), "lock": frozenset(("holders",))}
+_HIGHEST_LEVEL_QUERIES = {kind: frozenset[str]() for kind in READS}
+_HIGHEST_LEVEL_QUERIES |= {"queue": frozenset(("dead", "outcome")), "lock": frozenset(("holders",))}
 """The queries that only islands with the highest feature level know."""
 
 
 @dataclass(slots=True)
 class ClientKnowledge:
-    """What the customer `who` knows about an object, which may be outdated."""
+    """What the customer `client` knows about an object, which may be outdated."""
 
-    who: str
+    client: str
     timeout: int
     random: Random
     numbers: list[int] = field(default_factory=list)
     versions: dict[str, int] = field(default_factory=dict)
-    asked: int = 0
-    newest: bool = False  # whether the island has the highest feature level
+    calls_made: int = 0
+    highest_level: bool = False  # whether the island has the highest feature level
 
     def learn(self, method: str, arguments: tuple[Any, ...], result: Any) -> None:
         """Remember the result of a call."""
@@ -61,12 +65,12 @@ class ClientKnowledge:
         if method == "deploy":
             self.versions[BANK] = 1
         elif method == "earmark":
-            self.numbers = [*self.numbers, result[0]][-MOST_NUMBERS:]
-        elif method in _ASKS and result[1] is not None:
-            self.numbers = [*self.numbers, result[1]][-MOST_NUMBERS:]
+            self.numbers = [*self.numbers, result[0]][-MAX_NUMBERS:]
+        elif method in _GRANTING and result[1] is not None:
+            self.numbers = [*self.numbers, result[1]][-MAX_NUMBERS:]
         elif method in ("request", "request_kept"):
-            self.numbers = [*self.numbers, result][-MOST_NUMBERS:]
-        elif method in _ENDS or (method, result) in _OVER:
+            self.numbers = [*self.numbers, result][-MAX_NUMBERS:]
+        elif method in _RELEASING or (method, result) in _RELEASING_RESULTS:
             self.numbers = [number for number in self.numbers if number != arguments[0]]
         elif method in ("put", "put_if_absent", "put_if_version") and type(result) is int:
             self.versions[str(arguments[0])] = result
@@ -78,16 +82,16 @@ class ClientKnowledge:
     def number(self) -> int:
         """A number that was given to the customer, mostly the first; sometimes another one."""
         if self.numbers and self.random.random() < 0.95:
-            return self.numbers[0] if self.flag(0.7) else self.random.choice(self.numbers)
+            return self.numbers[0] if self.chance(0.7) else self.random.choice(self.numbers)
         return self.random.randrange(1, 6)
 
     def lease(self) -> int | None:
         """A lease or a time to live in ms, mostly None."""
         return self.random.choice((None, None, self.timeout, 4 * self.timeout))
 
-    def flag(self, likely: float) -> bool:
+    def chance(self, probability: float) -> bool:
         """True with this probability."""
-        return self.random.random() < likely
+        return self.random.random() < probability
 
 
 def setup_calls(kind: str) -> list[Call]:
@@ -99,18 +103,18 @@ def setup_calls(kind: str) -> list[Call]:
     return [("configure", (LIMIT,))] if kind == "queue" else []
 
 
-def random_write(kind: str, known: ClientKnowledge) -> Call:
+def random_write(kind: str, knowledge: ClientKnowledge) -> Call:
     """A random call that may change the object."""
-    known.asked += 1
-    return _CHOICES[kind](known)
+    knowledge.calls_made += 1
+    return _CHOICES[kind](knowledge)
 
 
-def random_query(kind: str, known: ClientKnowledge) -> Call:
+def random_query(kind: str, knowledge: ClientKnowledge) -> Call:
     """A random query."""
-    reads = READS[kind] if known.newest else READS[kind] - _LATE[kind]
-    method = known.random.choice(sorted(reads))
+    reads = READS[kind] if knowledge.highest_level else READS[kind] - _HIGHEST_LEVEL_QUERIES[kind]
+    method = knowledge.random.choice(sorted(reads))
     if kind == "map":
-        key = known.random.choice(KEYS)
+        key = knowledge.random.choice(KEYS)
         arguments: dict[str, tuple[Any, ...]] = {
             "range": (),
             "revision": (),
@@ -119,13 +123,13 @@ def random_query(kind: str, known: ClientKnowledge) -> Call:
         }
         return method, arguments.get(method, (key,))
     if method == "get":
-        return method, (known.random.randrange(-3, 3),)
+        return method, (knowledge.random.randrange(-3, 3),)
     if method == "contains":
-        return method, (known.random.randrange(6),)
-    if method == "outcome" and known.flag(0.7):  # any customer can ask for a kept result
-        return method, (KEPT_FROM + known.random.randrange(1, 6),)
+        return method, (knowledge.random.randrange(6),)
+    if method == "outcome" and knowledge.chance(0.7):  # any customer can ask for a kept result
+        return method, (KEPT_FROM + knowledge.random.randrange(1, 6),)
     if method in ("state", "item", "outcome"):
-        return method, (int(known.number()),)  # a handle's `item` refuses the type of tickets
+        return method, (int(knowledge.number()),)  # a handle's `item` refuses the type of tickets
     return method, ()
 
 
@@ -135,131 +139,146 @@ def untimed(method: str, result: Any) -> Any:
         return result
     without: dict[str, Callable[[Any], Any]] = {
         "renew": lambda _: None,
-        "holder": lambda told: (*told[:2], None, *told[3:]),
-        "leader": lambda told: (*told[:2], None, *told[3:]),
-        "earmark": lambda told: (*told[:2], None),
-        "entry": lambda told: (*told[:3], None, *told[4:]),
-        "holders": lambda told: [(*each[:3], None, *each[4:]) for each in told],
-        "deliveries": lambda told: [(*each[:2], None, *each[3:]) for each in told],
+        "holder": lambda value: (*value[:2], None, *value[3:]),
+        "leader": lambda value: (*value[:2], None, *value[3:]),
+        "earmark": lambda value: (*value[:2], None),
+        "entry": lambda value: (*value[:3], None, *value[4:]),
+        "holders": lambda value: [(*each[:3], None, *each[4:]) for each in value],
+        "deliveries": lambda value: [(*each[:2], None, *each[3:]) for each in value],
     }
     return without[method](result) if method in without else result
 
 
-def _bank(known: ClientKnowledge) -> Call:
-    pick = known.random.choice
-    if not known.versions.get(BANK, 1) or known.flag(0.02):
-        return "deploy", (pick(sorted(CLASSES) if known.newest else PLAIN), ACCOUNTS, EACH)
-    if known.flag(0.04):
+def _bank(knowledge: ClientKnowledge) -> Call:
+    pick = knowledge.random.choice
+    if not knowledge.versions.get(BANK, 1) or knowledge.chance(0.02):
+        return "deploy", (
+            pick(sorted(CLASSES) if knowledge.highest_level else PLAIN),
+            ACCOUNTS,
+            EACH,
+        )
+    if knowledge.chance(0.04):
         return "retire", ()
-    if known.newest and known.flag(0.3):
+    if knowledge.highest_level and knowledge.chance(0.3):
         present, successor = pick(sorted(CLASSES)), pick(sorted(CLASSES))
         migration = pick(("", "collect", "collect")) if successor in PLAIN else "time"
         return "upgrade", (present, successor, migration)
-    if known.numbers and known.flag(0.4):
-        return "settle", (known.number(), pick(ACCOUNTS))
-    source, target = known.random.sample(ACCOUNTS, 2)
+    if knowledge.numbers and knowledge.chance(0.4):
+        return "settle", (knowledge.number(), pick(ACCOUNTS))
+    source, target = knowledge.random.sample(ACCOUNTS, 2)
     amount = pick((1, 2, 4))
     return pick(
         (
             ("transfer", (source, target, amount)),
-            ("earmark", (source, amount, known.lease())),
+            ("earmark", (source, amount, knowledge.lease())),
             ("raffle", (amount,)),
         )
     )
 
 
-def _line(ask: Call, known: ClientKnowledge, others: tuple[str, ...]) -> Call:
+def _request_or_use(request: Call, knowledge: ClientKnowledge, others: tuple[str, ...]) -> Call:
     """Ask for something new, or use what was given before."""
-    if not known.numbers or known.flag(0.3 / len(known.numbers)):
-        return ask
-    method = known.random.choice(others)
-    number = known.number()
-    return method, (number, known.lease()) if method == "renew" else (number,)
+    if not knowledge.numbers or knowledge.chance(0.3 / len(knowledge.numbers)):
+        return request
+    method = knowledge.random.choice(others)
+    number = knowledge.number()
+    return method, (number, knowledge.lease()) if method == "renew" else (number,)
 
 
-def _lock(known: ClientKnowledge) -> Call:
-    ask = "acquire", (known.lease(), known.flag(0.8), known.who)
-    if known.newest and known.flag(0.5):
-        ask = "share", ask[1]
-    return _line(ask, known, ("release", "release", "release", "cancel", "renew", "revoke"))
+def _lock(knowledge: ClientKnowledge) -> Call:
+    request = "acquire", (knowledge.lease(), knowledge.chance(0.8), knowledge.client)
+    if knowledge.highest_level and knowledge.chance(0.5):
+        request = "share", request[1]
+    return _request_or_use(
+        request, knowledge, ("release", "release", "release", "cancel", "renew", "revoke")
+    )
 
 
-def _semaphore(known: ClientKnowledge) -> Call:
-    if known.flag(0.03):
-        return "resize", (known.random.choice((2, PERMITS, PERMITS + 1)),)
-    permits = known.random.choice((1, 1, 2))
-    ask = "acquire", (permits, known.lease(), known.flag(0.8), known.who)
-    return _line(ask, known, ("release", "release", "release", "cancel", "renew", "revoke"))
+def _semaphore(knowledge: ClientKnowledge) -> Call:
+    if knowledge.chance(0.03):
+        return "resize", (knowledge.random.choice((2, PERMITS, PERMITS + 1)),)
+    permits = knowledge.random.choice((1, 1, 2))
+    request = "acquire", (permits, knowledge.lease(), knowledge.chance(0.8), knowledge.client)
+    return _request_or_use(
+        request, knowledge, ("release", "release", "release", "cancel", "renew", "revoke")
+    )
 
 
-def _election(known: ClientKnowledge) -> Call:
-    ask = "campaign", (known.who, known.lease())
-    if known.numbers and known.flag(0.2):
-        return "proclaim", (known.number(), f"{known.who} {known.asked}")
-    return _line(ask, known, ("resign", "resign", "cancel", "renew"))
+def _election(knowledge: ClientKnowledge) -> Call:
+    request = "campaign", (knowledge.client, knowledge.lease())
+    if knowledge.numbers and knowledge.chance(0.2):
+        return "proclaim", (knowledge.number(), f"{knowledge.client} {knowledge.calls_made}")
+    return _request_or_use(request, knowledge, ("resign", "resign", "cancel", "renew"))
 
 
-def _barrier(known: ClientKnowledge) -> Call:
-    if known.flag(0.1):
-        return known.random.choice(("hold", "lift")), ()
-    parties = PARTIES if known.flag(0.95) else PARTIES + 1
-    return _line(("arrive", (parties, known.flag(0.5), known.who)), known, ("leave", "cancel"))
+def _barrier(knowledge: ClientKnowledge) -> Call:
+    if knowledge.chance(0.1):
+        return knowledge.random.choice(("hold", "lift")), ()
+    parties = PARTIES if knowledge.chance(0.95) else PARTIES + 1
+    return _request_or_use(
+        ("arrive", (parties, knowledge.chance(0.5), knowledge.client)),
+        knowledge,
+        ("leave", "cancel"),
+    )
 
 
-def _job(known: ClientKnowledge) -> Call:
+def _job(knowledge: ClientKnowledge) -> Call:
     """A call that only the newest queues know."""
-    number, later = known.number(), known.lease()
-    what = f"{known.who} {known.asked}"
-    return known.random.choice(
+    number, later = knowledge.number(), knowledge.lease()
+    text = f"{knowledge.client} {knowledge.calls_made}"
+    return knowledge.random.choice(
         (
-            ("put_many", ((what, f"{what} too"), 0, later)),
-            *3 * (("request", (what, 0, later)),),
-            *3 * (("request_kept", (what, 0, None, 4 * known.timeout)),),
+            ("put_many", ((text, f"{text} too"), 0, later)),
+            *3 * (("request", (text, 0, later)),),
+            *3 * (("request_kept", (text, 0, None, 4 * knowledge.timeout)),),
             *4 * (("claim", (later, True)),),
             ("confirm", (number,)),
-            ("remove", (known.random.randrange(1, 12),)),
-            ("limit_attempts", (known.random.choice((None, 1, 2)),)),
+            ("remove", (knowledge.random.randrange(1, 12),)),
+            ("limit_attempts", (knowledge.random.choice((None, 1, 2)),)),
             ("revive", ()),
-            ("retry", (number, later, known.random.choice((None, 1)), what)),
-            ("bury", (number, what)),
-            *6 * (("answer", (number, what)),),
-            *6 * (("collect", (number, known.flag(0.2))),),
+            ("retry", (number, later, knowledge.random.choice((None, 1)), text)),
+            ("bury", (number, text)),
+            *6 * (("answer", (number, text)),),
+            *6 * (("collect", (number, knowledge.chance(0.2))),),
         )
     )
 
 
-def _queue(known: ClientKnowledge) -> Call:
-    if known.newest and known.flag(0.6):
-        return _job(known)
-    if known.flag(0.45):
-        return "put", (f"{known.who} {known.asked}", known.random.choice((0, 0, 1, -1)))
-    ask = "take", (known.lease(), known.flag(0.7))
+def _queue(knowledge: ClientKnowledge) -> Call:
+    if knowledge.highest_level and knowledge.chance(0.6):
+        return _job(knowledge)
+    if knowledge.chance(0.45):
+        return "put", (
+            f"{knowledge.client} {knowledge.calls_made}",
+            knowledge.random.choice((0, 0, 1, -1)),
+        )
+    request = "take", (knowledge.lease(), knowledge.chance(0.7))
     acts = ("acknowledge", "acknowledge", "acknowledge", "release", "cancel", "renew")
-    return _line(ask, known, acts)
+    return _request_or_use(request, knowledge, acts)
 
 
-def _sequence(known: ClientKnowledge) -> Call:
-    if known.flag(0.05):
-        return "advance", (known.random.randrange(60),)
-    return "reserve", (known.random.choice((1, 1, 2, 10)),)
+def _sequence(knowledge: ClientKnowledge) -> Call:
+    if knowledge.chance(0.05):
+        return "advance", (knowledge.random.randrange(60),)
+    return "reserve", (knowledge.random.choice((1, 1, 2, 10)),)
 
 
-def _list(known: ClientKnowledge) -> Call:
-    pick, what = known.random.choice, f"{known.who} {known.asked}"
+def _list(knowledge: ClientKnowledge) -> Call:
+    pick, text = knowledge.random.choice, f"{knowledge.client} {knowledge.calls_made}"
     return pick(
         (
-            *3 * (("append", (what,)), ("appendleft", (what,)), ("pop", ()), ("popleft", ())),
-            ("extend", ((what, f"{what} too"),)),
-            *2 * (("set", (pick((0, 1, -1)), what)),),
+            *3 * (("append", (text,)), ("appendleft", (text,)), ("pop", ()), ("popleft", ())),
+            ("extend", ((text, f"{text} too"),)),
+            *2 * (("set", (pick((0, 1, -1)), text)),),
             ("trim", (pick((0, 1)), pick((None, 2, -1)))),
             ("clear", ()),
         )
     )
 
 
-def _set(known: ClientKnowledge) -> Call:
-    one, other = known.random.randrange(6), known.random.randrange(6)
-    return known.random.choice(
+def _set(knowledge: ClientKnowledge) -> Call:
+    one, other = knowledge.random.randrange(6), knowledge.random.randrange(6)
+    return knowledge.random.choice(
         (
             *4 * (("add", (one,)), ("remove", (one,))),
             ("add_many", ((one, other),)),
@@ -269,11 +288,11 @@ def _set(known: ClientKnowledge) -> Call:
     )
 
 
-def _map(known: ClientKnowledge) -> Call:
-    pick = known.random.choice
+def _map(knowledge: ClientKnowledge) -> Call:
+    pick = knowledge.random.choice
     key, value, other = pick(KEYS), pick((1, 2, 3)), pick(KEYS)
-    version = known.versions.get(key, 0)
-    more = (known.lease(), known.flag(0.2)) if known.flag(0.3) else ()
+    version = knowledge.versions.get(key, 0)
+    more = (knowledge.lease(), knowledge.chance(0.2)) if knowledge.chance(0.3) else ()
     return pick(
         (
             ("put", (key, value, *more)),
@@ -284,7 +303,7 @@ def _map(known: ClientKnowledge) -> Call:
             ("increment", (key, pick((1, 2)))),
             ("delete", (key,)),
             ("delete_prefix", (key,)),
-            ("touch", (key, known.lease())),
+            ("touch", (key, knowledge.lease())),
             (
                 "transaction",
                 (

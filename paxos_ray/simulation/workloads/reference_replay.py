@@ -24,10 +24,10 @@ from paxos_ray.machines.operations import Operation as Call
 from paxos_ray.machines.standard.base import kind_in_name
 from paxos_ray.simulation.histories.exactly_once import AppliedOperation, OperationId
 from paxos_ray.simulation.histories.history import CounterModel
-from paxos_ray.simulation.workloads.bank_calls import unpacked
-from paxos_ray.simulation.workloads.models import BANK, MODELS, CallContext, passed
+from paxos_ray.simulation.workloads.bank_calls import from_operation
+from paxos_ray.simulation.workloads.models import BANK, MODELS, CallContext, expired_keys
 
-NOBODY = Position(0, 0)
+NO_SESSION = Position(0, 0)
 
 
 class _Session:
@@ -41,7 +41,7 @@ class _Session:
         return self.used + self.lifetime_ms
 
 
-class ObjectReplay:
+class ReferenceReplay:
     """The result of a replay.
 
     `applied` has the operations that were applied, `states` the state of each object's model at the
@@ -56,55 +56,55 @@ class ObjectReplay:
         self.states: dict[str, Any] = {}
         self.moments: dict[OperationId, int] = {}
         self.stamp = 0
-        self._past: list[tuple[str, Any]] = []  # after each change: the object, and its state
+        self._changes: list[tuple[str, Any]] = []  # after each change: the object, and its state
         self._sessions: dict[Position, _Session] = {}
         for entry in entries:
-            self._end(entry)
+            self._expire(entry)
             if entry.position.entry:
-                self._play(entry)
+                self._replay_entry(entry)
 
-    def ask(self, name: str, method: str, *arguments: Any) -> Any:
+    def query(self, name: str, method: str, *arguments: Any) -> Any:
         """The correct answer to a query at the end of the log."""
-        where = CallContext((0, 0), self.stamp)
+        context = CallContext((0, 0), self.stamp)
         model = MODELS[self.kinds[name]]
-        return model.step(self.states[name], method, (where, *arguments))[1]
+        return model.step(self.states[name], method, (context, *arguments))[1]
 
     def states_since(self, name: str, moment: int) -> Iterator[tuple[int, Any]]:
         """The object's state at that moment, and all later ones, each with its moment."""
         state = MODELS[name].initial
-        for number, (changed, after) in enumerate(self._past, 1):
+        for number, (changed, after) in enumerate(self._changes, 1):
             if changed == name and number > moment:
                 yield moment, state
                 moment = number
             state = after if changed == name else state
         yield moment, state
 
-    def _end(self, entry: Entry) -> None:
+    def _expire(self, entry: Entry) -> None:
         self.stamp = stamp = entry.stamp
         expired = [(s.deadline, name) for name, s in self._sessions.items() if s.deadline < stamp]
         for _, session in sorted(expired):
             self._end_session(entry, session)
         for name in sorted(self.kinds):
-            over = passed(MODELS[self.kinds[name]], self.states[name], stamp)
+            over = expired_keys(MODELS[self.kinds[name]], self.states[name], stamp)
             if over:
-                self._ends(entry, name, "over", NOBODY, (over,))
+                self._end_by_itself(entry, name, "over", NO_SESSION, (over,))
 
     def _end_session(self, entry: Entry, session: Position) -> None:
         if self._sessions.pop(session, None) is not None:
             for name in sorted(self.kinds):
-                self._ends(entry, name, "session_ended", session, ())
+                self._end_by_itself(entry, name, "session_ended", session, ())
 
-    def _ends(
+    def _end_by_itself(
         self, entry: Entry, name: str, method: str, session: Position, arguments: tuple[Any, ...]
     ) -> None:
         """Something of an object ends by itself, before the entry is applied. `method` is
         `session_ended`, or `over` for leases and times to live; these have no session."""
-        where = CallContext((session.government, session.entry), entry.stamp)
+        context = CallContext((session.government, session.entry), entry.stamp)
         model = MODELS[self.kinds[name]]
-        self.states[name], _ = model.step(self.states[name], method, (where, *arguments))
-        self._past.append((name, self.states[name]))
+        self.states[name], _ = model.step(self.states[name], method, (context, *arguments))
+        self._changes.append((name, self.states[name]))
 
-    def _play(self, entry: Entry) -> None:
+    def _replay_entry(self, entry: Entry) -> None:
         try:
             body = decode(entry.body)
         except Malformed:
@@ -124,17 +124,17 @@ class ObjectReplay:
             sequence = batch.first + index
             if sequence > session.last:
                 session.last = sequence
-                call = self._meant(unpacked(operation))
-                where = CallContext(
+                call = self._without_kind(from_operation(operation))
+                context = CallContext(
                     (name.government, name.entry), entry.stamp, (str(position), index)
                 )
                 self.applied[(name, sequence)] = AppliedOperation(
-                    call, self._perform(call, where), position
+                    call, self._perform(call, context), position
                 )
-                self._past.append((call[0], self.states.get(call[0])))
-                self.moments[(name, sequence)] = len(self._past)
+                self._changes.append((call[0], self.states.get(call[0])))
+                self.moments[(name, sequence)] = len(self._changes)
 
-    def _meant(self, call: Call) -> Call:
+    def _without_kind(self, call: Call) -> Call:
         """The call with the plain name of its method. If the name includes the object's kind, the
         first such call creates the object."""
         name, method, arguments = call
@@ -145,7 +145,7 @@ class ObjectReplay:
         assert self.kinds[name] == kind, f"{call} is meant for another object"
         return name, method[len(kind) + 1 :], arguments
 
-    def _perform(self, call: Call, where: CallContext) -> Any:
+    def _perform(self, call: Call, context: CallContext) -> Any:
         name, method, arguments = call
         if name == BANK and name not in self.kinds:
             self._create(BANK, BANK)
@@ -157,7 +157,7 @@ class ObjectReplay:
             state = self.states.get(name, model.initial)
         else:
             model, state = MODELS[self.kinds[name]], self.states[name]
-            arguments = (where, *arguments)
+            arguments = (context, *arguments)
         self.states[name], result = model.step(state, method, arguments)
         return result
 

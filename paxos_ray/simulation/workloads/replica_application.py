@@ -14,7 +14,7 @@ from paxos_ray.simulation.world.application import Application, Snapshot
 EVENT_BYTES = 6_000
 
 
-class CountersSnapshot(NamedTuple):
+class ReplicaSnapshot(NamedTuple):
     """A snapshot at the log position `applied`: of the list, and of the replica."""
 
     applied: Position
@@ -22,7 +22,7 @@ class CountersSnapshot(NamedTuple):
     replica: object
 
 
-class Counters(Application):
+class ReplicaApplication(Application):
     """A replica, beside the list that the checkers of all simulated islands use.
 
     `replies` has the replies to the entries that this citizen has applied itself, by position;
@@ -50,9 +50,9 @@ class Counters(Application):
                     self.replies[applied.position] = applied.replies
         return missing
 
-    def snapshot(self) -> CountersSnapshot:
+    def snapshot(self) -> ReplicaSnapshot:
         """See `Application.snapshot`."""
-        return CountersSnapshot(self.state.applied, self.state, self.replica.snapshot())
+        return ReplicaSnapshot(self.state.applied, self.state, self.replica.snapshot())
 
     def restore(self, snapshot: Any) -> None:
         """See `Application.restore`."""

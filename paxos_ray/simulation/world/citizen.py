@@ -13,10 +13,10 @@ from paxos_ray.core.messages import Register
 from paxos_ray.core.position import NO_BALLOT, Ballot, Position
 from paxos_ray.recording.replay import entries_after
 from paxos_ray.simulation.world.application import Application
-from paxos_ray.simulation.world.clock import Agenda
+from paxos_ray.simulation.world.clock import VirtualClock
 
 
-class Ticket(NamedTuple):
+class OpenTicket(NamedTuple):
     """A call whose outcome is open. `kind` is write, read, embark or emigrate.
 
     `subject` is the proposed body, the position that a read must reflect, or the `SimulatedCitizen`
@@ -29,10 +29,10 @@ class Ticket(NamedTuple):
     asked_ms: int
 
     def __str__(self) -> str:
-        return f"{self.kind} {self.what} ({self.number})"
+        return f"{self.kind} {self.subject_text} ({self.number})"
 
     @property
-    def what(self) -> str:
+    def subject_text(self) -> str:
         """The subject as text. A body that is not printable text is described by its length."""
         if not isinstance(self.subject, bytes):
             return str(self.subject)
@@ -50,17 +50,17 @@ class SimulatedCitizen:
 
     id: str
     legislator: Legislator
-    agenda: Agenda
+    clock: VirtualClock
     offset: int  # of its clock, ms
     ordinal: int  # number of earlier starts of all citizens
     application: Application = field(default_factory=Application)
     cookie: Cookie | None = None
-    citizen: Citizen | None = None
+    descriptor: Citizen | None = None  # as governments list it
     alive: bool = True
     paused: bool = False  # its process is suspended
-    returns: bool = False  # its process has ended, and will start again with its disk
+    will_restart: bool = False  # its process has ended, and will start again with its disk
     leaving: bool = False  # its removal was requested
-    tickets: dict[int, Ticket] = field(default_factory=dict)
+    tickets: dict[int, OpenTicket] = field(default_factory=dict)
     loading: str | None = None  # the donor of the snapshot that it is loading
     wakeup: int | None = None  # when its next tick is due, in the island's time
     alarm: int | None = None  # when its next alarm rings
@@ -76,7 +76,7 @@ class SimulatedCitizen:
     @property
     def now(self) -> int:
         """The citizen's own clock, ms."""
-        return self.agenda.now + self.offset
+        return self.clock.now + self.offset
 
     @property
     def leads(self) -> bool:
@@ -90,7 +90,7 @@ class SimulatedCitizen:
         government = self.legislator.government
         return government is not None and government.lists(self.id, self.cookie)
 
-    def fresh(self) -> Iterable[Entry]:
+    def unapplied(self) -> Iterable[Entry]:
         """The committed entries that its application has not applied; the whole log if some are
         missing."""
         return entries_after(self.legislator, self.application.state.applied)

@@ -7,7 +7,7 @@ from heapq import heappop, heappush
 from typing import Any
 
 
-class Agenda:
+class VirtualClock:
     """Actions ordered by virtual time, in whole ms. Actions with the same time run in the order in
     which they were added, so a run does not depend on how the heap breaks ties."""
 

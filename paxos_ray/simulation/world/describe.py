@@ -15,7 +15,7 @@ from paxos_ray.core.log import NOTHING
 from paxos_ray.core.messages import Pulse
 from paxos_ray.core.position import Position
 from paxos_ray.recording.replay import entries_after
-from paxos_ray.simulation.world.citizen import SimulatedCitizen, Ticket
+from paxos_ray.simulation.world.citizen import OpenTicket, SimulatedCitizen
 
 ROLES = {
     "recorder": "follows",
@@ -25,11 +25,11 @@ ROLES = {
 }
 """What a citizen does, by the name of its role."""
 
-MANY = 6
+MAX_DESCRIBED_ENTRIES = 6
 """If more entries are committed at once, only the first and the last are described."""
 
 
-class Look:
+class ChangeDescriber:
     """The state of a citizen that was last described."""
 
     __slots__ = ("role", "top")
@@ -38,27 +38,27 @@ class Look:
         self.role = "recorder"
         self.top = NOTHING
 
-    def news(
-        self, who: SimulatedCitizen, founded: Sequence[Government], brief: bool
+    def describe_changes(
+        self, citizen: SimulatedCitizen, new_governments: Sequence[Government], brief: bool
     ) -> Iterator[str]:
-        """Describe new committed entries and a new role. `founded` are the governments that `who`
-        was the first to commit. If `brief`, no other entries are described."""
-        seen = who.legislator.inspect()
-        top, self.top = self.top, who.top
+        """Describe new committed entries and a new role. `new_governments` are the governments that
+        `citizen` was the first to commit. If `brief`, no other entries are described."""
+        state = citizen.legislator.inspect()
+        top, self.top = self.top, citizen.top
         if brief:
-            yield from (f"{who} commits {describe_government(new)}" for new in founded)
-        elif who.top != top:
-            entries = list(entries_after(who.legislator, top))
+            yield from (f"{citizen} commits {describe_government(new)}" for new in new_governments)
+        elif citizen.top != top:
+            entries = list(entries_after(citizen.legislator, top))
             if entries and entries[0].previous != top and top != NOTHING:
-                yield f"{who} has a new log: it begins at {entries[0].position}"
-            if len(entries) > MANY:
+                yield f"{citizen} has a new log: it begins at {entries[0].position}"
+            if len(entries) > MAX_DESCRIBED_ENTRIES:
                 last = describe_entries(entries[-1:])
-                yield f"{who} commits {len(entries)} entries, {entries[0].position} to {last}"
+                yield f"{citizen} commits {len(entries)} entries, {entries[0].position} to {last}"
             elif entries:
-                yield f"{who} commits {describe_entries(entries)}"
-        if seen.role != self.role:
-            self.role = seen.role
-            yield f"{who} {ROLES[seen.role]}"
+                yield f"{citizen} commits {describe_entries(entries)}"
+        if state.role != self.role:
+            self.role = state.role
+            yield f"{citizen} {ROLES[state.role]}"
 
 
 def describe_pulse(pulse: Pulse) -> Iterator[str]:
@@ -71,47 +71,47 @@ def describe_pulse(pulse: Pulse) -> Iterator[str]:
         yield f"to {' '.join(ids)}: {line}"
 
 
-def describe_outcome(ticket: Ticket, position: Position | None) -> str:
+def describe_outcome(ticket: OpenTicket, position: Position | None) -> str:
     """`x is committed at 7/4`: the outcome of a ticket."""
     match ticket.kind:
         case "write":
-            what, done = ticket.what, "is committed at"
+            subject_text, verb = ticket.subject_text, "is committed at"
         case "read":
-            what, done = "a read", "is confirmed as of"
+            subject_text, verb = "a read", "is confirmed as of"
         case "embark":
-            what, done = f"{ticket.subject} was added", "as of"
+            subject_text, verb = f"{ticket.subject} was added", "as of"
         case "emigrate":
-            what, done = f"{ticket.subject} was removed", "as of"
+            subject_text, verb = f"{ticket.subject} was removed", "as of"
         case _:
-            what, done = f"ticket {ticket.number}, which is not open,", "is settled at"
+            subject_text, verb = f"ticket {ticket.number}, which is not open,", "is settled at"
     if position is not None:
-        return f"{what} {done} {position}"
-    subject = "a read" if ticket.kind == "read" else f"{ticket.kind} {what.split(' ')[0]}"
+        return f"{subject_text} {verb} {position}"
+    subject = "a read" if ticket.kind == "read" else f"{ticket.kind} {subject_text.split(' ')[0]}"
     return f"{subject}: unknown, retry"
 
 
-def describe_citizen(who: SimulatedCitizen) -> str:
+def describe_citizen(citizen: SimulatedCitizen) -> str:
     """`b follows [7/0: a b | c | ]: top 7/3, min 6/2`: the state of a citizen. What is unusual is
     added: another promised ballot than the government's, accepted entries, a missing application
     state, death."""
-    seen = who.legislator.inspect()
-    government, dead = seen.government, "" if who.alive else ", dead"
+    state = citizen.legislator.inspect()
+    government, dead = state.government, "" if citizen.alive else ", dead"
     if government is None:
-        return f"{who} waits to be added{dead}"
-    line = f"{who} {ROLES[seen.role]} {describe_government(government)}: top {seen.top}"
-    line += f", min {seen.minimum}"
-    if seen.promised != government.ballot:
-        line += f", promised {seen.promised}"
-    if seen.register is not None:
-        line += f", {describe_register(seen.register)}"
-    if not seen.stateful:
-        line += f", without state, donor {who.legislator.donor or 'unknown'}"
+        return f"{citizen} waits to be added{dead}"
+    line = f"{citizen} {ROLES[state.role]} {describe_government(government)}: top {state.top}"
+    line += f", min {state.minimum}"
+    if state.promised != government.ballot:
+        line += f", promised {state.promised}"
+    if state.register is not None:
+        line += f", {describe_register(state.register)}"
+    if not state.stateful:
+        line += f", without state, donor {citizen.legislator.donor or 'unknown'}"
     return line + dead
 
 
-def describe_log(who: SimulatedCitizen) -> Iterator[str]:
+def describe_log(citizen: SimulatedCitizen) -> Iterator[str]:
     """The citizen's log: governments, and the bodies of entries."""
-    for entry in who.legislator.log:
+    for entry in citizen.legislator.log:
         if entry.position.entry:
             body = entry.body.decode(errors="replace")
             yield f"{entry.position} {body}"

@@ -43,35 +43,35 @@ def change_between(before: Government, after: Government, size: int, floor: int)
         if other != citizen or after.arrived.get(id, before.arrived[id]) != before.arrived[id]:
             raise InvalidChange(f"{citizen} of {before.position} has become {other}")
     change = CHANGES.get(tuple(sorted(_moves(before, after))))
-    stay = _both(before.majority, after.majority)
+    staying = _common(before.majority, after.majority)
     first = int(change == "hand over")  # otherwise no other citizen may lead
-    in_turn = after.majority[first : first + len(stay)] == stay
+    in_order = after.majority[first : first + len(staying)] == staying
     is_next = after.number == before.number + 1
     if (
         set(before.parliament) == set(after.parliament)
         and before.constituents == after.constituents
         and before.acclimated == after.acclimated
-        and not (change == "exchange" and is_next and in_turn)
+        and not (change == "exchange" and is_next and in_order)
     ):
         return "election"
     if change is None:
         raise InvalidChange("more than one change, or none")
     seats, grown = len(before.parliament), len(after.parliament) - len(before.parliament)
-    had_state = _both(before.acclimated, tuple(after.citizens))
+    had_state = _common(before.acclimated, tuple(after.citizens))
     got_state = [id for id in after.acclimated if id not in had_state]
-    come = [id for id in after.citizens if id not in before.citizens]
+    arrivals = [id for id in after.citizens if id not in before.citizens]
     rules = {
         "it has the next number": is_next,
-        "the majority keeps its order": in_turn,
+        "the majority keeps its order": in_order,
         "all others keep their order": all(
-            _both(here, there) == _both(there, here)
-            for here, there in (
+            _common(old, new) == _common(new, old)
+            for old, new in (
                 (before.minority, after.minority),
                 (before.constituents, after.constituents),
             )
         ),
         "only the last of the majority leaves it": (
-            change != "contract" or stay == before.majority[:-1]
+            change != "contract" or staying == before.majority[:-1]
         ),
         "new members of the parliament have the state": all(
             id in before.acclimated or id in before.parliament for id in after.parliament
@@ -83,9 +83,11 @@ def change_between(before: Government, after: Government, size: int, floor: int)
         ),
         "nobody else gets or loses the state": (
             after.acclimated == (*had_state, *got_state)
-            and (len(got_state) == 1 if change == "acclimate" else got_state in ([], come))
+            and (len(got_state) == 1 if change == "acclimate" else got_state in ([], arrivals))
         ),
-        "who comes is said to come now": all(after.arrived[id] == after.position for id in come),
+        "who comes is said to come now": all(
+            after.arrived[id] == after.position for id in arrivals
+        ),
     }
     broken = [rule for rule, holds in rules.items() if not holds]
     if broken:
@@ -95,9 +97,9 @@ def change_between(before: Government, after: Government, size: int, floor: int)
 
 def _moves(before: Government, after: Government) -> Iterator[str]:
     for id in {**before.citizens, **after.citizens}:
-        here, there = _seat(before, id), _seat(after, id)
-        if here != there:
-            yield f"{here} to {there}"
+        old, new = _seat(before, id), _seat(after, id)
+        if old != new:
+            yield f"{old} to {new}"
 
 
 def _seat(government: Government, id: str) -> str:
@@ -105,5 +107,5 @@ def _seat(government: Government, id: str) -> str:
     return next((seat for seat in seats if id in getattr(government, seat)), "none")
 
 
-def _both(ids: tuple[str, ...], others: tuple[str, ...]) -> tuple[str, ...]:
+def _common(ids: tuple[str, ...], others: tuple[str, ...]) -> tuple[str, ...]:
     return tuple(id for id in ids if id in others)

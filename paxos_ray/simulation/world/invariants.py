@@ -5,14 +5,16 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Any
 
+from typing_extensions import override
+
 from paxos_ray.core.describe import describe_government
 from paxos_ray.core.government import Government
 from paxos_ray.core.log import NOTHING, Entry
 from paxos_ray.core.messages import Register
 from paxos_ray.core.position import Ballot, Position
-from paxos_ray.simulation.world.citizen import SimulatedCitizen, Ticket
+from paxos_ray.simulation.world.citizen import OpenTicket, SimulatedCitizen
 from paxos_ray.simulation.world.government_rules import InvalidChange, change_between
-from paxos_ray.simulation.world.monitor import Checker, History
+from paxos_ray.simulation.world.monitor import Checker, GlobalLog
 
 
 class OneEntry(Checker):
@@ -20,9 +22,10 @@ class OneEntry(Checker):
 
     name = "one entry per position"
 
-    def again(self, who: SimulatedCitizen, entry: Entry, known: Entry) -> None:
+    @override
+    def repeated_commit(self, citizen: SimulatedCitizen, entry: Entry, known: Entry) -> None:
         if entry != known:
-            self.fail(f"{who} has {_told(entry)}, another citizen has {_told(known)}")
+            self.fail(f"{citizen} has {_describe(entry)}, another citizen has {_describe(known)}")
 
 
 class OneLog(Checker):
@@ -31,14 +34,18 @@ class OneLog(Checker):
 
     name = "one log"
 
-    def first(self, who: SimulatedCitizen, entry: Entry) -> None:
-        tip = self.history.tip
+    @override
+    def first_commit(self, citizen: SimulatedCitizen, entry: Entry) -> None:
+        tip = self.global_log.tip
         if entry.previous != tip or entry.position <= tip:
-            self.fail(f"{who} has {entry.position} after {entry.previous}, the log ends at {tip}")
+            self.fail(
+                f"{citizen} has {entry.position} after {entry.previous}, the log ends at {tip}"
+            )
 
-    def moved(self, who: SimulatedCitizen, before: Position, top: Position) -> None:
+    @override
+    def log_moved(self, citizen: SimulatedCitizen, before: Position, top: Position) -> None:
         if top < before:
-            self.fail(f"the log of {who} went back from {before} to {top}")
+            self.fail(f"the log of {citizen} went back from {before} to {top}")
 
 
 class SameBallot(Checker):
@@ -46,19 +53,21 @@ class SameBallot(Checker):
 
     name = "same ballot, same register"
 
-    def __init__(self, history: History) -> None:
-        super().__init__(history)
+    def __init__(self, global_log: GlobalLog) -> None:
+        super().__init__(global_log)
         self._recorded: dict[tuple[Ballot, Position], Entry] = {}
 
-    def registered(
-        self, who: SimulatedCitizen, before: Register | None, register: Register
+    @override
+    def accepted(
+        self, citizen: SimulatedCitizen, before: Register | None, register: Register
     ) -> None:
         ballot, recorded = register.ballot, self._recorded
         for entry in register.entries:
             known = recorded.setdefault((ballot, entry.position), entry)
             if known is not entry and known != entry:
                 self.fail(
-                    f"at {ballot} {who} has accepted {_told(entry)}, another citizen {_told(known)}"
+                    f"at {ballot} {citizen} has accepted {_describe(entry)}, "
+                    f"another citizen {_describe(known)}"
                 )
 
 
@@ -66,9 +75,9 @@ class CitizensChecker(Checker):
     """A checker that compares citizens: `incarnations` has all that ever lived."""
 
     def __init__(
-        self, history: History, incarnations: Mapping[tuple[str, Any], SimulatedCitizen]
+        self, global_log: GlobalLog, incarnations: Mapping[tuple[str, Any], SimulatedCitizen]
     ) -> None:
-        super().__init__(history)
+        super().__init__(global_log)
         self._incarnations = incarnations
 
     def member(self, government: Government, id: str) -> SimulatedCitizen | None:
@@ -82,22 +91,28 @@ class Chosen(CitizensChecker):
 
     name = "committed is recorded by a majority"
 
-    def first(self, who: SimulatedCitizen, entry: Entry) -> None:
-        governments = self.history.governments[-1:]
+    @override
+    def first_commit(self, citizen: SimulatedCitizen, entry: Entry) -> None:
+        governments = self.global_log.governments[-1:]
         if entry.position.entry == 0:
             governments = [*governments, entry.body]
         for government in governments:
-            having = [id for id in government.parliament if self._has(government, id, who, entry)]
-            if len(having) < government.quorum:
+            holders = [
+                id for id in government.parliament if self._has(government, id, citizen, entry)
+            ]
+            if len(holders) < government.quorum:
                 line = describe_government(government)
                 self.fail(
-                    f"{who} has committed {entry.position}, which only {having} have, of {line}"
+                    f"{citizen} has committed {entry.position}, "
+                    f"which only {holders} have, of {line}"
                 )
 
-    def _has(self, government: Government, id: str, who: SimulatedCitizen, entry: Entry) -> bool:
+    def _has(
+        self, government: Government, id: str, citizen: SimulatedCitizen, entry: Entry
+    ) -> bool:
         member = self.member(government, id)
-        if member is None or member is who:
-            return member is who
+        if member is None or member is citizen:
+            return member is citizen
         register = member.register
         return member.top >= entry.position or (register is not None and entry in register.entries)
 
@@ -107,19 +122,27 @@ class NothingLost(Checker):
 
     name = "no acknowledged entry is lost"
 
-    def first(self, who: SimulatedCitizen, entry: Entry) -> None:
-        acknowledged = self.history.acknowledged
+    @override
+    def first_commit(self, citizen: SimulatedCitizen, entry: Entry) -> None:
+        acknowledged = self.global_log.acknowledged
         if entry.previous < acknowledged and entry.position != acknowledged:
-            self.fail(f"{who} has {entry.position} after {entry.previous}, without {acknowledged}")
+            self.fail(
+                f"{citizen} has {entry.position} after {entry.previous}, without {acknowledged}"
+            )
 
-    def settled(self, who: SimulatedCitizen, ticket: Ticket, position: Position | None) -> None:
+    @override
+    def settled(
+        self, citizen: SimulatedCitizen, ticket: OpenTicket, position: Position | None
+    ) -> None:
         if position is None:
             return
-        if position > who.top:
-            self.fail(f"{who} reports {position} for {ticket}, and has committed only {who.top}")
-        entry = self.history.entries.get(position)
+        if position > citizen.top:
+            self.fail(
+                f"{citizen} reports {position} for {ticket}, and has committed only {citizen.top}"
+            )
+        entry = self.global_log.entries.get(position)
         if ticket.kind == "write" and (entry is None or entry.body != ticket.subject):
-            self.fail(f"{who} reports {position} for {ticket}, where there is {entry}")
+            self.fail(f"{citizen} reports {position} for {ticket}, where there is {entry}")
 
 
 class NothingTwice(Checker):
@@ -127,20 +150,25 @@ class NothingTwice(Checker):
 
     name = "nothing twice"
 
-    def __init__(self, history: History) -> None:
-        super().__init__(history)
-        self._places: dict[object, Position] = {}
+    def __init__(self, global_log: GlobalLog) -> None:
+        super().__init__(global_log)
+        self._positions: dict[object, Position] = {}
 
-    def first(self, who: SimulatedCitizen, entry: Entry) -> None:
+    @override
+    def first_commit(self, citizen: SimulatedCitizen, entry: Entry) -> None:
         if entry.position.entry:
-            place = self._places.setdefault(entry.body, entry.position)
-            if place != entry.position:
-                self.fail(f"{entry.body} is at {place} and at {entry.position}")
+            position = self._positions.setdefault(entry.body, entry.position)
+            if position != entry.position:
+                self.fail(f"{entry.body} is at {position} and at {entry.position}")
 
-    def settled(self, who: SimulatedCitizen, ticket: Ticket, position: Position | None) -> None:
+    @override
+    def settled(
+        self, citizen: SimulatedCitizen, ticket: OpenTicket, position: Position | None
+    ) -> None:
         if ticket.kind == "unknown":
             self.fail(
-                f"{who} reports ticket {ticket.number}, which does not exist or was reported before"
+                f"{citizen} reports ticket {ticket.number}, "
+                "which does not exist or was reported before"
             )
 
 
@@ -149,17 +177,22 @@ class FreshReads(Checker):
 
     name = "no stale read"
 
-    def settled(self, who: SimulatedCitizen, ticket: Ticket, position: Position | None) -> None:
+    @override
+    def settled(
+        self, citizen: SimulatedCitizen, ticket: OpenTicket, position: Position | None
+    ) -> None:
         if ticket.kind != "read" or position is None:
             return
         floor = ticket.subject
         if position < floor:
             self.fail(
-                f"{who} confirms a read as of {position}, asked when {floor} was acknowledged"
+                f"{citizen} confirms a read as of {position}, asked when {floor} was acknowledged"
             )
-        state = who.application.state
-        if who.stateful and state.applied < position:
-            self.fail(f"{who} confirms a read as of {position}, and has applied {state.applied}")
+        state = citizen.application.state
+        if citizen.stateful and state.applied < position:
+            self.fail(
+                f"{citizen} confirms a read as of {position}, and has applied {state.applied}"
+            )
 
 
 class OneState(Checker):
@@ -167,18 +200,22 @@ class OneState(Checker):
 
     name = "one state"
 
-    def moved(self, who: SimulatedCitizen, before: Position, top: Position) -> None:
-        self.look(who)
+    @override
+    def log_moved(self, citizen: SimulatedCitizen, before: Position, top: Position) -> None:
+        self._compare(citizen)
 
-    def settled(self, who: SimulatedCitizen, ticket: Ticket, position: Position | None) -> None:
-        self.look(who)
+    @override
+    def settled(
+        self, citizen: SimulatedCitizen, ticket: OpenTicket, position: Position | None
+    ) -> None:
+        self._compare(citizen)
 
-    def look(self, who: SimulatedCitizen) -> None:
-        """Compare the state of `who` with that of others at the same position."""
-        state = who.application.state
-        expected = self.history.states.get(state.applied)
+    def _compare(self, citizen: SimulatedCitizen) -> None:
+        """Compare the state of `citizen` with that of others at the same position."""
+        state = citizen.application.state
+        expected = self.global_log.states.get(state.applied)
         if state != expected:
-            self.fail(f"{who} has {state}, and should have {expected}")
+            self.fail(f"{citizen} has {state}, and should have {expected}")
 
 
 class ValidGovernments(Checker):
@@ -187,15 +224,16 @@ class ValidGovernments(Checker):
 
     name = "valid governments"
 
-    def __init__(self, history: History, size: int, floor: int) -> None:
-        super().__init__(history)
+    def __init__(self, global_log: GlobalLog, size: int, floor: int) -> None:
+        super().__init__(global_log)
         self._size = size
         self._floor = floor
 
-    def first(self, who: SimulatedCitizen, entry: Entry) -> None:
+    @override
+    def first_commit(self, citizen: SimulatedCitizen, entry: Entry) -> None:
         if entry.position.entry:
             return
-        governments = self.history.governments
+        governments = self.global_log.governments
         government: Government = entry.body
         if entry.position != government.position:
             self.fail(f"{government.position} is written at {entry.position}")
@@ -208,7 +246,7 @@ class ValidGovernments(Checker):
         except InvalidChange as error:
             between = describe_government(governments[-1]), describe_government(government)
             self.fail(f"{error}: {' becomes '.join(between)}")
-        self.history.changes[change] += 1
+        self.global_log.changes[change] += 1
 
 
 class Positions(Checker):
@@ -216,17 +254,20 @@ class Positions(Checker):
 
     name = "promises are kept"
 
-    def promised(self, who: SimulatedCitizen, before: Ballot, ballot: Ballot) -> None:
+    @override
+    def promised(self, citizen: SimulatedCitizen, before: Ballot, ballot: Ballot) -> None:
         if ballot < before:
-            self.fail(f"{who} had promised {before}, and now {ballot}")
+            self.fail(f"{citizen} had promised {before}, and now {ballot}")
 
-    def registered(
-        self, who: SimulatedCitizen, before: Register | None, register: Register
+    @override
+    def accepted(
+        self, citizen: SimulatedCitizen, before: Register | None, register: Register
     ) -> None:
         known = before.entries if before is not None and before.ballot == register.ballot else ()
-        if register.ballot != who.promised and register.entries[-1] not in known[-1:]:
+        if register.ballot != citizen.promised and register.entries[-1] not in known[-1:]:
             self.fail(
-                f"{who} has accepted entries at {register.ballot} and promised {who.promised}"
+                f"{citizen} has accepted entries at {register.ballot} "
+                f"and promised {citizen.promised}"
             )
 
 
@@ -235,10 +276,13 @@ class Attached(Checker):
 
     name = "registers follow the log"
 
-    def holds(self, who: SimulatedCitizen, register: Register, top: Position) -> None:
+    @override
+    def holds_accepted(self, citizen: SimulatedCitizen, register: Register, top: Position) -> None:
         first = register.entries[0]
         if first.previous != top:
-            self.fail(f"{who} is at {top} and has accepted {first.position} after {first.previous}")
+            self.fail(
+                f"{citizen} is at {top} and has accepted {first.position} after {first.previous}"
+            )
 
 
 class Minimum(CitizensChecker):
@@ -249,23 +293,25 @@ class Minimum(CitizensChecker):
 
     _highest = NOTHING
 
-    def first(self, who: SimulatedCitizen, entry: Entry) -> None:
+    @override
+    def first_commit(self, citizen: SimulatedCitizen, entry: Entry) -> None:
         if entry.position.entry == 0 and self._highest > NOTHING:
-            self._check(entry.body, f"{who} commits {entry.position}")
+            self._check(entry.body, f"{citizen} commits {entry.position}")
 
-    def forgot(self, who: SimulatedCitizen, minimum: Position) -> None:
-        government = who.legislator.government
+    @override
+    def trimmed(self, citizen: SimulatedCitizen, minimum: Position) -> None:
+        government = citizen.legislator.government
         if minimum <= self._highest or government is None:
             return
         self._highest = minimum
-        self._check(government, f"{who} trims up to {minimum} under {government.position}")
+        self._check(government, f"{citizen} trims up to {minimum} under {government.position}")
 
-    def _check(self, government: Government, does: str) -> None:
-        having = [id for id in government.parliament if self._has(government, id)]
-        if len(having) < government.quorum:
+    def _check(self, government: Government, action: str) -> None:
+        holders = [id for id in government.parliament if self._has(government, id)]
+        if len(holders) < government.quorum:
             self.fail(
-                f"{does}: of the parliament {government.parliament} only {having} have the state, "
-                f"and the log after {self._highest}"
+                f"{action}: of the parliament {government.parliament} only {holders} have "
+                f"the state, and the log after {self._highest}"
             )
 
     def _has(self, government: Government, id: str) -> bool:
@@ -279,19 +325,22 @@ class Receipts(CitizensChecker):
 
     name = "receipts"
 
-    def settled(self, who: SimulatedCitizen, ticket: Ticket, position: Position | None) -> None:
-        government = who.legislator.government
+    @override
+    def settled(
+        self, citizen: SimulatedCitizen, ticket: OpenTicket, position: Position | None
+    ) -> None:
+        government = citizen.legislator.government
         if position is None or government is None or ticket.kind not in ("embark", "emigrate"):
             return
         subject: SimulatedCitizen = ticket.subject
         if government.lists(subject.id, subject.cookie) != (ticket.kind == "embark"):
             line = describe_government(government)
-            self.fail(f"{who} reports that {ticket.kind} {subject} is done, under {line}")
+            self.fail(f"{citizen} reports that {ticket.kind} {subject} is done, under {line}")
         for id in government.majority:
             member = self._incarnations[(id, government.citizens[id].cookie)]
             if member.top < position:
                 self.fail(
-                    f"{who} reports {position} for {ticket.kind}, {member} is at {member.top}"
+                    f"{citizen} reports {position} for {ticket.kind}, {member} is at {member.top}"
                 )
 
 
@@ -301,16 +350,17 @@ class Stamps(Checker):
 
     name = "stamps"
 
-    def __init__(self, history: History, now: Callable[[], int]) -> None:
-        super().__init__(history)
+    def __init__(self, global_log: GlobalLog, now: Callable[[], int]) -> None:
+        super().__init__(global_log)
         self._now = now
 
-    def first(self, who: SimulatedCitizen, entry: Entry) -> None:
-        if not self.history.chain:
+    @override
+    def first_commit(self, citizen: SimulatedCitizen, entry: Entry) -> None:
+        if not self.global_log.chain:
             return
-        entries = self.history.entries
-        before = entries[self.history.tip].stamp
-        founded = entries[self.history.chain[0]].stamp
+        entries = self.global_log.entries
+        before = entries[self.global_log.tip].stamp
+        founded = entries[self.global_log.chain[0]].stamp
         if not before <= entry.stamp <= founded + self._now():
             self.fail(
                 f"{entry.position} is stamped {entry.stamp - founded} ms after the founding, the "
@@ -318,7 +368,7 @@ class Stamps(Checker):
             )
 
 
-def _told(entry: Entry) -> str:
+def _describe(entry: Entry) -> str:
     """An entry as text: its position, its body, and the position before it."""
     what = entry.body if entry.position.entry else describe_government(entry.body)
     return f"{entry.position} {what} after {entry.previous}"

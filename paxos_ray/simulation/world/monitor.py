@@ -14,7 +14,7 @@ from paxos_ray.core.messages import Register
 from paxos_ray.core.position import Ballot, Position
 from paxos_ray.recording.replay import entries_after
 from paxos_ray.simulation.world.application import Application, Snapshot
-from paxos_ray.simulation.world.citizen import SimulatedCitizen, Ticket
+from paxos_ray.simulation.world.citizen import OpenTicket, SimulatedCitizen
 
 
 class Violation(Exception):
@@ -26,7 +26,7 @@ class Violation(Exception):
         self.detail = detail
 
 
-class History:
+class GlobalLog:
     """The common log: all entries that any citizen has committed.
 
     `acknowledged` is the highest position that was reported to a client as committed or confirmed.
@@ -65,53 +65,65 @@ class Checker:
 
     name = "checker"
 
-    def __init__(self, history: History) -> None:
-        self.history = history
+    def __init__(self, global_log: GlobalLog) -> None:
+        self.global_log = global_log
 
     def fail(self, detail: str) -> None:
         """Raise `Violation`."""
         raise Violation(self.name, detail)
 
-    def first(self, who: SimulatedCitizen, entry: Entry) -> None:
-        """`who` is the first citizen that has committed an entry at this position. The history does
-        not contain it yet."""
+    def first_commit(self, citizen: SimulatedCitizen, entry: Entry) -> None:
+        """`citizen` is the first citizen that has committed an entry at this position. The history
+        does not contain it yet."""
 
-    def again(self, who: SimulatedCitizen, entry: Entry, known: Entry) -> None:
-        """`who` has committed `entry`, where another citizen has committed the object `known`."""
+    def repeated_commit(self, citizen: SimulatedCitizen, entry: Entry, known: Entry) -> None:
+        """`citizen` has committed `entry`, where another citizen has committed the object
+        `known`."""
 
-    def moved(self, who: SimulatedCitizen, before: Position, top: Position) -> None:
+    def log_moved(self, citizen: SimulatedCitizen, before: Position, top: Position) -> None:
         """The end of a citizen's log has changed."""
 
-    def promised(self, who: SimulatedCitizen, before: Ballot, ballot: Ballot) -> None:
+    def promised(self, citizen: SimulatedCitizen, before: Ballot, ballot: Ballot) -> None:
         """The ballot that a citizen has promised has changed."""
 
-    def registered(
-        self, who: SimulatedCitizen, before: Register | None, register: Register
+    def accepted(
+        self, citizen: SimulatedCitizen, before: Register | None, register: Register
     ) -> None:
         """The accepted entries of a citizen have changed, and there are some."""
 
-    def holds(self, who: SimulatedCitizen, register: Register, top: Position) -> None:
+    def holds_accepted(self, citizen: SimulatedCitizen, register: Register, top: Position) -> None:
         """The accepted entries or the log of a citizen have changed, and there are accepted
         entries."""
 
-    def forgot(self, who: SimulatedCitizen, minimum: Position) -> None:
+    def trimmed(self, citizen: SimulatedCitizen, minimum: Position) -> None:
         """A citizen's trim point has changed."""
 
-    def settled(self, who: SimulatedCitizen, ticket: Ticket, position: Position | None) -> None:
-        """`who` has reported the outcome of a ticket. `history.acknowledged` does not include it
-        yet."""
+    def settled(
+        self, citizen: SimulatedCitizen, ticket: OpenTicket, position: Position | None
+    ) -> None:
+        """`citizen` has reported the outcome of a ticket. `global_log.acknowledged` does not
+        include it yet."""
 
 
-EVENTS = ("first", "again", "moved", "promised", "registered", "holds", "forgot", "settled")
+EVENTS = (
+    "first_commit",
+    "repeated_commit",
+    "log_moved",
+    "promised",
+    "accepted",
+    "holds_accepted",
+    "trimmed",
+    "settled",
+)
 """The events that checkers are informed of, each by the method of that name."""
 
 
-class Watch:
+class Monitor:
     """Compares citizens with their last known state, and informs the checkers of what has
     changed."""
 
-    def __init__(self, history: History, checkers: Sequence[Checker]) -> None:
-        self.history = history
+    def __init__(self, global_log: GlobalLog, checkers: Sequence[Checker]) -> None:
+        self.global_log = global_log
         self.checkers = checkers
         self._listeners = {
             event: [
@@ -122,47 +134,54 @@ class Watch:
             for event in EVENTS
         }
 
-    def _tell(self, event: str, *arguments: object) -> None:
+    def _notify(self, event: str, *arguments: object) -> None:
         """Inform the checkers that override the method for this event."""
         for listener in self._listeners[event]:
             listener(*arguments)
 
-    def observe(self, who: SimulatedCitizen) -> None:
+    def observe(self, citizen: SimulatedCitizen) -> None:
         """Check a citizen after an input."""
-        seen = who.legislator
-        who.stateful = seen.stateful
-        ballot, top, register, minimum = seen.promised, seen.top, seen.register, seen.minimum
-        if ballot != who.promised:
-            before, who.promised = who.promised, ballot
-            self._tell("promised", who, before, ballot)
-        unlike = register is not who.register or top != who.top
-        if top != who.top and top is not None:
-            self.committed(who, entries_after(seen, who.top))
-            before_top, who.top = who.top, top
-            self._tell("moved", who, before_top, top)
-        if register is not who.register:
-            recorded, who.register = who.register, register
+        legislator = citizen.legislator
+        citizen.stateful = legislator.stateful
+        ballot, top, register, minimum = (
+            legislator.promised,
+            legislator.top,
+            legislator.register,
+            legislator.minimum,
+        )
+        if ballot != citizen.promised:
+            before, citizen.promised = citizen.promised, ballot
+            self._notify("promised", citizen, before, ballot)
+        changed = register is not citizen.register or top != citizen.top
+        if top != citizen.top and top is not None:
+            self.committed(citizen, entries_after(legislator, citizen.top))
+            before_top, citizen.top = citizen.top, top
+            self._notify("log_moved", citizen, before_top, top)
+        if register is not citizen.register:
+            previous, citizen.register = citizen.register, register
             if register is not None:
-                self._tell("registered", who, recorded, register)
-        if unlike and register is not None and top is not None:
-            self._tell("holds", who, register, top)
-        if minimum != who.minimum:
-            who.minimum = minimum
-            self._tell("forgot", who, minimum)
+                self._notify("accepted", citizen, previous, register)
+        if changed and register is not None and top is not None:
+            self._notify("holds_accepted", citizen, register, top)
+        if minimum != citizen.minimum:
+            citizen.minimum = minimum
+            self._notify("trimmed", citizen, minimum)
 
-    def settled(self, who: SimulatedCitizen, ticket: Ticket, position: Position | None) -> None:
+    def settled(
+        self, citizen: SimulatedCitizen, ticket: OpenTicket, position: Position | None
+    ) -> None:
         """Check the outcome of a ticket."""
-        self._tell("settled", who, ticket, position)
-        if position is not None and position > self.history.acknowledged:
-            self.history.acknowledged = position
+        self._notify("settled", citizen, ticket, position)
+        if position is not None and position > self.global_log.acknowledged:
+            self.global_log.acknowledged = position
 
-    def committed(self, who: SimulatedCitizen, entries: Iterable[Entry]) -> None:
-        """Check entries that `who` has committed, in order."""
-        known = self.history.entries
+    def committed(self, citizen: SimulatedCitizen, entries: Iterable[Entry]) -> None:
+        """Check entries that `citizen` has committed, in order."""
+        known = self.global_log.entries
         for entry in entries:
-            there = known.get(entry.position)
-            if there is None:
-                self._tell("first", who, entry)
-                self.history.add(entry)
-            elif there is not entry:
-                self._tell("again", who, entry, there)
+            known_entry = known.get(entry.position)
+            if known_entry is None:
+                self._notify("first_commit", citizen, entry)
+                self.global_log.add(entry)
+            elif known_entry is not entry:
+                self._notify("repeated_commit", citizen, entry, known_entry)

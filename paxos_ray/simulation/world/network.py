@@ -14,7 +14,7 @@ from random import Random
 from typing import Any
 
 from paxos_ray.core.messages import Envelope, Pulse, Reply, Request
-from paxos_ray.simulation.world.clock import Agenda
+from paxos_ray.simulation.world.clock import VirtualClock
 
 Deliver = Callable[[Envelope, Callable[["Reply | None"], None]], None]
 """Delivers a request to the citizen with the envelope's id. The function gets its reply, now or
@@ -25,7 +25,7 @@ GiveBack = Callable[[Pulse, "dict[str, Reply | None]"], None]
 
 
 @dataclass(frozen=True, slots=True)
-class Weather:
+class NetworkConditions:
     """Fault rates (probabilities) and times (ms)."""
 
     lose_request: float = 0.0
@@ -63,15 +63,15 @@ class Network:
 
     def __init__(
         self,
-        agenda: Agenda,
+        clock: VirtualClock,
         random: Random,
-        weather: Weather,
+        conditions: NetworkConditions,
         deliver: Deliver,
         give_back: GiveBack,
     ) -> None:
-        self.weather = weather
+        self.conditions = conditions
         self.delivered = 0
-        self._agenda = agenda
+        self._clock = clock
         self._random = random.random
         self._deliver = deliver
         self._give_back = give_back
@@ -85,21 +85,21 @@ class Network:
     # -- cuts ----------------------------------------------------------------------------
 
     def cut(self, pairs: Iterable[tuple[str, str]]) -> int:
-        """Block messages from the first to the second id of each pair. Returns a key for `mend`."""
+        """Block messages from the first to the second id of each pair. Returns a key for `heal`."""
         self._last_cut += 1
         self._cuts[self._last_cut] = cut = tuple(pairs)
         for pair in cut:
             self._blocked[pair] = self._blocked.get(pair, 0) + 1
         return self._last_cut
 
-    def mend(self, key: int) -> None:
+    def heal(self, key: int) -> None:
         """Undo a cut. Doing it again has no effect."""
         for pair in self._cuts.pop(key, ()):
             self._blocked[pair] -= 1
             if not self._blocked[pair]:
                 del self._blocked[pair]
 
-    def mend_all(self) -> None:
+    def heal_all(self) -> None:
         """Undo all cuts."""
         self._cuts.clear()
         self._blocked.clear()
@@ -113,7 +113,7 @@ class Network:
     def release(self, id: str) -> None:
         """Deliver the messages that were kept for `id`, in the order of their arrival."""
         for action, arguments in self._held.pop(id, ()):
-            self._agenda.after(0, action, *arguments)
+            self._clock.after(0, action, *arguments)
 
     # -- losses by hand ------------------------------------------------------------------
 
@@ -125,13 +125,13 @@ class Network:
 
     def silence(self, sender: str) -> None:
         """Lose the requests of `sender` that are on their way."""
-        for action, arguments in self._agenda.upcoming():
+        for action, arguments in self._clock.upcoming():
             if action == self._arrive and arguments[0].pulse.sender == sender:
                 arguments[0].void = True
 
-    def under_way(self) -> Iterator[Request | Reply]:
+    def in_flight(self) -> Iterator[Request | Reply]:
         """The requests and replies that have been sent and have not arrived."""
-        for action, arguments in self._agenda.upcoming():
+        for action, arguments in self._clock.upcoming():
             if action == self._arrive:
                 yield arguments[1].request
             elif action == self._collect and arguments[2] is not None:
@@ -149,36 +149,36 @@ class Network:
 
     def carry(self, pulse: Pulse) -> None:
         """Send a pulse."""
-        weather, random, agenda = self.weather, self._random, self._agenda
+        conditions, random, clock = self.conditions, self._random, self._clock
         carrier = Carrier(pulse)
         envelopes = pulse.envelopes
-        if weather.dies and random() < weather.dies:
+        if conditions.dies and random() < conditions.dies:
             carrier.alive = False
             envelopes = envelopes[: int(random() * (len(envelopes) + 1))]
         sender = pulse.sender
         for envelope in envelopes:
             if (sender, envelope.to) in self._blocked:
-                if weather.refuse and random() < weather.refuse:
-                    agenda.after(self._delay(), self._collect, carrier, envelope.to, None)
+                if conditions.refuse and random() < conditions.refuse:
+                    clock.after(self._delay(), self._collect, carrier, envelope.to, None)
                 continue
-            if weather.lose_request and random() < weather.lose_request:
+            if conditions.lose_request and random() < conditions.lose_request:
                 continue
-            agenda.after(self._delay(), self._arrive, carrier, envelope)
-            if weather.double and random() < weather.double:
-                agenda.after(2 * self._delay(), self._arrive, carrier, envelope)
+            clock.after(self._delay(), self._arrive, carrier, envelope)
+            if conditions.double and random() < conditions.double:
+                clock.after(2 * self._delay(), self._arrive, carrier, envelope)
         if carrier.alive:
             self._last_carrier += 1
             self._carriers[self._last_carrier] = carrier
-            patience = weather.patience + (1 - weather.patience) * random()
-            limit = int(weather.limit_ms * patience)
-            agenda.after(limit, self._expire, carrier, self._last_carrier)
+            patience = conditions.patience + (1 - conditions.patience) * random()
+            limit = int(conditions.limit_ms * patience)
+            clock.after(limit, self._expire, carrier, self._last_carrier)
 
     def _delay(self) -> int:
-        weather = self.weather
+        conditions = self.conditions
         drawn = self._random()
-        if drawn < weather.slow:
-            return weather.least_ms + int(drawn / weather.slow * weather.slow_ms)
-        return weather.least_ms + int(self._random() * weather.spread_ms)
+        if drawn < conditions.slow:
+            return conditions.least_ms + int(drawn / conditions.slow * conditions.slow_ms)
+        return conditions.least_ms + int(self._random() * conditions.spread_ms)
 
     def _arrive(self, carrier: Carrier, envelope: Envelope) -> None:
         """A request arrives, and the recipient replies."""
@@ -194,14 +194,14 @@ class Network:
             self.delivered += 1
         if not carrier.alive:
             return
-        weather = self.weather
+        conditions = self.conditions
         if reply is None:
-            if weather.prompt:
-                self._agenda.after(self._delay(), self._collect, carrier, envelope.to, None)
+            if conditions.prompt:
+                self._clock.after(self._delay(), self._collect, carrier, envelope.to, None)
         elif (envelope.to, carrier.pulse.sender) in self._blocked:
             return
-        elif not weather.lose_reply or self._random() >= weather.lose_reply:
-            self._agenda.after(self._delay(), self._collect, carrier, envelope.to, reply)
+        elif not conditions.lose_reply or self._random() >= conditions.lose_reply:
+            self._clock.after(self._delay(), self._collect, carrier, envelope.to, reply)
 
     def _collect(self, carrier: Carrier, to: str, reply: Reply | None) -> None:
         """A reply arrives at the carrier. If the request was duplicated, the first reply counts."""
@@ -220,18 +220,18 @@ class Network:
 
     def _complete(self, carrier: Carrier) -> None:
         carrier.alive = False
-        weather = self.weather
-        if weather.dies_late and self._random() < weather.dies_late:
+        conditions = self.conditions
+        if conditions.dies_late and self._random() < conditions.dies_late:
             return
         pulse = carrier.pulse
         replies = {envelope.to: carrier.replies.get(envelope.to) for envelope in pulse.envelopes}
-        if weather.slow_carrier and self._random() < weather.slow_carrier:
-            delay = 1 + int(self._random() * weather.slow_ms)
-            self._agenda.after(delay, self._come_home, pulse, replies)
+        if conditions.slow_carrier and self._random() < conditions.slow_carrier:
+            delay = 1 + int(self._random() * conditions.slow_ms)
+            self._clock.after(delay, self._return_replies, pulse, replies)
         else:
-            self._come_home(pulse, replies)
+            self._return_replies(pulse, replies)
 
-    def _come_home(self, pulse: Pulse, replies: dict[str, Reply | None]) -> None:
+    def _return_replies(self, pulse: Pulse, replies: dict[str, Reply | None]) -> None:
         if pulse.sender in self._held:
             self._held[pulse.sender].append((self._give_back, (pulse, replies)))
         else:

@@ -9,14 +9,17 @@ from paxos_ray.core.describe import describe_replies, describe_reply, describe_r
 from paxos_ray.core.government import Government
 from paxos_ray.core.legislator import Legislator
 from paxos_ray.core.messages import Envelope, Pulse, Reply
-from paxos_ray.simulation.world.base import REPUBLIC, Make, Observer, Settings, World
+from paxos_ray.simulation.world.base import (
+    CitizenSettings,
+    MakeLegislator,
+    Observer,
+    World,
+)
 from paxos_ray.simulation.world.citizen import SimulatedCitizen
-from paxos_ray.simulation.world.network import Network, Weather
-
-__all__ = ["REPUBLIC", "Island", "Make", "Observer", "Settings"]
+from paxos_ray.simulation.world.network import Network, NetworkConditions
 
 
-class Island(World):
+class RandomWorld(World):
     """Citizens that tick by their own clocks, and the network between them.
 
     `digest` depends on all that has happened, in order. Three limits can be set: a clock is ahead
@@ -26,161 +29,179 @@ class Island(World):
     def __init__(
         self,
         seed: int,
-        settings: Settings,
-        weather: Weather,
+        settings: CitizenSettings,
+        conditions: NetworkConditions,
         observer: Observer,
-        make: Make = Legislator,
+        make: MakeLegislator = Legislator,
     ) -> None:
         super().__init__(settings, observer, make)
         self.random = Random(seed)
         network_random = Random(self.random.getrandbits(64))
-        self.network = Network(self.agenda, network_random, weather, self._deliver, self._give_back)
+        self.network = Network(
+            self.clock, network_random, conditions, self._deliver, self._give_back
+        )
         self.skew_ms = 0
         self.late_ms = 0
         self.load_ms = 1
         self.inputs = 0
         self.digest = 0
 
-    def log(self, command: str, *arguments: object) -> None:
-        """See `World.log`."""
-        if self.tell:
-            self.tell(f"-> {command} {' '.join(map(str, arguments))}")
+    def log_command(self, command: str, *arguments: object) -> None:
+        """See `World.log_command`."""
+        if self.trace:
+            self.trace(f"-> {command} {' '.join(map(str, arguments))}")
 
     # -- citizens ----------------------------------------------------------------------------
 
-    def _chosen(self, seed: int | None, ahead_ms: int | None) -> tuple[int, int]:
+    def _seed_and_offset(self, seed: int | None, ahead_ms: int | None) -> tuple[int, int]:
         random_seed, skew = self.random.getrandbits(32), self.random.randrange(self.skew_ms + 1)
         return random_seed if seed is None else seed, skew if ahead_ms is None else ahead_ms
 
     def leaders(self) -> list[SimulatedCitizen]:
         """The citizens that consider themselves leader and are not paused, the newest last."""
-        leaders = [who for who in self.living() if who.leads and not who.paused]
-        return sorted(leaders, key=_number)
+        leaders = [citizen for citizen in self.living() if citizen.leads and not citizen.paused]
+        return sorted(leaders, key=_government_number)
 
-    def lasting(self, who: SimulatedCitizen) -> Government | None:
-        """The government that `who` would know after its process ended and started again; None if
-        processes do not start again here."""
+    def durable_government(self, citizen: SimulatedCitizen) -> Government | None:
+        """The government that `citizen` would know after its process ended and started again; None
+        if processes do not start again here."""
 
-    def stop(self, who: SimulatedCitizen) -> None:
+    def stop(self, citizen: SimulatedCitizen) -> None:
         """See `World.stop`."""
-        super().stop(who)
-        if who.paused:
-            self.go_on(who)
+        super().stop(citizen)
+        if citizen.paused:
+            self.resume(citizen)
 
-    def pause(self, who: SimulatedCitizen) -> None:
+    def pause(self, citizen: SimulatedCitizen) -> None:
         """Suspend a citizen's process. Messages to it wait."""
-        who.paused = True
-        self.network.hold(who.id)
+        citizen.paused = True
+        self.network.hold(citizen.id)
 
-    def go_on(self, who: SimulatedCitizen) -> None:
+    def resume(self, citizen: SimulatedCitizen) -> None:
         """Resume a citizen that was paused, and deliver what has waited."""
-        who.paused = False
-        self.network.release(who.id)
-        if who.alive:
-            self._alarm(who, who.legislator.wakeup)
+        citizen.paused = False
+        self.network.release(citizen.id)
+        if citizen.alive:
+            self._schedule_tick(citizen, citizen.legislator.wakeup)
 
     # -- messages ----------------------------------------------------------------------------
 
     def _send(self, pulse: Pulse) -> None:
-        if self.tell:
-            self.tell(f"{pulse.sender} sends {pulse.id} to {[each.to for each in pulse.envelopes]}")
+        if self.trace:
+            recipients = [envelope.to for envelope in pulse.envelopes]
+            self.trace(f"{pulse.sender} sends {pulse.id} to {recipients}")
         self.network.carry(pulse)
 
     def _deliver(self, envelope: Envelope, answer: Callable[[Reply | None], None]) -> None:
-        who = self.citizens.get(envelope.to)
-        if who is None or not who.alive:
+        citizen = self.citizens.get(envelope.to)
+        if citizen is None or not citizen.alive:
             answer(None)
             return
-        reply = who.legislator.receive(who.now, envelope.request)
-        if self.tell:
+        reply = citizen.legislator.receive(citizen.now, envelope.request)
+        if self.trace:
             request = describe_request(envelope.request)
-            self.tell(f"{who} receives {request} / {describe_reply(reply)}")
-        self._after_input(who)
+            self.trace(f"{citizen} receives {request} / {describe_reply(reply)}")
+        self._after_input(citizen)
         answer(reply)
 
     def _give_back(self, pulse: Pulse, replies: dict[str, Reply | None]) -> None:
-        who = self.citizens[pulse.sender]
-        if not who.alive:
+        citizen = self.citizens[pulse.sender]
+        if not citizen.alive:
             return
-        who.legislator.sent(who.now, pulse, replies)
-        if self.tell:
-            self.tell(f"{who} gets the results of {pulse.id}: {describe_replies(replies)}")
-        self._after_input(who)
+        citizen.legislator.sent(citizen.now, pulse, replies)
+        if self.trace:
+            self.trace(f"{citizen} gets the results of {pulse.id}: {describe_replies(replies)}")
+        self._after_input(citizen)
 
-    def _after_input(self, who: SimulatedCitizen) -> int | None:
+    def _after_input(self, citizen: SimulatedCitizen) -> int | None:
         self.inputs += 1
-        wakeup = super()._after_input(who)
-        self._alarm(who, wakeup)
-        top = who.top
-        self.digest = hash((self.digest, self.agenda.now, who.ordinal, top[0], top[1], self.inputs))
+        wakeup = super()._after_input(citizen)
+        self._schedule_tick(citizen, wakeup)
+        top = citizen.top
+        self.digest = hash(
+            (self.digest, self.clock.now, citizen.ordinal, top[0], top[1], self.inputs)
+        )
         return wakeup
 
     # -- ticks -------------------------------------------------------------------------------
 
-    def _alarm(self, who: SimulatedCitizen, wakeup: int | None) -> None:
-        """Have `who` ticked at `wakeup` by its own clock, or a little later."""
+    def _schedule_tick(self, citizen: SimulatedCitizen, wakeup: int | None) -> None:
+        """Have `citizen` ticked at `wakeup` by its own clock, or a little later."""
         if wakeup is None:
-            who.wakeup = None
+            citizen.wakeup = None
             return
-        who.wakeup = at_ms = max(wakeup - who.offset, self.agenda.now + 1)
-        if who.alarm is None or at_ms < who.alarm:
-            self._set_alarm(who, at_ms)
+        citizen.wakeup = at_ms = max(wakeup - citizen.offset, self.clock.now + 1)
+        if citizen.alarm is None or at_ms < citizen.alarm:
+            self._set_alarm(citizen, at_ms)
 
-    def _set_alarm(self, who: SimulatedCitizen, at_ms: int) -> None:
-        who.alarm = at_ms
+    def _set_alarm(self, citizen: SimulatedCitizen, at_ms: int) -> None:
+        citizen.alarm = at_ms
         late = int(self.random.random() * self.late_ms) if self.late_ms else 0
-        self.agenda.at(at_ms + late, self._ring, who, at_ms)
+        self.clock.at(at_ms + late, self._on_alarm, citizen, at_ms)
 
-    def _ring(self, who: SimulatedCitizen, alarm: int) -> None:
-        if who.alarm != alarm:
+    def _on_alarm(self, citizen: SimulatedCitizen, alarm: int) -> None:
+        if citizen.alarm != alarm:
             return
-        who.alarm = None
-        if not who.alive or who.wakeup is None or who.paused:
+        citizen.alarm = None
+        if not citizen.alive or citizen.wakeup is None or citizen.paused:
             return
-        if who.wakeup <= self.agenda.now:
-            self.tick(who)
+        if citizen.wakeup <= self.clock.now:
+            self.tick(citizen)
         else:
-            self._set_alarm(who, who.wakeup)
+            self._set_alarm(citizen, citizen.wakeup)
 
     # -- snapshots ---------------------------------------------------------------------------
 
-    def _apply(self, who: SimulatedCitizen) -> None:
-        super()._apply(who)
-        if not who.stateful and who.loading is None and (donor := who.legislator.donor) is not None:
-            who.loading = donor
-            self.agenda.after(1 + int(self.random.random() * self.load_ms), self._fetch, who)
+    def _apply(self, citizen: SimulatedCitizen) -> None:
+        super()._apply(citizen)
+        if (
+            not citizen.stateful
+            and citizen.loading is None
+            and (donor := citizen.legislator.donor) is not None
+        ):
+            citizen.loading = donor
+            self.clock.after(1 + int(self.random.random() * self.load_ms), self._fetch, citizen)
 
-    def _fetch(self, who: SimulatedCitizen) -> None:
-        """Have the donor make a snapshot, and send it to `who`. If it cannot, try again later."""
-        donor = self.citizens.get(who.loading or "")
-        who.loading = None
-        if not who.alive:
+    def _fetch(self, citizen: SimulatedCitizen) -> None:
+        """Have the donor make a snapshot, and send it to `citizen`. If it cannot, try again
+        later."""
+        donor = self.citizens.get(citizen.loading or "")
+        citizen.loading = None
+        if not citizen.alive:
             return
-        if donor is None or not donor.alive or donor.paused or not donor.stateful or donor is who:
-            self.agenda.after(self.settings.ping, self._ask_again, who)
+        if (
+            donor is None
+            or not donor.alive
+            or donor.paused
+            or not donor.stateful
+            or donor is citizen
+        ):
+            self.clock.after(self.settings.ping, self._retry_snapshot, citizen)
             return
-        who.loading = donor.id
+        citizen.loading = donor.id
         snapshot = self._snapshot(donor)
         delay = 1 + int(self.random.random() * self.load_ms)
-        self.agenda.after(delay, self._restore, who, donor, snapshot)
+        self.clock.after(delay, self._restore, citizen, donor, snapshot)
 
     def _snapshot(self, donor: SimulatedCitizen) -> object:
         return donor.application.snapshot()
 
-    def _ask_again(self, who: SimulatedCitizen) -> None:
-        if who.alive and who.loading is None:
-            self._apply(who)
+    def _retry_snapshot(self, citizen: SimulatedCitizen) -> None:
+        if citizen.alive and citizen.loading is None:
+            self._apply(citizen)
 
-    def _restore(self, who: SimulatedCitizen, donor: SimulatedCitizen, snapshot: object) -> None:
+    def _restore(
+        self, citizen: SimulatedCitizen, donor: SimulatedCitizen, snapshot: object
+    ) -> None:
         """The snapshot has arrived. It is lost if its donor has died: Ray's reference is invalid
         then."""
-        who.loading = None
-        if not who.alive or who.stateful:
+        citizen.loading = None
+        if not citizen.alive or citizen.stateful:
             return
-        if not donor.alive or who.paused or not self._load(who, snapshot):
-            self.agenda.after(self.settings.ping, self._ask_again, who)
+        if not donor.alive or citizen.paused or not self._load(citizen, snapshot):
+            self.clock.after(self.settings.ping, self._retry_snapshot, citizen)
 
 
-def _number(who: SimulatedCitizen) -> int:
-    government = who.legislator.government
+def _government_number(citizen: SimulatedCitizen) -> int:
+    government = citizen.legislator.government
     return government.position.government if government else 0

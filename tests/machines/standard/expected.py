@@ -26,14 +26,16 @@ def expected_events(kind: str, before: Any, after: Any, method: str, events: Eve
     right = Counter(_KINDS[kind](before, after, method))
     assert told == right, f"{method}: {events} were published, {dict(right)} should be"
     if kind in ("lock", "semaphore", "election"):
-        labels = {each.number: each.label for s in (before, after) for each in (*s.held, *s.line)}
+        labels = {
+            each.number: each.label for s in (before, after) for each in (*s.held, *s.wait_queue)
+        }
         for key, event in events:
             assert event[0] == "resized" or event[1:] == (key, labels[key])
     if kind == "queue":
         for key, event in events:
             if event[0] == "taken":
                 (item,) = [i for i in after.items if i.taker == key]
-                assert event == ("taken", key, item.told)
+                assert event == ("taken", key, item.visible)
 
 
 def _map(before: dict[str, Any], after: dict[str, Any], method: str, events: Events) -> None:
@@ -58,10 +60,10 @@ def _grants(kind: str, before: Any, after: Any, method: str) -> list[tuple[Any, 
     granted, released = ("elected", "resigned") if kind == "election" else ("granted", "released")
     held, line = (
         ({h.number for h in s.held} for s in (before, after)),
-        {w.number for w in before.line},
+        {w.number for w in before.wait_queue},
     )
     old, new = held
-    waits = {w.number for w in after.line}
+    waits = {w.number for w in after.wait_queue}
     right = [(number, granted) for number in new - old if number in line or kind == "election"]
     right += [(number, ENDS.get(method, released)) for number in old - new]
     right += [(number, ENDS[method]) for number in line - waits - new]
@@ -72,12 +74,12 @@ def _grants(kind: str, before: Any, after: Any, method: str) -> list[tuple[Any, 
 
 def _barrier(before: Any, after: Any, method: str) -> list[tuple[Any, str]]:
     right = [(gathering, "opened") for gathering in range(before.opened + 1, after.opened + 1)]
-    inside = [{p.gathering for p in s.there if p.gathering <= s.opened} for s in (before, after)]
+    inside = [{p.gathering for p in s.present if p.gathering <= s.opened} for s in (before, after)]
     right += [(gathering, "emptied") for gathering in inside[0] - inside[1]]
-    there = {party.ticket for party in after.there}
+    there = {party.ticket for party in after.present}
     right += [
         (party.gathering, ENDS[method])
-        for party in before.there
+        for party in before.present
         if party.gathering > after.opened and party.ticket not in there
     ]
     if before.gate != after.gate:

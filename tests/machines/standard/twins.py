@@ -10,7 +10,7 @@ from paxos_ray.core.position import Position
 from paxos_ray.machines import Context, MachineError
 from paxos_ray.machines.standard.base import Standard
 from paxos_ray.machines.values.digest import canonical, digest
-from paxos_ray.simulation.workloads.models import MODELS, CallContext, Refusal, passed
+from paxos_ray.simulation.workloads.models import MODELS, CallContext, Refusal, expired_keys
 from tests.machines.standard.expected import expected_events
 
 SESSIONS = tuple(Position(1, number) for number in (1, 2, 3))
@@ -59,7 +59,7 @@ class Twins:
         """Let time pass, and do what is due."""
         self.now += span_ms
         before = self.state
-        over = passed(self.model, self.state, self.now)
+        over = expired_keys(self.model, self.state, self.now)
         self.state, _ = self.model.step(self.state, "over", (CallContext((0, 0), self.now), over))
         context = self._context(SESSIONS[0])
         while hasattr(self.machine, "due") and (at := self.machine.due()) and at <= self.now:

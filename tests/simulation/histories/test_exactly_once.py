@@ -8,7 +8,7 @@ from paxos_ray.core.log import NOTHING, Entry
 from paxos_ray.core.position import Position
 from paxos_ray.machines import encode_batch, encode_open
 from paxos_ray.simulation.histories.exactly_once import Attempt, find_violations
-from paxos_ray.simulation.workloads.reference_replay import ObjectReplay
+from paxos_ray.simulation.workloads.reference_replay import ReferenceReplay
 
 FIRST, SECOND = Position(1, 1), Position(1, 2)
 ADD = ("x", "increment", (1,))
@@ -29,12 +29,12 @@ def batch(session: Position, first: int, count: int = 1, stamp: int = 0) -> tupl
     return stamp, encode_batch(session, first, first - 1, [ADD] * count)
 
 
-def attempt(*places: tuple[Position, int], result: int | None = None) -> Attempt:
-    return Attempt("a", ADD, places, result is not None, result)
+def attempt(*operation_ids: tuple[Position, int], result: int | None = None) -> Attempt:
+    return Attempt("a", ADD, operation_ids, result is not None, result)
 
 
 def test_a_duplicate_is_applied_once() -> None:
-    replay = ObjectReplay(log(batch(FIRST, 1), batch(FIRST, 1, 2)))
+    replay = ReferenceReplay(log(batch(FIRST, 1), batch(FIRST, 1, 2)))
     assert replay.states == {"x": 2}
     told = [attempt((FIRST, 1), result=1), attempt((FIRST, 2), result=2)]
     assert find_violations(replay, told) == []
@@ -43,14 +43,14 @@ def test_a_duplicate_is_applied_once() -> None:
 
 def test_a_gap_and_an_expired_session_apply_nothing() -> None:
     late = batch(FIRST, 1, stamp=101)
-    replay = ObjectReplay(log(batch(FIRST, 2), batch(SECOND, 1, stamp=90), late))
+    replay = ReferenceReplay(log(batch(FIRST, 2), batch(SECOND, 1, stamp=90), late))
     assert list(replay.applied) == [(SECOND, 1)]
-    kept = ObjectReplay(log(batch(FIRST, 1, stamp=90), batch(FIRST, 2, stamp=190)))
+    kept = ReferenceReplay(log(batch(FIRST, 1, stamp=90), batch(FIRST, 2, stamp=190)))
     assert kept.states == {"x": 2}
 
 
 def test_faults_are_described() -> None:
-    replay = ObjectReplay(log(batch(FIRST, 1), batch(SECOND, 1)))
+    replay = ReferenceReplay(log(batch(FIRST, 1), batch(SECOND, 1)))
     once = attempt((FIRST, 1), result=1), attempt((SECOND, 1), result=2)
     assert find_violations(replay, once) == []
     for attempts, says in (

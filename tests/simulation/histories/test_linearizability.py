@@ -167,7 +167,7 @@ def test_the_recorder_orders_what_one_process_does() -> None:
 
 @pytest.mark.parametrize("increments", [(1, 1, 2, 3, -1), (1, -1)])
 def test_many_calls_that_add_and_take_away_need_few_steps(increments: tuple[int, ...]) -> None:
-    history = benchmark.history(calls=3_000, unknown=0.05, increments=increments)
+    history = benchmark.global_log(calls=3_000, unknown=0.05, increments=increments)
     assert check(history, limit=700_000) is None
 
 

@@ -34,7 +34,7 @@ def test_some_schedules_are_as_patient_as_an_island_on_ray() -> None:
     plans = [draw(seed) for seed in range(1000)]
     patient = [plan for plan in plans if plan.settings.timeout >= 10 * plan.settings.ping]
     assert len(patient) > 30
-    limits = {plan.weather.limit_ms / plan.settings.timeout for plan in patient}
+    limits = {plan.conditions.limit_ms / plan.settings.timeout for plan in patient}
     assert limits == {0.5, 0.8, 1.0, 2.0}
 
 

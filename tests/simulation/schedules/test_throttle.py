@@ -13,9 +13,9 @@ from paxos_ray.core.leader import Leader
 from paxos_ray.core.legislator import Legislator
 from paxos_ray.core.log import ENTRY_HEFT
 from paxos_ray.core.messages import LOG_FULL, QUEUE_FULL, Receipt
-from paxos_ray.simulation.schedules.plan import Plan, draw
+from paxos_ray.simulation.schedules.plan import SchedulePlan, draw
 from paxos_ray.simulation.schedules.schedule import Schedule
-from paxos_ray.simulation.workloads.counter_schedule import CustomerSchedule
+from paxos_ray.simulation.workloads.counter_schedule import CounterSchedule
 from tests.core.harness import plant
 
 SEEDS = range(40)
@@ -51,7 +51,7 @@ class Throttled(Legislator):
         return pulse
 
 
-def tight(seed: int) -> Plan:
+def tight(seed: int) -> SchedulePlan:
     """The plan of that seed, with limits that its clients reach."""
     plan = draw(seed)
     settings = replace(
@@ -65,7 +65,7 @@ def tight(seed: int) -> Plan:
     return replace(plan, settings=settings, write_ms=max(1, plan.write_ms // 4), burst=20)
 
 
-@pytest.mark.parametrize("kind", [Schedule, CustomerSchedule])
+@pytest.mark.parametrize("kind", [Schedule, CounterSchedule])
 def test_a_throttled_island_passes_all_checks_and_comes_to_rest(kind: type[Schedule]) -> None:
     Throttled.refused = {}
     acknowledged = 0

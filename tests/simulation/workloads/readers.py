@@ -14,18 +14,18 @@ from paxos_ray.core.position import Position
 from paxos_ray.machines import encode_open
 from paxos_ray.simulation.histories.history import HistoryRecorder, OpenCall, Operation
 from paxos_ray.simulation.histories.read_guarantees import check_sessions
-from paxos_ray.simulation.workloads.counter_schedule import CustomerSchedule
-from paxos_ray.simulation.workloads.reference_replay import ObjectReplay
-from paxos_ray.simulation.workloads.replica_application import Counters
+from paxos_ray.simulation.workloads.counter_schedule import CounterSchedule
+from paxos_ray.simulation.workloads.reference_replay import ReferenceReplay
+from paxos_ray.simulation.workloads.replica_application import ReplicaApplication
 from paxos_ray.simulation.world.citizen import SimulatedCitizen
 from paxos_ray.simulation.world.monitor import Violation
 
 READERS = 3
 TRIES = 3
-WRITE, LOOK = "write", "look"
+WRITE, READ = "write", "read"
 
 
-class Sight(NamedTuple):
+class ReaderAnswer(NamedTuple):
     """An answer: the position that it reflects and, for a read, the value of a counter."""
 
     position: Position
@@ -40,6 +40,7 @@ class Reader:
         self.name = name
         self.seen: Position = NOTHING
         self._schedule = schedule
+        self._closed: set[OpenCall] = set()
         self._random = random
 
     def act(self) -> None:
@@ -47,26 +48,26 @@ class Reader:
         if self._random.random() < 0.3:
             self._write()
         else:
-            self._look()
+            self._read()
 
     def _write(self) -> None:
-        customers = self._schedule.customers
-        leader = customers.believed_leader(self._random)
+        clients = self._schedule.clients
+        leader = clients.network.believed_leader()
         if leader is None:
             return
         open = self._schedule.seen.begin(self.name, "log", WRITE)
 
-        def heard(at: SimulatedCitizen, position: Position | None) -> None:
+        def on_outcome(citizen: SimulatedCitizen, position: Position | None) -> None:
             if position is not None:
-                customers.post.send(self._told, open, Sight(position))
+                clients.network.send(self._answered, open, ReaderAnswer(position))
 
         # Any entry will do that no other client writes.
-        lifetime_ms = customers.habits.lifetime_ms
-        customers.post.send(customers.post.write, leader, encode_open(lifetime_ms), heard)
+        lifetime_ms = clients.profile.lifetime_ms
+        clients.network.write(leader, encode_open(lifetime_ms), on_outcome)
 
-    def _look(self) -> None:
-        counter = self._schedule.customers.counter(self._random)
-        open = self._schedule.seen.begin(self.name, "log", LOOK)
+    def _read(self) -> None:
+        counter = f"counter-{self._random.randrange(self._schedule.clients.profile.counters)}"
+        open = self._schedule.seen.begin(self.name, "log", READ)
         self._ask(open, counter, self.since(), TRIES)
 
     def since(self) -> Position:
@@ -74,84 +75,88 @@ class Reader:
         return self.seen
 
     def _ask(self, open: OpenCall, counter: str, since: Position, tries: int) -> None:
-        post = self._schedule.customers.post
+        network = self._schedule.clients.network
         if tries:
-            who = self._random.choice(list(self._schedule.island.citizens.values()))
-            post.send(self._asked, open, counter, since, tries, who)
+            citizen = self._random.choice(list(self._schedule.world.citizens.values()))
+            network.send(self._serve, open, counter, since, tries, citizen)
             return
-        leader = self._schedule.customers.believed_leader(self._random)
+        leader = self._schedule.clients.network.believed_leader()
 
-        def heard(at: SimulatedCitizen, position: Position | None) -> None:
-            if position is not None and at.stateful:
-                post.send(self._told, open, sight(at, counter))
+        def on_outcome(citizen: SimulatedCitizen, position: Position | None) -> None:
+            if position is not None and citizen.stateful:
+                network.send(self._answered, open, answer_at(citizen, counter))
 
         if leader is not None:
-            post.read(leader, self._schedule.customers.acknowledged_position, heard)
+            network.read(leader, self._schedule.clients.acknowledged_position, on_outcome)
 
-    def _asked(
-        self, open: OpenCall, counter: str, since: Position, tries: int, who: SimulatedCitizen
+    def _serve(
+        self, open: OpenCall, counter: str, since: Position, tries: int, citizen: SimulatedCitizen
     ) -> None:
-        """The request arrives at `who`."""
-        post = self._schedule.customers.post
-        if not who.alive or who.paused:
+        """The request arrives at `citizen`."""
+        network = self._schedule.clients.network
+        if not citizen.alive or citizen.paused:
             return  # without an answer
-        if who.stateful and who.application.state.applied >= since:
-            post.send(self._told, open, sight(who, counter))
+        if citizen.stateful and citizen.application.state.applied >= since:
+            network.send(self._answered, open, answer_at(citizen, counter))
         else:
-            post.send(self._ask, open, counter, since, tries - 1)
+            network.send(self._ask, open, counter, since, tries - 1)
 
-    def _told(self, open: OpenCall, sight: Sight) -> None:
-        if self._schedule.customers.answer(open, sight):
-            self.see(sight.position)
+    def _answered(self, open: OpenCall, answer: ReaderAnswer) -> None:
+        if open not in self._closed:  # else it is a duplicate
+            self._closed.add(open)
+            open.returned(answer)
+            self.see(answer.position)
 
     def see(self, position: Position) -> None:
         """An answer has reflected `position`."""
         self.seen = max(self.seen, position)
 
 
-class ReaderSchedule(CustomerSchedule):
-    """The schedule of a seed, with customers and readers. The readers use the connections and
-    counters of the customers; `seen` has their calls."""
+class ReaderSchedule(CounterSchedule):
+    """The schedule of a seed, with clients and readers. The readers use the connections and
+    counters of the clients; `seen` has their calls."""
 
-    def _trouble(self) -> None:
+    def _inject_faults(self) -> None:
         self.seen = HistoryRecorder()
-        self._chance = Random(f"readers {self.seed}")
+        self._reader_random = Random(f"readers {self.seed}")
         self._readers = [
-            Reader(f"reader-{number}", self, Random(self._chance.getrandbits(64)))
+            Reader(f"reader-{number}", self, Random(self._reader_random.getrandbits(64)))
             for number in range(READERS)
         ]
-        self._go_on()
-        super()._trouble()
+        self._act_periodically()
+        super()._inject_faults()
 
-    def _go_on(self) -> None:
-        if self.customers.post.faulty:  # until the island is healed
-            self._chance.choice(self._readers).act()
-            delay = 1 + int(self._chance.expovariate(1 / self.plan.write_ms))
-            self.island.agenda.after(delay, self._go_on)
+    def _act_periodically(self) -> None:
+        if self.clients.network.faulty:  # until the island is healed
+            self._reader_random.choice(self._readers).act()
+            delay = 1 + int(self._reader_random.expovariate(1 / self.plan.write_ms))
+            self.world.clock.after(delay, self._act_periodically)
 
-    def _look_back(self) -> None:
-        super()._look_back()
+    def _check_results(self) -> None:
+        super()._check_results()
         history = self.seen.operations()
         broken = check_sessions(history, _position, writes=(WRITE,))
         if broken is not None:
             raise Violation("session", str(broken))
         for operation in history:
-            if operation.method == LOOK and operation.returned is not None:
+            if operation.method == READ and operation.returned is not None:
                 self._check_value(operation)
 
     def _check_value(self, operation: Operation) -> None:
-        sight: Sight = operation.result
-        chain = [position for position in self.history.chain if position <= sight.position]
-        replay = ObjectReplay(self.history.entries[position] for position in chain)
-        value = replay.states.get(sight.counter, 0)
-        if value != sight.value:
+        answer: ReaderAnswer = operation.result
+        chain = [position for position in self.global_log.chain if position <= answer.position]
+        replay = ReferenceReplay(self.global_log.entries[position] for position in chain)
+        value = replay.states.get(answer.counter, 0)
+        if value != answer.value:
             raise Violation("one state", f"{operation}; the log says {value} as of then")
 
 
-def sight(who: SimulatedCitizen, counter: str) -> Sight:
-    """The counter's value at `who`."""
-    assert isinstance(who.application, Counters)
-    return Sight(who.application.state.applied, counter, who.application.value(counter))
+def answer_at(citizen: SimulatedCitizen, counter: str) -> ReaderAnswer:
+    """The counter's value at `citizen`."""
+    assert isinstance(citizen.application, ReplicaApplication)
+    return ReaderAnswer(
+        citizen.application.state.applied, counter, citizen.application.value(counter)
+    )
 
 
 def _position(operation: Operation) -> Position | None:

@@ -7,42 +7,72 @@ from typing import Any
 
 import pytest
 
+from paxos_ray.client.leader_calls import OPEN, LeaderCall, LeaderCalls
+from paxos_ray.client.session import ClientSession, WriteBatch
 from paxos_ray.machines import Counter, Reply
 from paxos_ray.machines.replica.sessions import Sessions
-from paxos_ray.machines.replies import GAP, OK
+from paxos_ray.machines.replies import ACKNOWLEDGED, GAP, OK
 from paxos_ray.simulation import Tally, run_customers
 from paxos_ray.simulation.workloads import counter_schedule
-from paxos_ray.simulation.workloads.client_network import Post
-from paxos_ray.simulation.workloads.clients import Customer
-from paxos_ray.simulation.workloads.counter_schedule import CustomerSchedule
+from paxos_ray.simulation.workloads.client_network import ClientNetwork
+from paxos_ray.simulation.workloads.counter_schedule import CounterSchedule
+from paxos_ray.simulation.workloads.replica_application import ReplicaApplication
 
 Replace = Callable[[Any, str, Any], None]
 
 
 def test_customers_calls_are_linearizable_and_applied_once() -> None:
-    heard = unknown = sessions = again = 0
+    acknowledged = unknown = sessions = repeated = 0
     for seed in range(40):
-        schedule = CustomerSchedule(seed)
+        schedule = CounterSchedule(seed)
         summary = schedule.run()
         assert summary.failure is None, f"seed {seed}: {summary.failure} {summary.detail}"
         assert not schedule.undecided
-        attempts = schedule.customers.attempts()
-        heard += sum(attempt.acknowledged for attempt in attempts)
-        history = schedule.customers.recorder.operations()
+        attempts = schedule.clients.attempts()
+        acknowledged += sum(attempt.acknowledged for attempt in attempts)
+        history = schedule.clients.recorder.operations()
         unknown += sum(o.returned is None and o.method != "value" for o in history)
-        sessions += len({session for a in attempts for session, _ in a.places})
-        bodies = [entry.body for entry in schedule.history.entries.values() if entry.position.entry]
-        again += len(bodies) - len(set(bodies))
-    assert heard > 1_000
+        sessions += len({session for a in attempts for session, _ in a.operation_ids})
+        bodies = [
+            entry.body for entry in schedule.global_log.entries.values() if entry.position.entry
+        ]
+        repeated += len(bodies) - len(set(bodies))
+    assert acknowledged > 1_000
     assert unknown > 20
     assert sessions > 60, "some expired"
-    assert again > 20, "some were sent again"
+    assert repeated > 20, "some were sent again"
 
 
-def test_an_expired_session_is_not_opened_again_by_a_duplicate_answer() -> None:
+def test_a_session_is_not_opened_again_by_a_duplicate_answer(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     """Otherwise the client would use the sequence numbers of that session again for other
     operations."""
-    assert run_customers(6152643).failure is None
+    send = ClientNetwork.send
+
+    def repeated_late(self: Any, action: Any, *arguments: Any) -> None:
+        send(self, action, *arguments)
+        if getattr(arguments[0], "method", None) == OPEN:  # an answer to that call
+            self._world.clock.after(2 * self._profile.lifetime_ms, action, *arguments)
+            self._world.clock.after(self._profile.retry_ms, action, *arguments)
+
+    monkeypatch.setattr(ClientNetwork, "send", repeated_late)
+    assert {run_customers(seed).failure for seed in range(10)} == {None}
+
+
+def test_the_network_repeats_old_batches_and_clients_leave_gaps() -> None:
+    """Sessions are tested only if batches come out of order: after later ones, and too early."""
+    outdated = gaps = 0
+    for seed in range(20):
+        schedule = CounterSchedule(seed)
+        assert schedule.run().failure is None
+        application = ReplicaApplication()
+        application.apply(schedule.global_log.entries.values())
+        statuses = [replies[-1].status for replies in application.replies.values() if replies]
+        outdated += statuses.count(ACKNOWLEDGED)
+        gaps += statuses.count(GAP)
+    assert outdated > 20
+    assert gaps > 20
 
 
 def test_the_same_seed_is_the_same_run() -> None:
@@ -52,11 +82,11 @@ def test_the_same_seed_is_the_same_run() -> None:
 def reads_without_confirm(replace: Replace) -> None:
     """A citizen that considers itself leader answers at once."""
 
-    def read(self: Post, who: Any, floor: Any, heard: Any) -> None:
-        if who.alive and who.stateful:
-            heard(who, who.top)
+    def read(self: ClientNetwork, citizen: Any, floor: Any, on_outcome: Any) -> None:
+        if citizen.alive and citizen.stateful:
+            on_outcome(citizen, citizen.top)
 
-    replace(Post, "read", read)
+    replace(ClientNetwork, "read", read)
 
 
 def lost_increment(replace: Replace) -> None:
@@ -74,20 +104,20 @@ def lost_increment(replace: Replace) -> None:
 
 
 def retried_in_a_new_session(replace: Replace) -> None:
-    """Unanswered operations of an expired session are sent again in the next one."""
+    """After a failed call, the client leaves its session, and sends the unanswered operations again
+    in the next one."""
+    failed = LeaderCalls.failed
 
-    def expired(self: Any) -> None:
-        self._waiting = [w for w in self._unanswered.values() if not w.acknowledged] + self._waiting
-        self._unanswered.clear()
-        self.session = None
+    def hasty(self: LeaderCalls, call: LeaderCall, *arguments: Any, **options: Any) -> None:
+        failed(self, call, *arguments, **options)
+        session = self.session
+        if session is not None and session is call.session and not self.open:
+            self.session = None
+            for batch in reversed([batch for batch in session.unanswered if not batch.answered]):
+                writes = zip(batch.operations, batch.responses, strict=True)
+                self.waiting.extendleft(reversed(list(writes)))
 
-    replace(Customer, "_expired", expired)
-    again = Customer.again
-
-    def hasty(self: Any) -> None:
-        expired(self) if self._random.random() < 0.3 else again(self)
-
-    replace(Customer, "again", hasty)
+    replace(LeaderCalls, "failed", hasty)
 
 
 def snapshot_without_sessions(replace: Replace) -> None:
@@ -96,14 +126,13 @@ def snapshot_without_sessions(replace: Replace) -> None:
 
 def gap_is_an_outcome(replace: Replace) -> None:
     """A client takes the answer `gap` for a result."""
+    answer = ClientSession.answer
 
-    told = Customer._told
-
-    def final(self: Any, session: Any, attempt: int, first: int, replies: list[Reply]) -> None:
+    def final(self: ClientSession, batch: WriteBatch, replies: list[Reply]) -> Any:
         outcomes = [Reply(OK, 0) if reply.status is GAP else reply for reply in replies]
-        told(self, session, attempt, first, outcomes)
+        return answer(self, batch, outcomes)
 
-    replace(Customer, "_told", final)
+    replace(ClientSession, "answer", final)
 
 
 def test_a_history_too_costly_to_check_is_counted(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -117,21 +146,23 @@ def test_a_history_too_costly_to_check_is_counted(monkeypatch: pytest.MonkeyPatc
 
 
 @pytest.mark.parametrize(
-    ("plant", "found_by"),
+    ("plant", "found_by", "first_seed"),
     [
-        (reads_without_confirm, {"linearizable"}),
-        (lost_increment, {"exactly once"}),
-        (retried_in_a_new_session, {"exactly once"}),
-        (snapshot_without_sessions, {"exactly once", "one state"}),
-        (gap_is_an_outcome, {"exactly once"}),
+        (reads_without_confirm, {"linearizable"}, 25),  # few schedules show a stale read
+        (lost_increment, {"exactly once"}, 1),  # with seed 0, only the final state shows it
+        (retried_in_a_new_session, {"exactly once"}, 0),
+        (snapshot_without_sessions, {"exactly once", "one state"}, 0),
+        (gap_is_an_outcome, {"exactly once"}, 0),
     ],
 )
 def test_a_planted_bug_is_found(
-    plant: Callable[[Replace], None], found_by: set[str], monkeypatch: pytest.MonkeyPatch
+    plant: Callable[[Replace], None],
+    found_by: set[str],
+    first_seed: int,
+    monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     plant(monkeypatch.setattr)
-    # Few schedules show a stale read. This begins shortly before the first one that does.
-    for seed in range(130 if plant is reads_without_confirm else 0, 400):
+    for seed in range(first_seed, 400):
         failure = run_customers(seed).failure
         if failure is not None:
             assert failure in found_by, f"seed {seed}: {failure}"
@@ -142,6 +173,8 @@ def test_a_planted_bug_is_found(
 def test_a_history_alone_shows_a_lost_increment(monkeypatch: pytest.MonkeyPatch) -> None:
     """That is, without the log."""
     lost_increment(monkeypatch.setattr)
-    monkeypatch.setattr("paxos_ray.simulation.workloads.counter_schedule.faults", lambda *_: [])
-    monkeypatch.setattr(CustomerSchedule, "_compare", lambda *_: None)
+    monkeypatch.setattr(
+        "paxos_ray.simulation.workloads.counter_schedule.find_violations", lambda *_: []
+    )
+    monkeypatch.setattr(CounterSchedule, "_compare", lambda *_: None)
     assert "linearizable" in {run_customers(seed).failure for seed in range(20)}

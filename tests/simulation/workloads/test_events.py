@@ -10,7 +10,7 @@ from paxos_ray.machines.context import Context
 from paxos_ray.machines.replica.event_buffer import EventRing
 from paxos_ray.simulation import run_objects
 from paxos_ray.simulation.workloads.object_schedule import ObjectSchedule
-from paxos_ray.simulation.workloads.replica_application import EVENT_BYTES, Counters
+from paxos_ray.simulation.workloads.replica_application import EVENT_BYTES, ReplicaApplication
 
 
 def test_all_citizens_publish_the_same_events_also_after_a_snapshot() -> None:
@@ -19,9 +19,9 @@ def test_all_citizens_publish_the_same_events_also_after_a_snapshot() -> None:
         schedule = ObjectSchedule(seed)
         assert schedule.run().failure is None
         rings = [
-            who.application.ring
-            for who in schedule.island.living()
-            if isinstance(who.application, Counters) and who.stateful
+            citizen.application.ring
+            for citizen in schedule.world.living()
+            if isinstance(citizen.application, ReplicaApplication) and citizen.stateful
         ]
         told += sum(len(ring.groups()) for ring in rings)
         late += len({ring.earliest for ring in rings}) > 1
@@ -41,7 +41,7 @@ def test_other_events_are_found(monkeypatch: pytest.MonkeyPatch) -> None:
             publish(self, event, key)
 
     monkeypatch.setattr(Context, "publish", at_times)
-    assert "one telling" in {run_objects(seed).failure for seed in range(6)}
+    assert "same events" in {run_objects(seed).failure for seed in range(6)}
 
 
 def test_a_ring_that_forgets_where_it_begins_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -51,4 +51,4 @@ def test_a_ring_that_forgets_where_it_begins_is_found(monkeypatch: pytest.Monkey
 
     restart = EventRing.restart
     monkeypatch.setattr(EventRing, "restart", forgetful)
-    assert "one telling" in {run_objects(seed).failure for seed in range(6)}
+    assert "same events" in {run_objects(seed).failure for seed in range(6)}

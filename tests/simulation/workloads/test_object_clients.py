@@ -24,15 +24,15 @@ from paxos_ray.machines.standard.queue_jobs import Jobs
 from paxos_ray.machines.standard.sequence import Sequence
 from paxos_ray.machines.standard.set import Set
 from paxos_ray.simulation import run_objects
-from paxos_ray.simulation.workloads.client_network import Post
+from paxos_ray.simulation.workloads.client_network import ClientNetwork
 from paxos_ray.simulation.workloads.models import BANK, Refusal
-from paxos_ray.simulation.workloads.object_clients import LATER
+from paxos_ray.simulation.workloads.object_clients import HIGHEST_LEVEL_KINDS
 from paxos_ray.simulation.workloads.object_schedule import ObjectSchedule
 from tests.core.harness import plant
 from tests.support.object_histories import Replay, applied_calls
 from tests.support.object_invariants import broken
 
-SEEDS = 40
+SEEDS = 56
 
 
 def test_customers_of_objects_get_right_answers() -> None:
@@ -44,16 +44,18 @@ def test_customers_of_objects_get_right_answers() -> None:
         schedule = ObjectSchedule(seed)
         summary = schedule.run()
         assert summary.failure is None, f"seed {seed}: {summary.failure} {summary.detail}"
-        for attempt in schedule.customers.attempts():
+        for attempt in schedule.clients.attempts():
             used[attempt.call[0]] += attempt.acknowledged
             refused += isinstance(attempt.result, Refusal)
             if attempt.call[0] == BANK and attempt.acknowledged:
                 refusal = isinstance(attempt.result, Refusal)
                 bank[attempt.result.error if refusal else attempt.call[1]] += 1
-        replay = Replay(schedule.history.entries[p] for p in schedule.history.chain)
+        replay = Replay(schedule.global_log.entries[p] for p in schedule.global_log.chain)
         ended.update(ending.method for ending in replay.endings)
         keeps_its_promises(schedule, replay)
-    least = {machine.kind: 20 if machine.kind in LATER else 100 for machine in STANDARD}
+    least = {
+        machine.kind: 20 if machine.kind in HIGHEST_LEVEL_KINDS else 100 for machine in STANDARD
+    }
     assert all(used[kind] > count for kind, count in least.items()), used
     methods = ("deploy", "retire", "upgrade", "transfer", "earmark", "settle", "raffle")
     errors = ("Overdrawn", "NotYours", "UnknownObject", "AlreadyDeployed")
@@ -67,9 +69,9 @@ def keeps_its_promises(schedule: ObjectSchedule, replay: Replay) -> None:
     """Check what each kind of object promises. The models alone could have the same mistake."""
     items: frozenset[int] = frozenset()
     if "queue" in replay.kinds:
-        dead = frozenset(item[0] for item in replay.ask("queue", "dead"))
-        items = dead | {id for id in range(1_000) if replay.ask("queue", "item", id) is not None}
-    calls = applied_calls(schedule.customers.recorder, schedule.customers.objects, replay)
+        dead = frozenset(item[0] for item in replay.query("queue", "dead"))
+        items = dead | {id for id in range(1_000) if replay.query("queue", "item", id) is not None}
+    calls = applied_calls(schedule.clients.recorder, schedule.clients.members, replay)
     for name in replay.kinds:
         of_it = [call for call in calls if call.call[0] == name]
         assert broken(name, of_it, replay, items) == []
@@ -78,12 +80,12 @@ def keeps_its_promises(schedule: ObjectSchedule, replay: Replay) -> None:
 def test_a_stale_query_is_found(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    def read(self: Post, who: Any, floor: Any, applied_calls: Any) -> None:
-        if who.alive and who.stateful:
-            applied_calls(who, who.top)
+    def read(self: ClientNetwork, citizen: Any, floor: Any, on_outcome: Any) -> None:
+        if citizen.alive and citizen.stateful:
+            on_outcome(citizen, citizen.top)
 
-    monkeypatch.setattr(Post, "read", read)
-    assert run_objects(189).failure == "linearizable"
+    monkeypatch.setattr(ClientNetwork, "read", read)
+    assert run_objects(54).failure == "linearizable"
 
 
 def test_the_same_seed_is_the_same_run() -> None:
@@ -111,7 +113,7 @@ class Bug(NamedTuple):
 
 BUGS = {
     "session_keeps_its_grants": Bug(
-        10,
+        1,
         "What a session holds outlives it.",
         ObjectRegistry,
         "session_ended",
@@ -127,10 +129,10 @@ BUGS = {
         "False",
     ),
     "leases_never_end": Bug(
-        4, "Nobody looks at the time.", ObjectRegistry, "tick", "due <= stamp", "False"
+        2, "Nobody looks at the time.", ObjectRegistry, "tick", "due <= stamp", "False"
     ),
     "ticks_after_the_entry": Bug(
-        226,
+        78,
         "What is due at a stamp is there still for the entry of that stamp.",
         ObjectRegistry,
         "tick",
@@ -138,7 +140,7 @@ BUGS = {
         "due < stamp",
     ),
     "line_is_passed": Bug(
-        17,
+        18,
         "Who asks gets what is free, though others wait.",
         Grants,
         "ask",
@@ -154,7 +156,7 @@ BUGS = {
         "[*self.waiting.items()][-1]",
     ),
     "anybody_releases": Bug(
-        84,
+        60,
         "A lock is given back by who has lost it.",
         Grants,
         "mine",
@@ -186,7 +188,7 @@ BUGS = {
         "pass",
     ),
     "item_done_by_an_old_delivery": Bug(
-        117,
+        37,
         "Who has lost an item to another acknowledges it all the same.",
         Queue,
         "_mine",
@@ -194,7 +196,7 @@ BUGS = {
         "taken is not None",
     ),
     "item_lost_with_its_taker": Bug(
-        2,
+        1,
         "What a session had taken goes with it.",
         Items,
         "_put_back",
@@ -202,7 +204,7 @@ BUGS = {
         "pass",
     ),
     "priorities_forgotten": Bug(
-        2,
+        1,
         "Items line up by age alone.",
         Items,
         "_store",
@@ -210,7 +212,7 @@ BUGS = {
         "self._ready[0, id]",
     ),
     "taken_too_often": Bug(
-        413,
+        63,
         "An item is taken again after its last attempt.",
         Jobs,
         "_put_back",
@@ -218,7 +220,7 @@ BUGS = {
         "False",
     ),
     "taken_too_early": Bug(
-        34,
+        230,
         "An item with a delay can be taken at once.",
         Items,
         "_store",
@@ -226,7 +228,7 @@ BUGS = {
         "True",
     ),
     "unreceived_delivery_counts": Bug(
-        643,
+        104,
         "A delivery that was never confirmed counts as an attempt.",
         Jobs,
         "end",
@@ -234,7 +236,7 @@ BUGS = {
         "False",
     ),
     "result_goes_to_nobody": Bug(
-        986,
+        104,
         "A session never learns the result of the item that it has requested.",
         Queue,
         "_done",
@@ -242,7 +244,7 @@ BUGS = {
         "False",
     ),
     "timer_lost_in_a_snapshot": Bug(
-        38,
+        213,
         "A citizen that has loaded a snapshot knows of no timers.",
         DeployedObject,
         "snapshot",
@@ -258,7 +260,7 @@ BUGS = {
         "+= max(1, count - 1)",
     ),
     "gathering_opens_early": Bug(
-        14,
+        25,
         "One that has gone counts as there.",
         Barrier,
         "arrive",
@@ -266,7 +268,7 @@ BUGS = {
         "ticket % parties == 0",
     ),
     "version_not_compared": Bug(
-        2,
+        1,
         "A put is made whatever has happened to the key.",
         Map,
         "put_if_version",
@@ -282,7 +284,7 @@ BUGS = {
         "pass",
     ),
     "journal_lost_in_a_snapshot": Bug(
-        28,
+        98,
         "A newcomer is given the last checkpoint, and not what was done since.",
         DeployedObject,
         "snapshot",
@@ -290,7 +292,7 @@ BUGS = {
         "[]",
     ),
     "done_again_elsewhere": Bug(
-        28,
+        88,
         "What is done again is told another place in the log than it had.",
         checkpoints,
         "context_of",
@@ -298,7 +300,7 @@ BUGS = {
         "index=index + 1",
     ),
     "done_again_at_another_time": Bug(
-        38,
+        173,
         "What is done again is told another time than it was.",
         checkpoints,
         "context_of",
@@ -306,11 +308,11 @@ BUGS = {
         "Position(*position), stamp + 1_000,",
     ),
     "hook_not_in_the_journal": Bug(
-        18,
+        8,
         "What the island had an object do is not done again.",
         DeployedObject,
         "_hook",
-        "deed_of(hook, told, context)",
+        "call_record(hook, told, context)",
         "None",
     ),
     "chance_the_same_for_all_of_an_entry": Bug(
@@ -325,7 +327,7 @@ BUGS = {
         "self._numbers.get(_key(value))",
     ),
     "list_begins_too_early": Bug(
-        83,
+        13,
         "After its first value is removed, a list begins at the old place.",
         List,
         "popleft",
@@ -333,7 +335,7 @@ BUGS = {
         "pass",
     ),
     "retired_and_there_still": Bug(
-        8,
+        3,
         "An object that was retired is found again.",
         ObjectRegistry,
         "_retire",
@@ -349,7 +351,7 @@ BUGS = {
         "False",
     ),
     "upgraded_from_an_old_state": Bug(
-        38,
+        88,
         "What was done since the last checkpoint is lost by an upgrade.",
         DeployedObject,
         "present_state",
@@ -357,7 +359,7 @@ BUGS = {
         "True",
     ),
     "failed_upgrade_stays": Bug(
-        88,
+        83,
         "An upgrade replaces the object although its migration has failed.",
         DeployedObject,
         "upgraded",
@@ -365,7 +367,7 @@ BUGS = {
         "False",
     ),
     "any_class_is_the_same": Bug(
-        28,
+        13,
         "Nobody looks which class is deployed already.",
         ObjectRegistry,
         "_deploy",

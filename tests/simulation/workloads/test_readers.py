@@ -9,8 +9,8 @@ import pytest
 
 from paxos_ray.core.log import NOTHING
 from paxos_ray.machines import Replica
-from paxos_ray.simulation.workloads.replica_application import Counters
-from tests.simulation.workloads.readers import LOOK, Reader, ReaderSchedule
+from paxos_ray.simulation.workloads.replica_application import ReplicaApplication
+from tests.simulation.workloads.readers import READ, Reader, ReaderSchedule
 
 Replace = Callable[[Any, str, Any], None]
 
@@ -21,9 +21,9 @@ def test_no_answer_is_older_than_what_a_session_had_seen() -> None:
         schedule = ReaderSchedule(seed)
         summary = schedule.run()
         assert summary.failure is None, f"seed {seed}: {summary.failure} {summary.detail}"
-        looks = [o for o in schedule.seen.operations() if o.method == LOOK]
-        answered += sum(look.returned is not None for look in looks)
-        lost += sum(look.returned is None for look in looks)
+        reads = [o for o in schedule.seen.operations() if o.method == READ]
+        answered += sum(read.returned is not None for read in reads)
+        lost += sum(read.returned is None for read in reads)
     assert answered > 1_000
     assert lost > 20
 
@@ -47,14 +47,14 @@ def remembers_the_last(replace: Replace) -> None:
 
 def restores_nothing(replace: Replace) -> None:
     """A new citizen reports that it has loaded a snapshot, and has no objects."""
-    restore = Counters.restore
+    restore = ReplicaApplication.restore
 
     def forgetful(self: Any, snapshot: Any) -> None:
         restore(self, snapshot)
         self.replica = Replica()
         self.replica.applied = snapshot.applied
 
-    replace(Counters, "restore", forgetful)
+    replace(ReplicaApplication, "restore", forgetful)
 
 
 @pytest.mark.parametrize(

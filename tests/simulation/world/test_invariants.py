@@ -15,9 +15,9 @@ from paxos_ray.core.messages import Register
 from paxos_ray.core.position import Ballot, Position
 from paxos_ray.simulation.world import invariants
 from paxos_ray.simulation.world.application import Snapshot
-from paxos_ray.simulation.world.citizen import SimulatedCitizen, Ticket
-from paxos_ray.simulation.world.clock import Agenda
-from paxos_ray.simulation.world.monitor import Checker, History, Violation, Watch
+from paxos_ray.simulation.world.citizen import OpenTicket, SimulatedCitizen
+from paxos_ray.simulation.world.clock import VirtualClock
+from paxos_ray.simulation.world.monitor import Checker, GlobalLog, Monitor, Violation
 
 FOUNDED = changes.found(Citizen(id="a", properties={}, cookie="island"))
 
@@ -26,60 +26,60 @@ class Forger:
     """A history of one government and two entries, and inhabitants that report false events."""
 
     def __init__(self) -> None:
-        self.history = History()
+        self.global_log = GlobalLog()
         self.incarnations: dict[tuple[str, Any], SimulatedCitizen] = {}
         self.now = 1_000
-        self.watch = Watch(
-            self.history,
+        self.monitor = Monitor(
+            self.global_log,
             [
-                invariants.OneEntry(self.history),
-                invariants.OneLog(self.history),
-                invariants.SameBallot(self.history),
-                invariants.Chosen(self.history, self.incarnations),
-                invariants.NothingLost(self.history),
-                invariants.NothingTwice(self.history),
-                invariants.FreshReads(self.history),
-                invariants.OneState(self.history),
-                invariants.ValidGovernments(self.history, 5, 3),
-                invariants.Positions(self.history),
-                invariants.Attached(self.history),
-                invariants.Minimum(self.history, self.incarnations),
-                invariants.Receipts(self.history, self.incarnations),
-                invariants.Stamps(self.history, lambda: self.now),
+                invariants.OneEntry(self.global_log),
+                invariants.OneLog(self.global_log),
+                invariants.SameBallot(self.global_log),
+                invariants.Chosen(self.global_log, self.incarnations),
+                invariants.NothingLost(self.global_log),
+                invariants.NothingTwice(self.global_log),
+                invariants.FreshReads(self.global_log),
+                invariants.OneState(self.global_log),
+                invariants.ValidGovernments(self.global_log, 5, 3),
+                invariants.Positions(self.global_log),
+                invariants.Attached(self.global_log),
+                invariants.Minimum(self.global_log, self.incarnations),
+                invariants.Receipts(self.global_log, self.incarnations),
+                invariants.Stamps(self.global_log, lambda: self.now),
             ],
         )
-        self.a = self.inhabitant("a", "island")
-        self.b = self.inhabitant("b", "b.1")
+        self.a = self.new_citizen("a", "island")
+        self.b = self.new_citizen("b", "b.1")
         self.first = Entry(Position(1, 0), NOTHING, 0, FOUNDED)
         self.second = Entry(Position(1, 1), Position(1, 0), 10, b"one")
         self.third = Entry(Position(1, 2), Position(1, 1), 20, b"two")
         self.commit(self.a, self.first, self.second, self.third)
 
-    def inhabitant(self, id: str, cookie: str) -> SimulatedCitizen:
+    def new_citizen(self, id: str, cookie: str) -> SimulatedCitizen:
         legislator = Legislator(id)
         if cookie == "island":
             legislator.bootstrap(0, "island", {})
-        who = SimulatedCitizen(id, legislator, Agenda(), 0, len(self.incarnations))
-        who.cookie = cookie
-        who.stateful = True
-        self.incarnations[(id, cookie)] = who
-        return who
+        citizen = SimulatedCitizen(id, legislator, VirtualClock(), 0, len(self.incarnations))
+        citizen.cookie = cookie
+        citizen.stateful = True
+        self.incarnations[(id, cookie)] = citizen
+        return citizen
 
-    def commit(self, who: SimulatedCitizen, *entries: Entry) -> None:
-        """Let `who` report that it has committed these entries."""
-        self.watch.committed(who, entries)
-        who.top = entries[-1].position
-        who.application.apply(entries)
+    def commit(self, citizen: SimulatedCitizen, *entries: Entry) -> None:
+        """Let `citizen` report that it has committed these entries."""
+        self.monitor.committed(citizen, entries)
+        citizen.top = entries[-1].position
+        citizen.application.apply(entries)
 
     def settle(
-        self, who: SimulatedCitizen, kind: str, subject: Any, position: Position | None
+        self, citizen: SimulatedCitizen, kind: str, subject: Any, position: Position | None
     ) -> None:
-        """Let `who` report the outcome of a ticket."""
-        self.watch.settled(who, Ticket(kind, subject, 1, 0), position)
+        """Let `citizen` report the outcome of a ticket."""
+        self.monitor.settled(citizen, OpenTicket(kind, subject, 1, 0), position)
 
     def tell(self, method: str, *arguments: Any) -> None:
         """Inform all checkers of an event."""
-        for checker in self.watch.checkers:
+        for checker in self.monitor.checkers:
             getattr(checker, method)(*arguments)
 
 
@@ -99,7 +99,7 @@ def caught(name: str, forge: Callable[[], object]) -> str:
 def after(forger: Forger, government: Government, **changed: Any) -> Entry:
     """An entry with this government, perhaps changed, after all others."""
     forged = government.model_copy(update=changed)
-    return Entry(forged.position, forger.history.tip, 30, forged)
+    return Entry(forged.position, forger.global_log.tip, 30, forged)
 
 
 def test_a_correct_history_passes(forger: Forger) -> None:
@@ -108,7 +108,7 @@ def test_a_correct_history_passes(forger: Forger) -> None:
     forger.settle(forger.a, "read", Position(1, 1), Position(1, 2))
     arrived = changes.arrive(FOUNDED, Citizen(id="b", properties={}, cookie="b.1"))
     forger.commit(forger.a, after(forger, arrived))
-    assert forger.history.changes == {"arrive": 1}
+    assert forger.global_log.changes == {"arrive": 1}
 
 
 def test_two_entries_at_one_position(forger: Forger) -> None:
@@ -123,46 +123,46 @@ def test_two_logs(forger: Forger) -> None:
     caught("one log", lambda: forger.commit(forger.b, forger.first, forger.second, fork))
     gap = Entry(Position(1, 9), Position(1, 8), 30, b"gap")
     caught("one log", lambda: forger.commit(forger.a, gap))
-    caught("one log", lambda: forger.tell("moved", forger.a, Position(1, 2), Position(1, 1)))
+    caught("one log", lambda: forger.tell("log_moved", forger.a, Position(1, 2), Position(1, 1)))
 
 
 def test_two_registers_of_one_ballot(forger: Forger) -> None:
     ballot = Ballot(2, "b")
     forger.a.promised = forger.b.promised = ballot
     entry = Entry(Position(2, 1), Position(1, 2), 30, b"x")
-    forger.tell("registered", forger.a, None, Register(ballot, (entry,)))
-    forger.tell("registered", forger.b, None, Register(ballot, (entry._replace(),)))
+    forger.tell("accepted", forger.a, None, Register(ballot, (entry,)))
+    forger.tell("accepted", forger.b, None, Register(ballot, (entry._replace(),)))
     other = Register(ballot, (entry._replace(body=b"y"),))
-    caught("same ballot, same register", lambda: forger.tell("registered", forger.b, None, other))
+    caught("same ballot, same register", lambda: forger.tell("accepted", forger.b, None, other))
 
 
 def test_a_register_that_the_log_has_left(forger: Forger) -> None:
     entry = Entry(Position(2, 0), Position(1, 1), 30, FOUNDED)
     register = Register(Ballot(2, "b"), (entry,))
-    forger.tell("holds", forger.a, register, Position(1, 1))
+    forger.tell("holds_accepted", forger.a, register, Position(1, 1))
     left = "registers follow the log"
-    caught(left, lambda: forger.tell("holds", forger.a, register, Position(1, 2)))
+    caught(left, lambda: forger.tell("holds_accepted", forger.a, register, Position(1, 2)))
 
 
 def test_a_commit_that_too_few_have_recorded(forger: Forger) -> None:
     arrived = changes.arrive(FOUNDED, Citizen(id="b", properties={}, cookie="b.1"))
     seated = arrived.model_copy(update={"majority": ("a", "b"), "constituents": ()})
-    forger.history.governments.append(seated)
-    chosen = invariants.Chosen(forger.history, forger.incarnations)
+    forger.global_log.governments.append(seated)
+    chosen = invariants.Chosen(forger.global_log, forger.incarnations)
     name = "committed is recorded by a majority"
     entry = Entry(Position(2, 1), Position(2, 0), 30, b"x")
-    caught(name, lambda: chosen.first(forger.a, entry))
+    caught(name, lambda: chosen.first_commit(forger.a, entry))
     forger.b.register = Register(Ballot(2, "a"), (entry,))
-    chosen.first(forger.a, entry)
+    chosen.first_commit(forger.a, entry)
     forger.b.register, forger.b.top = None, Position(2, 1)
-    chosen.first(forger.a, entry)
+    chosen.first_commit(forger.a, entry)
 
 
 def test_an_acknowledged_entry_is_lost(forger: Forger) -> None:
     lost = "no acknowledged entry is lost"
     caught(lost, lambda: forger.settle(forger.a, "write", b"one", Position(1, 2)))
     caught(lost, lambda: forger.settle(forger.b, "write", b"one", Position(1, 1)))
-    forger.history.acknowledged = Position(1, 3)
+    forger.global_log.acknowledged = Position(1, 3)
     skipping = Entry(Position(2, 0), Position(1, 2), 30, FOUNDED)
     caught(lost, lambda: forger.commit(forger.a, skipping))
 
@@ -182,7 +182,7 @@ def test_a_stale_read(forger: Forger) -> None:
 
 def test_two_states_at_one_position(forger: Forger) -> None:
     forger.a.application.restore(Snapshot(Position(1, 2), 7, 7))
-    caught("one state", lambda: forger.tell("moved", forger.a, Position(1, 1), Position(1, 2)))
+    caught("one state", lambda: forger.tell("log_moved", forger.a, Position(1, 1), Position(1, 2)))
 
 
 def test_a_government_that_cannot_follow(forger: Forger) -> None:
@@ -207,14 +207,14 @@ def test_a_promised_ballot_goes_down(forger: Forger) -> None:
     kept = "promises are kept"
     caught(kept, lambda: forger.tell("promised", forger.a, Ballot(3, "a"), Ballot(2, "b")))
     register = Register(Ballot(9, "b"), (forger.third,))
-    positions = invariants.Positions(forger.history)
-    caught(kept, lambda: positions.registered(forger.a, None, register))
+    positions = invariants.Positions(forger.global_log)
+    caught(kept, lambda: positions.accepted(forger.a, None, register))
 
 
 def test_a_trim_point_that_too_few_have_reached(forger: Forger) -> None:
-    forger.tell("forgot", forger.a, Position(1, 1))
+    forger.tell("trimmed", forger.a, Position(1, 1))
     forger.a.stateful = False
-    caught("minimum", lambda: forger.tell("forgot", forger.a, Position(1, 2)))
+    caught("minimum", lambda: forger.tell("trimmed", forger.a, Position(1, 2)))
 
 
 def test_a_change_that_was_not_made(forger: Forger) -> None:
@@ -223,8 +223,8 @@ def test_a_change_that_was_not_made(forger: Forger) -> None:
     caught("receipts", lambda: forger.settle(forger.a, "emigrate", forger.a, position))
     forger.settle(forger.a, "emigrate", forger.b, position)
     forger.a.top = Position(1, 1)
-    receipts = invariants.Receipts(forger.history, forger.incarnations)
-    ticket = Ticket("emigrate", forger.b, 1, 0)
+    receipts = invariants.Receipts(forger.global_log, forger.incarnations)
+    ticket = OpenTicket("emigrate", forger.b, 1, 0)
     caught("receipts", lambda: receipts.settled(forger.a, ticket, position))
 
 
@@ -236,7 +236,7 @@ def test_log_time_that_goes_back_or_ahead_of_the_clocks(forger: Forger) -> None:
 
 
 def test_every_defined_checker_is_in_use(forger: Forger) -> None:
-    known = {checker.name for checker in forger.watch.checkers}
+    known = {checker.name for checker in forger.monitor.checkers}
     bases = (Checker, invariants.CitizensChecker)
     defined = {
         value.name

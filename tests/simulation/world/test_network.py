@@ -7,8 +7,8 @@ from random import Random
 from typing import Any
 
 from paxos_ray.core.messages import Denied, Envelope, Pulse, Reply
-from paxos_ray.simulation.world.clock import Agenda
-from paxos_ray.simulation.world.network import Network, Weather
+from paxos_ray.simulation.world.clock import VirtualClock
+from paxos_ray.simulation.world.network import Network, NetworkConditions
 
 PULSE: Any = Pulse("a/1", "a", (Envelope("b", "to b"), Envelope("c", "to c")))  # type: ignore[arg-type]
 
@@ -16,13 +16,13 @@ PULSE: Any = Pulse("a/1", "a", (Envelope("b", "to b"), Envelope("c", "to c")))  
 class Link:
     """A network between a, which sends, and b and c, which reply unless they are `away`."""
 
-    def __init__(self, **weather: Any) -> None:
-        self.agenda = Agenda()
+    def __init__(self, **conditions: Any) -> None:
+        self.clock = VirtualClock()
         self.away: list[str] = []
         self.arrived: list[str] = []
         self.results: list[dict[str, Reply | None]] = []
         self.network = Network(
-            self.agenda, Random(1), Weather(**weather), self.deliver, self.give_back
+            self.clock, Random(1), NetworkConditions(**conditions), self.deliver, self.give_back
         )
 
     def deliver(self, envelope: Envelope, answer: Callable[[Reply | None], None]) -> None:
@@ -34,7 +34,7 @@ class Link:
 
     def carry(self) -> list[dict[str, Reply | None]]:
         self.network.carry(PULSE)
-        self.agenda.run(self.agenda.now + 1_000)
+        self.clock.run(self.clock.now + 1_000)
         return self.results
 
 
@@ -72,19 +72,19 @@ def test_a_cut_is_one_way_and_mended() -> None:
     back = link.network.cut([("c", "a")])
     assert link.carry() == [{"b": None, "c": None}]
     assert link.arrived == ["c"]
-    link.network.mend(there)
-    link.network.mend(there)
+    link.network.heal(there)
+    link.network.heal(there)
     assert link.carry()[-1] == {"b": Denied("b"), "c": None}
-    link.network.mend(back)
+    link.network.heal(back)
     assert link.carry()[-1] == BOTH
 
 
 def test_two_cuts_of_one_pair_are_mended_one_by_one() -> None:
     link = Link()
     keys = [link.network.cut([("a", "b")]) for _ in range(2)]
-    link.network.mend(keys[0])
+    link.network.heal(keys[0])
     assert link.carry()[-1] == {"b": None, "c": Denied("c")}
-    link.network.mend_all()
+    link.network.heal_all()
     assert link.carry()[-1] == BOTH
 
 
@@ -92,7 +92,7 @@ def test_a_blocked_message_may_be_reported_at_once() -> None:
     link = Link(refuse=1.0, limit_ms=500)
     link.network.cut([("a", "b")])
     link.network.carry(PULSE)
-    link.agenda.run(10)
+    link.clock.run(10)
     assert link.results == [{"b": None, "c": Denied("c")}]
 
 
@@ -101,9 +101,9 @@ def test_a_dead_recipient_is_reported_at_once_or_at_the_limit() -> None:
         link = Link(prompt=prompt, limit_ms=500)
         link.away = ["b"]
         link.network.carry(PULSE)
-        link.agenda.run(10)
+        link.clock.run(10)
         assert bool(link.results) is prompt
-        link.agenda.run(1_000)
+        link.clock.run(1_000)
         assert link.results == [{"b": None, "c": Denied("c")}]
 
 
@@ -127,7 +127,7 @@ def test_all_relays_are_lost_and_their_requests_arrive() -> None:
     link = Link()
     link.network.carry(PULSE)
     link.network.lose_carriers()
-    link.agenda.run(1_000)
+    link.clock.run(1_000)
     assert link.results == []
     assert sorted(link.arrived) == ["b", "c"]
 
@@ -135,9 +135,9 @@ def test_all_relays_are_lost_and_their_requests_arrive() -> None:
 def test_requests_of_a_silenced_sender_are_lost() -> None:
     link = Link()
     link.network.carry(PULSE)
-    assert sorted(str(request) for request in link.network.under_way()) == ["to b", "to c"]
+    assert sorted(str(request) for request in link.network.in_flight()) == ["to b", "to c"]
     link.network.silence("a")
-    link.agenda.run(1_000)
+    link.clock.run(1_000)
     assert link.arrived == []
 
 
@@ -154,9 +154,9 @@ def test_messages_overtake_each_other() -> None:
 def test_a_slow_relay_returns_the_results_late() -> None:
     link = Link(slow_carrier=1.0, slow_ms=500)
     link.network.carry(PULSE)
-    link.agenda.run(5)
+    link.clock.run(5)
     assert link.results == []
-    link.agenda.run(1_000)
+    link.clock.run(1_000)
     assert link.results == [BOTH]
 
 
@@ -166,11 +166,11 @@ def test_messages_to_a_paused_citizen_wait() -> None:
     link.carry()
     assert link.results == [{"b": None, "c": Denied("c")}]
     assert link.arrived == ["c"]
-    assert len(list(link.network.under_way())) == 1
+    assert len(list(link.network.in_flight())) == 1
     link.network.release("b")
-    link.agenda.run(link.agenda.now)
+    link.clock.run(link.clock.now)
     assert link.arrived == ["c", "b"]
-    assert list(link.network.under_way()) == []
+    assert list(link.network.in_flight()) == []
 
 
 def test_results_for_a_paused_sender_wait() -> None:
@@ -178,5 +178,5 @@ def test_results_for_a_paused_sender_wait() -> None:
     link.network.hold("a")
     assert link.carry() == []
     link.network.release("a")
-    link.agenda.run(link.agenda.now)
+    link.clock.run(link.clock.now)
     assert link.results == [BOTH]

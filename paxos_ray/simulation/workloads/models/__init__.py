@@ -8,10 +8,11 @@ from paxos_ray.simulation.workloads.models.list_and_set import ListModel, SetMod
 from paxos_ray.simulation.workloads.models.map import MapModel
 from paxos_ray.simulation.workloads.models.model import (
     READS,
+    UNKNOWN_OBJECT,
     CallContext,
     ObjectModel,
     Refusal,
-    passed,
+    expired_keys,
 )
 from paxos_ray.simulation.workloads.models.queue import QueueModel
 from paxos_ray.simulation.workloads.models.sequence import SequenceModel
@@ -32,4 +33,14 @@ STANDARD: dict[str, ObjectModel] = {
 MODELS = {**STANDARD, BANK: BankModel()}
 """The same, and the model of the bank."""
 
-__all__ = ["BANK", "MODELS", "READS", "STANDARD", "CallContext", "ObjectModel", "Refusal", "passed"]
+__all__ = [
+    "BANK",
+    "MODELS",
+    "READS",
+    "STANDARD",
+    "UNKNOWN_OBJECT",
+    "CallContext",
+    "ObjectModel",
+    "Refusal",
+    "expired_keys",
+]

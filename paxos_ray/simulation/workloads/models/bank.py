@@ -15,7 +15,12 @@ from typing import Any
 from paxos_ray.core.position import Position
 from paxos_ray.machines.context import within
 from paxos_ray.simulation.workloads.bank import CLASSES, MIGRATIONS, Bank
-from paxos_ray.simulation.workloads.models.model import CallContext, ObjectModel, Refusal
+from paxos_ray.simulation.workloads.models.model import (
+    UNKNOWN_OBJECT,
+    CallContext,
+    ObjectModel,
+    Refusal,
+)
 
 NAME = "bank"
 """The object's name, which is also its kind."""
@@ -31,14 +36,14 @@ class BankModel(ObjectModel):
         self, state: Bank | None, method: str, arguments: tuple[Any, ...]
     ) -> tuple[Bank | None, Any]:
         """See `Model.step`."""
-        where, *rest = arguments
+        context, *rest = arguments
         if method == "deploy":
             cls, accounts, each = rest
             if state is None:
                 return CLASSES[cls](*accounts, each=each), True
             return state, False if type(state) is CLASSES[cls] else Refusal("AlreadyDeployed")
         if state is None:
-            return None, None if method in ("session_ended", "over") else Refusal("UnknownObject")
+            return None, None if method in ("session_ended", "over") else UNKNOWN_OBJECT
         if method == "retire":
             return None, None
         if method == "upgrade":
@@ -46,13 +51,13 @@ class BankModel(ObjectModel):
             if type(state) is CLASSES[cls] or type(state) is not CLASSES[present]:
                 same = type(state) is CLASSES[cls]
                 return state, False if same else Refusal("AlreadyDeployed")
-            with within(_Context(where)):  # type: ignore[arg-type]
+            with within(_MethodContext(context)):  # type: ignore[arg-type]
                 return _upgraded(state, cls, migration)
         after = deepcopy(state)
-        with within(_Context(where)):  # type: ignore[arg-type]
+        with within(_MethodContext(context)):  # type: ignore[arg-type]
             if method in ("session_ended", "over"):
                 Bank.tick(after) if method == "over" else after.session_ended(
-                    Position(*where.session)
+                    Position(*context.session)
                 )
                 return state if after.holds.keys() == state.holds.keys() else after, None
             try:
@@ -77,13 +82,13 @@ def _upgraded(state: Bank, cls: str, migration: str) -> tuple[Bank, Any]:
         return state, Refusal(type(error).__name__)
 
 
-class _Context:
+class _MethodContext:
     """What a method may use of its context."""
 
-    def __init__(self, where: CallContext) -> None:
-        self.stamp = where.stamp
-        self.session = Position(*where.session)
-        self._place = "{}.{}".format(*where.place)
+    def __init__(self, context: CallContext) -> None:
+        self.stamp = context.stamp
+        self.session = Position(*context.session)
+        self._place = "{}.{}".format(*context.place)
         self._ids = 0
 
     @property

@@ -6,18 +6,18 @@ from typing import Any, NamedTuple
 
 from paxos_ray.simulation.histories.history import InvalidHistory
 from paxos_ray.simulation.workloads.models.model import (
+    CONFIGURED_OTHERWISE,
     INVALID,
     NOT_HELD,
-    OTHERWISE,
     CallContext,
     ObjectModel,
     Session,
-    at,
-    filled,
+    stamp_after,
+    with_defaults,
 )
 
 
-class Request(NamedTuple):
+class PermitRequest(NamedTuple):
     """A request for permits. While it waits, `lease_ms` is the lease that it asks for; once it is
     granted, `expires` is the end of that."""
 
@@ -29,98 +29,109 @@ class Request(NamedTuple):
     expires: int | None = None
 
 
-class Grants(NamedTuple):
+class GrantsState(NamedTuple):
     """The state: grants and waiting requests, ordered by number."""
 
     limit: int = 1
     configured: bool = False
     last: int = 0
-    held: tuple[Request, ...] = ()
-    line: tuple[Request, ...] = ()
+    held: tuple[PermitRequest, ...] = ()
+    wait_queue: tuple[PermitRequest, ...] = ()
 
 
 class GrantsModel(ObjectModel):
     """See `machines.Lock`, `machines.Semaphore` and `machines.Election`. Where they only use other
     names for the same thing, the model knows all of them."""
 
-    initial = Grants()
+    initial = GrantsState()
 
     def __init__(self, kind: str) -> None:
         self.kind = kind
         self._granted = "elected" if kind == "election" else "granted"
 
-    def due(self, state: Grants) -> list[tuple[int, Any]]:
+    def due(self, state: GrantsState) -> list[tuple[int, Any]]:
         """See `ObjectModel.due`: leases."""
         return sorted((h.expires, h.number) for h in state.held if h.expires is not None)
 
-    def step(self, state: Grants, method: str, arguments: tuple[Any, ...]) -> tuple[Grants, Any]:
+    def step(
+        self, state: GrantsState, method: str, arguments: tuple[Any, ...]
+    ) -> tuple[GrantsState, Any]:
         """See `Model.step`."""
-        where, *rest = arguments
+        context, *rest = arguments
         match method, rest:
             case "session_ended", []:
-                held = tuple(h for h in state.held if h.session != where.session)
-                line = tuple(w for w in state.line if w.session != where.session)
-                return served(state._replace(held=held, line=line), where), None
+                held = tuple(h for h in state.held if h.session != context.session)
+                wait_queue = tuple(w for w in state.wait_queue if w.session != context.session)
+                return grant_waiting(
+                    state._replace(held=held, wait_queue=wait_queue), context
+                ), None
             case "over", [numbers]:
                 held = tuple(h for h in state.held if h.number not in numbers)
-                return served(state._replace(held=held), where), None
+                return grant_waiting(state._replace(held=held), context), None
             case "acquire", _:
                 permits = [1] if self.kind == "lock" else []
-                return ask(state, where, *filled([*permits, *rest], 1, None, True, None))
+                return request_permits(
+                    state, context, *with_defaults([*permits, *rest], 1, None, True, None)
+                )
             case "share", _:
-                return ask(state, where, 0, *filled(rest, None, True, None))
+                return request_permits(state, context, 0, *with_defaults(rest, None, True, None))
             case "campaign", _:
-                value, lease_ms = filled(rest, None, None)
-                return ask(state, where, 1, lease_ms, True, value)
-            case (("release" | "resign" | "proclaim" | "renew"), [number, *_]) if not mine(
-                state, where, number
+                value, lease_ms = with_defaults(rest, None, None)
+                return request_permits(state, context, 1, lease_ms, True, value)
+            case (("release" | "resign" | "proclaim" | "renew"), [number, *_]) if (
+                not is_held_by_caller(state, context, number)
             ):
                 return state, NOT_HELD
             case (("release" | "resign"), [number]):
-                return revoke(state, where, number)[0], None
+                return revoke(state, context, number)[0], None
             case "proclaim", [number, value]:
                 held = tuple(h._replace(label=value) for h in state.held)
                 return state._replace(held=held), None
             case "renew", [number, *lease]:
-                return renew(state, where, number, *lease)
+                return renew(state, context, number, *lease)
             case "cancel", [number]:
-                return self._cancel(state, where, number)
+                return self._cancel(state, context, number)
             case "revoke", [number]:
-                return revoke(state, where, number)
+                return revoke(state, context, number)
             case "configure", [permits]:
                 if state.configured:
-                    return state, False if state.limit == permits else OTHERWISE
+                    return state, False if state.limit == permits else CONFIGURED_OTHERWISE
                 state = state._replace(limit=permits, configured=True)
-                return served(state, where), True
+                return grant_waiting(state, context), True
             case "resize", [permits]:
                 after = state._replace(limit=permits, configured=True)
-                return served(after, where), state.limit
-        return state, self._look(state, method, rest)
+                return grant_waiting(after, context), state.limit
+        return state, self._query(state, method, rest)
 
-    def _cancel(self, state: Grants, where: CallContext, number: int) -> tuple[Grants, Any]:
+    def _cancel(
+        self, state: GrantsState, context: CallContext, number: int
+    ) -> tuple[GrantsState, Any]:
         """Withdraw a waiting request."""
-        for each in (*state.held, *state.line):
-            if each.number == number and each.session != where.session:
+        for request in (*state.held, *state.wait_queue):
+            if request.number == number and request.session != context.session:
                 return state, NOT_HELD
-        if mine(state, where, number):
+        if is_held_by_caller(state, context, number):
             return state, self._granted
-        line = tuple(w for w in state.line if w.number != number)
-        outcome = "gone" if line == state.line else "cancelled"
-        return served(state._replace(line=line), where), outcome
+        wait_queue = tuple(w for w in state.wait_queue if w.number != number)
+        outcome = "gone" if wait_queue == state.wait_queue else "cancelled"
+        return grant_waiting(state._replace(wait_queue=wait_queue), context), outcome
 
-    def _look(self, state: Grants, method: str, rest: list[Any]) -> Any:
-        many = self.kind == "semaphore"
+    def _query(self, state: GrantsState, method: str, rest: list[Any]) -> Any:
+        has_permits = self.kind == "semaphore"
         match method, rest:
             case "state", [number]:
                 if any(h.number == number for h in state.held):
                     return self._granted, 0
-                numbers = [w.number for w in state.line]
+                numbers = [w.number for w in state.wait_queue]
                 return ("waiting", numbers.index(number)) if number in numbers else ("gone", 0)
             case (("holder" | "leader"), []):
                 holders = [(h.number, h.label, h.expires, h.session) for h in state.held]
                 return holders[0] if holders else None
             case (("waiters" | "candidates"), _):
-                waiting = [(w.number, w.label, *[w.permits] * many, w.session) for w in state.line]
+                waiting = [
+                    (w.number, w.label, *[w.permits] * has_permits, w.session)
+                    for w in state.wait_queue
+                ]
                 return waiting[: rest[0]] if rest else waiting
             case "limit", []:
                 return state.limit
@@ -135,57 +146,64 @@ class GrantsModel(ObjectModel):
         raise InvalidHistory(f"a {self.kind} has no {method}{tuple(rest)!r}")
 
 
-def free(state: Grants) -> int:
+def free(state: GrantsState) -> int:
     """The number of free permits."""
     return state.limit - sum(h.permits for h in state.held)
 
 
-def _fits(state: Grants, permits: int) -> bool:
+def _fits(state: GrantsState, permits: int) -> bool:
     """Whether so many permits can be granted now. A request to share a lock is for none."""
     if permits == 0:
         return free(state) > 0
     return permits <= free(state) and all(h.permits for h in state.held)
 
 
-def mine(state: Grants, where: CallContext, number: int) -> bool:
+def is_held_by_caller(state: GrantsState, context: CallContext, number: int) -> bool:
     """Whether the caller holds the grant."""
-    return any(h.number == number and h.session == where.session for h in state.held)
+    return any(h.number == number and h.session == context.session for h in state.held)
 
 
-def served(state: Grants, where: CallContext) -> Grants:
+def grant_waiting(state: GrantsState, context: CallContext) -> GrantsState:
     """Grant the waiting requests in order, while there are enough permits for the first one."""
-    while state.line and _fits(state, state.line[0].permits):
-        first = state.line[0]
-        granted = first._replace(lease_ms=None, expires=at(where.stamp, first.lease_ms))
-        state = state._replace(held=(*state.held, granted), line=state.line[1:])
+    while state.wait_queue and _fits(state, state.wait_queue[0].permits):
+        first = state.wait_queue[0]
+        granted = first._replace(lease_ms=None, expires=stamp_after(context.stamp, first.lease_ms))
+        state = state._replace(held=(*state.held, granted), wait_queue=state.wait_queue[1:])
     return state
 
 
-def ask(
-    state: Grants, where: CallContext, permits: int, lease_ms: int | None, wait: bool, label: Any
-) -> tuple[Grants, Any]:
+def request_permits(
+    state: GrantsState,
+    context: CallContext,
+    permits: int,
+    lease_ms: int | None,
+    wait: bool,
+    label: Any,
+) -> tuple[GrantsState, Any]:
     """Ask for permits."""
     if permits > state.limit:
         return state, INVALID
     number = state.last + 1
-    waits = Request(number, where.session, permits, lease_ms, label)
-    after = served(state._replace(last=number, line=(*state.line, waits)), where)
+    request = PermitRequest(number, context.session, permits, lease_ms, label)
+    after = grant_waiting(
+        state._replace(last=number, wait_queue=(*state.wait_queue, request)), context
+    )
     granted = number in [h.number for h in after.held]
     if granted or wait:
         return after, (granted, number)
     return state, (False, None)
 
 
-def revoke(state: Grants, where: CallContext, number: int) -> tuple[Grants, Any]:
+def revoke(state: GrantsState, context: CallContext, number: int) -> tuple[GrantsState, Any]:
     """End a grant of any session."""
     held = tuple(h for h in state.held if h.number != number)
-    return served(state._replace(held=held), where), held != state.held
+    return grant_waiting(state._replace(held=held), context), held != state.held
 
 
 def renew(
-    state: Grants, where: CallContext, number: int, lease_ms: int | None = None
-) -> tuple[Grants, Any]:
+    state: GrantsState, context: CallContext, number: int, lease_ms: int | None = None
+) -> tuple[GrantsState, Any]:
     """Start the lease again."""
-    expires = at(where.stamp, lease_ms)
+    expires = stamp_after(context.stamp, lease_ms)
     held = tuple(h._replace(expires=expires) if h.number == number else h for h in state.held)
     return state._replace(held=held), expires

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from paxos_ray.simulation.histories.history import InvalidHistory
-from paxos_ray.simulation.workloads.models.model import ObjectModel, Refusal, filled
+from paxos_ray.simulation.workloads.models.model import ObjectModel, Refusal, with_defaults
 
 OUT_OF_RANGE = Refusal("OutOfRange")
 
@@ -38,16 +38,16 @@ class ListModel(ObjectModel):
                 changed = list(state)
                 changed[index] = value
                 return tuple(changed), state[index]
-            case "trim", given:
-                kept = state[slice(*filled(list(given), 0, None))]
-                return kept, len(state) - len(kept)
+            case "trim", supplied:
+                remaining = state[slice(*with_defaults(list(supplied), 0, None))]
+                return remaining, len(state) - len(remaining)
             case "clear", ():
                 return (), len(state)
             case "get", (index,):
-                there = index in range(-len(state), len(state))
-                return state, state[index] if there else OUT_OF_RANGE
-            case "items", given:
-                return state, list(state[slice(*filled(list(given), 0, None))])
+                in_range = index in range(-len(state), len(state))
+                return state, state[index] if in_range else OUT_OF_RANGE
+            case "items", supplied:
+                return state, list(state[slice(*with_defaults(list(supplied), 0, None))])
             case "size", ():
                 return state, len(state)
             case ("session_ended", ()) | ("over", ((),)):
@@ -75,7 +75,9 @@ class SetModel(ObjectModel):
                     if found:
                         return state, False
                     return (last + 1, (*members, (last + 1, value))), True
-                return (last, tuple(each for each in members if each not in found)), bool(found)
+                return (last, tuple(member for member in members if member not in found)), bool(
+                    found
+                )
             case (("add_many" | "remove_many"), (values,)):
                 count = 0
                 for value in values:
@@ -91,9 +93,9 @@ class SetModel(ObjectModel):
                 return state, len(members)
             case "members", ():
                 return state, [value for _, value in members]
-            case "page", given:
-                limit, cursor = filled(list(given), 1_000, 0)
-                rest = [each for each in members if each[0] > cursor]
+            case "page", supplied:
+                limit, cursor = with_defaults(list(supplied), 1_000, 0)
+                rest = [member for member in members if member[0] > cursor]
                 more = rest[limit - 1][0] if len(rest) > limit else None
                 return state, ([value for _, value in rest[:limit]], more)
             case ("session_ended", ()) | ("over", ((),)):
@@ -102,4 +104,4 @@ class SetModel(ObjectModel):
 
 
 def _find(members: tuple[tuple[int, Any], ...], value: Any) -> list[tuple[int, Any]]:
-    return [each for each in members if type(each[1]) is type(value) and each[1] == value]
+    return [member for member in members if type(member[1]) is type(value) and member[1] == value]

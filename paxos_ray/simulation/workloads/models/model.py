@@ -37,8 +37,9 @@ class Refusal(NamedTuple):
 
 
 NOT_HELD = Refusal("NotHeld")
+UNKNOWN_OBJECT = Refusal("UnknownObject")
 INVALID = Refusal("InvalidArguments")
-OTHERWISE = Refusal("ConfiguredOtherwise")
+CONFIGURED_OTHERWISE = Refusal("ConfiguredOtherwise")
 
 
 READS: dict[str, frozenset[str]] = {
@@ -85,17 +86,17 @@ class ObjectModel(ABC):
         return Effect(method not in READS[self.kind] and not isinstance(outcome, Refusal))
 
 
-def passed(model: ObjectModel, state: Any, stamp: int) -> tuple[Any, ...]:
+def expired_keys(model: ObjectModel, state: Any, stamp: int) -> tuple[Any, ...]:
     """The keys of what has ended at that stamp."""
     return tuple(key for due, key in model.due(state) if due <= stamp)
 
 
-def at(stamp: int | None, span_ms: int | None) -> int | None:
+def stamp_after(stamp: int | None, span_ms: int | None) -> int | None:
     """The stamp at the end of a span that begins now; None if it has no end, or the stamp is
     unknown."""
     return None if stamp is None or span_ms is None else stamp + span_ms
 
 
-def filled(given: list[Any], *defaults: Any) -> list[Any]:
+def with_defaults(supplied: list[Any], *defaults: Any) -> list[Any]:
     """The arguments of a call, with defaults for the missing ones."""
-    return [*given, *defaults[len(given) :]]
+    return [*supplied, *defaults[len(supplied) :]]

@@ -6,16 +6,16 @@ from typing import Any, NamedTuple
 
 from paxos_ray.simulation.histories.history import InvalidHistory
 from paxos_ray.simulation.workloads.models.model import (
+    CONFIGURED_OTHERWISE,
     INVALID,
     NOT_HELD,
-    OTHERWISE,
     READS,
     CallContext,
     ObjectModel,
     Refusal,
     Session,
-    at,
-    filled,
+    stamp_after,
+    with_defaults,
 )
 
 FULL = Refusal("QueueFull")
@@ -37,7 +37,7 @@ class Item(NamedTuple):
     reason: Any = None  # why it is dead
 
     @property
-    def told(self) -> tuple[int, Any, int, int]:
+    def visible(self) -> tuple[int, Any, int, int]:
         """The item as clients see it."""
         return self.id, self.value, self.priority, self.attempts
 
@@ -53,7 +53,7 @@ class Taker(NamedTuple):
     confirmed: bool = True  # whether the delivery counts as an attempt if it ends by itself
 
 
-class Request(NamedTuple):
+class ResultRequest(NamedTuple):
     """A request for the result of an item."""
 
     number: int
@@ -64,7 +64,7 @@ class Request(NamedTuple):
     expires: int | None = None
 
 
-class Line(NamedTuple):
+class QueueState(NamedTuple):
     """The state: items in the order of delivery, and takers and requests ordered by number."""
 
     limit: int | None = None
@@ -75,38 +75,42 @@ class Line(NamedTuple):
     takers: tuple[Taker, ...] = ()
     attempts: int | None = None  # how many an item has
     dead: tuple[Item, ...] = ()
-    requests: tuple[Request, ...] = ()
+    requests: tuple[ResultRequest, ...] = ()
 
 
 class QueueModel(ObjectModel):
     """See `machines.Queue`. The limit of the memory for kept results is not modelled."""
 
     kind = "queue"
-    initial = Line()
+    initial = QueueState()
 
-    def due(self, state: Line) -> list[tuple[int, Any]]:
+    def due(self, state: QueueState) -> list[tuple[int, Any]]:
         """See `ObjectModel.due`: leases and kept requests by their numbers, and delayed items by
         `("item", id)`."""
-        numbered: list[Taker | Request] = [*state.takers, *state.requests]
+        numbered: list[Taker | ResultRequest] = [*state.takers, *state.requests]
         leases = sorted((n.expires, n.number) for n in numbered if n.expires is not None)
         delays = [(i.due, ("item", i.id)) for i in state.items if i.due is not None]
         return sorted([*leases, *delays], key=lambda each: each[0])
 
-    def step(self, state: Line, method: str, arguments: tuple[Any, ...]) -> tuple[Line, Any]:
+    def step(
+        self, state: QueueState, method: str, arguments: tuple[Any, ...]
+    ) -> tuple[QueueState, Any]:
         """See `Model.step`."""
-        where, *rest = arguments
+        context, *rest = arguments
         if method in READS["queue"]:
-            return state, _look(state, method, rest)
-        state, result = _change(state, where, method, rest)
+            return state, _query(state, method, rest)
+        state, result = _change(state, context, method, rest)
         requests = [r for r in state.requests if r.session or outcome(state, r.number)[0] != "gone"]
-        return _served(state._replace(requests=tuple(requests)), where), result
+        return _deliver_waiting(state._replace(requests=tuple(requests)), context), result
 
 
-def _change(state: Line, where: CallContext, method: str, rest: list[Any]) -> tuple[Line, Any]:
+def _change(
+    state: QueueState, context: CallContext, method: str, rest: list[Any]
+) -> tuple[QueueState, Any]:
     match method, rest:
         case "session_ended", []:
-            state = _end(state, [t for t in state.takers if t.session == where.session])
-            requests = tuple(each for each in state.requests if each.session != where.session)
+            state = _end(state, [t for t in state.takers if t.session == context.session])
+            requests = tuple(each for each in state.requests if each.session != context.session)
             return state._replace(requests=requests), None
         case "over", [keys]:
             items = [_ready(i) if ("item", i.id) in keys else i for i in state.items]
@@ -115,33 +119,35 @@ def _change(state: Line, where: CallContext, method: str, rest: list[Any]) -> tu
             return _end(state._replace(items=tuple(items), requests=requests), takers), None
         case "configure", [limit]:
             if state.configured:
-                return state, False if state.limit == limit else OTHERWISE
+                return state, False if state.limit == limit else CONFIGURED_OTHERWISE
             return state._replace(limit=limit, configured=True), True
         case "resize", [limit]:
             return state._replace(limit=limit, configured=True), state.limit
         case "limit_attempts", [attempts]:
             return state._replace(attempts=attempts), state.attempts
         case "put", [value, *more]:
-            state, ids = _put(state, where, [value], *more)
+            state, ids = _put(state, context, [value], *more)
             return state, ids[0] if type(ids) is list else ids
         case "put_later", [value, delay_ms, *more]:
-            state, ids = _put(state, where, [value], sum(more), delay_ms)
+            state, ids = _put(state, context, [value], sum(more), delay_ms)
             return state, ids[0] if type(ids) is list else ids
         case "put_many", [values, *more]:
-            return _put(state, where, values, *more)
+            return _put(state, context, values, *more)
         case (("request" | "request_kept"), [value, *more]):
-            priority, delay_ms, keep_ms = filled(more, 0, None, None)
-            state, ids = _put(state, where, [value], priority, delay_ms)
+            priority, delay_ms, keep_ms = with_defaults(more, 0, None, None)
+            state, ids = _put(state, context, [value], priority, delay_ms)
             if type(ids) is not list:
                 return state, ids
             if keep_ms:
-                made = Request(KEPT_FROM + ids[0], None, ids[0], keep_ms=keep_ms)
-                return state._replace(requests=(*state.requests, made)), made.number
-            made = Request(state.last + 1, where.session, ids[0])
-            return state._replace(last=made.number, requests=(*state.requests, made)), made.number
+                request = ResultRequest(KEPT_FROM + ids[0], None, ids[0], keep_ms=keep_ms)
+                return state._replace(requests=(*state.requests, request)), request.number
+            request = ResultRequest(state.last + 1, context.session, ids[0])
+            return state._replace(
+                last=request.number, requests=(*state.requests, request)
+            ), request.number
         case (("take" | "claim"), _):
-            lease_ms, wait = filled(rest, None, True)
-            return _take(state, where, lease_ms, wait, confirmed=method == "take")
+            lease_ms, wait = with_defaults(rest, None, True)
+            return _take(state, context, lease_ms, wait, confirmed=method == "take")
         case "remove", [id]:
             found = [item for item in (*state.items, *state.dead) if item.id == id]
             if not found or found[0].taker:
@@ -150,10 +156,10 @@ def _change(state: Line, where: CallContext, method: str, rest: list[Any]) -> tu
             dead = tuple(item for item in state.dead if item.id != id)
             return state._replace(items=left, dead=dead), "removed"
         case "cancel_unless_id", [number]:
-            own = [t.number for t in state.takers if t.session == where.session and t.confirmed]
+            own = [t.number for t in state.takers if t.session == context.session and t.confirmed]
             if number not in own and number in range(1, state.last_item + 1):
                 return state, INVALID
-            return _finish(state, where, "cancel", rest)
+            return _finish(state, context, "cancel", rest)
         case "clear", []:
             left = tuple(item for item in state.items if item.taker)
             return state._replace(items=left), len(state.items) - len(left)
@@ -165,23 +171,27 @@ def _change(state: Line, where: CallContext, method: str, rest: list[Any]) -> tu
             return state, len(chosen)
         case "collect", [number, *give_up]:
             owners = [each.session for each in state.requests if each.number == number]
-            if owners not in ([], [None], [where.session]):
+            if owners not in ([], [None], [context.session]):
                 return state, NOT_HELD
             stays = owners == [None] or outcome(state, number)[0] in ("waiting", "dead")
             if stays and not any(give_up):
                 return state, outcome(state, number)
             requests = tuple(each for each in state.requests if each.number != number)
             return state._replace(requests=requests), outcome(state, number)
-    return _finish(state, where, method, rest)
+    return _finish(state, context, method, rest)
 
 
 def _put(
-    state: Line, where: CallContext, values: Any, priority: int = 0, delay_ms: int | None = None
-) -> tuple[Line, Any]:
+    state: QueueState,
+    context: CallContext,
+    values: Any,
+    priority: int = 0,
+    delay_ms: int | None = None,
+) -> tuple[QueueState, Any]:
     """Add items. The result is a list of their ids."""
     if state.limit is not None and len(state.items) + len(values) > state.limit:
         return state, FULL
-    last, due = state.last_item, at(where.stamp, delay_ms or None)
+    last, due = state.last_item, stamp_after(context.stamp, delay_ms or None)
     ids = [last + place for place in range(1, len(values) + 1)]
     items = [
         Item(priority, id, value, delayed=bool(delay_ms), due=due)
@@ -190,7 +200,7 @@ def _put(
     return _with(state._replace(last_item=last + len(values)), *items), ids
 
 
-def _with(state: Line, *items: Item) -> Line:
+def _with(state: QueueState, *items: Item) -> QueueState:
     """The state with these items, too."""
     return state._replace(items=tuple(sorted((*state.items, *items), key=lambda i: i[:2])))
 
@@ -199,11 +209,13 @@ def _ready(item: Item) -> Item:
     return item._replace(delayed=False, due=None)
 
 
-def _finish(state: Line, where: CallContext, method: str, rest: list[Any]) -> tuple[Line, Any]:
+def _finish(
+    state: QueueState, context: CallContext, method: str, rest: list[Any]
+) -> tuple[QueueState, Any]:
     """The methods that take the number of a delivery."""
     number = rest[0] if rest else None
     takers = [taker for taker in state.takers if taker.number == number]
-    others = [taker for taker in takers if taker.session != where.session]
+    others = [taker for taker in takers if taker.session != context.session]
     if method in ("cancel", "confirm"):
         if others:
             return state, NOT_HELD
@@ -223,7 +235,7 @@ def _finish(state: Line, where: CallContext, method: str, rest: list[Any]) -> tu
         case (("acknowledge" | "answer"), [_, *result]):
             answer = tuple(result) or (None,)
             requests = tuple(
-                r._replace(answer=answer, expires=at(where.stamp, r.keep_ms))
+                r._replace(answer=answer, expires=stamp_after(context.stamp, r.keep_ms))
                 if r.item == item.id
                 else r
                 for r in state.requests
@@ -236,35 +248,35 @@ def _finish(state: Line, where: CallContext, method: str, rest: list[Any]) -> tu
         case "untake", [_]:
             return _with(without, item._replace(taker=None, attempts=item.attempts - 1)), None
         case "retry", [_, *more]:
-            delay_ms, priority, reason = filled(more, None, None, None)
+            delay_ms, priority, reason = with_defaults(more, None, None, None)
             item = item._replace(priority=item.priority if priority is None else priority)
-            if _spent(state, item):
+            if _out_of_attempts(state, item):
                 return _died(without, item, reason), None
-            due = at(where.stamp, delay_ms or None)
-            again = item._replace(taker=None, delayed=bool(delay_ms), due=due)
-            return _with(without, again), None
+            due = stamp_after(context.stamp, delay_ms or None)
+            retried = item._replace(taker=None, delayed=bool(delay_ms), due=due)
+            return _with(without, retried), None
         case "renew", [_, *lease]:
-            expires = at(where.stamp, lease[0] if lease else None)
+            expires = stamp_after(context.stamp, lease[0] if lease else None)
             renewed = takers[0]._replace(expires=expires)
             after = tuple(renewed if t.number == number else t for t in state.takers)
             return state._replace(takers=after), expires
     raise InvalidHistory(f"a queue has no {method}{tuple(rest)!r}")
 
 
-def _confirmed(state: Line, taker: Taker) -> Line:
+def _confirmed(state: QueueState, taker: Taker) -> QueueState:
     takers = tuple(t._replace(confirmed=True) if t == taker else t for t in state.takers)
     return state._replace(takers=takers)
 
 
-def _spent(state: Line, item: Item) -> bool:
+def _out_of_attempts(state: QueueState, item: Item) -> bool:
     return state.attempts is not None and item.attempts >= state.attempts
 
 
-def _died(state: Line, item: Item, reason: Any = None) -> Line:
+def _died(state: QueueState, item: Item, reason: Any = None) -> QueueState:
     return state._replace(dead=(*state.dead, item._replace(taker=None, reason=reason)))
 
 
-def outcome(state: Line, number: int) -> tuple[str, Any]:
+def outcome(state: QueueState, number: int) -> tuple[str, Any]:
     """The state of a request."""
     for request in state.requests:
         if request.number == number:
@@ -279,18 +291,18 @@ def outcome(state: Line, number: int) -> tuple[str, Any]:
 
 
 def _take(
-    state: Line, where: CallContext, lease_ms: int | None, wait: bool, confirmed: bool
-) -> tuple[Line, Any]:
+    state: QueueState, context: CallContext, lease_ms: int | None, wait: bool, confirmed: bool
+) -> tuple[QueueState, Any]:
     number = state.last + 1
-    taker = Taker(number, where.session, lease_ms, None, None, confirmed)
-    after = _served(state._replace(last=number, takers=(*state.takers, taker)), where)
+    taker = Taker(number, context.session, lease_ms, None, None, confirmed)
+    after = _deliver_waiting(state._replace(last=number, takers=(*state.takers, taker)), context)
     for item in after.items:
         if item.taker == number:
-            return _confirmed(after, after.takers[-1]), (True, number, item.told)
+            return _confirmed(after, after.takers[-1]), (True, number, item.visible)
     return (after, (False, number, None)) if wait else (state, (False, None, None))
 
 
-def _end(state: Line, takers: list[Taker]) -> Line:
+def _end(state: QueueState, takers: list[Taker]) -> QueueState:
     """End these deliveries. Their items are available again, or dead."""
     left = tuple(taker for taker in state.takers if taker not in takers)
     state = state._replace(takers=left)
@@ -301,11 +313,11 @@ def _end(state: Line, takers: list[Taker]) -> Line:
             if not taker.confirmed:
                 state = _with(state, back._replace(attempts=item.attempts - 1))
             else:
-                state = _died(state, item) if _spent(state, item) else _with(state, back)
+                state = _died(state, item) if _out_of_attempts(state, item) else _with(state, back)
     return state
 
 
-def _served(state: Line, where: CallContext) -> Line:
+def _deliver_waiting(state: QueueState, context: CallContext) -> QueueState:
     """Deliver available items to waiting requests, both in order."""
     while True:
         ready = [item for item in state.items if item.taker is None and not item.delayed]
@@ -314,16 +326,16 @@ def _served(state: Line, where: CallContext) -> Line:
             return state
         item, taker = ready[0], waiting[0]
         taken = item._replace(attempts=item.attempts + 1, taker=taker.number)
-        has = taker._replace(item=item.id, expires=at(where.stamp, taker.lease_ms))
+        delivery = taker._replace(item=item.id, expires=stamp_after(context.stamp, taker.lease_ms))
         state = state._replace(
             items=tuple(taken if each == item else each for each in state.items),
-            takers=tuple(has if each == taker else each for each in state.takers),
+            takers=tuple(delivery if each == taker else each for each in state.takers),
         )
 
 
-def _look(state: Line, method: str, rest: list[Any]) -> Any:
+def _query(state: QueueState, method: str, rest: list[Any]) -> Any:
     ready = [item for item in state.items if item.taker is None and not item.delayed]
-    having = [taker for taker in state.takers if taker.item is not None]
+    deliveries = [taker for taker in state.takers if taker.item is not None]
     waiting = [taker for taker in state.takers if taker.item is None]
     match method, rest:
         case "limit", []:
@@ -333,26 +345,30 @@ def _look(state: Line, method: str, rest: list[Any]) -> Any:
         case "ready", []:
             return len(ready)
         case "taken", []:
-            return len(having)
+            return len(deliveries)
         case "dead", _:
-            return [(*item.told, item.reason) for item in state.dead[: rest[0] if rest else None]]
+            return [
+                (*item.visible, item.reason) for item in state.dead[: rest[0] if rest else None]
+            ]
         case "outcome", [number]:
             return outcome(state, number)
         case "peek", _:
-            return [item.told for item in ready[: rest[0] if rest else 1]]
+            return [item.visible for item in ready[: rest[0] if rest else 1]]
         case "item", [id]:
             found = [(i.value, i.priority, i.attempts, i.taker) for i in state.items if i.id == id]
             return found[0] if found else None
         case "deliveries", _:
-            told = [(taker.number, taker.item, taker.expires, taker.session) for taker in having]
-            return told[: rest[0]] if rest else told
+            rows = [
+                (taker.number, taker.item, taker.expires, taker.session) for taker in deliveries
+            ]
+            return rows[: rest[0]] if rest else rows
         case "waiters", _:
-            line = [(taker.number, taker.session) for taker in waiting]
-            return line[: rest[0]] if rest else line
+            wait_queue = [(taker.number, taker.session) for taker in waiting]
+            return wait_queue[: rest[0]] if rest else wait_queue
         case "state", [number]:
             for item in state.items:
                 if item.taker == number:
-                    return "taken", item.told
+                    return "taken", item.visible
             numbers = [taker.number for taker in waiting]
             return ("waiting", numbers.index(number)) if number in numbers else ("gone", None)
     raise InvalidHistory(f"a queue has no {method}{tuple(rest)!r}")

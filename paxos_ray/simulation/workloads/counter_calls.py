@@ -1,0 +1,52 @@
+"""Random calls of counters."""
+
+from __future__ import annotations
+
+from random import Random
+from typing import Any
+
+from paxos_ray.machines import Operation
+from paxos_ray.simulation.workloads.models import UNKNOWN_OBJECT
+
+
+def random_counter_write(random: Random, last_seen: int) -> tuple[str, tuple[int, ...]]:
+    """The method and arguments of a write: an increment, or a `compare_and_set` that expects the
+    value `last_seen`."""
+    if random.random() < 0.25:
+        return "compare_and_set", (last_seen, last_seen + random.choice((-3, -1, 1, 7)))
+    return "increment", (random.choice((1, 1, 2, 3)),)
+
+
+class CounterCalls:
+    """The `CallGenerator` of a client of `counters` counters."""
+
+    def __init__(self, counters: int, random: Random) -> None:
+        self._counters = counters
+        self._random = random
+        self._last_seen = 0  # the last value of any counter
+
+    def begin_session(self) -> list[Operation]:
+        """None: the first write creates a counter."""
+        return []
+
+    def next_write(self) -> Operation:
+        """A write of a random counter."""
+        return self._random_name(), *random_counter_write(self._random, self._last_seen)
+
+    def next_query(self) -> Operation:
+        """A read of a random counter."""
+        return self._random_name(), "value", ()
+
+    def on_write_result(self, call: Operation, result: Any) -> Any:
+        """Remember the result, if it is a value."""
+        if type(result) is int:
+            self._last_seen = result
+        return result
+
+    def on_query_result(self, call: Operation, result: Any) -> Any:
+        """Remember the value. A counter that does not exist has the value 0."""
+        self._last_seen = 0 if result == UNKNOWN_OBJECT else result
+        return self._last_seen
+
+    def _random_name(self) -> str:
+        return f"counter-{self._random.randrange(self._counters)}"
