@@ -71,7 +71,7 @@ def wait_readable(*files: int, timeout_s: float | None = None) -> bool:
     return bool(poll.poll(None if timeout_s is None else timeout_s * 1_000))
 
 
-def close_other_files(*kept: int) -> None:
+def close_other_files(*keep: int) -> None:
     """Close all descriptors except these and the three standard streams."""
     # Without the system call `close_range`, which conda's Python and macOS lack, `closerange` tries
     # every number. That takes long if the limit is high.
@@ -80,7 +80,7 @@ def close_other_files(*kept: int) -> None:
     except OSError:
         end = os.sysconf("SC_OPEN_MAX")
     first = 3
-    for file in (*sorted(kept), end):
+    for file in (*sorted(keep), end):
         if first < file:
             os.closerange(first, file)
         first = max(first, file + 1)
@@ -217,7 +217,7 @@ def boot_id() -> str:
 
 
 def process_identity(pid: int) -> list[int | str]:
-    """What distinguishes a process from all that this machine ever runs: its id and its start time.
+    """Identifies a process among all that this machine ever runs: its id and its start time.
     Only the id if the process has ended. Raises `OSError` if that is unknown."""
     if LINUX:
         state, *fields = _read_proc(pid, "stat").rpartition(")")[2].split() or ["X"]
@@ -243,12 +243,12 @@ def command_lines() -> dict[int, str]:
         lines = _output("ps", "-A", "-ww", "-o", "pid=", "-o", "command=").split("\n")
         rows = (line.strip().partition(" ") for line in lines)
         return {int(pid): command.strip() for pid, _, command in rows if pid.isdecimal()}
-    found, network = {}, _network_namespace("self")
+    result, network = {}, _network_namespace("self")
     for process in PROC.glob("[0-9]*"):
         if _network_namespace(process.name) in (network, None):
             with suppress(OSError):
-                found[int(process.name)] = command_line(int(process.name))
-    return found
+                result[int(process.name)] = command_line(int(process.name))
+    return result
 
 
 class Process(NamedTuple):
@@ -261,20 +261,20 @@ class Process(NamedTuple):
 
 def processes() -> dict[int, Process]:
     """The processes that have not ended, by their ids. Raises `OSError`."""
-    found = {}
+    result = {}
     if LINUX:
         for pid in map(int, filter(str.isdecimal, os.listdir(PROC))):
             with suppress(PermissionError):
                 state, *ids = _read_proc(pid, "stat").rpartition(")")[2].split() or ["X"]
                 if state not in "ZX":
-                    found[pid] = Process(*map(int, ids[:3]))
-        return found
+                    result[pid] = Process(*map(int, ids[:3]))
+        return result
     for line in _output("ps", "-A", "-opid=", "-oppid=", "-opgid=", "-ostat=").splitlines():
         number, parent, group, state = line.split()
         with suppress(OSError):  # it has ended meanwhile, like `ps` itself
             if state[0] not in "ZX":
-                found[int(number)] = Process(int(parent), int(group), os.getsid(int(number)))
-    return found
+                result[int(number)] = Process(int(parent), int(group), os.getsid(int(number)))
+    return result
 
 
 def variable_of(pid: int, name: str) -> str:
@@ -312,11 +312,16 @@ def _ps(pid: int, *columns: str) -> str:
 
 
 def _output(*command: str) -> str:
-    """What a program of the system prints. Raises `OSError` if it reports an error or is killed."""
+    """Run a program of the system, and return its output. Raises `OSError` if it reports an error
+    or is killed."""
     import subprocess
 
     environment = {"PATH": "/usr/bin:/bin:/usr/sbin:/sbin", "LC_ALL": "C", "TZ": "UTC"}
-    done = subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, env=environment)
-    if done.returncode < 0 or (done.stderr and not done.stdout):
-        raise OSError(f"{command[0]} failed: {os.fsdecode(done.stderr).strip() or done.returncode}")
-    return os.fsdecode(done.stdout)
+    process = subprocess.run(
+        command, stdin=subprocess.DEVNULL, capture_output=True, env=environment
+    )
+    if process.returncode < 0 or (process.stderr and not process.stdout):
+        raise OSError(
+            f"{command[0]} failed: {os.fsdecode(process.stderr).strip() or process.returncode}"
+        )
+    return os.fsdecode(process.stdout)

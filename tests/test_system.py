@@ -144,7 +144,7 @@ def test_the_cache_of_the_drive_is_flushed_where_that_takes_a_call_of_its_own(
 
 def test_sqlite_flushes_the_cache_of_the_drive(tmp_path: Path) -> None:
     file = CitizenFile(tmp_path / "a.citizen", FileOwner("a", "id", "cookie", "shop", b"", b""))
-    assert file._base.execute("PRAGMA fullfsync").fetchone() == (1,)
+    assert file._db.execute("PRAGMA fullfsync").fetchone() == (1,)
     file.close()
 
 

@@ -18,7 +18,7 @@ from paxos_ray.machines.values.checks import native, seconds
 from paxos_ray.retry import Deadline
 from paxos_ray.storage import archive
 from paxos_ray.storage.archive import ArchivedSpan
-from paxos_ray.storage.locations import check_replaces, delete, read_bytes, url_of, write_bytes
+from paxos_ray.storage.locations import check_atomic_writes, delete, read_bytes, url_of, write_bytes
 from paxos_ray.storage.paths import PathName, is_same, is_url
 from paxos_ray.wire.errors import InvalidArgument, StorageError, TimedOut
 from paxos_ray.wire.reports import Progress
@@ -96,7 +96,7 @@ def check_archive(settings: Settings, republic: str = "", source: PathName | Non
                 f"it contains the archive of another island, {folders[-1].island!r}: continue that "
                 f"with paxos_ray.restore(…, {shown!r}, archive={shown!r}), or use another place",
             )
-    check_replaces(url)
+    check_atomic_writes(url)
     test_file = f"{url}/.test-{uuid.uuid4().hex}"
     write_bytes(test_file, b"test")
     try:

@@ -26,7 +26,7 @@ from paxos_ray.island.progress import display
 from paxos_ray.island.state_copy import ANSWER_TIMEOUT_S, copy_state, fetch_state
 from paxos_ray.retry import Deadline
 from paxos_ray.storage.backup import KIND, Backup, save
-from paxos_ray.storage.locations import named, url_of, writing
+from paxos_ray.storage.locations import new_backup_url, url_of, writing
 from paxos_ray.storage.paths import PathName
 from paxos_ray.wire.errors import TimedOut, UpgradeNeeded
 from paxos_ray.wire.large_values import REFERENCES_MAP, Content, by_content, split_key
@@ -41,7 +41,7 @@ def write_backup(
     client: Client, target: PathName, timeout_s: float, progress: bool | None
 ) -> Backup:
     """Do the work of `Island.backup`. If the donor fails, begin again with another citizen."""
-    name, url = client.island, named(url_of(target), client.island)
+    name, url = client.island, new_backup_url(url_of(target), client.island)
     deadline = Deadline(timeout_s)
     with writing(url) as path, display(f"backup of island {name!r}", progress) as report:
         while True:
@@ -103,7 +103,7 @@ def _write_files(
     await_pieces, values = _freeze(client, donor, holdings, report_bytes)
     with retained(client, values):
         copy = SnapshotReader(await_pieces(), credentials)
-        backup = save(path, url, origin, copy.pieces, partial(credentials.sign, KIND.what))
+        backup = save(path, url, origin, copy.pieces, partial(credentials.sign, KIND.name))
         return backup, save_values(client, url, values, report)
 
 

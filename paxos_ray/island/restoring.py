@@ -80,7 +80,7 @@ def read_state(
     url, values_folder = (url, url + FOLDER) if point is None else (point.state.url, values_in(url))
     with reading(url) as path, BackupFile(path, url) as file:
         origin = credentials_of(file.backup.island, secret).under(file.republic)
-        _check_signature(origin, KIND.what, file)
+        _check_signature(origin, KIND.name, file)
         snapshot = SnapshotWriter(credentials)
         for part in file.content():
             snapshot.write(part)

@@ -1,1 +1,1 @@
-"""What a replica serves to clients: answers to reads, events, and the log."""
+"""Serves a replica's data to clients: answers to reads, events, and the log."""

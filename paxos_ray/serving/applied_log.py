@@ -1,5 +1,5 @@
-"""The application's state at a citizen, with the latest entries and events for streams and
-watches."""
+"""Applies log entries to a citizen's replica, and keeps the latest entries and events for log
+streams and watches."""
 
 from __future__ import annotations
 
@@ -44,19 +44,19 @@ class AppliedLog:
     def for_installed_state(self, replica: Replica) -> AppliedLog:
         """A new applied log for a state that was installed from a snapshot. It shares the
         events."""
-        made = AppliedLog(replica, LogTail(self.tail.limit), self.event_feed, self._flush)
-        made.restart()
-        return made
+        applied_log = AppliedLog(replica, LogTail(self.tail.limit), self.event_feed, self._flush)
+        applied_log.restart()
+        return applied_log
 
     def restart(self) -> None:
-        """Drop all stored entries and events: streams and watches begin at the present state."""
+        """Drop all stored entries and events: streams and watches begin at the current state."""
         self.tail.restart(self.replica.applied)
         self.event_feed.restart(self.replica.applied)
         self._failed, self._known_after = {}, self.replica.applied
 
     def perform(self, entry: Entry) -> tuple[bytes | None, bool]:
-        """Apply the next entry. Returns its encoded replies (None without any), and whether it asks
-        for an audit, that is, for digests of the state as it is now.
+        """Apply the next entry. Returns its encoded replies (None without any), and whether it
+        requests an audit, which is a digest of the resulting state.
 
         If applying fails halfway, the process ends, because its state would differ from the
         others."""
@@ -70,10 +70,10 @@ class AppliedLog:
                 end_process()
             raise
         if failed := self.replica.failures.now:
-            self._keep_failed(entry.position, failed)
+            self._store_failed(entry.position, failed)
         return self.note(entry, applied), applied is not None and applied.audit
 
-    def _keep_failed(self, position: Position, failed: FailedCalls) -> None:
+    def _store_failed(self, position: Position, failed: FailedCalls) -> None:
         self._failed[position] = failed
         while (oldest := next(iter(self._failed))) <= self.tail.earliest:
             del self._failed[oldest]
@@ -83,8 +83,8 @@ class AppliedLog:
         return self._failed.get(position, {}) if position > self._known_after else None
 
     def replay(self, entries: Iterable[Entry], outcomes: FailuresByEntry) -> Iterator[str]:
-        """Apply those of the entries that are not applied yet, with the `outcomes` of the first
-        time. Yields how an entry differs from that, for each one that does."""
+        """Apply the entries that are not applied yet, with the `outcomes` of their first
+        application. Yields a description for each entry whose outcome differs now."""
         failures = self.replica.failures
         for entry in entries:
             if entry.position > self.replica.applied:
@@ -92,11 +92,11 @@ class AppliedLog:
                 failures.before = before or {}
                 self.perform(entry)
                 failures.before = {}
-                if found := replay_difference(entry.position, before, failures.now):
-                    yield found
+                if difference := replay_difference(entry.position, before, failures.now):
+                    yield difference
 
     def note(self, entry: Entry, applied: Applied | None) -> bytes | None:
-        """Keep an entry that was applied, with its events. Returns its encoded replies."""
+        """Store an entry that was applied, with its events. Returns its encoded replies."""
         self.event_feed.append(entry.position, () if applied is None else applied.events)
         if applied is None:
             self.tail.append(entry)
@@ -106,29 +106,30 @@ class AppliedLog:
         return replies
 
     def extract(self, since: Position, entries: int, size: int) -> bytes:
-        """The kept entries after `since`, as a sealed `LogExtract`: at most so many `entries`, and
-        `size` bytes, but one entry if there is one."""
+        """The stored entries after `since`, as a sealed `LogExtract`. `entries` and `size` limit
+        their number and their bytes, but the first entry is returned in any case."""
         return seal(tuple(self.tail.after(since, entries, size)), version=reply_version())
 
-    def watch(self, who: str, wants: bytes, limit_s: float) -> bytes:
-        """Wait for events of objects, see `EventFeed.wait`. `wants` are sealed `EventRequest`s; the
-        answer has a `Found` for each, sealed."""
-        asked = [from_fields(EventRequest, want) for want in unseal(wants)]
-        found = self.event_feed.wait(who, asked, limit_s)
-        return seal([tuple(each) for each in found], version=reply_version())
+    def watch(self, watcher: str, sealed_requests: bytes, limit_s: float) -> bytes:
+        """Wait for events of objects, see `EventFeed.wait`. The requests are `EventRequest`s; the
+        result has a `FoundEvents` for each, sealed."""
+        requests = [from_fields(EventRequest, request) for request in unseal(sealed_requests)]
+        answers = self.event_feed.wait(watcher, requests, limit_s)
+        return seal([tuple(answer) for answer in answers], version=reply_version())
 
     def since(self, position: Position) -> list[Entry] | None:
         """The entries after `position`; None if some of them were dropped."""
         tail = self.tail
         verdict, records, _, _ = tail.after(position, len(tail) + 1, tail.weight)
-        before = [position, *(record.position for record in records)]
+        positions = [position, *(record.position for record in records)]
         entries = [
             Entry(record.position, previous, record.stamp, record.body)
-            for record, previous in zip(records, before, strict=False)
+            for record, previous in zip(records, positions, strict=False)
         ]
         return entries if verdict == HELD else None
 
 
 def end_process() -> None:
-    """End at once, without any cleanup: a replica with a wrong state must not answer calls."""
+    """End this process at once, without any cleanup: a replica with a wrong state must not answer
+    calls."""
     os._exit(1)

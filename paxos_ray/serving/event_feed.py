@@ -4,7 +4,6 @@ on a separate thread, so it never blocks the citizen's other work."""
 from __future__ import annotations
 
 import threading
-import time
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 
@@ -19,49 +18,50 @@ from paxos_ray.machines.replica.event_buffer import (
     Keys,
     matches,
 )
+from paxos_ray.retry import Deadline
 from paxos_ray.wire.messages import EventRequest
 
 WATCH_GROUP = "watches"
-"""The concurrency group of these calls."""
+"""The Ray concurrency group of the calls of watches."""
 
 WATCH_THREADS = 64
 """How many calls can wait at a citizen at the same time. Each watching process makes one."""
 
-BYTES = 1 << 20
-"""How many bytes of events one call returns, at most. A single larger entry is returned whole."""
+MAX_ANSWER_BYTES = 1 << 20
+"""The most bytes of events that one call returns. A single larger entry is returned whole."""
 
-CROWD = 56
-CROWDED_S = 0.25
-"""When more than `CROWD` calls are waiting, a new one waits only `CROWDED_S` seconds, so that
-queued calls get a thread."""
+CROWD_THRESHOLD = 56
+CROWDED_WAIT_S = 0.25
+"""When more than `CROWD_THRESHOLD` calls are waiting, a new one waits only `CROWDED_WAIT_S`
+seconds, so that queued calls get a thread."""
 
 
-FEW = 256
+MAX_MATCHED_EVENTS = 256
 """If an entry has more events than this, all watches of their objects are woken, whatever their
 keys."""
 
 
 class _Waiter:
-    """A waiting call. `called` is set when it must look for events; at first it is."""
+    """A waiting call. `woken` is set when it must search for events, and at first."""
 
     def __init__(self) -> None:
-        self.called = threading.Event()
-        self.called.set()
+        self.woken = threading.Event()
+        self.woken.set()
         self.superseded = False
         self._idle_until = NOTHING
 
-    def call(self, top: Position) -> None:
+    def wake(self, top: Position) -> None:
         """Wake it: there may be events for it after the position `top`."""
-        if not self.called.is_set():
+        if not self.woken.is_set():
             self._idle_until = top
-            self.called.set()
+            self.woken.set()
 
-    def look(self, top: Position) -> Position:
-        """The call is looking for events now, and `top` is the last position. Returns the position
-        up to which there were none for it since its last look. It need not search that part. So it
-        misses nothing even if that part has been dropped meanwhile."""
-        idle_until = self._idle_until if self.called.is_set() else top
-        self.called.clear()
+    def begin_search(self, top: Position) -> Position:
+        """Called when a search begins, with the last position `top`. Returns the position up to
+        which there were no matching events since the previous search. That part need not be
+        searched, so nothing is missed even if it has been dropped meanwhile."""
+        idle_until = self._idle_until if self.woken.is_set() else top
+        self.woken.clear()
         return idle_until
 
 
@@ -74,102 +74,109 @@ class EventFeed:
         self._lock = threading.Lock()
         # Only one waiting call searches at a time. If all did at once, the thread that applies
         # entries would have to wait until each of them has had the interpreter lock.
-        self._picking = threading.Lock()
+        self._search_lock = threading.Lock()
         self._waiters: dict[str, _Waiter] = {}
-        self._minders: dict[str, list[tuple[Keys | None, _Waiter]]] = {}  # by object
+        self._subscriptions: dict[str, list[tuple[Keys | None, _Waiter]]] = {}  # by object
 
     def restart(self, earliest: Position) -> None:
-        """See `EventRing.restart`."""
+        """Drop all events, and wake all waiting calls. The next entry follows the position
+        `earliest`."""
         with self._lock:
             top = self.ring.top
             self.ring.restart(earliest)
             for waiter in self._waiters.values():
-                waiter.call(top)
+                waiter.wake(top)
 
     def append(self, position: Position, events: Sequence[Event]) -> None:
-        """Add the events of an entry, and wake the calls that wait for them. See `FEW`."""
+        """Add the events of an entry, and wake the calls that wait for them. See
+        `MAX_MATCHED_EVENTS`."""
         with self._lock:
             top = self.ring.top
             self.ring.append(position, events)
-            if not self._minders:
+            if not self._subscriptions:
                 return
-            if len(events) > FEW or any(event.value is MISSED for event in events):
+            if len(events) > MAX_MATCHED_EVENTS or any(event.value is MISSED for event in events):
                 for name in {event.object for event in events}:
-                    for _, waiter in self._minders.get(name, ()):
-                        waiter.call(top)
+                    for _, waiter in self._subscriptions.get(name, ()):
+                        waiter.wake(top)
                 return
             for event in events:
-                for keys, waiter in self._minders.get(event.object, ()):
-                    if not waiter.called.is_set() and (keys is None or matches(keys, event.key)):
-                        waiter.call(top)
+                for keys, waiter in self._subscriptions.get(event.object, ()):
+                    if not waiter.woken.is_set() and (keys is None or matches(keys, event.key)):
+                        waiter.wake(top)
 
     def wait(
-        self, who: str, wants: Sequence[EventRequest], limit_s: float
+        self, watcher: str, requests: Sequence[EventRequest], limit_s: float
     ) -> tuple[FoundEvents, ...]:
-        """The events for each of the requests `wants`, at most `BYTES` in total. Earlier requests
-        have priority. If there are none, waits for events, at most `limit_s` seconds.
+        """The events for each of the `requests`, at most `MAX_ANSWER_BYTES` in total. Earlier
+        requests have priority. If there are none, waits for events, at most `limit_s` seconds.
 
-        `who` identifies the watching process. A new call of the same process ends this one."""
-        found = self._look(wants)
+        `watcher` identifies the watching process. A new call of the same process ends this one."""
+        found = self._search(requests)
         if not _is_idle(found) or limit_s <= 0:
             return found
-        with self._standing(who, wants) as waiter:
-            if len(self._waiters) > CROWD:
-                limit_s = min(limit_s, CROWDED_S)
-            deadline = time.monotonic() + limit_s
+        with self._subscribed(watcher, requests) as waiter:
+            if len(self._waiters) > CROWD_THRESHOLD:
+                limit_s = min(limit_s, CROWDED_WAIT_S)
+            deadline = Deadline(limit_s)
             while True:
                 # Continue after the part that was already searched.
-                wants = [want._replace(since=f.upto) for want, f in zip(wants, found, strict=True)]
-                found = self._look(wants, waiter)
-                left_s = deadline - time.monotonic()
-                if not _is_idle(found) or waiter.superseded or left_s <= 0:
+                requests = [
+                    request._replace(since=f.upto)
+                    for request, f in zip(requests, found, strict=True)
+                ]
+                found = self._search(requests, waiter)
+                if not _is_idle(found) or waiter.superseded or deadline.expired:
                     return found
-                waiter.called.wait(left_s)
+                waiter.woken.wait(deadline.left_s())
 
-    def _look(
-        self, wants: Sequence[EventRequest], waiter: _Waiter | None = None
+    def _search(
+        self, requests: Sequence[EventRequest], waiter: _Waiter | None = None
     ) -> tuple[FoundEvents, ...]:
         with self._lock:
-            idle_until = NOTHING if waiter is None else waiter.look(self.ring.top)
-            sights = [
+            idle_until = NOTHING if waiter is None else waiter.begin_search(self.ring.top)
+            views = [
                 self.ring.sight(
-                    max(want.since, idle_until) if want.size else want.since, want.object
+                    max(request.since, idle_until) if request.size else request.since,
+                    request.object,
                 )
-                for want in wants
+                for request in requests
             ]
-        found, left = [], BYTES
-        with self._picking:
-            for want, sight in zip(wants, sights, strict=True):
-                each = sight.pick(want.under, min(want.size, left))
-                left = max(0, left - each.weight)
-                found.append(each)
+        found, left = [], MAX_ANSWER_BYTES
+        with self._search_lock:
+            for request, view in zip(requests, views, strict=True):
+                picked = view.pick(request.key_filter, min(request.size, left))
+                left = max(0, left - picked.weight)
+                found.append(picked)
         return tuple(found)
 
     @contextmanager
-    def _standing(self, who: str, wants: Sequence[EventRequest]) -> Iterator[_Waiter]:
+    def _subscribed(self, watcher: str, requests: Sequence[EventRequest]) -> Iterator[_Waiter]:
         waiter = _Waiter()
         with self._lock:
-            earlier = self._waiters.pop(who, None)
+            earlier = self._waiters.pop(watcher, None)
             if earlier is not None:
                 earlier.superseded = True
-                earlier.call(self.ring.top)
-            self._waiters[who] = waiter
-            for want in wants:
-                self._minders.setdefault(want.object, []).append((want.under, waiter))
+                earlier.wake(self.ring.top)
+            self._waiters[watcher] = waiter
+            for request in requests:
+                self._subscriptions.setdefault(request.object, []).append(
+                    (request.key_filter, waiter)
+                )
         try:
             yield waiter
         finally:
             with self._lock:
-                if self._waiters.get(who) is waiter:
-                    del self._waiters[who]
-                for name in {want.object for want in wants}:
-                    left = [each for each in self._minders[name] if each[1] is not waiter]
+                if self._waiters.get(watcher) is waiter:
+                    del self._waiters[watcher]
+                for name in {request.object for request in requests}:
+                    left = [pair for pair in self._subscriptions[name] if pair[1] is not waiter]
                     if left:
-                        self._minders[name] = left
+                        self._subscriptions[name] = left
                     else:
-                        del self._minders[name]
+                        del self._subscriptions[name]
 
 
 def _is_idle(found: Sequence[FoundEvents]) -> bool:
     """Whether there is nothing to return: no events, and no errors."""
-    return not any(each.events or each.verdict not in (HELD, AHEAD) for each in found)
+    return not any(answer.events or answer.verdict not in (HELD, AHEAD) for answer in found)

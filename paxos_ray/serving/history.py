@@ -12,15 +12,15 @@ from paxos_ray.machines.replica.event_buffer import EventBatch, Losses
 from paxos_ray.serving.applied_log import AppliedLog
 from paxos_ray.wire.messages import Record
 
-_ROWS = 500
-"""The most rows in a part. No other thread runs while one is pickled."""
+_ROWS_PER_PART = 500
+"""Limits the size of a part, because no other thread runs while one is pickled."""
 
 Part = tuple[Any, ...]
 
 
 def copy_history(log: AppliedLog) -> Iterator[Part]:
-    """The parts of the present history. The caller must hold the citizen's lock for this call, but
-    not while it iterates."""
+    """The current history, in parts. The caller must hold the citizen's lock for this call, but not
+    while it iterates."""
     ring = log.event_feed.ring
     return _parts(log.tail.earliest, log.tail.records(), ring.losses(), ring.groups())
 
@@ -30,10 +30,13 @@ def _parts(
 ) -> Iterator[Part]:
     lost = {name: tuple(position) for name, position in losses.by_object.items()}
     yield "history", tuple(earliest), tuple(losses.earliest), tuple(losses.others), lost
-    for at in range(0, len(records), _ROWS):
-        yield "entries", [record.position + record[1:] for record in records[at : at + _ROWS]]
-    for at in range(0, len(groups), _ROWS):
-        yield "events", [_row_of(group) for group in groups[at : at + _ROWS]]
+    for begin in range(0, len(records), _ROWS_PER_PART):
+        yield (
+            "entries",
+            [record.position + record[1:] for record in records[begin : begin + _ROWS_PER_PART]],
+        )
+    for begin in range(0, len(groups), _ROWS_PER_PART):
+        yield "events", [_row_of(group) for group in groups[begin : begin + _ROWS_PER_PART]]
 
 
 def _row_of(group: EventBatch) -> Part:
@@ -41,7 +44,7 @@ def _row_of(group: EventBatch) -> Part:
     return *group.position, group.object, events, group.weight, group.gap
 
 
-def _group_of(row: Part) -> EventBatch:
+def _batch_of(row: Part) -> EventBatch:
     government, entry, name, plain, weight, gap = row
     position = Position(government, entry)
     events = tuple(Event(position, index, name, key, value) for index, key, value in plain)
@@ -49,19 +52,19 @@ def _group_of(row: Part) -> EventBatch:
 
 
 def restore_history(log: AppliedLog, parts: Iterable[Part]) -> None:
-    """Take the history that was copied together with the present state of `log`, which has no
-    readers yet. Without parts, nothing changes."""
+    """Load the history that was copied together with the state of `log`, which has no readers yet.
+    Without parts, nothing changes."""
     rest = iter(parts)
     head = next(rest, None)
     if head is None:
         return
-    previous, earliest, others = (Position(*each) for each in head[1:4])
-    lost = {name: Position(*each) for name, each in head[4].items()}
+    previous, earliest, others = (Position(*pair) for pair in head[1:4])
+    lost = {name: Position(*pair) for name, pair in head[4].items()}
     groups: list[EventBatch] = []
     log.tail.restart(previous)
     for kind, rows in rest:
         if kind == "events":
-            groups += map(_group_of, rows)
+            groups += map(_batch_of, rows)
             continue
         for government, entry, stamp, body, fresh, replies in rows:
             position = Position(government, entry)

@@ -28,7 +28,7 @@ class LogTail:
         self._weights: list[int] = []  # the running total, including each record
         self._head = 0  # how many records at the beginning of the lists are dropped already
         self._base = 0  # the running total before the first stored record
-        self._there = False
+        self._has_state = False
 
     def __len__(self) -> int:
         return len(self._records) - self._head
@@ -47,7 +47,7 @@ class LogTail:
         self._records, self._weights = [], []
         self._head = self._base = self.weight = 0
         self.earliest = earliest
-        self._there = True
+        self._has_state = True
 
     def append(self, entry: Entry, fresh: int = 0, replies: bytes | None = None) -> None:
         """Add the next applied entry, with its replies."""
@@ -58,7 +58,7 @@ class LogTail:
         self._records.append(record)
         self._weights.append((self._weights[-1] if self._weights else self._base) + weight)
         self.weight += weight
-        self._there = True
+        self._has_state = True
         if self.weight > self.limit and len(self) > 1:
             self._drop_old()
 
@@ -66,26 +66,28 @@ class LogTail:
         """The records after the position `since`, at most `entries` of them and `size` bytes. The
         first record is returned even if it is larger."""
         records: tuple[Record, ...] = ()
-        if not self._there:
+        if not self._has_state:
             verdict = ABSENT
         elif since < self.earliest:
             verdict = GONE
         elif since >= self.top:
             verdict = HELD
         else:
-            at = bisect_right(self._records, since, self._head, key=attrgetter("position"))
-            known = self.earliest if at == self._head else self._records[at - 1].position
-            verdict = HELD if known == since else UNKNOWN
-            if known == since:
-                before = self._weights[at - 1] if at > self._head else self._base
-                end = bisect_right(self._weights, before + size, at)
-                records = tuple(self._records[at : max(at + 1, min(end, at + entries))])
+            index = bisect_right(self._records, since, self._head, key=attrgetter("position"))
+            previous = self.earliest if index == self._head else self._records[index - 1].position
+            verdict = HELD if previous == since else UNKNOWN
+            if previous == since:
+                before = self._weights[index - 1] if index > self._head else self._base
+                end = bisect_right(self._weights, before + size, index)
+                records = tuple(self._records[index : max(index + 1, min(end, index + entries))])
         return LogExtract(verdict, records, self.earliest, self.top)
 
     def _drop_old(self) -> None:
         """Drop the earliest records until the rest is within the limit, or only one is left."""
-        least = self._weights[-1] - self.limit
-        head = min(bisect_right(self._weights, least - 1, self._head) + 1, len(self._records) - 1)
+        min_base = self._weights[-1] - self.limit
+        head = min(
+            bisect_right(self._weights, min_base - 1, self._head) + 1, len(self._records) - 1
+        )
         self.earliest, self._base = self._records[head - 1].position, self._weights[head - 1]
         self.weight = self._weights[-1] - self._base
         self._records[self._head : head] = [None] * (head - self._head)  # type: ignore[list-item]

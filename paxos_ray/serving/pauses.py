@@ -1,4 +1,4 @@
-"""Pauses in long work, in which the other threads of a citizen can run."""
+"""Pauses in long background work, during which the other threads of a citizen can run."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ class Pacer:
 
 
 def with_pauses(steps: Generator[None, None, _T], share: float) -> _T:
-    """Run the generator `steps` to its end, with such pauses between its steps. Returns its
+    """Run the generator `steps` to its end, with a `Pacer`'s pauses between its steps. Returns its
     result."""
     pause = Pacer(share)
     while True:

@@ -15,7 +15,7 @@ from paxos_ray.wire.fields import from_fields
 from paxos_ray.wire.messages import QueryAnswer, QueryRequest, roster_of
 
 QUERY_GROUP = "looks"
-"""The concurrency group of these calls, so that pulses do not queue behind them."""
+"""The Ray concurrency group of these reads, so that pulses do not queue behind them."""
 
 QUERY_THREADS = 4
 """The number of its threads. One of them never waits for the log."""
@@ -38,28 +38,28 @@ class ReplicaQueries:
             with self._applied:
                 self._applied.notify_all()
 
-    def look(self, request: bytes) -> bytes:
+    def look(self, sealed: bytes) -> bytes:
         """Answer a `QueryRequest` with a `QueryAnswer`, both encoded."""
-        look = from_fields(QueryRequest, unseal(request))
-        queries = unseal(look.queries)
-        if self._state.replica().applied < look.since:
-            self._await(look.since, look.wait_s)
-        found: list[Reply | LongAnswer] = []
+        request = from_fields(QueryRequest, unseal(sealed))
+        queries = unseal(request.queries)
+        if self._state.replica().applied < request.since:
+            self._await_position(request.since, request.wait_s)
+        answers: list[Reply | LongAnswer] = []
         with self._state.lock:
             government, replica = self._government(), self._state.replica()
             position = replica.applied if self._state.stateful() else None
-            ready = position is not None and position >= look.since
+            ready = position is not None and position >= request.since
             if ready:
-                answer_queries(replica, queries, found)
-                self.answered += len(found)
+                answer_queries(replica, queries, answers)
+                self.answered += len(answers)
         roster = None
-        if government is not None and government.number > look.known:
+        if government is not None and government.number > request.known:
             roster = roster_of(government)
         # Without the lock: the replies do not change when the state does.
-        replies = encode_answers(found, self._state.most) if ready else None
+        replies = encode_answers(answers, self._state.most) if ready else None
         return seal(tuple(QueryAnswer(position, replies, roster)), version=reply_version())
 
-    def _await(self, since: Position, limit_s: float) -> None:
+    def _await_position(self, since: Position, limit_s: float) -> None:
         """Wait until the state has reached the position `since`, at most `limit_s` seconds."""
         with self._applied:
             if self._waiting >= QUERY_THREADS - 1:

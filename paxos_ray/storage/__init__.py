@@ -1,1 +1,2 @@
-"""What citizens keep on disk, so that an island outlives its processes and its cluster."""
+"""The files of an island: those of its citizens, its backups and its archive. With them, an island
+outlives its processes and its cluster."""

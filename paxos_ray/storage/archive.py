@@ -1,18 +1,19 @@
-"""The archive of an island: its log and, now and then, its state, as files in one folder.
+"""The format of an archive, and how it is read: an island's log and periodic backups, as files.
 
-The folder has a folder for each island that has written there: a restored or recovered island
+The archive has a folder for each island that has written to it: a restored or recovered island
 continues the archive of an earlier one, and so does one that has gone back to an earlier copy of
-its files. In it, each file is named by a position of the log, and by the time when it was begun:
+its files. In that folder, each file is named by a position of the log, and by the time when it was
+begun:
 
 * `.begin`: a backup, with which the archive begins, or begins anew after a gap.
-* `.state`: a further backup. The log before it goes on after it.
+* `.state`: a further backup. The log continues through it without a gap.
 * `.log`: entries of the log after that position.
-* `.mark`: an empty file beside each `.log`, which shows if that is missing.
+* `.mark`: an empty file beside each `.log`, which reveals the loss of that file.
 * `.<number>.part`: some entries of a `.log` that is still open. Objects at a URL are never
   replaced, so new entries go into parts, until the `.log` is written and its parts are deleted.
 
-All files that continue the same `.begin` are a *span*, and have its id in their names. A span
-counts only if it has a backup: the log is written while the first one is still under way.
+All files that continue the same `.begin` are a *span*, and have its id in their names. A span is
+usable only if it has a backup: the log is already written while the first backup is under way.
 
 Several citizens may write at once, for example when one takes over from another. They write the
 same entries, as these are committed. So their files may overlap, and none replaces that of another.
@@ -35,7 +36,7 @@ from paxos_ray.core.log import Entry
 from paxos_ray.core.position import Position
 from paxos_ray.machines.classes.recorded_failures import FailedCalls
 from paxos_ray.machines.values.plain_pickle import loads
-from paxos_ray.storage.container import Container, Kind
+from paxos_ray.storage.container import Container, ContainerKind
 from paxos_ray.storage.locations import names_in, read_bytes
 from paxos_ray.storage.rows import entry_of
 from paxos_ray.wire.codec import unseal
@@ -44,36 +45,38 @@ from paxos_ray.wire.errors import StorageError
 FORMAT = 2
 """The version of the format. Version 2 has added parts."""
 
-PART_KIND = Kind("log of an archive", "log.json", "entries", FORMAT)
+PART_KIND = ContainerKind("log of an archive", "log.json", "entries", FORMAT)
 
 LOG_KIND = PART_KIND._replace(format=1)
-"""Whole files of the log are as in version 1, so that earlier releases read them in an upgrade."""
+"""Complete log files keep the format of version 1, so that earlier releases can read them during an
+upgrade."""
 
 BEGIN, STATE, LOG = "begin", "state", "log"
 """The kinds of files, by the end of their names."""
 
-PRECISION = timedelta(seconds=1)
-"""How often the time is noted. What `restore` finds for a time can be older by this."""
+TIME_PRECISION = timedelta(seconds=1)
+"""How often the log gets a time stamp. The moment that `restore` finds can be this much earlier
+than the requested time."""
 
-AGE = timedelta(minutes=10)
-"""A file of the log gets no more entries after this time."""
+MAX_LOG_AGE = timedelta(minutes=10)
+"""A log file is closed at this age."""
 
 MARK, PART = "mark", "part"
 
-_TIME = "%Y%m%dT%H%M%S%f"
-_FOLDER = re.compile(r"(\d+)_([0-9a-z~-]+)_(.+)")
-_FILE = re.compile(
+_TIME_FORMAT = "%Y%m%dT%H%M%S%f"
+_FOLDER_NAME = re.compile(r"(\d+)_([0-9a-z~-]+)_(.+)")
+_FILE_NAME = re.compile(
     rf"((\d+)-(\d+)-(\d+T\d+)-(\w+)-(\w+))\.({BEGIN}|{STATE}|{LOG}|{MARK}|(\d+)\.{PART})"
 )
 
 
 @dataclass(frozen=True, slots=True)
 class ArchivedSpan:
-    """A time without a gap in an archive: `restore` can bring back every moment of it.
+    """A period without a gap in an archive: `restore` can bring back every moment of it.
 
     - `island`, `republic`: the name and the cluster id of the island.
     - `since`, `until`: the first and the last moment, in UTC.
-    - `first`, `last`: the positions of the log then.
+    - `first`, `last`: the positions of the log at these moments.
     """
 
     island: str
@@ -84,7 +87,7 @@ class ArchivedSpan:
     last: Position
 
 
-class Folder(NamedTuple):
+class ArchiveFolder(NamedTuple):
     """The part of an archive that one island has written. A later one has a higher `number`."""
 
     number: int
@@ -93,10 +96,10 @@ class Folder(NamedTuple):
     url: str
 
 
-class File(NamedTuple):
-    """A file of an archive, as its name describes it. A file of the log is `marked` if it has a
-    mark, as those of release 0.3.0 do not. `parts` are the numbers of its parts. Unless it
-    `exists`, only these or the mark are there."""
+class ArchiveFile(NamedTuple):
+    """A file of an archive, as its name describes it. A log file is `marked` if it has a mark;
+    those of release 0.3.0 have none. `parts` are the numbers of its parts. Unless it `exists`,
+    there are only parts or the mark."""
 
     position: Position
     at: datetime
@@ -110,7 +113,7 @@ class File(NamedTuple):
 
     @property
     def missing(self) -> bool:
-        """Whether the file is lost, or a part of it."""
+        """Whether the file or one of its parts is lost."""
         return not self.exists and (not self.parts or self.parts[-1] != len(self.parts) - 1)
 
     def part(self, number: int) -> str:
@@ -125,42 +128,42 @@ class File(NamedTuple):
 
 def archiving_citizen(government: Government) -> str:
     """The id of the citizen that writes the archive: the oldest voter, which has the longest log
-    and the large values, but the leader only if there is no other."""
+    and the large values. The leader is chosen only if there is no other voter."""
     voters = [id for id in government.acclimated if id in government.parliament]
     others = [id for id in voters if id != government.leader]
     return min(others, key=lambda id: (government.arrived[id], id), default=government.leader)
 
 
-def folder_at(url: str, number: int, republic: str, island: str) -> Folder:
+def folder_at(url: str, number: int, republic: str, island: str) -> ArchiveFolder:
     """The folder for an island."""
     name = f"{number:06d}_{republic.replace('+', '~')}_{quote(island, safe=' ')}"
-    return Folder(number, republic, island, f"{url.rstrip('/')}/{name}")
+    return ArchiveFolder(number, republic, island, f"{url.rstrip('/')}/{name}")
 
 
 def file_at(
-    folder: Folder, position: Position, at: datetime, span: str, writer: str, kind: str
-) -> File:
-    """The file for what begins at this position and time."""
+    folder: ArchiveFolder, position: Position, at: datetime, span: str, writer: str, kind: str
+) -> ArchiveFile:
+    """The file whose content begins at this position and time."""
     place = f"{position.government:012d}-{position.entry:012d}"
-    name = f"{place}-{at:{_TIME}}-{span}-{writer}.{kind}"
-    return File(position, at, span, writer, kind, f"{folder.url}/{name}")
+    name = f"{place}-{at:{_TIME_FORMAT}}-{span}-{writer}.{kind}"
+    return ArchiveFile(position, at, span, writer, kind, f"{folder.url}/{name}")
 
 
-def folders(url: str) -> list[Folder]:
+def folders(url: str) -> list[ArchiveFolder]:
     """The folders of the archive, oldest first. Raises `StorageError`."""
-    found = [match for name in names_in(url) if (match := _FOLDER.fullmatch(name))]
-    return [folder_at(url, int(m[1]), m[2].replace("~", "+"), unquote(m[3])) for m in found]
+    matches = [match for name in names_in(url) if (match := _FOLDER_NAME.fullmatch(name))]
+    return [folder_at(url, int(m[1]), m[2].replace("~", "+"), unquote(m[3])) for m in matches]
 
 
-def files(folder: Folder) -> list[File]:
+def files(folder: ArchiveFolder) -> list[ArchiveFile]:
     """The files of a folder, by position. Raises `StorageError`."""
-    found: dict[tuple[str, str], list[re.Match[str]]] = {}
-    for m in filter(None, map(_FILE.fullmatch, names_in(folder.url))):
-        found.setdefault((m[1], m[7] if m[7] in (BEGIN, STATE) else LOG), []).append(m)
-    return [_file_of(folder, kind, names) for (_, kind), names in found.items()]
+    by_stem: dict[tuple[str, str], list[re.Match[str]]] = {}
+    for m in filter(None, map(_FILE_NAME.fullmatch, names_in(folder.url))):
+        by_stem.setdefault((m[1], m[7] if m[7] in (BEGIN, STATE) else LOG), []).append(m)
+    return [_file_of(folder, kind, names) for (_, kind), names in by_stem.items()]
 
 
-def _file_of(folder: Folder, kind: str, names: list[re.Match[str]]) -> File:
+def _file_of(folder: ArchiveFolder, kind: str, names: list[re.Match[str]]) -> ArchiveFile:
     """The file that has these names: its own, and those of its mark and its parts."""
     m, endings = names[0], {name[7] for name in names}
     file = file_at(folder, Position(int(m[2]), int(m[3])), _time_of(m[4]), m[5], m[6], kind)
@@ -169,27 +172,27 @@ def _file_of(folder: Folder, kind: str, names: list[re.Match[str]]) -> File:
 
 
 def _time_of(text: str) -> datetime:
-    return datetime.strptime(text, _TIME).replace(tzinfo=UTC)
+    return datetime.strptime(text, _TIME_FORMAT).replace(tzinfo=UTC)
 
 
-def states(found: Iterable[File]) -> list[File]:
-    """Those of the files that have a state, by time."""
-    return sorted((file for file in found if file.kind != LOG), key=lambda file: file.at)
+def states(listed: Iterable[ArchiveFile]) -> list[ArchiveFile]:
+    """The files that contain a state, oldest first."""
+    return sorted((file for file in listed if file.kind != LOG), key=lambda file: file.at)
 
 
-def by_span(found: Iterable[File]) -> dict[str, list[File]]:
-    """The files of each span that counts, by its id."""
-    spans: dict[str, list[File]] = {}
-    for file in found:
+def by_span(listed: Iterable[ArchiveFile]) -> dict[str, list[ArchiveFile]]:
+    """The files of each usable span, by its id."""
+    spans: dict[str, list[ArchiveFile]] = {}
+    for file in listed:
         spans.setdefault(file.span, []).append(file)
-    return {span: own for span, own in spans.items() if states(own)}
+    return {span: span_files for span, span_files in spans.items() if states(span_files)}
 
 
 # -- the log ---------------------------------------------------------------------------------
 
 
 class LogFile(Container):
-    """A file of the log, or a part of one, read whole. Its content are the rows of entries. Raises
+    """A log file, or a part of one, in memory. Its content consists of the rows of entries. Raises
     `StorageError`."""
 
     def __init__(self, content: bytes, url: str) -> None:
@@ -201,7 +204,7 @@ class LogFile(Container):
         self.last = Position(*map(int, self.about["position"]))
         """The position of the last entry."""
         self.times = [(Position(*at), datetime.fromisoformat(t)) for *at, t in self.about["times"]]
-        """Positions up to which everything was there, with that time."""
+        """Time stamps: pairs of a position, and the time when the log had been written up to it."""
 
     def entries(self) -> Iterator[tuple[Entry, FailedCalls | None]]:
         """The entries in order, each with its failed calls; None if these are not known. Raises
@@ -214,19 +217,22 @@ class LogFile(Container):
             yield entry, next(failures, None)
 
 
-Check = Callable[[Container], object]
-"""Checks the proof of a file. Raises the error for a wrong one."""
+SignatureCheck = Callable[[Container], object]
+"""Verifies the signature of a file, and raises an error if it is wrong."""
 
 
 def read_logs(
-    logs: Sequence[File], ends: bool = False
-) -> Iterator[tuple[File, LogFile | StorageError]]:
-    """These files of the log, each with its content, or with the error if it is missing or damaged.
-    A file that is in parts comes once for each, up to the first error; with `ends` only for the
-    last one. Raises `StorageError` if the archive cannot be read."""
+    logs: Sequence[ArchiveFile], last_parts_only: bool = False
+) -> Iterator[tuple[ArchiveFile, LogFile | StorageError]]:
+    """Yield each of these log files with its content, or with the error if it is missing or
+    damaged. A file in parts is yielded once for each part, up to the first error; with
+    `last_parts_only`, just for the last part. Raises `StorageError` if the archive cannot be
+    read."""
     contents = read_bytes([file.url for file in logs if file.exists])
     for file in logs:
-        for url, content in [(file.url, next(contents))] if file.exists else _parts(file, ends):
+        for url, content in (
+            [(file.url, next(contents))] if file.exists else _parts(file, last_parts_only)
+        ):
             try:
                 if content is None:
                     raise StorageError(url, "the file is missing")
@@ -236,11 +242,11 @@ def read_logs(
                 break
 
 
-def _parts(file: File, ends: bool) -> list[tuple[str, bytes | None]]:
+def _parts(file: ArchiveFile, last_parts_only: bool) -> list[tuple[str, bytes | None]]:
     """The URLs and contents of the parts of a file, up to the first missing one, which has None."""
     urls = [file.part(number) for index, number in enumerate(file.parts) if number == index]
     lost = [(file.part(len(urls)) if file.parts else file.url, None)] if file.missing else []
-    urls = urls[-1:] if ends else urls
+    urls = urls[-1:] if last_parts_only else urls
     try:
         return [*zip(urls, read_bytes(urls), strict=True), *lost]
     except StorageError:
@@ -249,54 +255,56 @@ def _parts(file: File, ends: bool) -> list[tuple[str, bytes | None]]:
         raise
 
 
-def last_logs(own: Iterable[File]) -> list[File]:
-    """The files of a span of which one reaches furthest: the last one of each writer, but those
-    that had ended long before the latest file began."""
-    last = {file.writer: file for file in own if file.kind == LOG}
-    since = max((file.at for file in last.values()), default=datetime.max) - 2 * AGE
+def last_logs(span_files: Iterable[ArchiveFile]) -> list[ArchiveFile]:
+    """The log files of a span among which one reaches furthest: the last file of each writer,
+    except those that were closed long before the latest file began."""
+    last = {file.writer: file for file in span_files if file.kind == LOG}
+    since = max((file.at for file in last.values()), default=datetime.max) - 2 * MAX_LOG_AGE
     return [file for file in last.values() if file.at >= since]
 
 
-def logs_after(state: File, own: Iterable[File]) -> list[File]:
-    """The files of the log that may have entries after this state."""
-    return [file for file in own if file.kind == LOG and file.at >= state.at - 2 * AGE]
+def logs_after(state: ArchiveFile, span_files: Iterable[ArchiveFile]) -> list[ArchiveFile]:
+    """The log files that may have entries after this state."""
+    return [
+        file for file in span_files if file.kind == LOG and file.at >= state.at - 2 * MAX_LOG_AGE
+    ]
 
 
 # -- what can be restored --------------------------------------------------------------------
 
 
 def spans(url: str) -> list[ArchivedSpan]:
-    """What the archive at this URL has, oldest first. Between two spans is a gap, or another island
-    has taken over. Raises `StorageError`."""
+    """The spans of the archive at this URL, oldest first. Between two spans is a gap, or another
+    island has taken over. Raises `StorageError`."""
     return [span for folder in folders(url) for span in spans_in(folder, exact=True)]
 
 
-def spans_in(folder: Folder, exact: bool = False) -> list[ArchivedSpan]:
-    """The spans of a folder. Only if they are to be `exact`, they end where a file is missing; for
-    that, all files of the log are read, unless their marks show that they are there."""
-    found = []
-    for own in by_span(files(folder)).values():
-        logs = [file for file in own if file.kind == LOG]
-        whole = not exact or all(file.marked and not file.missing for file in logs)
-        parts = [(state.position, state.position, state.at) for state in states(own)]
-        for file, log in read_logs(last_logs(logs) if whole else logs, ends=whole):
+def spans_in(folder: ArchiveFolder, exact: bool = False) -> list[ArchivedSpan]:
+    """The spans of a folder. With `exact`, a span ends where a file is missing. That needs to read
+    all log files, unless their marks show that none is missing."""
+    result = []
+    for span_files in by_span(files(folder)).values():
+        logs = [file for file in span_files if file.kind == LOG]
+        complete = not exact or all(file.marked and not file.missing for file in logs)
+        parts = [(state.position, state.position, state.at) for state in states(span_files)]
+        for file, log in read_logs(last_logs(logs) if complete else logs, last_parts_only=complete):
             if isinstance(log, LogFile):
                 parts.append((file.position, *log.times[-1]))
         parts.sort()
         top = None
-        for state in states(own):
-            if top is None or (state.position > top and not whole):
+        for state in states(span_files):
+            if top is None or (state.position > top and not complete):
                 top, until = state.position, state.at
                 for after, last, at in parts:
-                    if whole or after <= top:
+                    if complete or after <= top:
                         top, until = max((top, until), (last, at))
                 about = folder.island, folder.republic
-                found.append(ArchivedSpan(*about, state.at, until, state.position, top))
-    found.sort(key=lambda span: (span.first, span.since))
-    return [span for span in found if not any(_has(other, span) for other in found)]
+                result.append(ArchivedSpan(*about, state.at, until, state.position, top))
+    result.sort(key=lambda span: (span.first, span.since))
+    return [span for span in result if not any(_contains(other, span) for other in result)]
 
 
-def _has(other: ArchivedSpan, span: ArchivedSpan) -> bool:
-    """Whether the other span has all that this one has, and more."""
+def _contains(other: ArchivedSpan, span: ArchivedSpan) -> bool:
+    """Whether the other span contains this one, and is longer."""
     within = other.first <= span.first and span.last <= other.last
     return within and (other.first, other.last) != (span.first, span.last)

@@ -1,7 +1,8 @@
 """The large values in an archive. All islands that have written there share one folder for them.
 
-A value's file has its id as the name. When the island no longer mentions it, an empty file
-`<id>.<time>.unused` notes since when, so that it can be deleted with the last moment that needs it.
+A value's file has its id as the name. When the island no longer refers to it, an empty file
+`<id>.<time>.unused` records the time, so that the value can be deleted with the last moment that
+needs it.
 """
 
 from __future__ import annotations
@@ -16,11 +17,11 @@ from paxos_ray.wire.large_values import Content, digest_of
 _UNUSED = ".unused"
 
 PieceSource = Callable[[Content, int], bytes | None]
-"""Returns the piece with this number of a value; None if it does not have it."""
+"""Returns the piece of a value that has this number; None if the source lacks it."""
 
 
 class _Incomplete(Exception):
-    """The pieces are not those of the value."""
+    """Pieces are missing, or do not match the value's digest."""
 
 
 def values_in(archive: str) -> str:
@@ -29,8 +30,8 @@ def values_in(archive: str) -> str:
 
 
 class ArchivedValues:
-    """The large values in the archive at `url`, as they are now. All methods raise
-    `StorageError`."""
+    """The large values in the archive at `url`, as listed when this object is made. All methods
+    raise `StorageError`."""
 
     def __init__(self, url: str) -> None:
         self._folder = values_in(url)
@@ -39,13 +40,14 @@ class ArchivedValues:
         self._unused = {name.partition(".")[0]: name for name in names if name.endswith(_UNUSED)}
 
     def keep(self, content: Content) -> bool:
-        """Note that the island mentions this value. Returns whether the archive has it."""
+        """Record that the island refers to this value. Returns whether the archive has it."""
         if content.id in self._unused:
             delete([self._folder + self._unused.pop(content.id)])
         return content.id in self._ids
 
     def write(self, content: Content, source: PieceSource) -> bool:
-        """Add a value, if the source has an intact copy. Returns whether it has."""
+        """Add a value, if the source has an intact copy. Returns whether the archive has the value
+        now."""
 
         def copied() -> Iterator[bytes]:
             for number in range(content.pieces):
@@ -61,11 +63,11 @@ class ArchivedValues:
             self._ids.add(content.id)
         return content.id in self._ids
 
-    def prune(self, mentioned: Collection[str], earliest: datetime) -> None:
-        """Note which values are not among the `mentioned` ids any more, and delete those that were
-        unused before `earliest`."""
+    def prune(self, referenced: Collection[str], earliest: datetime) -> None:
+        """Mark the values whose ids are no longer `referenced` as unused, and delete those that
+        were unused before `earliest`."""
         now = int(datetime.now(UTC).timestamp())
-        for id in sorted(self._ids.difference(mentioned)):
+        for id in sorted(self._ids.difference(referenced)):
             name = self._unused.get(id)
             if name is None:
                 name = f"{id}.{now}{_UNUSED}"

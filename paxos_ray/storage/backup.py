@@ -10,14 +10,14 @@ from typing import Any
 
 from paxos_ray.core.position import Position
 from paxos_ray.machines.classes.deployed_class import PYTHON
-from paxos_ray.storage.container import Container, Draft, Kind
+from paxos_ray.storage.container import Container, ContainerKind, ContainerWriter
 from paxos_ray.wire.urls import redacted_repr
 from paxos_ray.wire.version import __version__
 
 FORMAT = 1
 """The version of the format."""
 
-KIND = Kind("backup", "backup.json", "state", FORMAT)
+KIND = ContainerKind("backup", "backup.json", "state", FORMAT)
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,15 +59,16 @@ def save(
 ) -> Backup:
     """Write the `pieces` of a state to a new file at `path`, which will be known as `url`. `sign`
     signs the description of the backup."""
-    draft = Draft(path, KIND)
+    draft = ContainerWriter(path, KIND)
     for piece in pieces:
         draft.write(piece)
     about = draft.finish(about_state(origin), sign)
-    return _described(about, url, path.stat().st_size)
+    return _backup_of(about, url, path.stat().st_size)
 
 
 def about_state(origin: Origin) -> dict[str, object]:
-    """The description of a backup that is written now, less what the file itself shows."""
+    """The description of a backup that is written now, without the size and digest of its
+    content."""
     island, republic, position = origin
     return {
         "island": island,
@@ -79,7 +80,7 @@ def about_state(origin: Origin) -> dict[str, object]:
     }
 
 
-def _described(about: dict[str, Any], url: str, size: int) -> Backup:
+def _backup_of(about: dict[str, Any], url: str, size: int) -> Backup:
     return Backup(
         url=url,
         size=size,
@@ -92,13 +93,13 @@ def _described(about: dict[str, Any], url: str, size: int) -> Backup:
 
 
 class BackupFile(Container):
-    """The file of a backup, open for reading. See `Container`; its content is the state."""
+    """The file of a backup, open for reading. The content of this `Container` is the state."""
 
     def __init__(self, path: Path, url: str) -> None:
         self._size = path.stat().st_size if path.is_file() else 0
         super().__init__(path, url, KIND)
 
     def _describe(self) -> None:
-        self.backup = _described(self.about, self._url, self._size)
+        self.backup = _backup_of(self.about, self._url, self._size)
         self.republic = str(self.about["republic"])
         """The cluster id of the island."""

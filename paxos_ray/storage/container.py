@@ -1,8 +1,8 @@
-"""A ZIP file with one content, a description of it, and a proof: the same description, signed.
+"""A ZIP file with three members: the content, a description of it, and a proof, which is the signed
+description.
 
-The description has the length and the hash of the content. So who has checked the proof, and read
-the content to its end, knows that both are as they were written.
-"""
+The description has the length and the hash of the content. So verifying the signature and reading
+all content proves that neither was changed."""
 
 from __future__ import annotations
 
@@ -18,29 +18,29 @@ from zipfile import ZIP_DEFLATED, BadZipFile, ZipFile
 from paxos_ray.wire.errors import StorageError
 
 _PROOF = "proof"
-_QUICKLY = 1  # zlib's level: the others take several times as long, for a few percent
-_PART = 4 << 20
+_ZLIB_LEVEL = 1  # higher levels take several times as long, for a few percent
+_READ_BYTES = 4 << 20
 
 
-class Kind(NamedTuple):
-    """A kind of such files: what it is called in errors, the names of the members with the
-    description and the content, and the version of the format."""
+class ContainerKind(NamedTuple):
+    """A kind of container: its name in errors and signatures, the names of the members with the
+    description and the content, and the version of its format."""
 
-    what: str
+    name: str
     about: str
     content: str
     format: int
 
 
-class Draft:
+class ContainerWriter:
     """A file object for the content of a new file. `finish` completes the file."""
 
-    def __init__(self, file: Path | BinaryIO, kind: Kind) -> None:
+    def __init__(self, file: Path | BinaryIO, kind: ContainerKind) -> None:
         self.size = 0
         """How many bytes were written."""
         self._kind = kind
         self._digest = sha256()
-        self._file = ZipFile(file, "w", ZIP_DEFLATED, compresslevel=_QUICKLY)
+        self._file = ZipFile(file, "w", ZIP_DEFLATED, compresslevel=_ZLIB_LEVEL)
         self._content = self._file.open(kind.content, "w", force_zip64=True)
 
     def write(self, part: Any) -> int:
@@ -56,45 +56,45 @@ class Draft:
         """Add the description, and close the file. Returns the whole description."""
         kind = self._kind
         size, digest = f"{kind.content}_bytes", f"{kind.content}_sha256"
-        made = {
+        description = {
             "format": kind.format,
             **about,
             size: self.size,
             digest: self._digest.hexdigest(),
         }
-        text = json.dumps(made, indent=1).encode()
+        text = json.dumps(description, indent=1).encode()
         with self._closed_on_error():
             self._content.close()
             self._file.writestr(kind.about, text)
             self._file.writestr(_PROOF, sign(text))
             self._file.close()
-        return made
+        return description
 
     @contextmanager
     def _closed_on_error(self) -> Iterator[None]:
-        """Closes the file if writing fails. While it is open, deleting it frees no room."""
+        """Closes the file if writing fails. While it is open, deleting it frees no space."""
         try:
             yield
         except OSError:
-            for each in (self._content, self._file):
+            for opened in (self._content, self._file):
                 with suppress(OSError):
-                    each.close()
+                    opened.close()
             raise
 
 
 class Container:
-    """Such a file, open for reading; a context manager. `url` is its name in errors.
+    """A container that is open for reading; a context manager. `url` is its name in errors.
 
-    Raises `StorageError`: it is not of this kind, damaged, or of a later release."""
+    Raises `StorageError` if the file is of another kind, damaged, or from a later release."""
 
-    def __init__(self, file: Path | BinaryIO, url: str, kind: Kind) -> None:
+    def __init__(self, file: Path | BinaryIO, url: str, kind: ContainerKind) -> None:
         self._url, self._kind = url, kind
         try:
             self._file = ZipFile(file)
         except (BadZipFile, OSError) as error:
-            why = error.strerror if isinstance(error, OSError) else None
-            why = why or f"this is no {kind.what}, or a part of it is missing"
-            raise StorageError(url, why) from None
+            reason = error.strerror if isinstance(error, OSError) else None
+            reason = reason or f"this is not a {kind.name}, or it is truncated"
+            raise StorageError(url, reason) from None
         try:
             self._open()
         except BaseException:
@@ -110,19 +110,21 @@ class Container:
             """The same text with a signature."""
             self.about: dict[str, Any] = json.loads(self.text)
             """The description."""
-            found = self.about["format"]
-            if found <= kind.format:
+            version = self.about["format"]
+            if version <= kind.format:
                 self._describe()
         except (BadZipFile, zlib.error, EOFError, LookupError, TypeError, ValueError):
             self.fail()
-        if found > kind.format:
-            why = f"the {kind.what} has format {found}, and this release reads formats up to "
+        if version > kind.format:
+            reason = f"the {kind.name} has format {version}, and this release reads formats up to "
             raise StorageError(
-                self._url, f"{why}{kind.format}: install the release that wrote it, or a later"
+                self._url,
+                f"{reason}{kind.format}: install the release that wrote it, or a later one",
             )
 
     def _describe(self) -> None:
-        """Read the description. Errors of conversion mean that the file is damaged."""
+        """A subclass parses the description here. Conversion errors mean that the file is
+        damaged."""
 
     def __enter__(self) -> Self:
         return self
@@ -131,12 +133,12 @@ class Container:
         self._file.close()
 
     def content(self) -> Iterator[bytes]:
-        """The parts of the content. Use them only when all have been read without an error: then
-        they are what the description says."""
+        """The parts of the content. Use them only when all have been read without an error: only
+        then are they known to match the description."""
         digest = sha256()
         try:
             with self._file.open(self._kind.content) as content:
-                while part := content.read(_PART):
+                while part := content.read(_READ_BYTES):
                     digest.update(part)
                     yield part
         except (BadZipFile, zlib.error, EOFError, LookupError):
@@ -146,4 +148,4 @@ class Container:
 
     def fail(self) -> NoReturn:
         """Raise the `StorageError` of a damaged file."""
-        raise StorageError(self._url, f"the {self._kind.what} is damaged") from None
+        raise StorageError(self._url, f"the {self._kind.name} is damaged") from None

@@ -1,4 +1,4 @@
-"""What a citizen's file holds, and how changes add up to it."""
+"""A model of a citizen's file in memory. The simulator uses it as its disk."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ class FileContents:
     checkpoint: Any = None
 
     def write(self, change: DiskChange) -> None:
-        """Add a change. Changes come in order."""
+        """Apply a change. Changes come in order."""
         if change.start is not None:
             self.start, self.entries = change.start, []
             self.reflected, self.checkpoint = NOTHING, None
@@ -40,9 +40,9 @@ class FileContents:
         self.register, self.promised = change.register, change.promised
 
     def save(self, reflected: Position, checkpoint: object, minimum: Position) -> None:
-        """Replace the checkpoint, and drop the entries that neither this citizen needs to continue
-        it, nor others: `minimum` is the island's trim point. Nothing changes if the log has begun
-        anew after `reflected`: it would not continue the checkpoint."""
+        """Replace the checkpoint, and drop the entries that neither this citizen nor others need
+        any more: `minimum` is the island's trim point. Nothing changes if the log has restarted
+        after `reflected`, because it would not continue the checkpoint."""
         if self.entries and reflected < self.entries[0].previous:
             return
         least = min(reflected, minimum)
@@ -59,13 +59,13 @@ class FileContents:
 
     @property
     def stateful(self) -> bool:
-        """Whether the application's state can be made from this."""
+        """Whether the application's state can be rebuilt from this."""
         whole = bool(self.entries) and self.entries[0].previous == NOTHING
         return whole or self.checkpoint is not None
 
     def kept(self, republic: Republic, cookie: Cookie, starts: int) -> Kept | None:
-        """What the citizen goes on with after its start number `starts`; None if it has no part in
-        the island: it was not added yet, or removed."""
+        """The data from which the citizen resumes at its start number `starts`; None if it is not a
+        member of the island: it was not added yet, or was removed."""
         if self.start is None:
             return None
         entries = tuple(self.entries)

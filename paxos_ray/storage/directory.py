@@ -1,4 +1,8 @@
-"""An island's directory on one node: who may use it, and which files it no longer needs."""
+"""An island's directory on one node: its lock, the mark of an unfinished restore, and the deletion
+of files that the island no longer needs.
+
+Other releases run `delete_lock`, `mark_restore`, `delete_unfinished` and `sweep` as Ray tasks, so
+these and `Citizens` keep their names."""
 
 from __future__ import annotations
 
@@ -11,6 +15,7 @@ from hashlib import blake2b
 from pathlib import Path
 from typing import NamedTuple
 
+from paxos_ray.retry import Deadline
 from paxos_ray.storage.file import SUFFIX, citizen_id_of, delete_files
 from paxos_ray.storage.inventory import RESTORE_MARK, describe_file
 from paxos_ray.storage.large_values import folders_in
@@ -21,23 +26,23 @@ from paxos_ray.wire.signing import recovery_count, root_of
 LOCK = ".lock"
 """The name of the file that running citizens lock."""
 
-_PATIENCE_S = 2.0  # the citizens of an earlier island may still be ending
+_LOCK_TIMEOUT_S = 2.0  # the citizens of an earlier island may still be ending
 _RETRY_DELAY_S = 0.05
 
 
 def claim_directory(directory: Path, republic: str) -> None:
     """Create the directory, and keep other islands out of it until this process ends. Ray's names
     do that only within one cluster. Raises `StorageError`."""
-    own = 2 + int.from_bytes(blake2b(root_of(republic).encode(), digest_size=7).digest())
-    deadline = time.monotonic() + _PATIENCE_S
+    own_byte = 2 + int.from_bytes(blake2b(root_of(republic).encode(), digest_size=7).digest())
+    deadline = Deadline(_LOCK_TIMEOUT_S)
     try:
         while True:
             make_directory(directory)
             file = os.open(directory / LOCK, os.O_RDWR | os.O_CREAT, 0o600)
-            if _lock_alone(file, own) and _is_at(file, directory / LOCK):
+            if _lock_alone(file, own_byte) and _is_at(file, directory / LOCK):
                 return
             os.close(file)
-            if time.monotonic() > deadline:
+            if deadline.expired:
                 raise StorageError(
                     directory,
                     "another island of this name runs there, on another Ray cluster: shut it "
@@ -50,15 +55,15 @@ def claim_directory(directory: Path, republic: str) -> None:
         raise StorageError(directory, f"it cannot be written: {error.strerror}") from None
 
 
-def _lock_alone(file: int, own: int) -> bool:
-    """Take a shared lock on the byte `own`, unless a process has one on another byte. Byte 0 is
-    locked meanwhile, so that of two islands exactly one succeeds."""
+def _lock_alone(file: int, own_byte: int) -> bool:
+    """Take a shared lock on the byte `own_byte`, unless a process has one on another byte. Byte 0
+    is locked meanwhile, so that of two islands exactly one succeeds."""
     fcntl.lockf(file, fcntl.LOCK_EX, 1, 0)
     try:
-        for length, start in ((own - 1, 1), (0, own + 1)):  # length 0: up to the end
+        for length, start in ((own_byte - 1, 1), (0, own_byte + 1)):  # length 0: up to the end
             fcntl.lockf(file, fcntl.LOCK_EX | fcntl.LOCK_NB, length, start)
             fcntl.lockf(file, fcntl.LOCK_UN, length, start)
-        fcntl.lockf(file, fcntl.LOCK_SH, 1, own)
+        fcntl.lockf(file, fcntl.LOCK_SH, 1, own_byte)
     except (BlockingIOError, PermissionError):
         return False
     finally:
@@ -76,13 +81,13 @@ def _is_at(file: int, path: Path) -> bool:
 
 def delete_lock(directory: str) -> None:
     """Delete the lock file, unless a citizen holds it: its island would be unprotected."""
-    path, deadline = Path(directory, LOCK), time.monotonic() + _PATIENCE_S
+    path, deadline = Path(directory, LOCK), Deadline(_LOCK_TIMEOUT_S)
     with contextlib.suppress(OSError), path.open("r+b") as file:
         while True:
             with contextlib.suppress(BlockingIOError, PermissionError):
                 fcntl.lockf(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
                 break
-            if time.monotonic() > deadline:
+            if deadline.expired:
                 return
             time.sleep(_RETRY_DELAY_S)
         if _is_at(file.fileno(), path):
@@ -90,7 +95,7 @@ def delete_lock(directory: str) -> None:
 
 
 def mark_restore(directory: str, unfinished: bool) -> None:
-    """Note that a restore into this directory is `unfinished`, or remove that note. Raises
+    """Create the mark of an `unfinished` restore in this directory, or remove it. Raises
     `StorageError`."""
     mark = Path(directory, RESTORE_MARK)
     if unfinished:
@@ -107,8 +112,9 @@ def delete_unfinished(paths: Collection[str]) -> None:
 
 
 class Citizens(NamedTuple):
-    """An island that has all its citizens: its cluster id, the number of its government, the ids of
-    its citizens, and those of the `former` ones, as far as they are known."""
+    """The members of an island that has its target size: its cluster id, the number of its
+    government, the ids of its `present` citizens, and those of the `former` ones, as far as they
+    are known."""
 
     republic: str
     government: int
@@ -120,8 +126,8 @@ def sweep(directory: str, citizens: Citizens, values: bool) -> None:
     """Delete the files of citizens that have left the island; with `values` also their folders of
     large values."""
     mark_restore(directory, unfinished=False)
-    found = (*Path(directory).glob(f"*{SUFFIX}*"), *folders_in(Path(directory)))
-    for path in {each.with_name(each.name.partition(".")[0] + SUFFIX) for each in found}:
+    entries = (*Path(directory).glob(f"*{SUFFIX}*"), *folders_in(Path(directory)))
+    for path in {entry.with_name(entry.name.partition(".")[0] + SUFFIX) for entry in entries}:
         if citizen_id_of(str(path)) not in citizens.present:
             if not path.exists() or _has_left(path, citizens):
                 with contextlib.suppress(OSError):
@@ -129,10 +135,10 @@ def sweep(directory: str, citizens: Citizens, values: bool) -> None:
 
 
 def _has_left(path: Path, citizens: Citizens) -> bool:
-    """Whether the file is in no use, and is neither another island's nor newer than `citizens`."""
+    """Whether the file is not in use, and is neither another island's nor newer than `citizens`."""
     file = describe_file(path)
     if file.problem is not None:
         return not file.used and (file.unfinished or citizen_id_of(file.path) in citizens.former)
     newest = recovery_count(citizens.republic), citizens.government
-    same = root_of(file.republic) == root_of(citizens.republic)
-    return same and (recovery_count(file.republic), file.top.government) <= newest
+    same_island = root_of(file.republic) == root_of(citizens.republic)
+    return same_island and (recovery_count(file.republic), file.top.government) <= newest

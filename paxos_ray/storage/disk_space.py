@@ -6,8 +6,8 @@ import shutil
 from pathlib import Path
 
 RESERVE_BYTES = 128 << 20
-"""A disk with less room counts as full; a small one with less than a tenth of its size. The rest is
-for writes that are under way, and for elections."""
+"""A disk with less free space counts as full. A small disk reserves a tenth of its size instead.
+The reserve is for writes that are under way, and for elections."""
 
 
 def usable_bytes(path: Path) -> int:

@@ -1,4 +1,4 @@
-"""Finds the filesystem that holds a directory, and knows which types do not last or are shared."""
+"""Finds the filesystem that holds a directory, and knows which types are volatile or shared."""
 
 from __future__ import annotations
 
@@ -27,14 +27,14 @@ def is_shared(kind: str) -> bool:
 def filesystem_of(path: str | Path) -> tuple[str, str]:
     """The type and the source of the filesystem that has this directory, or will have it. Both are
     empty if they are unknown."""
-    there = os.path.realpath(path)
-    best, found = "", ("", "")
+    real_path = os.path.realpath(path)
+    best, result = "", ("", "")
     try:
         mounted = mounts()
     except OSError:
-        return found
+        return result
     for source, mount, kind in mounted:
-        inside = there == mount or there.startswith(mount.rstrip("/") + "/")
+        inside = real_path == mount or real_path.startswith(mount.rstrip("/") + "/")
         if inside and len(mount) >= len(best):
-            best, found = mount, (kind, source)
-    return found
+            best, result = mount, (kind, source)
+    return result

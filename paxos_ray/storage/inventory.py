@@ -1,4 +1,5 @@
-"""Finds the files of an island's citizens on a node, and says whether they are enough to go on."""
+"""Finds the files of an island's citizens on a node, and decides whether the island can restart
+from them."""
 
 from __future__ import annotations
 
@@ -12,7 +13,7 @@ from paxos_ray.core.log import NOTHING
 from paxos_ray.core.position import Position
 from paxos_ray.core.retirement import can_elect
 from paxos_ray.released_names import keep_names
-from paxos_ray.storage.file import SUFFIX, USED, CitizenFile, Head, size_on_disk
+from paxos_ray.storage.file import SUFFIX, USED, CitizenFile, FileSummary, size_on_disk
 from paxos_ray.storage.filesystems import filesystem_of
 from paxos_ray.storage.locations import make_directory
 from paxos_ray.wire.errors import StorageError
@@ -20,16 +21,16 @@ from paxos_ray.wire.signing import recovery_count, root_of
 
 RESTORE_MARK = f"unfinished-restore{SUFFIX}"
 """The name of an empty file that is in an island's directory during a restore. It looks like a
-citizen's file that cannot be used, so that no release takes the directory for empty."""
+citizen's file that cannot be used, so that no release considers the directory empty."""
 
 
 class StoredCitizen(NamedTuple):
     """A citizen's file, as found on the node `node`.
 
     - `path`, `size`: where it is, and its size in bytes.
-    - `island`, `id`, `republic`, `cookie`: whose it is; empty if it cannot be read.
+    - `island`, `id`, `republic`, `cookie`: its owner; empty if it cannot be read.
     - `top`: the end of its committed log.
-    - `reach`: the end of what it has accepted.
+    - `reach`: the last entry that it has accepted.
     - `checkpoint`: the position of the stored state; None if there is none.
     - `governments`: the last committed government, and those that it has accepted since.
     - `problem`: why the file cannot be used; None if it can.
@@ -64,8 +65,8 @@ class NodeDirectory(NamedTuple):
 
 
 def inspect_directory(directory: str, create: bool) -> NodeDirectory:
-    """What is in this directory of this node. With `create`, it is made, and must be writable.
-    Raises `StorageError`."""
+    """List the citizens' files in this directory of this node. With `create`, it is made, and must
+    be writable. Raises `StorageError`."""
     path = Path(directory)
     try:
         if create:
@@ -82,7 +83,7 @@ def inspect_directory(directory: str, create: bool) -> NodeDirectory:
 
 
 def describe_file(path: Path) -> StoredCitizen:
-    """What is in a citizen's file, or why it cannot be used."""
+    """Summarize a citizen's file, or say why it cannot be used."""
     if path.name == RESTORE_MARK:
         return StoredCitizen(str(path), 0, problem="a restore was interrupted", unfinished=True)
     size = size_on_disk(path)
@@ -97,15 +98,22 @@ def describe_file(path: Path) -> StoredCitizen:
     finally:
         file.close()
     if _lacks_inherited_state(head):
-        why = "a recovery or a restore ended before the state was stored"
-        return StoredCitizen(str(path), size, problem=why, unfinished=True)
-    id, republic, cookie, island, proof, about, *_ = owner
-    whose = {"island": island, "id": id, "republic": republic, "cookie": cookie}
-    secret = {"proof": proof, "about": about}
-    return StoredCitizen(str(path), size, **whose, **secret, **head._asdict())  # type: ignore[arg-type]
+        reason = "a recovery or a restore ended before the state was stored"
+        return StoredCitizen(str(path), size, problem=reason, unfinished=True)
+    return StoredCitizen(
+        str(path),
+        size,
+        island=owner.island,
+        id=owner.id,
+        republic=owner.republic,
+        cookie=owner.cookie,
+        proof=owner.proof,
+        about=owner.about,
+        **head._asdict(),
+    )
 
 
-def _lacks_inherited_state(head: Head) -> bool:
+def _lacks_inherited_state(head: FileSummary) -> bool:
     """Whether this is the first citizen of an island that continues an earlier state, without that
     state. It has answered no call, and the files of the earlier island still count."""
     if head.checkpoint is not None or not head.governments:
@@ -114,14 +122,14 @@ def _lacks_inherited_state(head: Head) -> bool:
     return government.number > 1 and list(government.arrived.values()) == [government.position]
 
 
-# -- whether they are enough -----------------------------------------------------------------
+# -- planning a restart ----------------------------------------------------------------------
 
 
 class RestartPlan(NamedTuple):
-    """How an island can start again: `returning` are the citizens to start, and `stale` those that
-    have no part in it any more. `missing` has the ids of voters without a usable file. `enough`
-    says whether a majority of the voters returns, in every government that may be in force: then
-    nothing is lost. `unusable` are the files that have a problem."""
+    """How an island can restart: `returning` are the citizens to start, and `stale` those that are
+    no longer members. `missing` has the ids of voters without a usable file. `enough` says whether
+    a majority of the voters returns, in every government that may be in force: then nothing is
+    lost. `unusable` are the files that have a problem."""
 
     republic: str
     government: Government
@@ -142,7 +150,7 @@ def is_unfinished(files: Sequence[StoredCitizen]) -> bool:
 
 
 def plan_restart(island: str, files: Iterable[StoredCitizen]) -> RestartPlan | None:
-    """How the island can start again from these files; None if there are none. Raises
+    """Plan the restart of the island from these files; None if there are none. Raises
     `StorageError` if they belong to different islands, or none can be used."""
     files = list(files)
     usable = [file for file in files if file.problem is None and file.governments]
@@ -169,21 +177,21 @@ def plan_restart(island: str, files: Iterable[StoredCitizen]) -> RestartPlan | N
             "those of one of them away",
         )
     last = max(recovery_count(file.republic) for file in usable)
-    own = [file for file in usable if recovery_count(file.republic) == last]
-    government = max((file.governments[0] for file in own), key=lambda g: g.position)
-    pending = {g.position: g for file in own for g in file.governments[1:]}
+    current = [file for file in usable if recovery_count(file.republic) == last]
+    government = max((file.governments[0] for file in current), key=lambda g: g.position)
+    pending = {g.position: g for file in current for g in file.governments[1:]}
     governments = (government, *(g for p, g in pending.items() if p > government.position))
-    own = [file for file in own if not _is_old_copy(file, own, government)]
-    returning = [f for f in own if any(g.lists(f.id, f.cookie) for g in governments)]
-    there = [file.id for file in returning]
-    voters = dict.fromkeys(id for each in governments for id in each.parliament)
+    current = [file for file in current if not _is_old_copy(file, current, government)]
+    returning = [f for f in current if any(g.lists(f.id, f.cookie) for g in governments)]
+    returning_ids = [file.id for file in returning]
+    voters = dict.fromkeys(id for g in governments for id in g.parliament)
     return RestartPlan(
-        republic=own[0].republic if own else usable[0].republic,
+        republic=current[0].republic if current else usable[0].republic,
         government=government,
         returning=tuple(returning),
         stale=tuple(file for file in usable if file not in returning),
-        missing=tuple(id for id in voters if id not in there),
-        enough=can_elect(governments, there),
+        missing=tuple(id for id in voters if id not in returning_ids),
+        enough=can_elect(governments, returning_ids),
         unusable=tuple(file for file in files if file.problem),
     )
 
@@ -194,24 +202,24 @@ def _is_old_copy(
     """Whether others show that this citizen had accepted more than its file has: each member of the
     majority accepts every entry before it is committed. Then the file was copied back, and the
     citizen must not vote with it."""
-    top = max(each.top for each in files)
+    top = max(other.top for other in files)
     in_force = top.government == government.number
     return in_force and file.id in government.majority and file.reach < top
 
 
 def distinct_files(files: Iterable[StoredCitizen]) -> list[StoredCitizen]:
-    """These files without repetitions: nodes may share a disk. The citizens are spread over the
+    """These files without duplicates: nodes may share a disk. The citizens are spread over the
     nodes that see their files."""
     seen: dict[tuple[str, str], list[StoredCitizen]] = {}
     for file in files:
         seen.setdefault((file.path, file.cookie), []).append(file)
-    used: dict[str, int] = {}
-    found = []
-    for same in seen.values():
-        node = min((each.node for each in same), key=lambda node: used.get(node, 0))
-        used[node] = used.get(node, 0) + 1
-        found.append(same[0]._replace(node=node))
-    return found
+    load: dict[str, int] = {}
+    distinct = []
+    for copies in seen.values():
+        node = min((file.node for file in copies), key=lambda node: load.get(node, 0))
+        load[node] = load.get(node, 0) + 1
+        distinct.append(copies[0]._replace(node=node))
+    return distinct
 
 
 keep_names(__name__)

@@ -1,19 +1,19 @@
-"""What a citizen must have on its disk, and what waits until it is there.
+"""Decides which changes a citizen must write to its disk, and which messages wait for that.
 
-A citizen whose process ends can go on as itself if its disk has all that others rely on. The rules:
+A citizen can restart under the same identity if its disk has everything that others rely on. The
+rules:
 
-* A reply to another citizen leaves only when everything that the citizen had accepted, promised or
+* A reply to another citizen is sent only when everything that the citizen had accepted, promised or
   appended before is on its disk.
-* The citizen takes the results of its own pulse only then, too: as leader it is one of those that
-  must accept its entries.
-* A pulse or an outcome waits for all but two things. Entries of the application may go out while
-  they are being written, as the leader counts itself only later. And that accepted entries are
-  committed may be forgotten, as an election finds it out again.
-* That does not hold for a change of government. A candidate may cancel a pending one if nobody has
-  committed it, so a citizen must not forget that it has.
+* The citizen processes the replies to its own pulse only then, too: as leader it is one of those
+  that must accept its entries.
+* A pulse or an outcome waits for all changes but two. Entries of the application may be sent while
+  they are being written, because the leader counts its own vote only later. And a citizen may
+  forget that accepted entries are committed, because an election finds that out again.
+* That does not hold for a change of government. A candidate may cancel a pending one if no citizen
+  has committed it, so a citizen must not forget that it has.
 * A pulse with a new change of government waits as well. No schedule is known that needs this, but
-  changes are rare, and so each ballot has one at most.
-"""
+  changes are rare, and it ensures that each ballot has at most one."""
 
 from __future__ import annotations
 
@@ -29,15 +29,14 @@ from paxos_ray.core.position import NO_BALLOT, Ballot, Position
 
 
 class DiskChange(NamedTuple):
-    """What a citizen's disk lacks: one transaction.
+    """A change that is not on the citizen's disk yet: one transaction.
 
     - `number`: changes are numbered from 1, and written in that order.
-    - `start`: if given, the log begins anew with `committed`, where this government is in force.
-      What was stored of the log and of the application's state is void.
+    - `start`: if given, the log restarts with `committed`, where this government is in force. The
+      stored log and state are discarded.
     - `committed`: entries that follow the committed ones.
     - `top`: the end of the committed log with these.
-    - `register`, `promised`: what the citizen has accepted and promised now.
-    """
+    - `register`, `promised`: the citizen's accepted entries and its promised ballot."""
 
     number: int
     start: Government | None
@@ -48,9 +47,10 @@ class DiskChange(NamedTuple):
 
 
 class Journal:
-    """Follows a Legislator. `replies` and `pulses` are the numbers of the changes that must be on
-    the disk before these leave, and `commits` that of the change that must be there before the
-    committed entries count: they are applied, and outcomes are told, only then."""
+    """Tracks the changes of a Legislator. `replies` and `pulses` are the numbers of the changes
+    that must be on the disk before replies and pulses are sent. `commits` is the number of the
+    change that must be there before committed entries are applied and their outcomes are
+    reported."""
 
     def __init__(self) -> None:
         self.replies = 0
@@ -67,8 +67,8 @@ class Journal:
         self._register, self._promised = legislator.register, legislator.promised
 
     def follow(self, legislator: Legislator) -> DiskChange | None:
-        """What has changed since the last call; None if nothing has. To be called after each call
-        of the Legislator: the next one may trim the log."""
+        """The Legislator's changes since the last call; None if there are none. To be called after
+        each call of the Legislator: the next one may trim the log."""
         log, register, promised = legislator.log, legislator.register, legislator.promised
         top = log.top
         if register is self._register and top == self._top and promised == self._promised:
@@ -101,7 +101,7 @@ def _accepted(committed: Sequence[Entry], register: Register | None) -> bool:
 
 
 def _continues(register: Register, before: Register | None) -> bool:
-    """Whether `register` is what is left of the one before, after the rest was committed."""
+    """Whether `register` is the uncommitted end of the register `before`."""
     if before is None or before.ballot != register.ballot:
         return False
     known = before.entries[-len(register.entries) :]

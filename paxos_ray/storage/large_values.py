@@ -1,12 +1,11 @@
 """The files of the large values that a citizen of a stored island keeps.
 
-They are in a folder beside the citizen's own file. A value's file has its id as the name, and is
-complete: while pieces are missing, the name ends with `DRAFT`.
+They are in a folder beside the citizen's own file. A complete value's file is named by its id.
+While pieces are missing, the name ends with `DRAFT`.
 
-A citizen that starts without a value links all copies that other folders on its disk have, as
-spares. So a recovered island has the values of the one before, whose folders are then deleted. A
-spare becomes the citizen's copy when the value is needed.
-"""
+When a citizen starts, it hard-links the values that it lacks from the other folders on its disk, as
+spares. So a recovered island has the values of its predecessor, whose folders are then deleted. A
+spare becomes the citizen's copy when the value is needed."""
 
 from __future__ import annotations
 
@@ -19,6 +18,7 @@ from collections.abc import Hashable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
+from paxos_ray.retry import Deadline
 from paxos_ray.storage.disk_space import usable_bytes
 from paxos_ray.storage.locations import make_directory
 from paxos_ray.system import sync_to_disk
@@ -26,7 +26,7 @@ from paxos_ray.wire.errors import StorageError
 from paxos_ray.wire.large_values import PIECE_BYTES, Content, digest_of
 
 FOLDER = ".values"
-"""The end of the folder's name, which begins like that of the citizen's file."""
+"""The suffix of the folder's name, whose stem is that of the citizen's file."""
 
 DRAFT = ".part"
 
@@ -43,7 +43,7 @@ def folder_of(citizen: Path) -> Path:
 
 def folders_in(directory: Path) -> list[Path]:
     """The citizens' folders in an island's directory. That of a backup is not among them."""
-    return [each for each in sorted(directory.glob(f"*{FOLDER}")) if not _is_of_backup(each)]
+    return [folder for folder in sorted(directory.glob(f"*{FOLDER}")) if not _is_of_backup(folder)]
 
 
 def _is_of_backup(folder: Path) -> bool:
@@ -94,7 +94,7 @@ class ValueFiles:
             if path.suffix == SPARE:
                 self._spares.setdefault(id, []).append(path)
         if self._spares:
-            self._to_disk(folder)
+            self._sync_path(folder)
 
     def ids(self) -> list[str]:
         """The ids of the values that have a complete file, or a spare."""
@@ -112,7 +112,7 @@ class ValueFiles:
         """Write a piece of a value that is not complete yet. Raises `StorageError` if the rest of
         the value does not fit on the disk without its reserve."""
         draft = self._draft(content.id)
-        with self._explained(), self._one_writer():
+        with self._as_storage_error(), self._one_writer():
             written = draft.stat().st_size if draft.exists() else 0
             if usable_bytes(self._folder.parent) < max(len(piece), content.size - written):
                 raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
@@ -126,11 +126,12 @@ class ValueFiles:
         return _pieces(self._draft(content.id), content.piece_bytes)
 
     def complete(self, content: Content) -> None:
-        """All pieces of the value were written: they replace its file. Raises `StorageError`."""
-        with self._explained():
-            self._to_disk(self._draft(content.id))
+        """Replace the value's file by its draft, all of whose pieces are written. Raises
+        `StorageError`."""
+        with self._as_storage_error():
+            self._sync_path(self._draft(content.id))
             self._draft(content.id).replace(self._folder / content.id)
-            self._to_disk(self._folder)
+            self._sync_path(self._folder)
 
     def abandon(self, id: str) -> None:
         """Delete the pieces of a value that is not complete."""
@@ -151,13 +152,13 @@ class ValueFiles:
         while self._spares.get(id):
             with suppress(FileNotFoundError):
                 self._spares[id].pop().replace(self._folder / id)
-                self._to_disk(self._folder)
+                self._sync_path(self._folder)
                 return True
         return False
 
     def make_private(self, content: Content) -> None:
-        """The value's file is intact: delete its spares. If it is also another citizen's file, by a
-        hard link, copy it if there is room, so that damage to one leaves the other intact."""
+        """Delete the spares of a value whose file is intact. If it is also another citizen's file,
+        by a hard link, copy it if there is space, so that damage to one leaves the other intact."""
         self._delete_spares(content.id)
         if self._is_shared(content.id):
             with suppress(OSError):
@@ -190,12 +191,12 @@ class ValueFiles:
     @contextmanager
     def _one_writer(self) -> Iterator[None]:
         """Lets the island's citizens on this disk write one at a time, where the filesystem has
-        locks. Otherwise they could all count on the same free room."""
+        locks. Otherwise they could all count on the same free space."""
         directory = os.open(self._folder.parent, os.O_RDONLY)
         try:
-            deadline = time.monotonic() + _LOCK_WAIT_S
+            deadline = Deadline(_LOCK_WAIT_S)
             with suppress(OSError):
-                while not _try_lock(directory) and time.monotonic() < deadline:
+                while not _try_lock(directory) and not deadline.expired:
                     time.sleep(_LOCK_POLL_S)
             yield
         finally:
@@ -204,15 +205,17 @@ class ValueFiles:
             os.close(directory)
 
     @contextmanager
-    def _explained(self) -> Iterator[None]:
+    def _as_storage_error(self) -> Iterator[None]:
         try:
             yield
         except OSError as error:
             full = error.errno in (errno.ENOSPC, errno.EDQUOT)
-            why = "the disk is full" if full else f"it cannot be written: {error.strerror or error}"
-            raise StorageError(self._folder, why) from None
+            reason = (
+                "the disk is full" if full else f"it cannot be written: {error.strerror or error}"
+            )
+            raise StorageError(self._folder, reason) from None
 
-    def _to_disk(self, path: Path) -> None:
+    def _sync_path(self, path: Path) -> None:
         if self._sync:
             sync_to_disk(path)
 

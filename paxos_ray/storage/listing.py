@@ -1,4 +1,7 @@
-"""Lists all islands that are stored on a node, and checks and deletes their files."""
+"""Lists all islands that are stored on a node, and checks and deletes their files.
+
+Other releases run the public functions here as Ray tasks, so they and `Findings` keep their
+names."""
 
 from __future__ import annotations
 
@@ -23,8 +26,8 @@ def browse(storage: str, only: str | None, running: Collection[str]) -> dict[str
     `StorageError`."""
     root = Path(storage)
     try:
-        folders = sorted(each.name for each in root.iterdir()) if root.is_dir() else []
-        places = {
+        folders = sorted(entry.name for entry in root.iterdir()) if root.is_dir() else []
+        listings = {
             name: _unopened(root / name)
             if name in running
             else inspect_directory(str(root / name), False)
@@ -33,19 +36,22 @@ def browse(storage: str, only: str | None, running: Collection[str]) -> dict[str
         }
     except OSError as error:
         raise StorageError(root, f"it cannot be read: {error.strerror or error}") from None
-    return {name: each for name, each in places.items() if each.citizens or folders_in(root / name)}
+    return {
+        name: entry for name, entry in listings.items() if entry.citizens or folders_in(root / name)
+    }
 
 
 def _unopened(directory: Path) -> NodeDirectory:
     files = sorted(directory.glob(f"*{SUFFIX}"))
     return NodeDirectory(
-        "", "", tuple(StoredCitizen(str(each), size_on_disk(each)) for each in files)
+        "", "", tuple(StoredCitizen(str(file), size_on_disk(file)) for file in files)
     )
 
 
 class Findings(NamedTuple):
-    """What is wrong with a citizen's file (None: nothing), the ids of the large values of which it
-    has an intact copy, and the file of each one that it has only damaged."""
+    """The result of checking a citizen's files: the problem of its own file (None if there is
+    none), the ids of the large values of which it has an intact copy, and the id and path of each
+    value of which it has only damaged copies."""
 
     problem: str | None
     intact: frozenset[str] = frozenset()
@@ -53,7 +59,7 @@ class Findings(NamedTuple):
 
 
 def examine(path: str) -> Findings:
-    """Read a citizen's file and its large values whole."""
+    """Check a citizen's file and its large values, by reading them in full."""
     files = list(files_in(folder_of(Path(path))))
     intact = frozenset(id for id, file in files if is_intact(id, file))
     damaged = {id: str(file) for id, file in files if id not in intact}
@@ -61,7 +67,7 @@ def examine(path: str) -> Findings:
 
 
 def fault(path: str) -> str | None:
-    """What is wrong with a citizen's file; None if nothing is. Reads all of it."""
+    """Read a citizen's whole file, and describe its problem; None if there is none."""
     try:
         file = CitizenFile(Path(path))
     except StorageError as error:
@@ -74,14 +80,14 @@ def fault(path: str) -> str | None:
         file.close()
 
 
-def _gap(found: StoredLog) -> str | None:
-    """Where the log is not continuous; None if it is."""
-    accepted = () if found.register is None else found.register.entries
-    for before, after in pairwise((*found.entries, *accepted)):
+def _gap(log: StoredLog) -> str | None:
+    """Describe the first gap in the log; None if there is none."""
+    accepted = () if log.register is None else log.register.entries
+    for before, after in pairwise((*log.entries, *accepted)):
         if after.previous != before.position:
             return f"entries are missing between {before.position} and {after.position}"
-    reflected = found.reflected
-    if reflected is not None and not found.entries[0].previous <= reflected <= found.top:
+    reflected = log.reflected
+    if reflected is not None and not log.entries[0].previous <= reflected <= log.top:
         return f"the log does not continue the checkpoint at {reflected}"
     return None
 

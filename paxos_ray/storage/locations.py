@@ -1,5 +1,5 @@
 """Files at a path, or at a URL that fsspec knows, such as `s3://bucket/file`. A file is written
-elsewhere first, so it appears whole or not at all."""
+under a temporary name first, so it appears atomically."""
 
 from __future__ import annotations
 
@@ -23,20 +23,20 @@ from paxos_ray.wire.errors import StorageError
 from paxos_ray.wire.urls import redact_url
 
 SUFFIX = ".backup"
-"""The end of the names that `named` makes."""
+"""The suffix of the names that `new_backup_url` generates."""
 
 _VALUES = ".values"  # the folder with a backup's large values has its name, and this ending
 
 _DISK_ERRORS = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG, errno.EIO, errno.EROFS)
 
-_TEMPORARY = "this temporary copy cannot be written (TMPDIR chooses its directory)"
+_TEMPORARY_COPY_FAILED = "this temporary copy cannot be written (TMPDIR chooses its directory)"
 
 _OBJECT_STORES = {
     *("s3", "s3a", "gs", "gcs", "abfs", "abfss", "az", "oci", "ocilake", "oss", "r2", "memory"),
 }
-"""The names that fsspec has for them."""
+"""The protocols of object stores, as fsspec names them."""
 
-_AT_ONCE = 32  # files that are read from a server at a time
+_READ_BATCH = 32  # files that are read from a server at a time
 
 
 def source_of(place: object) -> str:
@@ -48,18 +48,18 @@ def source_of(place: object) -> str:
     if is_url(url) or os.path.isdir(url):
         return url
     _check_regular(url)
-    target = _followed(url)
+    target = _resolve_link(url)
     # Tools such as git-annex replace each file by a link, and leave the folders where they are.
     beside_link = os.path.isdir(url + _VALUES) and not os.path.isdir(target + _VALUES)
     return url if beside_link else target
 
 
-def named(url: str, island: str) -> str:
+def new_backup_url(url: str, island: str) -> str:
     """The URL for a new backup. If `url` is a folder, it is a file in it, named by the island and
     the time. A link is followed.
 
-    Raises `InvalidArgument` if the file would not last; `StorageError` if something else than a
-    regular file is there."""
+    Raises `InvalidArgument` if the file would be in a temporary directory of Ray; `StorageError` if
+    the path exists and is not a regular file."""
     check_lasting(url, "the backup")
     if url.endswith("/") or (not is_url(url) and os.path.isdir(url)):
         time = datetime.now(UTC).strftime("%Y%m%dT%H%M%SZ")
@@ -67,17 +67,17 @@ def named(url: str, island: str) -> str:
     if is_url(url):
         return url
     _check_regular(url)
-    return _followed(url)
+    return _resolve_link(url)
 
 
-def _followed(path: str) -> str:
+def _resolve_link(path: str) -> str:
     return os.path.realpath(path) if os.path.islink(path) else path
 
 
 def _check_regular(path: str) -> None:
-    """Raise `StorageError` if something else than a regular file is at this path. Reading a pipe
+    """Raise `StorageError` if this path exists and is not a regular file. Reading a pipe
     would block, and a new file must not replace a device."""
-    with _explained(path), contextlib.suppress(FileNotFoundError, NotADirectoryError):
+    with _as_storage_error(path), contextlib.suppress(FileNotFoundError, NotADirectoryError):
         if not stat.S_ISREG(os.stat(path).st_mode):
             raise StorageError(path, "it is not a regular file")
 
@@ -87,7 +87,7 @@ def make_directory(path: Path, sync: bool = True) -> None:
     in its parent, so that it survives a power failure. Raises `OSError`."""
     if path.is_dir():
         return
-    missing = [path, *(each for each in path.parents if not each.exists())]
+    missing = [path, *(parent for parent in path.parents if not parent.exists())]
     for directory in reversed(missing):
         directory.mkdir(exist_ok=True)
         if sync:
@@ -100,21 +100,21 @@ def writing(url: str) -> Iterator[Path]:
     and replaces an earlier one. Raises `StorageError`."""
     if "://" in url:
         with _temporary_copy() as path:
-            with _disk_errors(path, _TEMPORARY):
+            with _disk_errors(path, _TEMPORARY_COPY_FAILED):
                 yield path
-            with _explained(url):
-                system, there = _remote(url)
-                system.put_file(str(path), there)
+            with _as_storage_error(url):
+                filesystem, remote_path = _remote(url)
+                filesystem.put_file(str(path), remote_path)
         return
     path = Path(url)
     draft = path.with_name(f".{path.name}.{os.getpid()}")
-    with _explained(url):
+    with _as_storage_error(url):
         make_directory(path.parent)
         os.close(os.open(draft, os.O_CREAT | os.O_WRONLY, 0o600))
     try:
         with _disk_errors(url, "the file cannot be written"):
             yield draft
-        with _explained(url):
+        with _as_storage_error(url):
             sync_to_disk(draft)
             draft.replace(path)
             sync_to_disk(path.parent)
@@ -130,23 +130,23 @@ def reading(url: str) -> Iterator[Path]:
         yield Path(url)
         return
     with _temporary_copy() as path:
-        with _explained(url), _disk_errors(path, _TEMPORARY):
-            system, there = _remote(url)
-            system.get_file(there, str(path))
+        with _as_storage_error(url), _disk_errors(path, _TEMPORARY_COPY_FAILED):
+            filesystem, remote_path = _remote(url)
+            filesystem.get_file(remote_path, str(path))
         yield path
 
 
 @contextmanager
 def _temporary_copy() -> Iterator[Path]:
     """A path for the local copy of a file on a server. Raises `StorageError`."""
-    with _explained("the temporary directory (TMPDIR)"):
+    with _as_storage_error("the temporary directory (TMPDIR)"):
         directory = TemporaryDirectory(prefix="paxos-ray-")
     with directory as folder:
         yield Path(folder, "backup")
 
 
 @contextmanager
-def _disk_errors(place: str | Path, what: str) -> Iterator[None]:
+def _disk_errors(place: str | Path, problem: str) -> Iterator[None]:
     """Turns a full or failing disk into a `StorageError` that names the place. Other errors pass:
     they may come from the source of the content."""
     try:
@@ -154,7 +154,7 @@ def _disk_errors(place: str | Path, what: str) -> Iterator[None]:
     except OSError as error:
         if error.errno not in _DISK_ERRORS:
             raise
-        failure = StorageError(place, f"{what}: {error.strerror}")
+        failure = StorageError(place, f"{problem}: {error.strerror}")
         failure.errno = error.errno
         raise failure from None  # the error of a download may quote credentials
 
@@ -165,60 +165,60 @@ def _disk_errors(place: str | Path, what: str) -> Iterator[None]:
 def names_in(url: str) -> list[str]:
     """The names of the files and folders in the folder `url`, sorted; none if there is no such
     folder. Raises `StorageError`."""
-    with _explained(url):
+    with _as_storage_error(url):
         if "://" not in url:
-            found = os.listdir(url) if os.path.isdir(url) else []
-            return sorted(name for name in found if not name.startswith("."))
-        system, there = _remote(url)
-        system.invalidate_cache()  # others write there, too
+            names = os.listdir(url) if os.path.isdir(url) else []
+            return sorted(name for name in names if not name.startswith("."))
+        filesystem, remote_path = _remote(url)
+        filesystem.invalidate_cache()  # others write there, too
         try:
-            paths = system.ls(there, detail=False)
+            paths = filesystem.ls(remote_path, detail=False)
         except FileNotFoundError:
             return []
-        own = there.rstrip("/")
+        folder_path = remote_path.rstrip("/")
         paths = [str(path).rstrip("/") for path in paths]
-        return sorted({path.rsplit("/", 1)[-1] for path in paths if path != own})
+        return sorted({path.rsplit("/", 1)[-1] for path in paths if path != folder_path})
 
 
 def write_bytes(url: str, content: bytes) -> None:
-    """Write a file, or replace it, whole. Raises `StorageError`."""
+    """Write or replace a file atomically. Raises `StorageError`."""
     if "://" not in url:
         with writing(url) as path:
             path.write_bytes(content)
         return
-    with _explained(url):
-        system, there = _remote(url)
-        system.pipe_file(there, content)
+    with _as_storage_error(url):
+        filesystem, remote_path = _remote(url)
+        filesystem.pipe_file(remote_path, content)
 
 
 def read_bytes(urls: Sequence[str]) -> Iterator[bytes]:
     """The contents of these files, in order. Several at a time are read from a server. Raises
     `StorageError`."""
-    for begin in range(0, len(urls), _AT_ONCE):
-        some = urls[begin : begin + _AT_ONCE]
-        if "://" not in some[0]:
-            for url in some:
+    for begin in range(0, len(urls), _READ_BATCH):
+        batch = urls[begin : begin + _READ_BATCH]
+        if "://" not in batch[0]:
+            for url in batch:
                 _check_regular(url)
-                with _explained(url):
+                with _as_storage_error(url):
                     content = Path(url).read_bytes()
                 yield content
             continue
-        with _explained(some[0]):
-            system, _ = _remote(some[0])
-            paths = [_remote(url)[1] for url in some]
-            found = system.cat(paths)
-            contents = [found[path] for path in paths]
+        with _as_storage_error(batch[0]):
+            filesystem, _ = _remote(batch[0])
+            paths = [_remote(url)[1] for url in batch]
+            by_path = filesystem.cat(paths)
+            contents = [by_path[path] for path in paths]
         yield from contents
 
 
 def delete(urls: Sequence[str]) -> None:
-    """Delete these files, in any order, and their folders if they are empty then. It is no error if
-    there are none. Raises `StorageError`."""
+    """Delete these files, in any order, and their folders if they are empty then. Missing files are
+    ignored. Raises `StorageError`."""
     for url in urls[:1] if _deleted_together(urls[1:]) else urls:
-        with _explained(url), contextlib.suppress(FileNotFoundError):
+        with _as_storage_error(url), contextlib.suppress(FileNotFoundError):
             if "://" in url:
-                system, there = _remote(url)
-                system.rm_file(there)
+                filesystem, remote_path = _remote(url)
+                filesystem.rm_file(remote_path)
             else:
                 os.unlink(url)
     for folder in {os.path.dirname(url) for url in urls if "://" not in url}:
@@ -227,8 +227,9 @@ def delete(urls: Sequence[str]) -> None:
 
 
 def _deleted_together(urls: Sequence[str]) -> bool:
-    """Try to delete these files of a server with few requests. Returns whether it has accepted
-    that. S3 does so even if deleting is forbidden, so `delete` sends one request separately."""
+    """Try to delete these files of a server with few requests. Returns whether the server has
+    accepted them. S3 does so even if deleting is forbidden, so `delete` sends one request
+    separately."""
     if len(urls) > 1 and "://" in urls[0]:
         with contextlib.suppress(Exception):  # not every server can, or a file is gone already
             paths = [_remote(url)[1] for url in urls]
@@ -239,8 +240,8 @@ def _deleted_together(urls: Sequence[str]) -> bool:
 
 
 def delete_drafts(folder: str, before: datetime) -> None:
-    """Delete what processes that were killed have left in this folder: drafts from before this
-    time. There are none at a server."""
+    """Delete the drafts that killed processes have left in this folder, if they are older than
+    `before`. A server has no drafts."""
     if "://" not in folder and os.path.isdir(folder):
         for path in Path(folder).glob(".*"):
             with contextlib.suppress(OSError):
@@ -248,14 +249,16 @@ def delete_drafts(folder: str, before: datetime) -> None:
                     path.unlink()
 
 
-def check_replaces(url: str) -> None:
-    """Raise `StorageError` unless files at this URL appear whole or not at all. In object stores
-    and at paths they do; other servers may show half a file."""
+def check_atomic_writes(url: str) -> None:
+    """Raise `StorageError` unless files at this URL appear atomically. In object stores and at
+    paths they do; other servers may show half a file."""
     if "://" not in url:
         return
-    with _explained(url):
-        system, _ = _remote(url)
-    protocols = {system.protocol} if isinstance(system.protocol, str) else set(system.protocol)
+    with _as_storage_error(url):
+        filesystem, _ = _remote(url)
+    protocols = (
+        {filesystem.protocol} if isinstance(filesystem.protocol, str) else set(filesystem.protocol)
+    )
     if not protocols & _OBJECT_STORES:
         raise StorageError(url, "an archive must be in an object store, such as S3, or at a path")
 
@@ -268,21 +271,21 @@ def _remote(url: str) -> tuple[Any, str]:
         raise StorageError(
             url, "a URL needs the package fsspec: pip install 'paxos-ray[archive]'"
         ) from None
-    system, path = url_to_fs(url)
-    return system, str(path)
+    filesystem, path = url_to_fs(url)
+    return filesystem, str(path)
 
 
 @contextmanager
-def _explained(url: str) -> Iterator[None]:
+def _as_storage_error(url: str) -> Iterator[None]:
     """Turns errors of the filesystem into `StorageError`."""
     try:
         yield
     except StorageError:
         raise
     except Exception as error:  # noqa: BLE001 - each filesystem has its own errors
-        why = error.strerror if isinstance(error, OSError) else None
+        reason = error.strerror if isinstance(error, OSError) else None
         if isinstance(error, FileExistsError):
-            why = f"{error.filename} is no directory"
-        why = why or str(error).partition("\n")[0] or type(error).__name__
+            reason = f"{error.filename} is not a directory"
+        reason = reason or str(error).partition("\n")[0] or type(error).__name__
         cause = error if redact_url(url) == url else None  # it may quote the credentials
-        raise StorageError(url, f"the file cannot be used: {why}") from cause
+        raise StorageError(url, f"the file cannot be used: {reason}") from cause

@@ -22,8 +22,8 @@ _INSERT = "INSERT INTO entry VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?)"
 
 
 class LogEdits:
-    """Follows one file. `committed` is the place of its last committed entry, and `accepted` are
-    the entries after that."""
+    """Tracks the log and votes in one file. `committed` is the place of its last committed entry,
+    and `accepted` are the entries after that."""
 
     def __init__(self, committed: int = 0, accepted: tuple[Entry, ...] = ()) -> None:
         self.committed = committed
@@ -33,39 +33,43 @@ class LogEdits:
 
     def transaction(self, changes: Sequence[DiskChange]) -> list[Statement]:
         """The statements that write one or more changes, all or nothing."""
-        made: list[Statement] = []
+        statements: list[Statement] = []
         for change in changes:
-            inserted = self._entries(change, made)
+            inserted = self._entries(change, statements)
         if not inserted:
-            made.append(("UPDATE vote SET committed = ?", (self.committed,)))
+            statements.append(("UPDATE vote SET committed = ?", (self.committed,)))
         promised, register = changes[-1].promised, changes[-1].register
         if promised != self._promised:
             self._promised = promised
-            made.append(("UPDATE vote SET promised_number = ?, promised_id = ?", promised))
+            statements.append(("UPDATE vote SET promised_number = ?, promised_id = ?", promised))
         if register is not None and register.ballot != self._ballot:
             self._ballot = register.ballot
-            made.append(("UPDATE vote SET ballot_number = ?, ballot_id = ?", register.ballot))
-        return made if len(made) == 1 else [("BEGIN", ()), *made, ("COMMIT", ())]
+            statements.append(("UPDATE vote SET ballot_number = ?, ballot_id = ?", register.ballot))
+        return statements if len(statements) == 1 else [("BEGIN", ()), *statements, ("COMMIT", ())]
 
-    def _entries(self, change: DiskChange, made: list[Statement]) -> bool:
+    def _entries(self, change: DiskChange, statements: list[Statement]) -> bool:
         """Add the statements for the entries of a change. Returns whether the last row is new."""
-        start, committed, known = change.start, tuple(change.committed), self._accepted
+        start, committed, stored = change.start, tuple(change.committed), self._accepted
         if start is not None:
-            made += ("DELETE FROM entry", ()), ("DELETE FROM checkpoint", ())
-            known = ()
+            statements += ("DELETE FROM entry", ()), ("DELETE FROM checkpoint", ())
+            stored = ()
         elif self.committed == 0 and committed:
             start = committed[0].body
         if start is not None:
-            made.append(("UPDATE vote SET start = ?", (seal(start, version=VERSION),)))
+            statements.append(("UPDATE vote SET start = ?", (seal(start, version=VERSION),)))
         self._accepted = () if change.register is None else change.register.entries
-        entries, same = committed + self._accepted, 0
-        while same < len(known) and same < len(entries) and known[same] is entries[same]:
-            same += 1
-        place = self.committed + same
-        if same < len(known):
-            made.append(("DELETE FROM entry WHERE place > ?", (place,)))
+        entries, unchanged = committed + self._accepted, 0
+        while (
+            unchanged < len(stored)
+            and unchanged < len(entries)
+            and stored[unchanged] is entries[unchanged]
+        ):
+            unchanged += 1
+        place = self.committed + unchanged
+        if unchanged < len(stored):
+            statements.append(("DELETE FROM entry WHERE place > ?", (place,)))
         self.committed += len(committed)
-        for entry in entries[same:]:
+        for entry in entries[unchanged:]:
             place += 1
-            made.append((_INSERT, (place, *row_of(entry), self.committed)))
-        return same < len(entries)
+            statements.append((_INSERT, (place, *row_of(entry), self.committed)))
+        return unchanged < len(entries)

@@ -1,4 +1,4 @@
-"""Reads the paths that users give, the same way for every argument and option."""
+"""Parses the paths and URLs that users pass, the same way for every argument and option."""
 
 from __future__ import annotations
 
@@ -27,29 +27,29 @@ def is_url(text: str) -> bool:
     return "://" in text and not text.startswith(("file:", "/"))
 
 
-def local_path(place: object, what: str = "the path") -> Path:
+def local_path(place: object, argument: str = "the path") -> Path:
     """The path that a user means by `place`: a `str`, an `os.PathLike` or a `file:` URL. A `~` at
     its start is the home directory. Relative paths stay relative, and links are kept.
 
-    Raises `InvalidArgument`, which says `what` it is, for anything else, such as another URL."""
+    Raises `InvalidArgument`, which names the `argument`, for anything else, such as another URL."""
     text = _text_of(place)
     if not text or "\0" in text:
-        raise InvalidArgument(f"{what} must be a path, as str or Path, not {_quoted(place)}")
+        raise InvalidArgument(f"{argument} must be a path, as str or Path, not {_quoted(place)}")
     if text.startswith("file:"):
-        text = _path_in(text, what)
+        text = _path_in(text, argument)
     elif is_url(text) or _SCHEME.match(text):
-        raise InvalidArgument(f"{what} must be a path on a disk, not the URL {_quoted(text)}")
+        raise InvalidArgument(f"{argument} must be a path on a disk, not the URL {_quoted(text)}")
     if text.startswith("~"):
         text = os.path.expanduser(text)
         if text.startswith("~") and not os.path.lexists(text.partition("/")[0]):
-            raise InvalidArgument(f"{what} {text!r} begins with an unknown home directory")
+            raise InvalidArgument(f"{argument} {text!r} begins with an unknown home directory")
     path = Path(text)
     # `Path` drops the dot of `./~`, so the result would mean something else if it is read again.
     return path.absolute() if re.match(r"~|[^/]*:", str(path)) else path
 
 
 def _quoted(place: object) -> str:
-    """What a user has given, for an error message."""
+    """A user's argument as an error message shows it, without credentials."""
     return repr(redact_url(place)) if isinstance(place, str) else redact_url(repr(place))
 
 
@@ -58,31 +58,32 @@ def _text_of(place: object) -> str:
     return str.__str__(os.fsdecode(place)) if isinstance(place, str | os.PathLike) else ""
 
 
-def _path_in(url: str, what: str) -> str:
+def _path_in(url: str, argument: str) -> str:
     """The path in a `file:` URL. Raises `InvalidArgument` if a part of the URL would be ignored."""
     if not re.fullmatch(r"file:(//(localhost)?(?=/)|(?!//))[^?#]+", url) or "%00" in url:
         raise InvalidArgument(
-            f"{what} {_quoted(url)} is no valid file URL: write file:///absolute/path, or the path "
-            "itself"
+            f"{argument} {_quoted(url)} is not a valid file URL: write file:///absolute/path, or "
+            "the path itself"
         )
     return unquote(urlsplit(url).path, errors="surrogateescape")
 
 
-def url_of(place: object, what: str = "a backup") -> str:
+def url_of(place: object, argument: str = "a backup") -> str:
     """The URL, or the absolute path, that a user has given: see `local_path`. A slash at the end is
-    kept. Raises `InvalidArgument`, which says `what` it is."""
+    kept. Raises `InvalidArgument`, which names the `argument`."""
     text = _text_of(place)
     if is_url(text):
         return text
     if not text:
         raise InvalidArgument(
-            f"{what} must be a path or a URL, as str or Path, not {_quoted(place)}"
+            f"{argument} must be a path or a URL, as str or Path, not {_quoted(place)}"
         )
     if _SCHEME.match(text) and not text.startswith("file:"):
         raise InvalidArgument(
-            f"{what} {_quoted(text)} is a URL with a slash missing: give URLs as str, not as Path"
+            f"{argument} {_quoted(text)} is a URL with a slash missing: give URLs as str, not as "
+            "Path"
         )
-    return str(local_path(text, what).absolute()) + ("/" if text.endswith("/") else "")
+    return str(local_path(text, argument).absolute()) + ("/" if text.endswith("/") else "")
 
 
 def is_same(one: str, other: str) -> bool:
@@ -92,14 +93,14 @@ def is_same(one: str, other: str) -> bool:
     return os.path.realpath(one) == os.path.realpath(other)
 
 
-def check_lasting(place: str, what: str) -> None:
+def check_lasting(place: str, argument: str) -> None:
     """Raise `InvalidArgument` if this absolute path is in a directory that Ray has made for one job
     or trial. A URL is always accepted."""
     if not is_url(place) and any(
-        _RAY_TEMPORARY.search(f"{each}/") for each in (place, os.path.realpath(place))
+        _RAY_TEMPORARY.search(f"{path}/") for path in (place, os.path.realpath(place))
     ):
         raise InvalidArgument(
-            f"{what} {place} is in Ray's temporary working directory of this job or trial, where "
-            "the next one will not find it: give an absolute path outside of it, and move any "
-            "files that are there already"
+            f"{argument} {place} is in Ray's temporary working directory of this job or trial, "
+            "where the next one will not find it: give an absolute path outside of it, and move "
+            "any files that are there already"
         )

@@ -8,8 +8,7 @@ from zlib import crc32
 
 from paxos_ray.core.log import Entry
 from paxos_ray.core.position import Position
-from paxos_ray.wire.codec import VERSION as MESSAGES
-from paxos_ray.wire.codec import seal, unseal
+from paxos_ray.wire.codec import VERSION, seal, unseal
 
 Row = tuple[Any, ...]
 """The numbers of the position and of the one before, the stamp, the body and the checksum."""
@@ -19,19 +18,19 @@ def row_of(entry: Entry) -> Row:
     """The entry as a row. The body of a government is sealed."""
     position, previous, stamp, body = entry
     if position.entry == 0:
-        body = seal(body, version=MESSAGES)
+        body = seal(body, version=VERSION)
     numbers = position + previous + (stamp,)
-    return (*numbers, body, _sum(numbers, body))
+    return (*numbers, body, _checksum(numbers, body))
 
 
 def entry_of(row: Sequence[Any]) -> Entry | None:
     """The entry in a row; None if the row is damaged."""
-    *place, stamp, body, told = row
-    if _sum((*place, stamp), body) != told:
+    *place, stamp, body, checksum = row
+    if _checksum((*place, stamp), body) != checksum:
         return None
     position, previous = Position(*place[:2]), Position(*place[2:])
     return Entry(position, previous, stamp, body if position.entry else unseal(body))
 
 
-def _sum(numbers: tuple[int, ...], body: bytes) -> int:
+def _checksum(numbers: tuple[int, ...], body: bytes) -> int:
     return crc32(body, crc32(b"%r %r %r %r %r" % numbers))

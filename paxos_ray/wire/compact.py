@@ -1,10 +1,10 @@
-"""The messages of every write and read, as plain values.
+"""The compact form of the messages that every write and read needs: tuples of plain values.
 
-That takes half the time of the common form, see `codec`, in which each object is made by a call. A
-message with something unusual in it, such as a government, has no compact form. Slices and sums
-of named tuples are plain tuples, and the fastest way to get these.
+It takes half the time of the general form (see `codec`), in which each object is made by a call. A
+message with unusual content, such as a government, has no compact form. Slicing or adding named
+tuples is the fastest way to turn them into plain tuples.
 
-These forms belong to version 4 and never change. A later version that has more fields needs others.
+These forms belong to version 4 and never change. A later version with more fields needs new forms.
 """
 
 from __future__ import annotations
@@ -22,11 +22,11 @@ _new = tuple.__new__  # half the time of `Position(…)`
 _PLAIN: frozenset[type] = frozenset({int, str, bytes, bool, float, type(None)})
 
 
-def _plain(value: Any) -> Any:
+def _encode_plain(value: Any) -> Any:
     return 0, value
 
 
-def _plain_tuple(values: tuple[Any, ...]) -> Any:
+def _encode_tuple(values: tuple[Any, ...]) -> Any:
     for value in values:
         if type(value) not in _PLAIN and (
             type(value) is not dict or not _PLAIN.issuperset(map(type, value.values()))
@@ -35,7 +35,7 @@ def _plain_tuple(values: tuple[Any, ...]) -> Any:
     return 0, values
 
 
-def _entries(entries: tuple[Entry, ...]) -> list[Any] | None:
+def _encode_entries(entries: tuple[Entry, ...]) -> list[Any] | None:
     flat = []
     for position, previous, stamp, body in entries:
         if type(body) is not bytes:
@@ -44,16 +44,16 @@ def _entries(entries: tuple[Entry, ...]) -> list[Any] | None:
     return flat
 
 
-def _entries_of(flat: list[Any]) -> tuple[Entry, ...]:
+def _decode_entries(flat: list[Any]) -> tuple[Entry, ...]:
     entries = []
     for a, b, c, d, stamp, body in flat:
         entries.append(_new(Entry, (_new(Position, (a, b)), _new(Position, (c, d)), stamp, body)))
     return tuple(entries)
 
 
-def _request(request: Synchronize | Write) -> Any:
-    entries = _entries(request.entries) if request.entries else []
-    proposals = _entries(request.proposals) if type(request) is Write else ()
+def _encode_request(request: Synchronize | Write) -> Any:
+    entries = _encode_entries(request.entries) if request.entries else []
+    proposals = _encode_entries(request.proposals) if type(request) is Write else ()
     if entries is None or proposals is None or request.start is not None:
         return None
     written = request.written
@@ -68,35 +68,35 @@ def _request(request: Synchronize | Write) -> Any:
     )
 
 
-def _request_of(flat: tuple[Any, ...]) -> Synchronize | Write:
+def _decode_request(flat: tuple[Any, ...]) -> Synchronize | Write:
     kind, names, (number, id, a, b, c, d), entries, written, stateful, proposals = flat
     common = (
         *names,
         _new(Ballot, (number, id)),
         _new(Position, (a, b)),
         _new(Position, (c, d)),
-        _entries_of(entries) if entries else (),
+        _decode_entries(entries) if entries else (),
         None,
         None if written is None else _new(Ballot, written),
         stateful,
     )
     if kind == 1:
-        return Write(*common, _entries_of(proposals))  # type: ignore[call-arg]
+        return Write(*common, _decode_entries(proposals))  # type: ignore[call-arg]
     return Synchronize(*common)
 
 
-def _received(reply: Received) -> Any:
+def _encode_received(reply: Received) -> Any:
     report = reply.report
     (a, b), (c, d) = reply.top, report.minimum
     return 3, a, b, report.government, c, d, *report[2:]
 
 
-def _received_of(flat: tuple[Any, ...]) -> Received:
+def _decode_received(flat: tuple[Any, ...]) -> Received:
     report = _new(Report, (flat[3], _new(Position, flat[4:6]), *flat[6:]))
     return Received(_new(Position, flat[1:3]), report)
 
 
-def _rows(rows: Sequence[Any], kind: type[RelayedCall | CallResult]) -> list[Any] | None:
+def _encode_rows(rows: Sequence[Any], kind: type[RelayedCall | CallResult]) -> list[Any] | None:
     flat = []
     for row in rows:
         if type(row) is not kind or type(row[2]) not in _PLAIN:
@@ -105,9 +105,9 @@ def _rows(rows: Sequence[Any], kind: type[RelayedCall | CallResult]) -> list[Any
     return flat
 
 
-def _turn(turn: TurnResult) -> Any:
+def _encode_turn(turn: TurnResult) -> Any:
     results, number, government, wakeup_ms, urgent, donor, top, bundle, republic, full = turn
-    rows = _rows(results, CallResult) if results else []
+    rows = _encode_rows(results, CallResult) if results else []
     if government is not None or rows is None or full:
         return None
     return (
@@ -123,9 +123,9 @@ def _turn(turn: TurnResult) -> Any:
     )
 
 
-def _turn_of(flat: tuple[Any, ...]) -> TurnResult:
+def _decode_turn(flat: tuple[Any, ...]) -> TurnResult:
     _, results, number, wakeup_ms, urgent, donor, top, bundle, republic = flat
-    made = (
+    fields = (
         tuple([_new(CallResult, result) for result in results]) if results else (),
         number,
         None,
@@ -137,47 +137,47 @@ def _turn_of(flat: tuple[Any, ...]) -> TurnResult:
         republic,
         False,
     )
-    return _new(TurnResult, made)
+    return _new(TurnResult, fields)
 
 
-def _calls(calls: list[Any]) -> Any:
-    rows = _rows(calls, RelayedCall)
+def _encode_calls(calls: list[Any]) -> Any:
+    rows = _encode_rows(calls, RelayedCall)
     return None if rows is None else (6, rows)
 
 
-def _calls_of(flat: tuple[Any, ...]) -> list[RelayedCall]:
+def _decode_calls(flat: tuple[Any, ...]) -> list[RelayedCall]:
     return [_new(RelayedCall, call) for call in flat[1]]
 
 
-def _answer(answer: ClientAnswer) -> Any:
+def _encode_answer(answer: ClientAnswer) -> Any:
     (government, entry), replies, level = answer
     return 5, government, entry, replies, level
 
 
-def _answer_of(flat: tuple[Any, ...]) -> ClientAnswer:
+def _decode_answer(flat: tuple[Any, ...]) -> ClientAnswer:
     _, government, entry, replies, level = flat
     return _new(ClientAnswer, (_new(Position, (government, entry)), replies, level))
 
 
 ENCODERS: dict[type, Callable[[Any], Any]] = {
-    **dict.fromkeys(_PLAIN, _plain),
-    tuple: _plain_tuple,
-    Write: _request,
-    Synchronize: _request,
-    Received: _received,
-    TurnResult: _turn,
-    ClientAnswer: _answer,
-    list: _calls,
+    **dict.fromkeys(_PLAIN, _encode_plain),
+    tuple: _encode_tuple,
+    Write: _encode_request,
+    Synchronize: _encode_request,
+    Received: _encode_received,
+    TurnResult: _encode_turn,
+    ClientAnswer: _encode_answer,
+    list: _encode_calls,
 }
-"""By the type of a message: returns its compact form, or None if it has none."""
+"""For each type of message, a function that returns its compact form, or None if it has none."""
 
 DECODERS: tuple[Callable[[tuple[Any, ...]], Any], ...] = (
     itemgetter(1),
-    _request_of,
-    _request_of,
-    _received_of,
-    _turn_of,
-    _answer_of,
-    _calls_of,
+    _decode_request,
+    _decode_request,
+    _decode_received,
+    _decode_turn,
+    _decode_answer,
+    _decode_calls,
 )
-"""By the first value of a compact form: returns its message."""
+"""The functions that decode compact forms. The first value of a form is its index here."""

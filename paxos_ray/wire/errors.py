@@ -34,8 +34,8 @@ class IslandShutDown(IslandError, RuntimeError):
 
 
 def shut_down_error(island: str, elsewhere: str = "") -> IslandShutDown:
-    """The error for handles of an island that was shut down. `elsewhere` names another possibility,
-    such as " or is on another cluster"."""
+    """The error for handles of an island that was shut down. `elsewhere` adds another possible
+    cause, such as " or is on another cluster"."""
     return IslandShutDown(
         f"island {island!r} was shut down{elsewhere}; if it has been launched again, attach to it"
     )
@@ -73,9 +73,9 @@ class EventsGone(EntryGone):
 
 
 class ValueLost(IslandError, LookupError):
-    """No citizen that answers has this large value, though the island mentions it: too many
-    citizens were lost before others had copies, all copies are damaged, or the island was restored
-    without it. Put the value again, or delete its key."""
+    """A key refers to a large value that no responding citizen has. Too many citizens were lost
+    before others had copies, all copies are damaged, or the island was restored without the value.
+    Put the value again, or delete its key."""
 
 
 class ProcessForked(IslandError, RuntimeError):
@@ -95,9 +95,9 @@ class CannotRecord(IslandError, OSError):
 
 
 class StorageError(IslandError, OSError):
-    """The directory or the file `path`, in which an island is stored or was backed up, cannot be
-    used. It is damaged, in use, of a newer release or of another island, or there is no room or no
-    right to write it; `why` says which. Credentials in a URL are replaced by `***`."""
+    """The directory or file `path` of a stored island, a backup or an archive cannot be used. It is
+    damaged, in use, from a newer release or from another island, or there is no space or no
+    permission to write it; `why` says which. Credentials in a URL are replaced by `***`."""
 
     def __init__(self, path: str | PathLike[str], why: str) -> None:
         if isinstance(path, str):
@@ -111,7 +111,7 @@ class StorageError(IslandError, OSError):
 
 
 class MissingFiles(IslandError, RuntimeError):
-    """A stored island cannot start again yet: too many of its voters have no file on the nodes of
+    """A stored island cannot restart yet: too many of its voters have no file on the nodes of
     this cluster. The message names them. Nothing was changed."""
 
 
@@ -126,7 +126,7 @@ class NotEnoughCitizens(IslandError, ValueError):
 
 class Superseded(IslandError, RuntimeError):
     """Another call changed the requested number of citizens in the meantime. That later request
-    counts, and this call stopped waiting."""
+    wins, and this call stopped waiting."""
 
 
 class OutcomeUnknown(IslandError, RuntimeError):
@@ -186,8 +186,8 @@ class SharedNodes(UserWarning):
 
 
 class SharedDisk(UserWarning):
-    """All citizens of a stored island have their files on the disk of one node: its loss is that of
-    the island."""
+    """The citizens of a stored island have their files on a single disk or file server: losing it
+    can lose the island."""
 
 
 class ValuesMissing(UserWarning):
@@ -200,20 +200,20 @@ class ValuesMissing(UserWarning):
 
 
 class NotStored(UserWarning):
-    """An island's state is not kept as the caller of `launch` expects. Its files will be deleted
-    with a container; or `get_if_exists` has returned a running island that is not stored or
-    archived where the caller has asked for it."""
+    """An island's state is less durable than the caller of `launch` expects. Either its files will
+    be deleted with a container, or `get_if_exists` has returned a running island that lacks the
+    requested storage or archive."""
 
 
 class NotDeterministic(UserWarning):
     """A method of a class that is being deployed uses a clock, random numbers or a remote call, so
-    citizens may come to different states. The message names each method and line."""
+    the citizens' states may diverge. The message names each method and line."""
 
 
-def error_line(error: BaseException, which: int = 0) -> str:
-    """Line number `which` of the error's message, by default the first; the name of the error's
+def error_line(error: BaseException, index: int = 0) -> str:
+    """Line number `index` of the error's message, by default the first; the name of the error's
     type if the message is empty."""
-    return (str(error).strip().splitlines() or [type(error).__name__])[which]
+    return (str(error).strip().splitlines() or [type(error).__name__])[index]
 
 
 keep_names(__name__)

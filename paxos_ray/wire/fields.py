@@ -1,8 +1,7 @@
-"""How the types of messages are written in pickles, by tags or by their released names.
+"""How pickles name the types of messages: by tags, or by their released names.
 
-Types may grow. A new field comes last, with a default; a reader leaves out the fields that it does
-not know. No field is ever taken away, moved, or given another meaning.
-"""
+Types may grow. A new field comes last, with a default; a reader drops the fields that it does
+not know. No field is ever removed, moved, or given another meaning."""
 
 from __future__ import annotations
 
@@ -20,15 +19,14 @@ from paxos_ray.wire.tags import TAGS, class_of, classes_of
 T = TypeVar("T")
 
 BASELINE_VERSION = 3
-"""The version of messages that every release understands which can be in one island with this
-one."""
+"""The version of messages that all releases understand which can share an island with this one."""
 
 
 # -- fields behind tags ----------------------------------------------------------------------
 
 
 class _Reducers(dict[type, Callable[[Any], Any]]):
-    """How an instance of a type is pickled; filled when a type is first met."""
+    """The function that pickles each type. An entry is added when its type is first pickled."""
 
     def __missing__(self, cls: type) -> Callable[[Any], Any]:
         tag = TAGS.get(cls.__name__)
@@ -45,23 +43,23 @@ reducers = _Reducers()
 def _reducer(cls: Any, tag: int) -> Callable[[Any], Any]:
     if issubclass(cls, tuple):
         return lambda message: (made, (tag, *message))
-    names = _names(cls)
+    names = _field_names(cls)
     return lambda message: (made, (tag, *[getattr(message, name) for name in names]))
 
 
 def made(tag: int, *fields: Any) -> Any:
-    """The instance of a tagged type that has these fields. Pickles name this function: it keeps its
-    name, `paxos_ray.wire.made`."""
-    return _maker(tag)(fields)
+    """Create an instance of a tagged type from its fields. Pickles name this function, so it keeps
+    its name, `paxos_ray.wire.made`."""
+    return _constructor(tag)(fields)
 
 
 made.__module__ = "paxos_ray.wire"
 
 
 @cache
-def _maker(tag: int) -> Callable[[tuple[Any, ...]], Any]:
+def _constructor(tag: int) -> Callable[[tuple[Any, ...]], Any]:
     cls: Any = class_of(tag)
-    names = _names(cls)
+    names = _field_names(cls)
     count = len(names)
     if issubclass(cls, BaseModel):
         return lambda fields: model_from_fields(cls, dict(zip(names, fields, strict=False)))
@@ -75,59 +73,61 @@ def _maker(tag: int) -> Callable[[tuple[Any, ...]], Any]:
 
 
 def from_fields(cls: type[T], fields: Any) -> T:
-    """An instance of these fields, less those that are not known here."""
-    known: Any = cls
-    return cls(*fields[: len(_names(known))])
+    """Create an instance from its fields, dropping those that this release does not know."""
+    untyped: Any = cls
+    return cls(*fields[: len(_field_names(untyped))])
 
 
-def versioned(module: str) -> None:
-    """Have instances of the tagged named tuples and dataclasses of this module travel so. A module
-    calls this after it has defined them, with its own name."""
+def pickle_by_fields(module: str) -> None:
+    """Make ordinary pickles of a module's tagged named tuples and dataclasses use `from_fields`. A
+    module calls this with its own name, after it has defined them."""
     for cls in classes_of(module):
-        copyreg.pickle(cls, _by_name)
+        copyreg.pickle(cls, _reduce_by_name)
 
 
-def _by_name(message: Any) -> tuple[Any, ...]:
+def _reduce_by_name(message: Any) -> tuple[Any, ...]:
     cls: Any = type(message)
     if isinstance(message, tuple):
         return from_fields, (cls, tuple(message))
-    return from_fields, (cls, tuple(getattr(message, name) for name in _names(cls)))
+    return from_fields, (cls, tuple(getattr(message, name) for name in _field_names(cls)))
 
 
 def model_from_fields(cls: Any, fields: dict[str, Any]) -> Any:
-    """The same for a pydantic model, which was checked when it was first made."""
+    """`from_fields` for a pydantic model. Skips validation, which the sender has done."""
     known = {}
     for name, field in cls.model_fields.items():
-        told = name if name in fields else _FORMER.get(name, name)
+        sent_name = name if name in fields else _NAMES_IN_0_1.get(name, name)
         known[name] = (
-            fields[told] if told in fields else field.get_default(call_default_factory=True)
+            fields[sent_name]
+            if sent_name in fields
+            else field.get_default(call_default_factory=True)
         )
     model = cls.__new__(cls)
     model.__setstate__(known)
     return model
 
 
-def _of_model(model: Any) -> tuple[Any, ...]:
+def _reduce_model(model: Any) -> tuple[Any, ...]:
     fields = model.__getstate__()
-    former = {_FORMER.get(name, name): value for name, value in fields.items()}
+    former = {_NAMES_IN_0_1.get(name, name): value for name, value in fields.items()}
     return model_from_fields, (type(model), former)
 
 
-_FORMER = {"position": "promise"}
+_NAMES_IN_0_1 = {"position": "promise"}
 """Fields of models by the names that they had in release 0.1.0."""
 
 
 @cache
-def _names(cls: Any) -> tuple[str, ...]:
+def _field_names(cls: Any) -> tuple[str, ...]:
     """The fields of a type, in order."""
     if issubclass(cls, BaseModel):
         return tuple(cls.model_fields)
-    found: tuple[str, ...] = cls.__match_args__  # of named tuples and dataclasses
-    return found
+    names: tuple[str, ...] = cls.__match_args__  # of named tuples and dataclasses
+    return names
 
 
-versioned(messages.__name__)
+pickle_by_fields(messages.__name__)
 for _model in (government.Citizen, government.Government):
-    copyreg.pickle(_model, _of_model)
+    copyreg.pickle(_model, _reduce_model)
 
 keep_names(__name__)

@@ -1,9 +1,8 @@
-"""Large values: they do not go through the log, which only has their `Content`, a short text for
-many bytes. Citizens keep the bytes, in pieces.
+"""The format of large values. They bypass the log, which has only their `Content`: a digest and a
+size. Citizens store the bytes, in pieces.
 
-The bytes are the number of buffers, their sizes, and the buffers: a pickle, and large parts of the
-value that the pickle refers to. So arrays are not copied.
-"""
+The bytes consist of the number of buffers, their sizes, and the buffers: a pickle, and the large
+parts of the value that the pickle refers to. So arrays are not copied."""
 
 from __future__ import annotations
 
@@ -17,25 +16,25 @@ from urllib.parse import unquote
 from paxos_ray.machines.pickling.by_value import pack_in_parts
 
 REFERENCES_MAP = "large values"
-"""The map that has the `Content` of each large value that the island keeps. All others are deleted.
-Its keys are the name of the `LargeMap` and the key there, see `prefix_of`."""
+"""The name of the map that refers to the `Content` of each large value. Values without a reference
+are deleted. A key consists of the name of the `LargeMap` and the key in it, see `prefix_of`."""
 
 PIECE_BYTES = 8 << 20
 """The size of a piece."""
 
-APART_BYTES = 1 << 16
+OUT_OF_BAND_BYTES = 1 << 16
 """Parts of a value that are at least this large are not copied into its pickle."""
 
 FORMAT = 1
-"""The version of what is described here. It is part of each mention."""
+"""The version of this format. It is part of each reference."""
 
-_ALIGNED = 64  # where a buffer begins is a multiple of this, as arrays like it
-_SLOW_DISK = 50e6  # bytes per second
+_ALIGNMENT = 64  # each buffer begins at a multiple of this, which suits arrays
+_SLOW_DISK_BYTES_PER_S = 50e6
 
 
 class Content(NamedTuple):
-    """The bytes of a value: their BLAKE2b digest in hex, their number, and the size of the pieces
-    in which they are kept. Equal bytes are kept once."""
+    """Identifies the bytes of a value: their BLAKE2b digest in hex, their number, and the size of
+    the pieces in which they are stored. Equal bytes are stored once."""
 
     id: str
     size: int
@@ -49,7 +48,7 @@ class Content(NamedTuple):
     @property
     def verify_s(self) -> float:
         """The seconds that a citizen may need to compare its copy with the digest."""
-        return self.size / _SLOW_DISK
+        return self.size / _SLOW_DISK_BYTES_PER_S
 
     @classmethod
     def mentioned(cls, value: Any) -> Self | None:
@@ -66,85 +65,85 @@ class Content(NamedTuple):
 
 
 def prefix_of(name: str) -> str:
-    """How the keys in `REFERENCES_MAP` begin that belong to the large map with this name."""
+    """The prefix of the keys in `REFERENCES_MAP` that belong to the large map with this name."""
     return name.replace("%", "%25").replace("/", "%2F") + "/"
 
 
 def split_key(key: str) -> tuple[str, str]:
     """The name of the large map and the key there, for a key in `REFERENCES_MAP`."""
-    name, _, own = key.partition("/")
-    return unquote(name), own
+    name, _, map_key = key.partition("/")
+    return unquote(name), map_key
 
 
-def format_keys(keys: Iterable[str], most: int = 100) -> str:
-    """These keys in `REFERENCES_MAP` for a message, as users know them. Names the first `most`."""
+def format_keys(keys: Iterable[str], max_keys: int = 100) -> str:
+    """Format these keys of `REFERENCES_MAP` for a message to users. Lists the first `max_keys`."""
     ordered = sorted(keys)
-    named = [f"{key!r} of large map {name!r}" for name, key in map(split_key, ordered[:most])]
-    more = f" and {len(ordered) - most:,} more" if len(ordered) > most else ""
+    named = [f"{key!r} of large map {name!r}" for name, key in map(split_key, ordered[:max_keys])]
+    more = f" and {len(ordered) - max_keys:,} more" if len(ordered) > max_keys else ""
     return ", ".join(named) + more
 
 
-def by_content(mentions: Iterable[tuple[str, Any]]) -> dict[Content, list[str]]:
+def by_content(references: Iterable[tuple[str, Any]]) -> dict[Content, list[str]]:
     """The contents that these keys and values of `REFERENCES_MAP` stand for, each with its keys."""
     keys: dict[Content, list[str]] = {}
-    for key, mention in mentions:
-        if content := Content.mentioned(mention):
+    for key, reference in references:
+        if content := Content.mentioned(reference):
             keys.setdefault(content, []).append(key)
     return keys
 
 
 class PackedValue:
-    """A value as bytes. The value must not change meanwhile, as its large parts are not copied.
-    Raises what pickling raises."""
+    """A value as bytes. Its large parts are not copied, so the value must not change while this
+    object is in use. Raises the errors of pickling."""
 
     def __init__(self, value: Any, piece_bytes: int = PIECE_BYTES) -> None:
-        apart: list[memoryview] = []
+        out_of_band: list[memoryview] = []
 
-        def keep(buffer: pickle.PickleBuffer) -> bool:
+        def in_band(buffer: pickle.PickleBuffer) -> bool:
             """Returns whether the buffer is to be copied into the pickle."""
             try:
                 raw = buffer.raw()
             except BufferError:  # it is not contiguous
                 return True
-            if raw.nbytes < APART_BYTES:
+            if raw.nbytes < OUT_OF_BAND_BYTES:
                 return True
-            apart.append(raw)
+            out_of_band.append(raw)
             return False
 
-        self.pickle: bytes = pack_in_parts(value, keep)
-        buffers = [memoryview(self.pickle), *apart]
+        self.pickle: bytes = pack_in_parts(value, in_band)
+        buffers = [memoryview(self.pickle), *out_of_band]
         head = struct.pack(f">{len(buffers) + 1}Q", len(buffers), *(b.nbytes for b in buffers))
         self._parts: list[memoryview] = []
         for part in (memoryview(head), *buffers):
-            self._parts += [part, memoryview(bytes(-part.nbytes % _ALIGNED))]
+            self._parts += [part, memoryview(bytes(-part.nbytes % _ALIGNMENT))]
         size = sum(part.nbytes for part in self._parts)
         self.content = Content(digest_of(self._parts), size, piece_bytes)
 
     def pieces(self) -> Iterator[bytes]:
         """The pieces, in order."""
         size = self.content.piece_bytes
-        piece, room = [], size
+        piece, free = [], size
         for part in self._parts:
             while part.nbytes:
-                piece.append(part[:room])
-                room -= piece[-1].nbytes
+                piece.append(part[:free])
+                free -= piece[-1].nbytes
                 part = part[piece[-1].nbytes :]
-                if not room:
+                if not free:
                     yield b"".join(piece)
-                    piece, room = [], size
+                    piece, free = [], size
         if piece:
             yield b"".join(piece)
 
 
 def unpack_value(content: bytearray) -> Any:
-    """The value that has these bytes, which are not copied: large arrays are parts of them."""
+    """Decode a value. The bytes are not copied: large arrays are views of them."""
     view = memoryview(content)
     (count,) = struct.unpack_from(">Q", view)
     sizes: Sequence[int] = struct.unpack_from(f">{count}Q", view, 8)
-    at, buffers = _after(8 + 8 * count), []
+    offset, buffers = _aligned(8 + 8 * count), []
     for size in sizes:
-        buffers.append(view[at : at + size])
-        at = _after(at + size)
+        buffers.append(view[offset : offset + size])
+        offset = _aligned(offset + size)
     return pickle.loads(buffers[0], buffers=buffers[1:])
 
 
@@ -156,5 +155,5 @@ def digest_of(parts: Iterator[bytes] | Sequence[bytes | memoryview]) -> str:
     return total.hexdigest()
 
 
-def _after(at: int) -> int:
-    return at + -at % _ALIGNED
+def _aligned(offset: int) -> int:
+    return offset + -offset % _ALIGNMENT

@@ -18,7 +18,7 @@ from paxos_ray.machines import FIRST
 from paxos_ray.machines.replica.event_buffer import Keys, Prefix
 from paxos_ray.released_names import keep_names
 from paxos_ray.wire.errors import NotAdmitted
-from paxos_ray.wire.fields import BASELINE_VERSION, versioned
+from paxos_ray.wire.fields import BASELINE_VERSION, pickle_by_fields
 
 WRITE, READ, EMBARK, EMIGRATE = "write", "read", "embark", "emigrate"
 """The kinds of calls to a leader."""
@@ -28,17 +28,18 @@ DONE, RETRY, REFUSED, WAITS, FULL = "done", "retry", "refused", "waits", "full"
 
 
 ANSWER_PENDING = "its answer is being made"
-"""The value of a `WAITS` status for a read whose answer takes the leader long."""
+"""The value of a `WAITS` status for a read that the leader answers in the background. Coordinators
+of other releases compare this text."""
 
 PENDING_ANSWER_TIMEOUT_S = 60.0
-"""How much longer to wait for the answer to such a read before it is sent again, in seconds."""
+"""The additional time that such a read may take before it is sent again."""
 
 
 class RelayedCall(NamedTuple):
-    """A call to the leader. `number` is given by the coordinator.
+    """A call that the coordinator relays to the leader. The coordinator assigns its `number`.
 
     `payload` is the body of a log entry (`WRITE`), a sealed list of `(object, method, arguments)`
-    (`READ`), the `Citizen` to add (`EMBARK`) or the id of the one to remove (`EMIGRATE`).
+    (`READ`), the `Citizen` to add (`EMBARK`) or the id of the citizen to remove (`EMIGRATE`).
     """
 
     number: int
@@ -100,7 +101,7 @@ class ReplicaRoster(NamedTuple):
 
 class QueryAnswer(NamedTuple):
     """A citizen's answer to a `QueryRequest`: the encoded replies to the first queries, as many as
-    there was time for, and the position that they reflect.
+    it had time for, and the position that they reflect.
 
     `replies` is None if the citizen could not answer. It is then still behind `since`, at
     `position`, or has no state at all (`position` is None). `roster` is set if it is newer than the
@@ -130,13 +131,13 @@ class Bundle(NamedTuple):
 
 
 class TurnResult(NamedTuple):
-    """A citizen's answer to any input.
+    """A citizen's answer to any input from the coordinator: its results, and what it needs next.
 
     `number` is that of its government; `government` is set if it is newer than the coordinator's.
-    The citizen wants its next turn in `wakeup_ms`, unless that is None, and at once if `urgent`.
+    The citizen needs its next turn in `wakeup_ms`, unless that is None, and at once if `urgent`.
     `donor` is the citizen whose snapshot it needs, `top` the end of its log, and `bundle` its next
     pulse. A relay of another cluster id (`republic`) only relays the bundle. `disk_full` says that
-    the citizen will end if much more is written.
+    the citizen's disk is nearly full: its process ends when a write fails.
     """
 
     results: tuple[CallResult, ...]
@@ -166,8 +167,8 @@ class EventRequest(NamedTuple):
     prefix: str | None = None
 
     @property
-    def under(self) -> Keys | None:
-        """The keys or the prefix."""
+    def key_filter(self) -> Keys | None:
+        """The keys or the prefix; None for all events."""
         return self.keys if self.prefix is None else Prefix(self.prefix)
 
 
@@ -212,5 +213,5 @@ def roster_of(government: Government) -> ReplicaRoster:
     return ReplicaRoster(government.number, tuple(id for id in ordered if id in ready))
 
 
-versioned(__name__)
+pickle_by_fields(__name__)
 keep_names(__name__)

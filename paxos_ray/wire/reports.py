@@ -1,4 +1,4 @@
-"""What the processes of an island report about themselves and each other."""
+"""The reports that the processes of an island make about themselves and each other."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from paxos_ray.core.renamed import formerly_promise
 from paxos_ray.machines import FIRST
 from paxos_ray.machines.classes.recorded_failures import FailuresByEntry
 from paxos_ray.released_names import keep_names
-from paxos_ray.wire.fields import versioned
+from paxos_ray.wire.fields import pickle_by_fields
 from paxos_ray.wire.settings import Settings, TargetSize
 
 RayAddress = tuple[str, int]
@@ -28,8 +28,8 @@ LineAddress = tuple[str, int, bytes]
 
 class Identity(NamedTuple):
     """Identifies a citizen: its id, the cluster id (`republic`) and its incarnation id (`cookie`).
-    For a founder, these two are equal. `returns` says that it has a file to go on with. With
-    `accepts_loss`, it starts even if calls in the log have other outcomes than before."""
+    For a founder, these two are equal. `returns` says that it restarts from its file. With
+    `accepts_loss`, it starts even if replayed calls have other outcomes than before."""
 
     id: str
     republic: str
@@ -40,7 +40,7 @@ class Identity(NamedTuple):
 
 
 class Holdings(NamedTuple):
-    """What a citizen has, as asked for in a recovery.
+    """The log and state that a citizen holds, which it reports for a recovery or a backup.
 
     - `top`: the end of its log.
     - `register`: the entries it has accepted beyond its committed log.
@@ -49,10 +49,9 @@ class Holdings(NamedTuple):
     - `seen`: the highest number of a ballot or government that it knows.
     - `retirements`: how often it was asked to retire; it is retired if that is above 0.
     - `in_pieces`: whether it can send and receive snapshots in pieces.
-    - `altered`: how its state differs from what was acknowledged, because a call had another
+    - `altered`: how its state differs from the acknowledged one, because a call had another
       outcome in the replay of its log; empty if none had.
-    - `restoring`: whether it is the first citizen of an unfinished restore or recovery.
-    """
+    - `restoring`: whether it is the first citizen of an unfinished restore or recovery."""
 
     identity: Identity
     pid: int
@@ -77,14 +76,14 @@ class Holdings(NamedTuple):
 
     @property
     def retired(self) -> bool:
-        """Whether it no longer takes part."""
+        """Whether it has stopped taking part in the island, for a recovery."""
         return self.retirements > 0
 
 
 class InitialState(NamedTuple):
-    """What the first citizen of a recovered island starts with: a pickled snapshot as object
-    references in a list, the log entries after it, the number of its first government, and the
-    position of the last entry that it must have.
+    """The state with which the first citizen of a recovered or restored island starts: a pickled
+    snapshot as a list of object references, the log entries after it, the number of its first
+    government, and the position of the last entry that it must have.
 
     `outcomes` has the failed calls of those entries, as far as they are known. With `restoring`, it
     gets its large values next, and is complete only after `finish_restore`."""
@@ -124,34 +123,16 @@ class Introduction(NamedTuple):
 
 
 class DeputyReport(NamedTuple):
-    """What an idle deputy says of itself: the ids of the citizens that it was told of and has
-    called, and where it accepts lines."""
+    """The report of an idle deputy: the ids of the citizens that it knows and has called, and the
+    address at which it accepts lines."""
 
     citizens: tuple[str, ...]
     line: LineAddress | None
 
 
 class CitizenReport(NamedTuple):
-    """A citizen's state for `Island.status`. `digest` is that of its application state at
-    `applied`.
-
-    Weights are in bytes: `log_weight` of its log, `queue_weight` of its queued proposals,
-    `stream_weight` of the latest entries kept for streams, which can start after `stream_from`, and
-    `event_weight` of the latest events, kept since `events_from`.
-
-    If the island is stored, `storage_file` is the path of the citizen's file, and `storage_bytes`
-    its size. `storage_lag` entries of the log are not in it yet. `checkpoint` is the position of
-    the application's state in it.
-
-    The citizen that writes the archive says up to which position it has `archived` the log, by how
-    many seconds the archive is behind, and what the problem is, if there is one.
-
-    Since its start, the citizen has answered `reads` without the leader, and has written to its
-    disk `storage_writes` times. There are `sessions` open sessions.
-
-    If a method does not return, `stuck_method` has been running on `stuck_object` for `stuck_s`
-    seconds.
-    """
+    """A citizen's part of `Island.status`. `CitizenStatus` explains the fields; `node`, `entries`
+    and `heft` are its `node_id`, `log_entries` and `log_heft`."""
 
     id: str
     pid: int
@@ -191,7 +172,7 @@ class Progress:
     """How far an island is from its target size; `shaped` if it has reached it.
 
     `underway` says in words which citizens are being added or removed, and what that waits for.
-    `news` is the number to pass for being told of the next change. `line` is where the coordinator
+    `news` numbers the changes: pass it to wait for the next one. `line` is where the coordinator
     accepts lines.
     """
 
@@ -224,8 +205,8 @@ class IslandReport:
 
 
 class Digests(NamedTuple):
-    """The digests of the parts of a state at a position, see `Replica.digests`. `took_s` is how
-    long they took to compute, in seconds."""
+    """The digests of the parts of a state at a position, see `Replica.digests`. `took_s` is the
+    time that computing them took."""
 
     parts: dict[str, str]
     took_s: float
@@ -253,11 +234,11 @@ class Divergence(NamedTuple):
 
     def __str__(self) -> str:
         subject = repr(self.object) if self.object else "the answers and timers"
-        found = f"the replicas of {subject} disagree as of {self.position}"
+        problem = f"the replicas of {subject} disagree as of {self.position}"
         citizens = ", ".join(self.citizens)
         if self.decided:
-            return f"{found}; to be replaced: {citizens}"
-        return f"{found}, and no majority of {citizens} agrees"
+            return f"{problem}; to be replaced: {citizens}"
+        return f"{problem}, and no majority of {citizens} agrees"
 
 
 class Node(NamedTuple):
@@ -276,20 +257,20 @@ class Node(NamedTuple):
 
 
 class InstallProgress(NamedTuple):
-    """A citizen's progress with installing a snapshot: in words, `""` if it installs none; how
-    often installing has failed, and the last reason."""
+    """A citizen's progress in installing a snapshot. `doing` describes the current step; `""` if it
+    installs none. `failures` counts the failed attempts, and `why` is the reason for the last."""
 
     doing: str
     failures: int
     why: str
 
 
-versioned(__name__)
+pickle_by_fields(__name__)
 
 
 def confirmed_progress(report: IslandReport) -> Progress:
-    """The progress in this report, which is `shaped` only if every voter has answered for it. Ray
-    can take a second to report a death, so the coordinator alone may not know of one yet."""
+    """The progress in this report, but `shaped` only if every voter has contributed to the report.
+    Ray can take a second to report a death, so the coordinator alone may not know of one yet."""
     progress = report.progress
     if not progress.shaped or progress.government is None:
         return progress

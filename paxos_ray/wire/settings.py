@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 from paxos_ray.core.errors import InvalidArgument
 from paxos_ray.machines.values.checks import Duration, flag, integer, native, number, seconds
 from paxos_ray.released_names import keep_names
-from paxos_ray.wire.fields import versioned
+from paxos_ray.wire.fields import pickle_by_fields
 from paxos_ray.wire.urls import redacted_repr
 
 COORDINATOR = "coordinator"
@@ -23,7 +23,7 @@ deputy requests at most. Ray's autoscaler considers a node idle, and removes it,
 requests any CPU."""
 
 SWEEP_INTERVAL_S = 1.0
-"""How often the coordinator and its deputy do their regular work, in seconds."""
+"""How often the coordinator and its deputy do their periodic work."""
 
 DEPUTY_IDLE_TIMEOUT_S = 5.0
 """The deputy stops relaying this long after the last call of a client."""
@@ -54,9 +54,9 @@ SESSION_LEAST_MS = 1_000
 """The smallest allowed `session_ms`: a running client needs time to send its keep-alives."""
 
 KEEP_S = 7 * 86_400.0
-"""By default, each moment stays in the archive for so many seconds."""
+"""The default retention period of an archive."""
 
-_LEAST = {
+_MINIMUMS = {
     "parliament_size": 1,
     "parliament_floor": 1,
     "ping_ms": 1,
@@ -82,8 +82,8 @@ class Limits:
     - `event_bytes`: the latest events that each citizen keeps for watches. The oldest are dropped
       first. If a single entry publishes more than this, none of its events are kept, and watches
       raise `EventsGone`.
-    - `alarm`: `Island.status` lists what has reached this fraction of its limit; above 0, at most
-      1.
+    - `alarm`: `Island.status` has an alarm for each queue or log that has reached this fraction of
+      its limit; above 0, at most 1.
     - `answer_bytes`: the answer to a query such as `Map.range`. A larger one raises `TooLarge`;
       query smaller parts instead. Single values in standard objects are not limited.
     - `transaction_calls`: the number of compares in a map transaction, and of calls in each of its
@@ -131,20 +131,20 @@ class Settings:
     - `audit_s`: seconds between comparisons of the citizens' states, which happen only after
       writes. 0: never.
     - `session_ms`: an unused client session expires after this time, in ms of log time.
-    - `lines`: whether processes may call each other by connections of their own; otherwise all
-      calls go by Ray.
+    - `lines`: whether processes may call each other over direct connections; otherwise all calls go
+      through Ray.
     - `ports`: the first and last port for such connections. None: any free port.
-    - `storage`: an absolute path. Each citizen keeps a file in this directory of its node, with all
-      that the island needs to go on after its processes have ended. None: it is not stored.
+    - `storage`: an absolute path. Each citizen keeps a file in this directory of its node, from
+      which the island restarts after its processes have ended. None: the island is not stored.
     - `storage_sync`: whether each write is on the disk before it is acknowledged. Otherwise it
       survives the end of all processes, but perhaps not of the machines.
     - `archive`: the path or the URL of a folder, to which a citizen writes the log and the state.
       None: there is no archive.
     - `keep_s`: for how many seconds each moment stays in the archive.
-    - `island`: the name of the island, as the archive has it.
-    - `launch`: the id of this launch of a stored island. That of a later launch is greater.
+    - `island`: the name of the island, which is written to the archive.
+    - `launch`: the id of this launch of a stored island. Later launches have greater ids.
     - `python`: the version of Python, such as `3.12`, with which a stored island was launched.
-    - `archive_folder`: the number of the archive's folder in which a stored island goes on, and its
+    - `archive_folder`: the number of the archive's folder that a stored island continues, and its
       cluster id. None: an island with a new cluster id has a new folder.
     """
 
@@ -171,7 +171,7 @@ class Settings:
     __repr__ = redacted_repr
 
     def __post_init__(self) -> None:
-        for name, least in _LEAST.items():
+        for name, least in _MINIMUMS.items():
             object.__setattr__(self, name, integer(name, getattr(self, name), least))
         for name in ("num_cpus", "audit_s", "keep_s"):
             value = number(name, getattr(self, name))
@@ -272,9 +272,9 @@ class Autoscale:
 
 @dataclass(frozen=True, slots=True, order=True)
 class TargetSize:
-    """The requested number of citizens. Of two targets, the one with the higher `version` counts.
+    """The requested number of citizens. Of two targets, the one with the higher `version` wins.
 
-    `autoscale` holds the rules by which the number changes by itself. If the island shrinks, the
+    `autoscale` has the rules by which the number changes automatically. If the island shrinks, the
     citizens `leaving` are removed first.
     """
 
@@ -295,5 +295,5 @@ class TargetSize:
         return TargetSize(self.version + 1, citizens, autoscale, leaving)
 
 
-versioned(__name__)
+pickle_by_fields(__name__)
 keep_names(__name__)

@@ -21,24 +21,24 @@ from paxos_ray.wire.errors import InvalidArgument, SecretNeeded, WrongSecret
 SECRET_VARIABLE = "PAXOS_RAY_SECRET"
 """The environment variable with the secret, used if none is passed."""
 
-LEAST_BYTES = 16
-"""The least length of a secret, in bytes."""
+MIN_SECRET_BYTES = 16
+"""The minimum length of a secret."""
 
 MARK = b"\xa8"
 """Signed data begins with this byte, then the signature."""
 
-_SIGNATURE = 16
-_HEAD = 1 + _SIGNATURE
-_KEY = 32
+_SIGNATURE_BYTES = 16
+_HEAD_BYTES = 1 + _SIGNATURE_BYTES
+_KEY_BYTES = 32
 
-_WHAT_TO_DO = (
+_ADVICE = (
     f"pass secret= to launch, attach or recover, or set {SECRET_VARIABLE}; on the command line, "
     "`paxos-ray --secret-file FILE …`"
 )
 
 
 class Credentials:
-    """Identifies the island that a handle belongs to, and allows to call it.
+    """Identifies the island that a handle belongs to, and authorizes calls to it.
 
     Credentials are pickled with handles, unencrypted. `key` is made from the island's secret; None
     if it has none. `root` is the root of its cluster id; `""` if that is not known yet, or in
@@ -52,7 +52,7 @@ class Credentials:
         """Whether the island has a secret."""
         self.root = root
         """The root of the island's cluster id; `""` if that is not known."""
-        self._begun: dict[str, Any] = {}  # purpose -> keyed hash, copied for each message
+        self._keyed_hashes: dict[str, Any] = {}  # by purpose; copied for each message
 
     def __repr__(self) -> str:
         return f"Credentials({'none' if self._key is None else 'hidden'})"
@@ -81,7 +81,7 @@ class Credentials:
 
     def sign(self, purpose: str, *pieces: bytes) -> bytes:
         """The bytes `pieces`, joined, and signed for this purpose if there is a secret. They must
-        not begin with `MARK`: without a secret, they would be taken for signed ones."""
+        not begin with `MARK`: without a secret, they would be mistaken for signed bytes."""
         if self._key is None:
             return pieces[0] if len(pieces) == 1 else b"".join(pieces)
         return b"".join((MARK, self._signature(purpose, pieces), *pieces))
@@ -91,7 +91,7 @@ class Credentials:
         `WrongSecret` or `InvalidArgument` before the content is read."""
         if not isinstance(signed, bytes):
             if self._key is not None:
-                raise SecretNeeded(f"this island has a secret: {_WHAT_TO_DO}")
+                raise SecretNeeded(f"this island has a secret: {_ADVICE}")
             raise InvalidArgument("the arguments of an island's actors must be sealed bytes")
         marked = signed[:1] == MARK
         if self._key is None:
@@ -102,28 +102,29 @@ class Credentials:
                     "or launch it with one"
                 )
             return signed
-        if not marked or len(signed) < _HEAD:
-            raise SecretNeeded(f"this island has a secret: {_WHAT_TO_DO}")
-        body = memoryview(signed)[_HEAD:]
-        if not hmac.compare_digest(signed[1:_HEAD], self._signature(purpose, (body,))):
+        if not marked or len(signed) < _HEAD_BYTES:
+            raise SecretNeeded(f"this island has a secret: {_ADVICE}")
+        body = memoryview(signed)[_HEAD_BYTES:]
+        if not hmac.compare_digest(signed[1:_HEAD_BYTES], self._signature(purpose, (body,))):
             raise WrongSecret(
-                "wrong secret, or the handle belongs to another island with this name: "
-                f"{_WHAT_TO_DO}"
+                f"wrong secret, or the handle belongs to another island with this name: {_ADVICE}"
             )
         return body
 
     def _signature(self, purpose: str, pieces: tuple[bytes | memoryview, ...]) -> bytes:
-        begun = self._begun.get(purpose)
-        if begun is None:
+        keyed = self._keyed_hashes.get(purpose)
+        if keyed is None:
             assert self._key is not None
-            about = f"{self.root}\0{purpose}".encode()
-            key = blake2b(about, key=self._key, digest_size=_KEY, person=b"paxos_ray part").digest()
-            begun = blake2b(key=key, digest_size=_SIGNATURE, person=b"paxos_ray sign")
-            self._begun[purpose] = begun
-        made = begun.copy()
+            context = f"{self.root}\0{purpose}".encode()
+            key = blake2b(
+                context, key=self._key, digest_size=_KEY_BYTES, person=b"paxos_ray part"
+            ).digest()
+            keyed = blake2b(key=key, digest_size=_SIGNATURE_BYTES, person=b"paxos_ray sign")
+            self._keyed_hashes[purpose] = keyed
+        mac = keyed.copy()
         for piece in pieces:
-            made.update(piece)
-        digest: bytes = made.digest()
+            mac.update(piece)
+        digest: bytes = mac.digest()
         return digest
 
 
@@ -148,17 +149,21 @@ def credentials_of(island: str, secret: str | bytes | None) -> Credentials:
 
     Raises `InvalidArgument`, which does not show the secret.
     """
-    said = os.environ.get(SECRET_VARIABLE) or None if secret is None else secret
-    if said is None:
+    source = (os.environ.get(SECRET_VARIABLE) or None) if secret is None else secret
+    if source is None:
         return NO_SECRET
-    if not isinstance(said, str | bytes):
-        raise InvalidArgument(f"a secret must be bytes or a text, not a {type(said).__name__}")
-    known = said.encode() if isinstance(said, str) else said
-    if len(known) < LEAST_BYTES:
-        raise InvalidArgument(f"a secret must have at least {LEAST_BYTES} bytes, not {len(known)}")
-    whole = blake2b(known, digest_size=64, person=b"paxos_ray secret").digest()
-    named = blake2b(island.encode(), key=whole, digest_size=_KEY, person=b"paxos_ray island")
-    return Credentials(named.digest())
+    if not isinstance(source, str | bytes):
+        raise InvalidArgument(f"a secret must be bytes or a text, not a {type(source).__name__}")
+    encoded = source.encode() if isinstance(source, str) else source
+    if len(encoded) < MIN_SECRET_BYTES:
+        raise InvalidArgument(
+            f"a secret must have at least {MIN_SECRET_BYTES} bytes, not {len(encoded)}"
+        )
+    master_key = blake2b(encoded, digest_size=64, person=b"paxos_ray secret").digest()
+    island_key = blake2b(
+        island.encode(), key=master_key, digest_size=_KEY_BYTES, person=b"paxos_ray island"
+    )
+    return Credentials(island_key.digest())
 
 
 keep_names(__name__)

@@ -1,7 +1,6 @@
-"""The tags by which messages name the types in them, from message version 4 on.
+"""The tags that stand for types in messages, from version 4 on.
 
-A type keeps its tag for ever, wherever its class moves. New types get new tags, at the end.
-"""
+A type keeps its tag for ever, wherever its class moves. New types get new tags, at the end."""
 
 from __future__ import annotations
 
@@ -24,7 +23,7 @@ _TABLE = """
 type has the next tag after that of the type before it."""
 
 TAGS: dict[str, int] = {}
-"""The name of each class to its tag."""
+"""The tag of each class, by its name."""
 
 _MODULES: dict[int, tuple[str, str]] = {}
 
@@ -39,10 +38,10 @@ for _row in _TABLE.strip().splitlines():
 def class_of(tag: int) -> type:
     """The class that has this tag. Raises `KeyError` for one that this release does not know."""
     module, name = _MODULES[tag]
-    found: type = getattr(import_module(module), name)
-    return found
+    cls: type = getattr(import_module(module), name)
+    return cls
 
 
 def classes_of(module: str) -> list[type]:
     """The tagged types that this module defines."""
-    return [class_of(tag) for tag, (place, _) in _MODULES.items() if place == module]
+    return [class_of(tag) for tag, (home, _) in _MODULES.items() if home == module]

@@ -19,7 +19,7 @@ _CREDENTIALS = (
 
 _URL = re.compile(r"\w\w:/")  # `Path` leaves one slash of `s3://bucket`
 _URL_IN_TEXT = re.compile(r"\w\w://[^\s'\"]+")
-_SHORTEST = 4  # shorter parts of a password would match harmless words
+_MIN_PART_LENGTH = 4  # shorter parts of a password would match harmless words
 
 
 def redact_url(url: str | PathLike[str]) -> str:
@@ -41,7 +41,7 @@ def redact_text(text: str, url: str) -> str:
     secrets += [unquote(secret) for secret in secrets]
     secrets += [part for secret in secrets for part in re.split(r"[/?#@:]", secret)]
     for secret in sorted(secrets, key=len, reverse=True):
-        if len(secret) >= _SHORTEST:
+        if len(secret) >= _MIN_PART_LENGTH:
             text = text.replace(secret, _HIDDEN)
     return _URL_IN_TEXT.sub(lambda match: redact_url(match[0]), text)
 

@@ -89,7 +89,7 @@ def test_a_waiting_call_returns_only_for_matching_events(board: EventFeed) -> No
     assert waiting.waits
     put(board, 4, value=4)
     assert waiting.values() == [[4], []]
-    assert board._minders == board._waiters == {}
+    assert board._subscriptions == board._waiters == {}
 
 
 def test_a_watch_of_a_prefix_returns_only_for_matching_keys(board: EventFeed) -> None:
@@ -139,7 +139,7 @@ def test_missed_events_are_reported_to_all_watches_of_the_object(board: EventFee
 def test_many_events_wake_all_watches_of_the_object(
     board: EventFeed, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(boards, "FEW", 1)
+    monkeypatch.setattr(boards, "MAX_MATCHED_EVENTS", 1)
     waiting, other = Waiting(board, "me", want(0)), Waiting(board, "other", want(0, keys={"l"}))
     for entry in (1, 2):
         position = Position(1, entry)
@@ -159,13 +159,13 @@ def test_a_second_call_of_a_client_ends_its_first(board: EventFeed) -> None:
     assert other.waits
     put(board, 2, value=2)
     assert other.values() == [[2]]
-    assert board._minders == board._waiters == {}
+    assert board._subscriptions == board._waiters == {}
 
 
 def test_answers_are_limited_in_size_and_other_requests_keep_their_position(
     board: EventFeed, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(boards, "BYTES", 1)
+    monkeypatch.setattr(boards, "MAX_ANSWER_BYTES", 1)
     put(board, 1, value=1)
     put(board, 2, value=2)
     found = board.wait("me", [want(0), want(0)], SOON_S)
@@ -178,8 +178,8 @@ def test_answers_are_limited_in_size_and_other_requests_keep_their_position(
 def test_while_many_calls_wait_further_ones_return_soon(
     board: EventFeed, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(boards, "CROWD", 2)
-    monkeypatch.setattr(boards, "CROWDED_S", 0.01)
+    monkeypatch.setattr(boards, "CROWD_THRESHOLD", 2)
+    monkeypatch.setattr(boards, "CROWDED_WAIT_S", 0.01)
     others = [Waiting(board, f"{number}", want(0)) for number in range(2)]
     assert [each.events for each in board.wait("me", [want(0)], SOON_S)] == [()]
     put(board, 1, value=1)

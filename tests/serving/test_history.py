@@ -25,7 +25,7 @@ def begun(limit: int, at: int) -> AppliedLog:
     return log
 
 
-def go_on(log: AppliedLog, numbers: range) -> AppliedLog:
+def advance(log: AppliedLog, numbers: range) -> AppliedLog:
     for number in numbers:
         position = Position(1, number)
         value = MISSED if number == LAST - 9 else ("put", number)
@@ -48,8 +48,10 @@ def answers(log: AppliedLog) -> list[object]:
 @pytest.mark.parametrize(("before", "after"), [(10**7, 10**7), (9_000, 9_000), (10**7, 9_000)])
 def test_readers_get_the_same_answers_within_the_present_limits(before: int, after: int) -> None:
     earlier, later = range(1, LAST + 1), range(LAST + 1, LAST + 3)
-    old, new = go_on(begun(before, 0), earlier), begun(after, LAST)
+    old, new = advance(begun(before, 0), earlier), begun(after, LAST)
     parts = copy_history(old)
-    go_on(old, later)  # while the checkpoint is being written
+    advance(old, later)  # while the checkpoint is being written
     restore_history(new, pickle.loads(pickle.dumps(list(parts))))
-    assert answers(go_on(new, later)) == answers(go_on(go_on(begun(after, 0), earlier), later))
+    assert answers(advance(new, later)) == answers(
+        advance(advance(begun(after, 0), earlier), later)
+    )

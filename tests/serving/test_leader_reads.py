@@ -97,7 +97,7 @@ def test_an_answer_that_is_too_large_is_refused_and_others_are_sent() -> None:
 
 
 def test_several_slow_queries_do_not_block_other_work(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(answers, "AT_ONCE_S", -1.0)  # one at a time
+    monkeypatch.setattr(answers, "TIME_SLICE_S", -1.0)  # one at a time
     leader = Leader()
     with leader.lock:
         assert (
@@ -109,7 +109,7 @@ def test_several_slow_queries_do_not_block_other_work(monkeypatch: pytest.Monkey
 
 
 def test_a_long_value_is_encoded_in_the_background(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(answers, "LONG", 500)
+    monkeypatch.setattr(answers, "BACKGROUND_BYTES", 500)
     leader = Leader(most=50)
     leader.write(("m", "map.put", ("large", ["x"] * 100)))
     assert leader.read(("m", "map.get", ("large",))).status == messages.WAITS
@@ -117,7 +117,7 @@ def test_a_long_value_is_encoded_in_the_background(monkeypatch: pytest.MonkeyPat
 
 
 def test_a_citizen_that_has_lost_its_state_answers_retry(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(answers, "AT_ONCE_S", -1.0)
+    monkeypatch.setattr(answers, "TIME_SLICE_S", -1.0)
     leader = Leader()
     with leader.lock:
         leader.answers.read(RelayedCall(7, READ, seal([COUNT, COUNT])), "owner")

@@ -114,7 +114,7 @@ def test_without_a_state_only_the_roster_is_returned() -> None:
 
 
 def test_a_batch_that_takes_too_long_is_answered_in_part(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(leader_reads, "AT_ONCE_S", -1.0)
+    monkeypatch.setattr(leader_reads, "TIME_SLICE_S", -1.0)
     place = Place()
     place.increment()
     assert values(place.look(VALUE, VALUE, VALUE)) == [1], "but one is answered"

@@ -119,13 +119,13 @@ def test_full_and_old_files_get_no_more_entries(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     url = str(tmp_path)
-    monkeypatch.setattr(archive_writer, "FULL", 1000)
+    monkeypatch.setattr(archive_writer, "MAX_LOG_BYTES", 1000)
     own = begun(url)
     own.append(entries(1, 100), "1")
     (folder,) = archive.folders(url)
     full = len(archive.files(folder))
     assert full > 5
-    monkeypatch.setattr(archive_writer, "AGE", timedelta())
+    monkeypatch.setattr(archive_writer, "MAX_LOG_AGE", timedelta())
     own.append(entries(101, 101), "1")
     own.append(entries(102, 102), "1")
     assert full + 1 <= len(archive.files(folder)) <= full + 2
@@ -244,7 +244,7 @@ def test_a_later_island_takes_over(tmp_path: Path) -> None:
 
 def test_old_moments_are_deleted(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     url = str(tmp_path)
-    monkeypatch.setattr(archive_writer, "AGE", timedelta(milliseconds=1))
+    monkeypatch.setattr(archive_writer, "MAX_LOG_AGE", timedelta(milliseconds=1))
     own = begun(url)
     for n in range(0, 40, 10):
         own.append(entries(n + 1, n + 10), "1")

@@ -71,12 +71,12 @@ def test_any_moment_is_in_the_parts_and_then_in_the_file(url: str, clock: type[C
 def test_a_file_is_closed_when_it_is_full_or_old(
     url: str, clock: type[Clock], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(archive_writer, "FULL_AT_URL", 2_500)
+    monkeypatch.setattr(archive_writer, "MAX_REMOTE_LOG_BYTES", 2_500)
     own = three_parts(url)
     own.append(entries(31, 40), "1")
     own.append([], "1")
     assert kinds(url) == {"begin": 1, "log": 1, "mark": 2, "part": 1}
-    clock.shift = archive.AGE
+    clock.shift = archive.MAX_LOG_AGE
     own.append([], "1")
     assert kinds(url) == {"begin": 1, "log": 2, "mark": 2}
     assert restored(url)[1] == entries(1, 40)

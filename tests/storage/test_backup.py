@@ -11,7 +11,7 @@ import pytest
 
 from paxos_ray import InvalidArgument, Position, StorageError
 from paxos_ray.storage.backup import Backup, BackupFile, save
-from paxos_ray.storage.locations import named, reading, url_of, writing
+from paxos_ray.storage.locations import new_backup_url, reading, url_of, writing
 
 STATE = [b"one" * 1000, memoryview(b"two"), os.urandom(5000)]
 
@@ -54,9 +54,9 @@ def test_an_earlier_backup_stays_until_the_new_one_is_whole(tmp_path: Path) -> N
 
 def test_in_a_folder_a_backup_gets_a_name(tmp_path: Path) -> None:
     for folder in (str(tmp_path), f"{tmp_path}/new/", "s3://bucket/folder/"):
-        name = named(url_of(folder), "a/b")
+        name = new_backup_url(url_of(folder), "a/b")
         assert name.startswith(folder.rstrip("/") + "/a%2Fb-2") and name.endswith("Z.backup")
-    assert named(url_of("s3://bucket/file"), "shop") == "s3://bucket/file"
+    assert new_backup_url(url_of("s3://bucket/file"), "shop") == "s3://bucket/file"
     for wrong in (None, "", 3, b"shop"):
         with pytest.raises(InvalidArgument, match="path or a URL"):
             url_of(wrong)
@@ -64,7 +64,10 @@ def test_in_a_folder_a_backup_gets_a_name(tmp_path: Path) -> None:
 
 def test_a_file_is_no_folder_for_backups(tmp_path: Path) -> None:
     (tmp_path / "file").touch()
-    with pytest.raises(StorageError, match="file is no directory"), writing(f"{tmp_path}/file/x"):
+    with (
+        pytest.raises(StorageError, match="file is not a directory"),
+        writing(f"{tmp_path}/file/x"),
+    ):
         raise AssertionError("there is no place for it")
 
 
@@ -78,7 +81,7 @@ def test_a_backup_that_cannot_be_read_is_named(tmp_path: Path, harm: str) -> Non
         content[len(content) // 2] ^= 1
     elif harm == "cut":
         del content[-100:]
-        why = "no backup, or a part of it is missing"
+        why = "not a backup, or it is truncated"
     Path(url).write_bytes(content)
     if harm == "another":
         with ZipFile(url, "w") as file:

@@ -24,7 +24,7 @@ sys.stdin.read()
 def test_it_is_deleted_only_when_nobody_holds_it(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(directory, "_PATIENCE_S", 0.0)
+    monkeypatch.setattr(directory, "_LOCK_TIMEOUT_S", 0.0)
     command = [sys.executable, "-c", HOLD, str(tmp_path)]
     deleters: list[Callable[[str], None]] = [delete_lock, listing.delete]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as island:

@@ -8,7 +8,7 @@ import pytest
 
 from paxos_ray.core import Legislator
 from paxos_ray.storage import disk as module
-from paxos_ray.storage.disk import LEAST_BYTES, PIECE, Disk, NoRoom
+from paxos_ray.storage.disk import MIN_LOG_BYTES, PIECE_BYTES, Disk, NoRoom
 from paxos_ray.storage.file import CitizenFile
 from paxos_ray.wire.errors import StorageError
 from tests.storage.test_file import OWNER
@@ -42,28 +42,28 @@ class Stored:
 def test_a_checkpoint_is_due_when_the_log_outweighs_the_state(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(module, "REST_S", 0)
-    monkeypatch.setattr(module, "RESTS", 0)
+    monkeypatch.setattr(module, "CHECKPOINT_PAUSE_S", 0)
+    monkeypatch.setattr(module, "CHECKPOINT_PAUSE_FACTOR", 0)
     stored = Stored(tmp_path)
     stored.write(10, entries=3_000)
     assert stored.disk.is_due, "each entry takes time to apply, however short it is"
-    stored.save(2 * LEAST_BYTES, history=9 * LEAST_BYTES)
-    stored.write(LEAST_BYTES)
+    stored.save(2 * MIN_LOG_BYTES, history=9 * MIN_LOG_BYTES)
+    stored.write(MIN_LOG_BYTES)
     assert not stored.disk.is_due
-    stored.write(LEAST_BYTES)
+    stored.write(MIN_LOG_BYTES)
     assert stored.disk.is_due
 
 
 def test_checkpoints_have_pauses_unless_the_log_is_long(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(module, "REST_S", 3_600)
-    monkeypatch.setattr(module, "MOST_BYTES", 2 * LEAST_BYTES)
+    monkeypatch.setattr(module, "CHECKPOINT_PAUSE_S", 3_600)
+    monkeypatch.setattr(module, "MAX_LOG_BYTES", 2 * MIN_LOG_BYTES)
     stored = Stored(tmp_path)
     stored.save(10)
-    stored.write(LEAST_BYTES)
+    stored.write(MIN_LOG_BYTES)
     assert not stored.disk.is_due
-    stored.write(LEAST_BYTES)
+    stored.write(MIN_LOG_BYTES)
     assert stored.disk.is_due
 
 
@@ -72,19 +72,19 @@ def test_a_checkpoint_without_room_is_given_up(
 ) -> None:
     stored = Stored(tmp_path)
     stored.save(10)
-    stored.write(LEAST_BYTES)
+    stored.write(MIN_LOG_BYTES)
     disk, draft = stored.disk, stored.disk.begin()
-    draft.write(bytes(2 * PIECE))
+    draft.write(bytes(2 * PIECE_BYTES))
     monkeypatch.setattr("shutil.disk_usage", lambda _: (1 << 40, 1 << 40, 0))
     with pytest.raises(NoRoom):
-        draft.write(bytes(PIECE))
-    until(lambda: disk.full and not disk._littered)
+        draft.write(bytes(PIECE_BYTES))
+    until(lambda: disk.full and not disk._has_garbage)
     stored.write(10)
-    with disk._writing:
-        assert disk.file.unused_bytes() > PIECE, "its pieces are deleted"
+    with disk._file_lock:
+        assert disk.file.unused_bytes() > PIECE_BYTES, "its pieces are deleted"
         assert b"".join(disk.file.pieces()) == bytes(10)
     assert not stored.failures
-    disk._rests_until = 0
+    disk._paused_until = 0
     assert not disk.is_due
     monkeypatch.undo()
     until(lambda: disk.is_due and not disk.full)
@@ -93,7 +93,9 @@ def test_a_checkpoint_without_room_is_given_up(
 def test_a_failed_write_ends_the_citizen_without_a_reply(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(Disk, "_keep", lambda _: None)  # its thread would raise the error, too
+    monkeypatch.setattr(
+        Disk, "_run_background", lambda _: None
+    )  # its thread would raise the error, too
     stored = Stored(tmp_path)
     stored.write(10)
     top = stored.disk.top

@@ -145,7 +145,7 @@ def test_a_file_that_cannot_be_used_says_why(tmp_path: Path) -> None:
     with pytest.raises(StorageError, match="install the release"):
         CitizenFile(path)
     spoil(path, ["PRAGMA application_id = 7"])
-    with pytest.raises(StorageError, match="no file of a citizen"):
+    with pytest.raises(StorageError, match="not a citizen's file"):
         CitizenFile(path)
     path.write_bytes(b"anything else" * 1_000)
     with pytest.raises(StorageError, match="not a database"):

@@ -16,7 +16,7 @@ from paxos_ray.simulation import RecordFile
 from paxos_ray.storage.backup import save
 from paxos_ray.storage.locations import (
     make_directory,
-    named,
+    new_backup_url,
     read_bytes,
     reading,
     source_of,
@@ -95,7 +95,7 @@ def test_what_is_no_path(given: object) -> None:
 def test_links_to_backups_are_followed(tmp_path: Path) -> None:
     target, link = tmp_path / "monday.backup", tmp_path / "latest.backup"
     link.symlink_to(target.name)
-    write_bytes(named(str(link), "shop"), b"state")
+    write_bytes(new_backup_url(str(link), "shop"), b"state")
     assert link.is_symlink() and target.read_bytes() == b"state"
     assert source_of(link) == source_of(f"{target}/") == str(target)
     assert is_same(str(link), f"{target}/") and not is_same(str(link), str(tmp_path))
@@ -110,7 +110,11 @@ def test_only_regular_files_are_read_and_replaced(given: str, tmp_path: Path) ->
     os.mkfifo(tmp_path / "pipe")
     (tmp_path / "link").symlink_to("pipe")
     (tmp_path / "loop").symlink_to("loop")
-    for use in (source_of, lambda url: named(url, "shop"), lambda url: next(read_bytes([url]))):
+    for use in (
+        source_of,
+        lambda url: new_backup_url(url, "shop"),
+        lambda url: next(read_bytes([url])),
+    ):
         with pytest.raises(StorageError, match=rf"{given}: .*(not a regular file|symbolic links)"):
             use(str(tmp_path / given))
 

@@ -12,7 +12,7 @@ from fsspec.implementations.memory import MemoryFileSystem
 
 from paxos_ray import ArchiveStatus, InvalidArgument, StorageError, ValuesMissing, archived
 from paxos_ray.island.large_values import stored_values
-from paxos_ray.storage.locations import check_replaces, write_bytes
+from paxos_ray.storage.locations import check_atomic_writes, write_bytes
 from paxos_ray.storage.paths import local_path, url_of
 from paxos_ray.wire.large_values import Content
 from paxos_ray.wire.settings import Settings
@@ -67,7 +67,7 @@ def test_a_message_may_quote_a_part_of_the_password() -> None:
         lambda: archived(URL),
         lambda: write_bytes(URL, b""),
         lambda: archived(URL.replace("memory", "unknown")),
-        lambda: check_replaces(URL.replace("memory", "unknown")),
+        lambda: check_atomic_writes(URL.replace("memory", "unknown")),
         lambda: url_of(Path(URL)),
         lambda: url_of(URL.encode()),
         lambda: local_path(URL),
