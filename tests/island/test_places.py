@@ -12,7 +12,7 @@ import paxos_ray
 from paxos_ray import InvalidArgument, NotStored, StorageError
 from paxos_ray.island import checks
 from paxos_ray.storage.inventory import NodeDirectory
-from paxos_ray.storage.locations import named
+from paxos_ray.storage.locations import new_backup_url
 from paxos_ray.wire.reports import Node
 from paxos_ray.wire.settings import Settings
 from tests.released.commands import ran
@@ -69,7 +69,7 @@ def test_nothing_is_kept_in_temporary_directories_of_ray(
             with pytest.raises(InvalidArgument, match="give an absolute path"):
                 paxos_ray.launch("shop", **{option: place})  # type: ignore[arg-type]
         with pytest.raises(InvalidArgument, match="give an absolute path"):
-            named(os.path.abspath(place), "shop")
+            new_backup_url(os.path.abspath(place), "shop")
     assert checks.directory_of(tmp_path / "session_1/artifacts", "shop", "storage")
 
 

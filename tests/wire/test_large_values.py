@@ -10,7 +10,13 @@ from typing import Any
 import numpy as np
 import pytest
 
-from paxos_ray.wire.large_values import APART_BYTES, Content, PackedValue, digest_of, unpack_value
+from paxos_ray.wire.large_values import (
+    OUT_OF_BAND_BYTES,
+    Content,
+    PackedValue,
+    digest_of,
+    unpack_value,
+)
 
 VALUES: dict[str, Any] = {
     "nothing": None,
@@ -39,9 +45,9 @@ def test_a_value_comes_back(name: str, piece_bytes: int) -> None:
 
 
 def test_large_arrays_are_not_copied() -> None:
-    weights = np.ones(APART_BYTES)
+    weights = np.ones(OUT_OF_BAND_BYTES)
     packed = PackedValue({"weights": weights, "small": np.ones(2)})
-    assert len(packed.pickle) < APART_BYTES
+    assert len(packed.pickle) < OUT_OF_BAND_BYTES
     content = bytearray().join(packed.pieces())
     found = unpack_value(content)["weights"]
     assert found.flags.aligned
