@@ -85,7 +85,7 @@ def counters(json: Json = None, trials: int = 7, kills: int = 10) -> None:
 def overload(
     json: Json = None, seconds: float = 60.0, clients: int = 5, stream_mib: int = 2
 ) -> None:
-    """Clients at full rate, while a replica is stopped again and again: memory, and no lost writes.
+    """Clients at full rate, while a replica is stopped repeatedly: memory, and no lost writes.
 
     `--stream-mib 16` is the default of islands, but takes longer to fill."""
     from benchmarks.overload import measure

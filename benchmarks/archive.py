@@ -27,8 +27,8 @@ SETTLE_S = 3.0
 
 
 def measure(console: Console, seconds: float, per_s: int, trials: int) -> Report:
-    """Write at this rate for so many seconds, and sample the lag; be idle as long. Then compare
-    pipelined writes with those to an island without an archive."""
+    """Write at this rate for `seconds`, and sample the lag; then be idle for the same time. Then
+    compare pipelined writes with those to an island without an archive."""
     report = Report()
     with ExitStack() as stack:
         folder = Path(stack.enter_context(TemporaryDirectory()))
@@ -68,7 +68,7 @@ def measure(console: Console, seconds: float, per_s: int, trials: int) -> Report
 
 
 def _lags(island: paxos_ray.Island, seconds: float, per_s: int) -> list[float]:
-    """The lag, sampled while so many writes a second are made."""
+    """The lag, sampled while writes are made at the given rate."""
     done, lags = threading.Event(), []
     prices = island.map("prices")
 

@@ -105,12 +105,12 @@ def _kill(
 def quiet_ray() -> Iterator[None]:
     """A context that hides output, unless there is an error: Ray prints much about killed
     processes."""
-    said = io.StringIO()
+    output = io.StringIO()
     try:
-        with redirect_stdout(said), redirect_stderr(said):
+        with redirect_stdout(output), redirect_stderr(output):
             yield
     except BaseException:
-        sys.stderr.write(said.getvalue())
+        sys.stderr.write(output.getvalue())
         raise
 
 

@@ -191,8 +191,8 @@ def _panels(
         lines: dict[str, Series] = {}
         for target in panel["targets"]:
             query = target["expr"].replace("$island", NAME).replace("$window", "1m")
-            told = ask("api/v1/query_range", query=query, start=began, end=ended, step=SCRAPE_S)
-            for found in told["data"]["result"]:
+            reply = ask("api/v1/query_range", query=query, start=began, end=ended, step=SCRAPE_S)
+            for found in reply["data"]["result"]:
                 label = target["legendFormat"]
                 for name, value in found["metric"].items():
                     label = label.replace("{{" + name + "}}", value)

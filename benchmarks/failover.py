@@ -83,8 +83,8 @@ def measure(console: Console, faults: int, loaded: bool) -> Report:
                 time.sleep(0 if break_it is _kill else 2 * WINDOW_S)  # see `AnswerTimes`
                 for _ in range(min(EACH, faults - len(pauses))):
                     pauses.append(_pause(cluster, user, break_it))
-                    told = f"{kind}: {len(pauses)} of {faults}: {pauses[-1]:.0f} ms"
-                    console.print(told, highlight=False)
+                    line = f"{kind}: {len(pauses)} of {faults}: {pauses[-1]:.0f} ms"
+                    console.print(line, highlight=False)
                 governments += len(user.call(work.status, NAME).governments)
                 user.call(work.shutdown, NAME)
             report.figures[f"failover.{kind}_ms"] = pauses

@@ -102,7 +102,7 @@ def seconds(operations: list[Operation]) -> float:
     return took
 
 
-def spoilt(operations: list[Operation]) -> list[Operation]:
+def with_wrong_read(operations: list[Operation]) -> list[Operation]:
     """The same history with an error: near its end, a client reads an impossible value."""
     reads = [each for each in operations if each.method == "value" and each.returned is not None]
     wrong = reads[len(reads) * 9 // 10]
@@ -110,7 +110,7 @@ def spoilt(operations: list[Operation]) -> list[Operation]:
     return [far if each is wrong else each for each in operations]
 
 
-def _told(operations: list[Operation]) -> str:
+def _timed_verdict(operations: list[Operation]) -> str:
     started = process_time()
     try:
         verdict = "holds" if check(operations) is None else "refused"
@@ -123,6 +123,7 @@ if __name__ == "__main__":
     for mix in sys.argv[1:] or MIXES:
         for part in PARTS:
             made = history(unknown=part, increments=MIXES[mix])
-            told = f"{_told(made)}; with a wrong read, {_told(spoilt(made))}"
-            sys.stdout.write(f"{mix}, {part:.1%} unknown: {told}\n")
+            right, wrong = _timed_verdict(made), _timed_verdict(with_wrong_read(made))
+            verdicts = f"{right}; with a wrong read, {wrong}"
+            sys.stdout.write(f"{mix}, {part:.1%} unknown: {verdicts}\n")
             sys.stdout.flush()

@@ -30,7 +30,7 @@ NAME = "overloaded"
 CITIZENS, SEATS = 4, 3  # so there is one constituent
 SAMPLE_S = 0.25
 STILL_S, GOES_S = 0.6, 0.6  # how long the constituent is stopped, and how long it runs
-LOOK_S = 2.0  # how often the list of citizens is refreshed
+REFRESH_INTERVAL_S = 2.0  # how often the list of citizens is refreshed
 PATIENCE_S = 120.0
 MIB = 1 << 20
 
@@ -130,13 +130,13 @@ def _overload(console: Console, island: paxos_ray.Island, seconds: float, count:
     pids = {f"client {n}": ray.get(client.pid.remote()) for n, client in enumerate(clients)}
     watch = Watch(island, pids)
     console.print(f"overload: {count} clients for {seconds:g} s", highlight=False)
-    began = looked = monotonic()
+    began = refreshed_at = monotonic()
     with _slowed(watch):
         running = [client.run.remote(seconds) for client in clients]
         while (now := monotonic()) - began < seconds:
             watch.sample(now - began)
-            if now - looked > LOOK_S:
-                looked = now
+            if now - refreshed_at > REFRESH_INTERVAL_S:
+                refreshed_at = now
                 watch.look_again()
             sleep(SAMPLE_S)
         results = ray.get(running, timeout=seconds + 2 * PATIENCE_S)

@@ -43,7 +43,7 @@ TARGETS = {
         Target("counters.pipelined_over_plain", "pipelined ÷ plain actor, rates", "×", 30, False),
         Target("counters.recorded_over_unrecorded", "recorded ÷ not, rates", "×", 0.9, False),
         Target("counters.secret_over_open", "with a secret ÷ without, rates", "×", 0.8, False),
-        Target("objects.pause_dict_ms", "donor of a dict of 100 MB stands still", "ms", 250, True),
+        Target("objects.pause_dict_ms", "pause of the donor of a dict of 100 MB", "ms", 250, True),
         Target("objects.pause_bytes_ms", "the same of one value", "ms", 250, True),
         Target("objects.call_p50_over_increment", "call of an object ÷ increment", "×", 1.8, True),
         Target("objects.growth_pause_ms", "longest call while it is grown", "ms", 250, True),
@@ -116,7 +116,7 @@ class Report:
             console.print(table)
         lists = {key: value for key, value in self.figures.items() if isinstance(value, list)}
         for name, detail in {**lists, **self.details}.items():
-            console.print(f"  {name}: {_words(detail)}", highlight=False)
+            console.print(f"  {name}: {_format_detail(detail)}", highlight=False)
 
     def write(self, path: Path) -> None:
         """Write figures and details to a file, as one flat JSON object."""
@@ -127,7 +127,7 @@ def _number(value: float) -> str:
     return f"{value:,.0f}" if value >= 100 or value == int(value) else f"{value:.2f}"
 
 
-def _words(value: Value) -> str:
+def _format_detail(value: Value) -> str:
     if isinstance(value, str):
         return value
     if isinstance(value, dict):

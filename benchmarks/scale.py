@@ -38,8 +38,8 @@ def measure(console: Console, sizes: tuple[int, ...], trials: int, handovers: in
             pauses = []
             for number in range(handovers):
                 pauses.append(_handover_ms(island, till))
-                told = f"handover {number + 1} of {handovers}: {pauses[-1]:.0f} ms"
-                console.print(told, highlight=False)
+                summary = f"handover {number + 1} of {handovers}: {pauses[-1]:.0f} ms"
+                console.print(summary, highlight=False)
             report.figures["scale.handover_ms"] = pauses
             return report
         finally:
@@ -66,8 +66,8 @@ def _commit(report: Report, console: Console, till: Till, citizens: int, trials:
     rates = [rate(till.pipeline, 50_000) for _ in range(trials)]
     report.details[f"scale.increment_p50_ms.{citizens}"] = median(times)
     report.details[f"scale.increments_per_s.{citizens}"] = median(rates)
-    told = f"{citizens} citizens: {median(times):.1f} ms p50, {median(rates):,.0f} /s pipelined"
-    console.print(f"scale: {told}", highlight=False)
+    summary = f"{citizens} citizens: {median(times):.1f} ms p50, {median(rates):,.0f} /s pipelined"
+    console.print(f"scale: {summary}", highlight=False)
 
 
 def _compare(report: Report, sizes: tuple[int, ...]) -> None:
@@ -138,8 +138,8 @@ def _await_more(acknowledged: list[float], failures: list[BaseException]) -> Non
 
 def _check_memory() -> None:
     """Raise `MemoryError` if too little memory is left for other users of the machine."""
-    with open("/proc/meminfo") as told:
-        available = next(line for line in told if line.startswith("MemAvailable"))
+    with open("/proc/meminfo") as meminfo:
+        available = next(line for line in meminfo if line.startswith("MemAvailable"))
     free_gib = int(available.split()[1]) / 2**20
     if free_gib < LEAST_FREE_GIB:
         raise MemoryError(f"only {free_gib:.1f} GiB are free")

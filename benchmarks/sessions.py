@@ -64,30 +64,30 @@ def measure(console: Console, clients: int) -> Report:
     )
 
 
-def _live(look: Callable[[Log], int], clients: int) -> Iterator[tuple[str, int]]:
+def _live(sample: Callable[[Log], int], clients: int) -> Iterator[tuple[str, int]]:
     """Run several generations of clients. Yields the name of each state, and the result of
-    `look`."""
+    `sample`."""
     log = Log()
     log.clients(2)  # so that one-time allocations are not measured
     log.stamp += 2 * LIFETIME_MS
     log.clients(1)
-    yield "before", look(log)
+    yield "before", sample(log)
     for generation in range(1, GENERATIONS + 1):
         log.stamp += 2 * LIFETIME_MS
         log.clients(clients)
         if generation in (1, GENERATIONS):
-            yield f"open_{generation}", look(log)
+            yield f"open_{generation}", sample(log)
     log.stamp += 2 * LIFETIME_MS
     log.clients(1)
-    yield "expired", look(log)
+    yield "expired", sample(log)
     if log.replica.query("sold", "value") != GENERATIONS * clients + 4:
         raise RuntimeError("an increment was lost")
 
 
 def _resident(log: Log) -> int:
     gc.collect()
-    with open("/proc/self/statm") as told:
-        return int(told.read().split()[1]) * os.sysconf("SC_PAGE_SIZE")
+    with open("/proc/self/statm") as statm:
+        return int(statm.read().split()[1]) * os.sysconf("SC_PAGE_SIZE")
 
 
 def _traced(log: Log) -> int:

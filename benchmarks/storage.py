@@ -30,7 +30,8 @@ VALUE = 1 << 20
 """The size of the values in a large state, in bytes."""
 
 WARM = 1_000
-"""So many writes are not counted. In a new file they take longer, while its journal still grows."""
+"""The number of first writes that are not counted. In a new file they take longer, while its
+journal still grows."""
 
 DELETING_S = 10.0
 """How long waits are still measured after a checkpoint, while what it replaces is deleted."""
@@ -129,7 +130,7 @@ def _restart_s(island: paxos_ray.Island) -> float:
 
 
 def _fill(report: Report, island: paxos_ray.Island, size_mb: int, console: Console) -> None:
-    """Put so much into a map that each citizen makes checkpoints of it. Meanwhile another client
+    """Fill a map until each citizen makes checkpoints of it. Meanwhile another client
     increments a counter: note its longest wait."""
     counter, large, done = island.counter("beside"), island.map("large"), threading.Event()
     waits: list[float] = []

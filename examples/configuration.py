@@ -25,13 +25,13 @@ def work(island: paxos_ray.Island) -> tuple[dict[str, Any], list[tuple[str, Any,
         config = {key: (value, version) for key, value, version in map.range()[0]}
         island.barrier("ready").wait(WORKERS + 1, timeout_s=120)
         for change in changes:
-            what, *told = change.event
-            if what != "put":  # deleted, expired, ended
+            kind, *details = change.event
+            if kind != "put":  # deleted, expired, ended
                 config.pop(change.key, None)
             elif change.key == "stop":
                 break
-            elif told[1] > config.get(change.key, (None, 0))[1]:  # newer than what was read
-                config[change.key] = value, version = told
+            elif details[1] > config.get(change.key, (None, 0))[1]:  # newer than the value read
+                config[change.key] = value, version = details
                 seen.append((change.key, value, version))
     return {key: value for key, (value, _) in config.items()}, seen
 

@@ -41,9 +41,9 @@ def follow(stream: paxos_ray.Stream, until: int) -> dict[str, int]:
     seen: dict[str, int] = {}
     count = 0
     for entry in stream:
-        for told in entry.operations:
-            print(f"  {told.object} +{told.arguments[0]}: {told.value}")
-            seen[told.object] = told.value
+        for operation in entry.operations:
+            print(f"  {operation.object} +{operation.arguments[0]}: {operation.value}")
+            seen[operation.object] = operation.value
             count += 1
         if count >= until:
             break

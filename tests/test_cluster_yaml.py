@@ -129,20 +129,20 @@ def test_all_nodes_have_the_same_python_and_ray(config: Config, tmp_path: Path) 
     assert wanted["ray"].contains(ray)
     assert SpecifierSet(project["requires-python"]).contains(python)
 
-    said = tmp_path / "said"
+    commands = tmp_path / "commands"
     for program, script in {
-        ".local/bin/uv": f'echo "$@" >> {said}',
+        ".local/bin/uv": f'echo "$@" >> {commands}',
         "venv/bin/python": f"echo Python {python}",
     }.items():
         (tmp_path / program).parent.mkdir(parents=True)
         (tmp_path / program).write_text(f"#!/bin/sh\n{script}\n")
         (tmp_path / program).chmod(0o755)
     shell(install, tmp_path)
-    (packages,) = said.read_text().splitlines()
+    (packages,) = commands.read_text().splitlines()
     assert packages.endswith(f"{tmp_path}/paxos_ray ray[default]=={ray}")
     (tmp_path / "venv/bin/python").write_text("#!/bin/sh\necho Python 3.11.0\n")
     shell(install, tmp_path)
-    assert said.read_text().splitlines() == [
+    assert commands.read_text().splitlines() == [
         packages,
         f"venv --clear --python {python} {tmp_path}/venv",
         packages,

@@ -37,11 +37,11 @@ def test_replicated_counters() -> None:
     out = run("replicated_counters.py")
     assert "one ship: 1\n" in out
     assert "a thousand more: 1001\n" in out
-    told = re.search(
+    found = re.search(
         r"(\w+) led and is dead; one ship more: 1002\nnow (\w+) leads, and reads 1002", out
     )
-    assert told is not None, out
-    assert told[1] != told[2]
+    assert found is not None, out
+    assert found[1] != found[2]
 
 
 def test_word_count(tmp_path: Path) -> None:

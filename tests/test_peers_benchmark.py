@@ -21,9 +21,9 @@ def measured(*waits_ms: float, failover_ms: float | None = None) -> Measured:
 
 
 def shown(report: Comparison) -> str:
-    said = io.StringIO()
-    report.show(Console(file=said, width=100))
-    return said.getvalue()
+    output = io.StringIO()
+    report.show(Console(file=output, width=100))
+    return output.getvalue()
 
 
 def test_a_system_without_its_program_is_missing(monkeypatch: pytest.MonkeyPatch) -> None:

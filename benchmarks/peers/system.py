@@ -98,8 +98,8 @@ class Server:
 
     def failed(self) -> RuntimeError:
         """An error with the command and the end of the output."""
-        said = self.log.read_text()[-2_000:]
-        return RuntimeError(f"{' '.join(self.command)} failed:\n{said}")
+        output = self.log.read_text()[-2_000:]
+        return RuntimeError(f"{' '.join(self.command)} failed:\n{output}")
 
 
 def wait_for(find: Callable[[], Found | None], servers: Sequence[Server]) -> Found:

@@ -70,7 +70,7 @@ def _measure(
                 part_kib = max(0.1, (rows[-1].part_bytes or 0.0) / 1024)
                 while left:
                     rows.append(_run(stage, idle, kind, parts, left.pop(0)))
-                    console.print(rows[-1].told(), highlight=False, markup=False, soft_wrap=True)
+                    console.print(rows[-1].summary(), highlight=False, markup=False, soft_wrap=True)
                     if rows[-1].trouble:
                         await_whole(stage.island, WHOLE_S)
         except Exception as error:  # noqa: BLE001 - continue with a new island

@@ -10,7 +10,7 @@ import threading
 from pathlib import Path
 from time import perf_counter
 
-LOOK_S = 0.2
+SAMPLE_INTERVAL_S = 0.2
 SHARE = 10  # the pause between samples is at least this many times as long as a sample takes
 LEAST_FREE_MIB = 1_500.0
 """If the machine has less free memory than this, the citizens are killed."""
@@ -56,7 +56,7 @@ class Memory:
                 for pid in self.citizens:
                     with contextlib.suppress(ProcessLookupError):
                         os.kill(pid, signal.SIGKILL)
-            self._ended.wait(max(LOOK_S, SHARE * (perf_counter() - began)))
+            self._ended.wait(max(SAMPLE_INTERVAL_S, SHARE * (perf_counter() - began)))
 
 
 def free_mib() -> float:
@@ -85,6 +85,6 @@ def _status_mib(pid: int, name: str) -> float:
 
 
 def _field_mib(path: str, name: str) -> float:
-    with open(path) as told:
-        line = next(line for line in told if line.startswith(f"{name}:"))
+    with open(path) as file:
+        line = next(line for line in file if line.startswith(f"{name}:"))
     return int(line.split()[1]) / 1024

@@ -20,7 +20,7 @@ from paxos_ray.wire.codec import unseal
 from paxos_ray.wire.settings import COORDINATOR
 
 CITIZENS = 3
-LOOK_S = 0.1
+POLL_INTERVAL_S = 0.1
 QUIET_S = 5.0
 TOGETHER = 5
 
@@ -96,17 +96,23 @@ def _audit(scene: Scene, limit_s: float) -> None:
     coordinator: Any = Peer(named(COORDINATOR, name), credentials)
     answer = unseal(coordinator.write.remote(encode_pass(audit=True)).get(limit_s))
     present = scene.island.government().citizens
-    said = []
+    reported = []
     for member in find(name, credentials):
         if member.id not in present:
             continue
         while (digests := member.citizen.audited.remote(answer.position).get(limit_s)) is None:
             if perf_counter() > deadline:
                 raise Wrong(f"no digests in {limit_s:g} s")
-            sleep(LOOK_S)
-        said.append(digests.parts)
-    if len(said) != CITIZENS or not said[0] or any(parts != said[0] for parts in said):
-        raise Wrong(f"{len(said)} citizens have {len({str(parts) for parts in said})} digests")
+            sleep(POLL_INTERVAL_S)
+        reported.append(digests.parts)
+    if (
+        len(reported) != CITIZENS
+        or not reported[0]
+        or any(parts != reported[0] for parts in reported)
+    ):
+        raise Wrong(
+            f"{len(reported)} citizens have {len({str(parts) for parts in reported})} digests"
+        )
 
 
 def _empty(scene: Scene, limit_s: float) -> None:
@@ -139,7 +145,7 @@ def await_whole(island: paxos_ray.Island, limit_s: float, without: str = "") -> 
             return
         if perf_counter() > deadline:
             raise Wrong(f"incomplete after {limit_s:g} s: {island.status().underway}")
-        sleep(LOOK_S)
+        sleep(POLL_INTERVAL_S)
 
 
 def _await_refusals(calls: list[paxos_ray.Response[Any]], limit_s: float) -> None:

@@ -41,11 +41,11 @@ class Row:
     trouble: str = ""
     note: str = ""
 
-    def told(self) -> str:
+    def summary(self) -> str:
         """The results in one line."""
         cells = zip(HEADS, self.cells(), strict=True)
-        told = [f"{head} {text}" for head, text in cells if text]
-        return ", ".join([*told, *filter(None, (self.trouble, self.note))])
+        texts = [f"{head} {text}" for head, text in cells if text]
+        return ", ".join([*texts, *filter(None, (self.trouble, self.note))])
 
     def cells(self) -> list[str]:
         """The cells of the table row."""
@@ -78,9 +78,9 @@ def show(console: Console, rows: list[Row]) -> None:
         table.add_row(*cells, end_section=row is last.get((row.kind, row.parts)))
     console.print(table)
     for row in rows:
-        for said in filter(None, (row.trouble, row.note)):
-            told = f"{row.kind} {row.parts:,}, {row.step}: {said}"
-            console.print(told, highlight=False, markup=False, soft_wrap=True)
+        for remark in filter(None, (row.trouble, row.note)):
+            line = f"{row.kind} {row.parts:,}, {row.step}: {remark}"
+            console.print(line, highlight=False, markup=False, soft_wrap=True)
 
 
 def report_of(rows: list[Row]) -> Report:

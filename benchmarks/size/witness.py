@@ -61,10 +61,10 @@ class Client:
             trouble, began = "", perf_counter()
             response = self.counter.increment.remote(1)
             try:
-                said = self._answer(response)
-                if total and said != total + 1:
-                    trouble = f"increment {total + 1} was answered {said}"
-                total = said
+                answer = self._answer(response)
+                if total and answer != total + 1:
+                    trouble = f"increment {total + 1} was answered {answer}"
+                total = answer
             except Exception as error:  # noqa: BLE001 - any error is reported
                 total, trouble = 0, f"{type(error).__name__}: {error}"
             ended = perf_counter()

@@ -139,13 +139,13 @@ def serve(line: Connection, cluster: str, here: str) -> None:
 
     def answer(number: int, function: Callable[..., Any], arguments: tuple[Any, ...]) -> None:
         try:
-            told = (number, True, function(*arguments))
-            pickle.dumps(told)
+            reply = (number, True, function(*arguments))
+            pickle.dumps(reply)
         except BaseException as error:  # noqa: BLE001 - reported to the test
             error.add_note("".join(traceback.format_exception(error)))
-            told = (number, False, _portable(error))
+            reply = (number, False, _portable(error))
         with lock:
-            line.send(told)
+            line.send(reply)
 
     while True:
         try:

@@ -174,9 +174,9 @@ def test_calls_raise_no_quorum_until_the_majority_is_back(
     for pid in pids:
         os.kill(pid, signal.SIGSTOP)
     try:
-        with pytest.raises(NoQuorum) as told:
+        with pytest.raises(NoQuorum) as raised:
             user.call(work.increment, NAME, "kept", None)
-        assert all(citizen.id in str(told.value) for citizen in gone)
+        assert all(citizen.id in str(raised.value) for citizen in gone)
         with pytest.raises(NoQuorum):
             user.call(work.value, NAME, "kept", None)
     finally:

@@ -18,9 +18,9 @@ from tests.cluster.nodes import NETWORK, ROOT, Cluster, living_addresses
 SOON_S = 60.0
 
 
-def wait_until(told: Callable[[], bool]) -> None:
+def wait_until(condition: Callable[[], bool]) -> None:
     deadline = time.monotonic() + SOON_S
-    while not told():
+    while not condition():
         assert time.monotonic() < deadline
         time.sleep(0.02)
 

@@ -27,8 +27,8 @@ def test_citizens_spread_over_nodes_and_zones_with_the_leader_beside_the_coordin
     for citizen in status.citizens:
         assert f"{citizen.address} (" in shown
     assert "the loss of any one node would not stop writes" in " ".join(shown.split())
-    told = json.loads(paxos_ray(nodes, "status", name, "--json"))
-    assert {node["address"] for node in told["nodes"]} == set(map(address, nodes.hosts))
+    printed = json.loads(paxos_ray(nodes, "status", name, "--json"))
+    assert {node["address"] for node in printed["nodes"]} == set(map(address, nodes.hosts))
 
 
 def paxos_ray(nodes: Cluster, *arguments: str) -> str:

@@ -74,16 +74,16 @@ def shutdown(name: str) -> None:
 
 
 def await_status(
-    name: str, told: Callable[..., bool] | None = None, *arguments: Any
+    name: str, condition: Callable[..., bool] | None = None, *arguments: Any
 ) -> IslandStatus:
-    """Wait until the island has its target shape, all citizens answer, and `told(status,
+    """Wait until the island has its target shape, all citizens answer, and `condition(status,
     *arguments)` is true. Returns that status."""
     island = paxos_ray.attach(name)
     deadline = time.monotonic() + SOON_S
     while True:
         seen = island.status(timeout_s=SOON_S)
         if seen.shaped and all(citizen.alive for citizen in seen.citizens):
-            if told is None or told(seen, *arguments):
+            if condition is None or condition(seen, *arguments):
                 return seen
         if time.monotonic() > deadline:
             raise TimeoutError(str(seen))

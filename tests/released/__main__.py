@@ -24,9 +24,9 @@ def main() -> None:
         sys.exit(f"{version} is released, and what it offered stays as it is: raise the version")
     folder.mkdir(exist_ok=True)
     ray.init(address="local", num_cpus=4, include_dashboard=False, logging_level=logging.ERROR)
-    told = {**commands.present(), "outcomes": commands.outcomes("released", HERE)}
+    surface = {**commands.present(), "outcomes": commands.outcomes("released", HERE)}
     lines = []
-    for part, names in told.items():
+    for part, names in surface.items():
         if isinstance(names, dict):
             inner = ",\n".join(
                 f"  {json.dumps(key)}: {json.dumps(each)}" for key, each in names.items()

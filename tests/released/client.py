@@ -108,10 +108,10 @@ def main():
     with os.fdopen(int(answers), "w") as output:
         for line in sys.stdin:
             try:
-                told = {"value": eval(line, known)}
-            except Exception as error:  # noqa: BLE001 - the test is told
-                told = {"error": str(error), "types": [cls.__name__ for cls in type(error).mro()]}
-            print(json.dumps(told, default=str), file=output, flush=True)
+                reply = {"value": eval(line, known)}
+            except Exception as error:  # noqa: BLE001 - the test gets the error
+                reply = {"error": str(error), "types": [cls.__name__ for cls in type(error).mro()]}
+            print(json.dumps(reply, default=str), file=output, flush=True)
 
 
 if __name__ == "__main__":

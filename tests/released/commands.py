@@ -35,8 +35,8 @@ def present() -> dict[str, Any]:
     """Describe the installed package, as far as this is possible without an island."""
     surface = Surface()
     surface.read()
-    told = {"modules": surface.modules, "classes": surface.classes, **described()}
-    whole: dict[str, Any] = json.loads(json.dumps(told))
+    description = {"modules": surface.modules, "classes": surface.classes, **described()}
+    whole: dict[str, Any] = json.loads(json.dumps(description))
     return whole
 
 
@@ -54,12 +54,12 @@ def described() -> dict[str, Any]:
 
 
 def _commands(command: Any, name: str) -> Iterator[tuple[str, dict[str, Any]]]:
-    told = [_parameter(each) for each in command.params]
+    parameters = [_parameter(each) for each in command.params]
     yield (
         name,
         {
-            "arguments": [each for each in told if not each["options"]],
-            "options": {option: each for each in told for option in each["options"]},
+            "arguments": [each for each in parameters if not each["options"]],
+            "options": {option: each for each in parameters for option in each["options"]},
         },
     )
     for below, inner in sorted(getattr(command, "commands", {}).items()):
@@ -110,11 +110,11 @@ def outcomes(island: str, records: Path) -> dict[str, dict[str, Any]]:
 
     Returns the exit code of each command, and the types of each key that it prints."""
     where = ("--address", "auto")  # not resolved: this process is already connected
-    told = {}
+    results = {}
 
     def run(name: str, *arguments: object) -> None:
         code, output = ran(*name.split(), *arguments)
-        told[name] = {"code": code, "keys": keys_of(output)}
+        results[name] = {"code": code, "keys": keys_of(output)}
 
     with TemporaryDirectory() as folder:
         stored = ("--storage", folder)
@@ -123,7 +123,7 @@ def outcomes(island: str, records: Path) -> dict[str, dict[str, Any]]:
         run("storage ls", island, *stored, *where, "--json")
         run("storage check", island, *stored, *where, "--json")
         run("storage erase", island, *stored, "--yes", *where, "--json")
-    return told | reports()
+    return results | reports()
 
 
 def _use(run: Callable[..., None], island: str, records: Path, *where: object) -> None:
@@ -168,8 +168,8 @@ def reports() -> dict[str, dict[str, Any]]:
         calls=Counter(value=1),
         checks=[chaos_runs.Check("same state", "3 citizens", ("one differs",))],
     )
-    told = {"demo": demo.findings_json(shown), "chaos": chaos.findings_json(broken)}
-    return {name: {"code": 0, "keys": keys_of(json.dumps(each))} for name, each in told.items()}
+    results = {"demo": demo.findings_json(shown), "chaos": chaos.findings_json(broken)}
+    return {name: {"code": 0, "keys": keys_of(json.dumps(each))} for name, each in results.items()}
 
 
 def keys_of(output: str) -> dict[str, list[str]]:

@@ -85,10 +85,10 @@ class Program:
         self._process.stdin.flush()
         ready, _, _ = select.select([self._answers], [], [], LIMIT_S)
         assert ready, f"no answer: {expression}"
-        told = json.loads(self._answers.readline())
-        if "error" in told:
-            raise Failed(told["types"], told["error"])
-        return told["value"]
+        reply = json.loads(self._answers.readline())
+        if "error" in reply:
+            raise Failed(reply["types"], reply["error"])
+        return reply["value"]
 
     def end(self) -> None:
         """End the process, and the Ray cluster that it may have started."""

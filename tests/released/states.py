@@ -98,10 +98,10 @@ def _without_path(cls: type) -> type:
     return cls
 
 
-def read(told: dict[str, Any]) -> Replica:
+def read(stored: dict[str, Any]) -> Replica:
     """A replica with the stored state."""
     replica = Replica()
-    replica.restore(pickle.loads(b85decode(told["snapshot"])))
+    replica.restore(pickle.loads(b85decode(stored["snapshot"])))
     return replica
 
 
@@ -129,10 +129,10 @@ def main() -> None:
         shop.chronicle.append(encode_raise(LEVEL, ()))
         fill(shop)
         replica = shop.replica
-        told = {"snapshot": b85encode(pickle.dumps(replica.snapshot())).decode()}
-        told |= {"digest": replica.digest(), "answers": answers(replica)}
+        stored = {"snapshot": b85encode(pickle.dumps(replica.snapshot())).decode()}
+        stored |= {"digest": replica.digest(), "answers": answers(replica)}
         pass_time(replica)
-        written[fill.__name__] = {**told, "later": replica.digest(), "python": PYTHON}
+        written[fill.__name__] = {**stored, "later": replica.digest(), "python": PYTHON}
     (HERE / f"state-{LEVEL}.json").write_text(json.dumps(written, indent=1) + "\n")
 
 

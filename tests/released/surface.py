@@ -202,10 +202,10 @@ class Surface:
             signature = inspect.signature(function)
         except ValueError:
             return {"is": "function", "arguments": [], "async": False, "class": []}
-        told = parameters(signature)
+        declared = parameters(signature)
         return {
             "is": "function",
-            "arguments": told[1:] if bound and not inspect.ismethod(function) else told,
+            "arguments": declared[1:] if bound and not inspect.ismethod(function) else declared,
             "async": inspect.iscoroutinefunction(function),
             "class": self._returned(function),
         }
@@ -297,8 +297,8 @@ def plain(value: Any) -> Any:
     if isinstance(value, type) or inspect.isroutine(value):
         return f"<{value.__name__}>"
     if dataclasses.is_dataclass(value):
-        told = {
+        members = {
             field.name: plain(getattr(value, field.name)) for field in dataclasses.fields(value)
         }
-        return {type(value).__name__: told}
+        return {type(value).__name__: members}
     return f"<a {type(value).__name__}>"

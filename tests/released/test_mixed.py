@@ -64,7 +64,7 @@ def test_citizens_of_both_releases_reach_the_same_state(tmp_path: Path) -> None:
         check("all are of this release")
         assert old.ask("stock.delete_prefix('')") == 4000
         assert old.ask("jobs.clear()") > 600
-        check("as many events as that are not told")
+        check("after calls with too many events to publish")
     finally:
         for program in (old, node):
             program.end()

@@ -13,9 +13,9 @@ from tests.released.states import HERE, answers, pass_time, read
 
 FILES = sorted(HERE.glob("state-*.json"))
 STATES = {
-    f"{path.stem}-{name}": told
+    f"{path.stem}-{name}": stored
     for path in FILES
-    for name, told in json.loads(path.read_text()).items()
+    for name, stored in json.loads(path.read_text()).items()
 }
 
 
@@ -25,11 +25,11 @@ def test_there_is_a_file_of_the_present_level() -> None:
 
 @pytest.mark.parametrize("state", STATES)
 def test_a_state_is_read_and_goes_on(state: str) -> None:
-    told = STATES[state]
-    replica = read(told)
-    assert replica.digest() == told["digest"]
-    assert answers(replica) == told["answers"]
-    if "object" in replica.objects().values() and told["python"] != PYTHON:
-        pytest.skip(f"its calls are for Python {told['python']}")
+    stored = STATES[state]
+    replica = read(stored)
+    assert replica.digest() == stored["digest"]
+    assert answers(replica) == stored["answers"]
+    if "object" in replica.objects().values() and stored["python"] != PYTHON:
+        pytest.skip(f"its calls are for Python {stored['python']}")
     pass_time(replica)
-    assert replica.digest() == told["later"]
+    assert replica.digest() == stored["later"]

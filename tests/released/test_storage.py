@@ -50,8 +50,8 @@ def test_a_citizen_goes_on_with_all_that_was_stored(path: Path, tmp_path: Path) 
     for entry in (*following, *found.entries):
         replica.apply(entry)
     assert replica.digest() == json.loads((path.parents[1] / "expected.json").read_text())[island]
-    told = [replica.query(*question[:2], question[2:]) for question, _ in HELD[island]]
-    assert told == [answer for _, answer in HELD[island]]
+    replies = [replica.query(*question[:2], question[2:]) for question, _ in HELD[island]]
+    assert replies == [answer for _, answer in HELD[island]]
 
     place = (owner.republic, owner.cookie, found.start, found.entries, found.promised)
     legislator = Legislator(owner.id)
@@ -84,8 +84,8 @@ def test_a_backup_is_read_whole(path: Path) -> None:
         replica.apply(entry)
     assert replica.digest() == json.loads((path.parent / "expected.json").read_text())[path.stem]
     assert replica.applied >= file.backup.position
-    told = [replica.query(*question[:2], question[2:]) for question, _ in HELD[path.stem]]
-    assert told == [answer for _, answer in HELD[path.stem]]
+    replies = [replica.query(*question[:2], question[2:]) for question, _ in HELD[path.stem]]
+    assert replies == [answer for _, answer in HELD[path.stem]]
 
 
 def test_there_are_archives_of_every_format() -> None:

@@ -61,8 +61,8 @@ def present() -> dict[str, Any]:
 
 
 def offered(release: Path) -> dict[str, Any]:
-    told: dict[str, Any] = json.loads((release / "surface.json").read_text("utf-8"))
-    return told
+    surface: dict[str, Any] = json.loads((release / "surface.json").read_text("utf-8"))
+    return surface
 
 
 @pytest.mark.parametrize("release", RELEASES, ids=lambda path: path.name)
@@ -98,16 +98,16 @@ BREAKS = [
     ("allow ['session']", "modules/paxos_ray/Consistency/of", ["linearizable", "eventual"]),
     ("`paxos_ray.Island.scale` is gone", f"{ISLAND}/scale", GONE),
     ("`paxos_ray.Island.scale(citizens=…)`: there is no", f"{ISLAND}/scale/arguments/0", GONE),
-    ("'citizens' is not argument 1", f"{ISLAND}/scale/arguments", lambda told: [FIRST, *told]),
-    ("a new argument, 'why', must be", f"{ISLAND}/scale/arguments", lambda told: [*told, MUST]),
+    ("'citizens' is not argument 1", f"{ISLAND}/scale/arguments", lambda old: [FIRST, *old]),
+    ("a new argument, 'why', must be", f"{ISLAND}/scale/arguments", lambda old: [*old, MUST]),
     ("`paxos_ray.Island.scale(…)` needs an await", f"{ISLAND}/scale/async", True),
     ("(timeout_s=…)` is 5.0, and was 120.0", f"{ISLAND}/scale/arguments/2/default", 5.0),
     ("'n' is not argument 1 any more", f"{REMOTE}/0/kind", "keyword_only"),
     ("(n=…)`: it cannot be given by name", f"{REMOTE}/0/kind", "positional_only"),
     ("'n' must be given now", f"{REMOTE}/0/default", GONE),
     ("`except builtins.TimeoutError` misses it", ERROR, ["builtins.Exception"]),
-    ("`paxos_ray.Limits` begins with the fields", LIMITS, lambda told: ["first", *told]),
-    ("`paxos_ray.Inside` is unpacked into", INSIDE, lambda told: [*told, "more"]),
+    ("`paxos_ray.Limits` begins with the fields", LIMITS, lambda old: ["first", *old]),
+    ("`paxos_ray.Inside` is unpacked into", INSIDE, lambda old: [*old, "more"]),
     ("cannot be the key", "classes/paxos_ray.core.promise:Promise/hashable", False),
     ("there is no command `paxos-ray scale`", SCALE, GONE),
     ("`paxos-ray scale --timeout`: no such option", f"{SCALE}/options/--timeout", GONE),
@@ -145,10 +145,10 @@ def test_a_break_is_found(says: str, path: str, value: Any, present: dict[str, A
     [
         ("modules/paxos_ray/more", {"is": "value", "value": 1}),
         (f"{ISLAND}/more", {"is": "value"}),
-        (f"{ISLAND}/scale/arguments", lambda told: [*told, FIRST]),
-        (LIMITS, lambda told: [*told, "more"]),
+        (f"{ISLAND}/scale/arguments", lambda old: [*old, FIRST]),
+        (LIMITS, lambda old: [*old, "more"]),
         (f"{SCALE}/options/--more", {"required": False}),
-        ("exits", lambda told: [*told, 7]),
+        ("exits", lambda old: [*old, 7]),
     ],
 )
 def test_additions_break_nothing(path: str, value: Any, present: dict[str, Any]) -> None:

@@ -122,8 +122,10 @@ def test_an_island_is_upgraded_while_it_is_used(
     # kinds of entries.
     assert old.ask("till.release(1)") is None
     assert old.ask("[watch.next(60).event for _ in range(2)]") == [["took", 2], ["took", 1]]
-    told = "(told for entry in island.log(since, timeout_s=60) for told in entry.operations)"
-    assert old.ask(f"next(each.value for each in {told} if each.object == 'ids')") == 6
+    operations = (
+        "(operation for entry in island.log(since, timeout_s=60) for operation in entry.operations)"
+    )
+    assert old.ask(f"next(each.value for each in {operations} if each.object == 'ids')") == 6
     assert old.ask("days.next(60).event[1]") == "2026-01-02"
     assert old.ask("stock.get('day')") == "2026-01-02"
 

@@ -15,9 +15,9 @@ SOON_S = 30.0
 PACKAGE = str(Path(paxos_ray.__file__).parent)
 
 
-def ends(deed: Callable[[], object]) -> bool:
-    """Whether `deed` returns within `SOON_S`, so that it does not wait for itself."""
-    thread = threading.Thread(target=deed, daemon=True)
+def ends(action: Callable[[], object]) -> bool:
+    """Whether `action` returns within `SOON_S`, so that it does not wait for itself."""
+    thread = threading.Thread(target=action, daemon=True)
     thread.start()
     thread.join(SOON_S)
     return not thread.is_alive()
@@ -25,12 +25,12 @@ def ends(deed: Callable[[], object]) -> bool:
 
 def comes_in_between(
     line: int,
-    deed: Callable[[], object],
+    action: Callable[[], object],
     finalizer: Callable[[], object],
     among: tuple[str, ...] = (PACKAGE, threading.__file__),
 ) -> int:
-    """Run `deed`, and call `finalizer` before the line with the index `line`. Only lines of files
-    whose paths begin with one of `among` are counted. Returns how many `deed` executed."""
+    """Run `action`, and call `finalizer` before the line with the index `line`. Only lines of files
+    whose paths begin with one of `among` are counted. Returns how many `action` executed."""
     passed = 0
 
     def trace(frame: FrameType, event: str, _: Any) -> Any:
@@ -46,7 +46,7 @@ def comes_in_between(
     def run() -> None:
         sys.settrace(trace)
         try:
-            deed()
+            action()
         finally:
             sys.settrace(None)
 

@@ -20,7 +20,7 @@ import time
 
 ORIGINS = int(os.environ.get("WORKER_ORIGINS", "4"))
 CONTEXT = "--serialized-runtime-env-context"
-LOOK_S = 1.0  # the origins see so often whether their node has ended
+NODE_CHECK_INTERVAL_S = 1.0  # how often the origins check whether their node has ended
 
 
 def main() -> None:
@@ -79,7 +79,7 @@ def serve(listening: socket.socket) -> None:
 
     gc.freeze()
     signal.signal(signal.SIGCHLD, signal.SIG_IGN)  # dead workers do not stay as zombies
-    listening.settimeout(LOOK_S)
+    listening.settimeout(NODE_CHECK_INTERVAL_S)
     while os.path.exists(f"/proc/{os.environ['RAY_RAYLET_PID']}"):
         try:
             asked, _ = listening.accept()

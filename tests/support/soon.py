@@ -12,26 +12,26 @@ SOON_S = 90.0
 """Time limit for a condition: long enough for a slow machine."""
 
 PAUSE_S = 0.005
-"""The pause of clients that call as long as a test lasts. Without it, they would keep what the test
-waits for from the processor."""
+"""The pause of clients that call as long as a test lasts. Without it, they would take the processor
+from the work that the test waits for."""
 
 LOOK_S = 0.15
-"""The pause between two looks at the status, which takes all processes of the island some time."""
+"""The pause between two requests for the status, which cost all processes of the island time."""
 
 
-def until(told: Callable[[], Any]) -> Any:
-    """Call `told` until its result is truthy, and return that result."""
+def until(condition: Callable[[], Any]) -> Any:
+    """Call `condition` until its result is truthy, and return that result."""
     deadline = time.monotonic() + SOON_S
-    while not (answer := told()):
+    while not (answer := condition()):
         assert time.monotonic() < deadline
         time.sleep(0.02)
     return answer
 
 
-def await_status(island: Island, told: Callable[[IslandStatus], Any]) -> IslandStatus:
-    """Wait for a status for which `told` is true, and return it."""
+def await_status(island: Island, condition: Callable[[IslandStatus], Any]) -> IslandStatus:
+    """Wait for a status for which `condition` is true, and return it."""
     deadline = time.monotonic() + SOON_S
-    while not told(status := island.status(timeout_s=SOON_S)):
+    while not condition(status := island.status(timeout_s=SOON_S)):
         assert time.monotonic() < deadline, status
         time.sleep(LOOK_S)
     return status

@@ -89,24 +89,24 @@ class Witness(Client):
     def _when_told(
         self, response: Response[Any], open: OpenCall, method: str, write: PendingWrite | None
     ) -> None:
-        told: list[Any] = []
+        results: list[Any] = []
 
         def tell() -> None:
-            if told:
+            if results:
                 return
             if not response.done():  # only the wait was interrupted
                 response._call_when_done(tell)
                 return
             try:
-                told.append(response.result())
+                results.append(response.result())
             except (OutcomeUnknown, IslandShutDown):
                 return
             except Exception as error:  # noqa: BLE001 - whatever the object has raised
-                told.append(Refusal(type(error).__name__))
-            open.returned(untimed(method, told[0]))
+                results.append(Refusal(type(error).__name__))
+            open.returned(untimed(method, results[0]))
             if write is not None:
                 write.acknowledged = True
-                write.result = told[0]
+                write.result = results[0]
 
         self._responses.append(response)
         response._call_when_done(tell)
