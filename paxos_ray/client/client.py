@@ -1,8 +1,8 @@
 """The client of an island. Each process has one, shared by all handles.
 
 It sends many operations in one call, keeps a session that makes it safe to send them again, and
-finds the coordinator again when it is lost. All of that happens in an event loop of its own, see
-`event_loop`; other threads leave their operations, and are woken by the answers.
+finds the coordinator again when it is lost, see `retries`. All of that happens in an event loop of
+its own, see `event_loop`; other threads queue their operations, and are woken by the answers.
 """
 
 from __future__ import annotations
@@ -22,11 +22,12 @@ from typing import Any
 from paxos_ray.client.citizen_directory import CitizenDirectory
 from paxos_ray.client.event_loop import Waker, in_thread, shared_loop
 from paxos_ray.client.flow_control import FlowControl, weigh
-from paxos_ray.client.interfaces import ConnectionLost, Link, ProcessEnded, ProcessLost
+from paxos_ray.client.interfaces import Link, ProcessEnded
 from paxos_ray.client.leader_calls import Inquiry, LeaderCall, LeaderCalls
 from paxos_ray.client.reads.read_batches import Consistency
 from paxos_ray.client.reads.replica_reads import ReadAccess, ReplicaReads
 from paxos_ray.client.response import Response
+from paxos_ray.client.retries import Retries
 from paxos_ray.client.session import ClientSession
 from paxos_ray.client.streams.event_reader import EventReader
 from paxos_ray.client.tracing import trace
@@ -34,12 +35,12 @@ from paxos_ray.core.log import NOTHING
 from paxos_ray.core.position import Position
 from paxos_ray.machines import FIRST, Operation, encode_close
 from paxos_ray.machines.classes.running_method import refuse_nested_call
+from paxos_ray.machines.level import Feature
 from paxos_ray.wire.codec import seal, unseal
 from paxos_ray.wire.errors import (
     IslandShutDown,
     NoQuorum,
     NotAdmitted,
-    Overloaded,
     RayNotInitialised,
     TimedOut,
 )
@@ -49,19 +50,16 @@ from paxos_ray.wire.signing import Credentials
 
 log = logging.getLogger("paxos_ray")
 
-LIMIT_S = 20.0
-"""How long to wait for an island to say which founding of its name it is, in seconds."""
+IDENTIFY_TIMEOUT_S = 20.0
+"""How long to wait for an island to say which founding of its name it is."""
 
-CLOSES = 2
-"""The lowest feature level of islands that can end a session on request."""
+CHECK_INTERVAL_S = 0.025
+"""How often unanswered calls are checked."""
 
-LOOK_S = 0.025
-"""How often unanswered calls are looked at, in seconds."""
+IDLE_CHECK_INTERVAL_S = 0.5
+"""How often the connection is checked while no call is unanswered."""
 
-IDLE_LOOK_S = 0.5
-"""The same for the connection, while there are none."""
-
-_FRESH_S = 0.2
+_FRESH_S = 0.2  # see `Client.fresh`
 _NO_QUERIES = seal([])
 
 
@@ -89,19 +87,20 @@ class Client:
         self.level = FIRST
         """The island's feature level, as of the last answer. See `feature_level.require`."""
         self.answered_at = float("-inf")
+        """When the coordinator last answered, in monotonic time."""
         self.core = self
         """The client itself, also in the copies that `hand_out` returns."""
         self._calls = LeaderCalls(self.flow_control.leave)
+        self._retries = Retries(self, self._calls, self._loop.time)
         self._queries: deque[tuple[Operation, Response[Any]]] = deque()  # from other threads
         self._closed: Exception | None = None
-        self._asked_closes: ClientSession | None = None  # see `closes`
-        self._collected: ClientSession | None = None  # see `_end_with_task`
-        self._no_majority = 0  # how many answers in a row said that there is no majority
-        self._handed: weakref.ref[Client] | None = None
+        self._level_asked_for: ClientSession | None = None  # see `can_end_session`
+        self._collected_for: ClientSession | None = None  # see `_end_with_task`
+        self._task_reference: weakref.ref[Client] | None = None
         self._task: asyncio.Task[None] | None = None
         self._timer: asyncio.TimerHandle | None = None
         self._timer_due = 0.0  # uvloop's handles do not always know it
-        self._wake = Waker(self._loop, self._work)
+        self._wake = Waker(self._loop, self._dispatch)
         self._loop.call_soon_threadsafe(self._begin)
 
     @property
@@ -132,7 +131,7 @@ class Client:
         weight = weigh(operation)
         if not self.flow_control.enter(weight):
             self.flow_control.wait(weight, patience_s)
-        return self._write_inside(operation, weight)
+        return self._write_admitted(operation, weight)
 
     async def write_async(
         self, operation: Operation, patience_s: float | None = None
@@ -142,16 +141,16 @@ class Client:
         weight = weigh(operation)
         if not self.flow_control.enter(weight):
             await self.flow_control.wait_async(weight, patience_s)
-        return self._write_inside(operation, weight)
+        return self._write_admitted(operation, weight)
 
-    def _write_inside(self, operation: Operation, weight: int) -> Response[Any]:
+    def _write_admitted(self, operation: Operation, weight: int) -> Response[Any]:
         response: Response[Any] = Response(weight)
         trace(self.island, operation, response)
         if self._closed is None:
             self._calls.waiting.append((operation, response))
             self._wake()
         else:
-            self._refuse(response)
+            self._fail_closed(response)
         return response
 
     def read(
@@ -166,7 +165,7 @@ class Client:
         weight = weigh(query)
         if not self.flow_control.enter(weight):
             self.flow_control.wait(weight, patience_s)
-        return self._read_inside(query, weight, consistency)
+        return self._read_admitted(query, weight, consistency)
 
     async def read_async(
         self,
@@ -179,15 +178,15 @@ class Client:
         weight = weigh(query)
         if not self.flow_control.enter(weight):
             await self.flow_control.wait_async(weight, patience_s)
-        return self._read_inside(query, weight, consistency)
+        return self._read_admitted(query, weight, consistency)
 
-    def _read_inside(
+    def _read_admitted(
         self, query: Operation, weight: int, consistency: Consistency
     ) -> Response[Any]:
         response: Response[Any] = Response(weight)
         trace(self.island, query, response)
         if self._closed is not None:
-            self._refuse(response)
+            self._fail_closed(response)
         elif consistency != "linearizable":
             self.replica_reads.read(query, response, consistency)
         else:
@@ -195,7 +194,7 @@ class Client:
             self._wake()
         return response
 
-    def _refuse(self, response: Response[Any]) -> None:
+    def _fail_closed(self, response: Response[Any]) -> None:
         error = self.closed_by
         assert error is not None
         response.set_error(error)
@@ -249,7 +248,7 @@ class Client:
         that takes long. Raises `NestedCall` in a replicated method."""
         refuse_nested_call(self.island)
         self.link.check()
-        if not self.link.known.wait(LIMIT_S):
+        if not self.link.known.wait(IDENTIFY_TIMEOUT_S):
             raise TimedOut(f"island {self.island!r}: none of its actors answers")
         if isinstance(self._closed, IslandShutDown):
             raise self._closed
@@ -257,12 +256,12 @@ class Client:
     def hand_out(self) -> Client:
         """Another reference to this client, for the handles in a task. The session ends when the
         task has returned and none of its handles is left. Call it from one thread at a time."""
-        handed = None if self._handed is None else self._handed()
-        if handed is None:
-            handed = object.__new__(Client)
-            handed.__dict__ = self.__dict__  # the same client, by another reference
-            self._handed = weakref.ref(handed)
-        return handed
+        reference = None if self._task_reference is None else self._task_reference()
+        if reference is None:
+            reference = object.__new__(Client)
+            reference.__dict__ = self.__dict__  # the same client, by another reference
+            self._task_reference = weakref.ref(reference)
+        return reference
 
     def orphan(self, error: Exception) -> None:
         """Close the client in a forked child, which has no thread that runs its event loop."""
@@ -273,16 +272,16 @@ class Client:
         self.events.orphan(error)
 
     @property
-    def closes(self) -> bool:
+    def can_end_session(self) -> bool:
         """Whether the island can end sessions on request. If the last known feature level is too
         low, this asks again, once for each session, and the result may be true a moment later."""
-        if self.level < CLOSES and self.session is not self._asked_closes:
-            self._asked_closes = self.session
+        if self.level < Feature.CLOSE_SESSION and self.session is not self._level_asked_for:
+            self._level_asked_for = self.session
             self.locate(lambda answer: None, lambda error: None)
-        return self.level >= CLOSES
+        return self.level >= Feature.CLOSE_SESSION
 
     @property
-    def asking(self) -> bool:
+    def calling(self) -> bool:
         """Whether a call to the coordinator is in progress."""
         return bool(self._calls.open)
 
@@ -300,10 +299,10 @@ class Client:
         """End the session, which releases all that it holds. Returns a future; None if there is no
         session, or the island's feature level is too low, so that the session has to expire."""
         session = self.session
-        if session is None or self.level < CLOSES:
+        if session is None or self.level < Feature.CLOSE_SESSION:
             return None
-        closing: Future[Any] = self.link.relay.write.remote(encode_close(session.name)).future()
-        return closing
+        future: Future[Any] = self.link.relay.write.remote(encode_close(session.name)).future()
+        return future
 
     def release(self, limit_s: float) -> None:
         """Call `end_session`, and wait for its result, at most `limit_s` seconds. Errors are
@@ -314,7 +313,7 @@ class Client:
                 ending.result(limit_s)
 
     def close(self, error: Exception) -> None:
-        """Let all present and future calls fail with this error."""
+        """Fail all present and future calls with this error."""
         if self._closed is None:
             self._closed = error
             self.link.known.set()
@@ -341,29 +340,29 @@ class Client:
         self._task = self._loop.create_task(self._identify())
 
     async def _identify(self) -> None:
-        """Find out which island has the name, then learn its limits, and keep a line to it."""
+        """Find out which island has the name, then fetch its limits, and keep a line to it."""
         while not self.link.known.is_set():
             self._close_if(await in_thread(self.link.identify))
-        self._work()
+        self._dispatch()
         if self._closed is None:
-            self.coordinator.ask("limits", (), self._limited)
-            await self.link.keep_line(self._lost)
+            self.coordinator.ask("limits", (), self._on_limits)
+            await self.link.keep_line(self._on_relay_lost)
 
-    def _limited(self, limits: Any, error: Exception | None) -> None:
+    def _on_limits(self, limits: Any, error: Exception | None) -> None:
         """The island has sent its limits. Until then, the defaults apply."""
         if error is None:
             self.limits = limits
-            self.flow_control.widen(limits.client_bytes)
+            self.flow_control.set_limit(limits.client_bytes)
         elif isinstance(error, NotAdmitted):
             self.close(error)
 
-    def _lost(self) -> None:
+    def _on_relay_lost(self) -> None:
         """The coordinator seems to have ended: make its calls at another relay."""
         if self._calls.open:
-            self._look(lost=True)
-            self._work()
+            self._retries.retry_overdue(lost=True)
+            self._dispatch()
 
-    def _work(self) -> None:
+    def _dispatch(self) -> None:
         """Make all calls that can be made now."""
         if self._closed is not None:
             self._end(self._closed)
@@ -379,7 +378,7 @@ class Client:
 
     def _set_timer(self) -> None:
         now, timer = self._loop.time(), self._timer
-        due = now + (LOOK_S if self._calls.open else IDLE_LOOK_S)
+        due = now + (CHECK_INTERVAL_S if self._calls.open else IDLE_CHECK_INTERVAL_S)
         wakeup = self._calls.wakeup(now)
         if wakeup is not None and wakeup < due:
             due = wakeup
@@ -395,92 +394,62 @@ class Client:
             if ended is not None:
                 self.close(ended)
                 return
-            self._look()
+            self._retries.retry_overdue()
             self._end_with_task()
         except Exception:  # without the next round, calls would hang
             log.exception("island %s: the client continues after an error", self.island)
-        self._work()
+        self._dispatch()
 
     def _send(self, call: LeaderCall) -> None:
         relay = self.link.relay
-        relay.ask(call.method, call.arguments, partial(self._answered, call, relay))
+        relay.ask(call.method, call.arguments, partial(self._on_answer, call, relay))
 
-    def _answered(self, call: LeaderCall, relay: Any, sealed: Any, error: Exception | None) -> None:
+    def _on_answer(
+        self, call: LeaderCall, relay: Any, sealed: Any, error: Exception | None
+    ) -> None:
         if call not in self._calls.open:
             return  # it was given up
         if error is None:
             try:
-                self._heard(call, unseal(sealed))
-            except BaseException as wrong:  # noqa: BLE001 - an unreadable answer counts as a failure
-                error = wrong if isinstance(wrong, Exception) else Exception(repr(wrong))
+                self._process_answer(call, unseal(sealed))
+            except BaseException as failure:  # noqa: BLE001 - an unreadable answer counts as a failure
+                error = failure if isinstance(failure, Exception) else Exception(repr(failure))
         if error is not None:
-            self._failed(call, error, relay)
-        if self._calls.waits or self._queries or error is not None:
-            self._work()
+            self._retries.failed(call, error, relay)
+        if self._calls.has_waiting or self._queries or error is not None:
+            self._dispatch()
 
-    def _heard(self, call: LeaderCall, answer: ClientAnswer | SessionOpened) -> None:
-        """Take in an answer. Raises errors of reading it; then it had no effect."""
+    def _process_answer(self, call: LeaderCall, answer: ClientAnswer | SessionOpened) -> None:
+        """Process an answer. Raises the errors of decoding it; the calls are then unchanged."""
         self.answered_at = time.monotonic()
         self.replica_reads.saw(answer.position)
         if answer.level > self.level:
             self.level = answer.level
-        self._no_majority = 0
+        self._retries.no_quorum = 0
         if isinstance(answer, SessionOpened):
             self._calls.opened(call, answer.position, answer.lifetime_ms)
         else:
             self._calls.answered(call, answer)
 
-    def _failed(self, call: LeaderCall, error: Exception, relay: Any) -> None:
-        """The call is made again, after a little pause if it may fail again, unless the island has
-        ended."""
-        cut = isinstance(error, ConnectionLost)
-        self._calls.failed(call, error, self._loop.time(), pauses=not cut)
-        why = self.link.end() or (error if isinstance(error, NotAdmitted) else None)
-        if why is not None:
-            self.close(why)
-        elif isinstance(error, ProcessEnded):
-            self._following = self._loop.create_task(in_thread(self.follow))
-        elif isinstance(error, ProcessLost | NoQuorum):
-            # Calls to an earlier relay may fail late, which says nothing about the present one.
-            if relay is self.link.relay:  # another one may reach the island, or a majority
-                self._look(lost=True)
-            if isinstance(error, NoQuorum):
-                self._no_majority += 1
-                if self._no_majority > 1:
-                    self._interrupt(error)
-        elif not cut and not isinstance(error, TimedOut | Overloaded):
-            log.warning("island %s: %s", self.island, error)
-
-    def _look(self, lost: bool = False) -> None:
-        """Repeat calls that are overdue, at another relay if there is one. `lost` says that the
-        present one cannot be reached."""
-        now = self._loop.time()
-        oldest = min((call.began for call in self._calls.open), default=now)
-        elsewhere = self.link.fail_over(now - oldest, lost)
-        if elsewhere:
-            self._calls.not_before = 0.0
-        for call in list(self._calls.open) if elsewhere else self._calls.late(now):
-            self._calls.failed(call, TimedOut("no answer"), now, pauses=not elsewhere)
-
-    def _interrupt(self, why: NoQuorum) -> None:
-        """Let all waiting callers raise `why`. Calls that were sent continue."""
+    def interrupt(self, error: NoQuorum) -> None:
+        """Make all waiting callers raise `error`. Calls that were sent continue."""
         for response in [*self._calls.unanswered(), *self.replica_reads.waiting_for_leader()]:
-            response.interrupt(why)
-        self.flow_control.turn_away(why)
+            response.interrupt(error)
+        self.flow_control.reject_waiting(error)
 
     def _end_with_task(self) -> None:
         """End the session if the task that used it has returned, see `hand_out`."""
         session = self.session
-        if self._handed is None or session is None or not self.link.is_idle():
+        if self._task_reference is None or session is None or not self.link.is_idle():
             return
-        if self._handed() is not None and self._collected is not session:
-            self._collected = session
+        if self._task_reference() is not None and self._collected_for is not session:
+            self._collected_for = session
             gc.collect()  # handles may be in reference cycles
-        if self._handed() is not None or not self.closes:
+        if self._task_reference() is not None or not self.can_end_session:
             return
-        left = self._calls.leave_session()  # the next write opens another
-        if left is not None:
-            self.link.relay.ask("write", (encode_close(left.name),), lambda *_: None)
+        abandoned = self._calls.leave_session()  # the next write opens another
+        if abandoned is not None:
+            self.link.relay.ask("write", (encode_close(abandoned.name),), lambda *_: None)
 
     def _end(self, error: Exception) -> None:
         """The client is closed: all calls fail."""

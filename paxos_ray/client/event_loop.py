@@ -1,6 +1,6 @@
 """The event loops of this package, each in a thread of its own.
 
-All clients of a process share one loop. It owns their state: other threads only leave work, and
+All clients of a process share one loop. It owns their state: other threads only queue work, and
 wake it. So no lock is needed, and neither Ctrl-C nor a finalizer can interrupt half a change.
 """
 
@@ -12,20 +12,21 @@ import contextlib
 import logging
 import os
 import threading
-import time
 from collections.abc import Callable
 from typing import Any, TypeVar
+
+from paxos_ray.retry import Deadline
 
 T = TypeVar("T")
 
 log = logging.getLogger("paxos_ray")
 
-_making = threading.RLock()  # a finalizer may need the loop at any moment
+_shared_lock = threading.RLock()  # a finalizer may need the loop at any moment
 _shared: list[asyncio.AbstractEventLoop] = []
 _running: list[tuple[asyncio.AbstractEventLoop, threading.Thread]] = []
 _ending = False  # whether the program ends
 
-END_S = 0.5
+EXIT_TIMEOUT_S = 0.5
 """How long the end of a program waits for a loop that is busy, in seconds."""
 
 
@@ -49,12 +50,12 @@ def _run(loop: asyncio.AbstractEventLoop) -> None:
         try:
             loop.run_forever()
         except BaseException:  # for example a SystemExit, raised by an answer that is unpickled
-            log.exception("an event loop goes on after an error")
+            log.exception("an event loop continues after an error")
 
 
 def shared_loop() -> asyncio.AbstractEventLoop:
     """The event loop of this process's clients."""
-    with _making:
+    with _shared_lock:
         if not _shared:
             _shared.append(start_loop("paxos_ray clients"))
         return _shared[0]
@@ -66,7 +67,7 @@ async def in_thread(work: Callable[..., T], *arguments: Any) -> T:
     loop = asyncio.get_running_loop()
     future: asyncio.Future[T] = loop.create_future()
 
-    def settle(result: Any, error: BaseException | None) -> None:
+    def set_outcome(result: Any, error: BaseException | None) -> None:
         if future.done():
             return
         if error is None:
@@ -80,39 +81,40 @@ async def in_thread(work: Callable[..., T], *arguments: Any) -> T:
         except BaseException as error:  # noqa: BLE001 - it is raised where the result is awaited
             outcome = None, error  # type: ignore[assignment]
         with contextlib.suppress(RuntimeError):  # the loop may be closed by now
-            loop.call_soon_threadsafe(settle, *outcome)
+            loop.call_soon_threadsafe(set_outcome, *outcome)
 
     threading.Thread(target=run, name="paxos_ray request", daemon=True).start()
     return await future
 
 
 class Waker:
-    """Has `work` called soon in the event loop. Can be called from any thread, at any moment."""
+    """Schedules `work` in the event loop, unless it is scheduled already. Can be called from any
+    thread, at any moment."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop, work: Callable[[], None]) -> None:
         self._loop = loop
         self._work = work
-        self._called = False
+        self._scheduled = False
 
     def __call__(self) -> None:
-        """Have the work done."""
-        if not self._called:
+        """Schedule the work."""
+        if not self._scheduled:
             try:
-                self._called = True
+                self._scheduled = True
                 self._loop.call_soon_threadsafe(self._run)
             except BaseException:  # Ctrl-C: the next call must try again
-                self._called = False
+                self._scheduled = False
                 raise
 
     def _run(self) -> None:
-        self._called = False  # before the work, so that nothing is missed that comes meanwhile
+        self._scheduled = False  # before the work, so that nothing is missed that comes meanwhile
         self._work()
 
 
 def _forget_loops() -> None:
     """A forked child has no threads that run the loops."""
-    global _making
-    _making = threading.RLock()
+    global _shared_lock
+    _shared_lock = threading.RLock()
     _shared.clear()
     _running.clear()
 
@@ -121,12 +123,12 @@ def _end_loops() -> None:
     """End the threads before the interpreter: a timer of uvloop would crash the process then."""
     global _ending
     _ending = True
-    deadline = time.monotonic() + END_S
+    deadline = Deadline(EXIT_TIMEOUT_S)
     for loop, _ in _running:
         with contextlib.suppress(RuntimeError):  # it is closed
             loop.call_soon_threadsafe(loop.stop)
     for _, thread in _running:
-        thread.join(max(0.0, deadline - time.monotonic()))
+        thread.join(deadline.left_s())
 
 
 os.register_at_fork(after_in_child=_forget_loops)

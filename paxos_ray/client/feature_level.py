@@ -1,4 +1,4 @@
-"""Values that only newer citizens understand are not sent before all citizens do."""
+"""Holds back calls that need a newer feature level than all citizens have."""
 
 from __future__ import annotations
 
@@ -9,25 +9,26 @@ from paxos_ray.client.event_loop import in_thread, shared_loop
 from paxos_ray.client.flow_control import in_event_loop
 from paxos_ray.client.response import Response
 from paxos_ray.machines.classes.running_method import refuse_nested_call
+from paxos_ray.machines.level import Feature
 from paxos_ray.wire.errors import TimedOut, UpgradeNeeded
 from paxos_ray.wire.messages import ClientAnswer
 
-_NEEDED_FOR = {
-    2: "a date, time, timedelta, decimal or UUID as a value",
-    4: "upgrading an object",
-    5: "this method",
-    6: "a large map",
+_NEEDED_FOR: dict[int, str] = {
+    Feature.EXTENDED_VALUES: "a date, time, timedelta, decimal or UUID as a value",
+    Feature.UPGRADES: "upgrading an object",
+    Feature.COLLECTIONS: "this method",
+    Feature.LARGE_VALUES: "a large map",
 }
-"""What needs each feature level, for errors."""
+"""The feature that needs each level, as errors name it."""
 
-LIMIT_S = 10.0
+ANSWER_TIMEOUT_S = 10.0
 """How long the island may take to say its feature level, in seconds."""
 
 MAX_LOOP_BLOCK_S = 0.05
 """How long an event loop may be blocked for an answer that nearly always comes at once, in
 seconds."""
 
-_AGAIN_S = 0.02
+_RETRY_DELAY_S = 0.02
 
 
 def require(client: Client, level: int, limit_s: float | None = None) -> None:
@@ -41,12 +42,12 @@ def require(client: Client, level: int, limit_s: float | None = None) -> None:
     if client.level >= level:
         return
     refuse_nested_call(client.island)
-    most = None if limit_s is None else max(limit_s, MAX_LOOP_BLOCK_S)
-    checked = asyncio.run_coroutine_threadsafe(_ask(client, level), shared_loop())
+    wait_s = None if limit_s is None else max(limit_s, MAX_LOOP_BLOCK_S)
+    checked = asyncio.run_coroutine_threadsafe(_check_level(client, level), shared_loop())
     try:
-        checked.result(MAX_LOOP_BLOCK_S if in_event_loop() else most)
-    except TimeoutError as late:
-        if isinstance(late, TimedOut):
+        checked.result(MAX_LOOP_BLOCK_S if in_event_loop() else wait_s)
+    except TimeoutError as timeout:
+        if isinstance(timeout, TimedOut):
             raise
         hint = (
             ". In a coroutine, `await method.submit(…)` waits for that" if in_event_loop() else ""
@@ -61,33 +62,34 @@ async def require_async(client: Client, level: int) -> None:
     """Async version of `require`."""
     if client.level < level:
         refuse_nested_call(client.island)
-        asked = asyncio.run_coroutine_threadsafe(_ask(client, level), shared_loop())
-        await asyncio.wrap_future(asked)
+        checked = asyncio.run_coroutine_threadsafe(_check_level(client, level), shared_loop())
+        await asyncio.wrap_future(checked)
 
 
-async def _ask(client: Client, level: int) -> None:
-    what = _needed_for(level)
+async def _check_level(client: Client, level: int) -> None:
+    feature = _needed_for(level)
     answer: ClientAnswer | None = None
-    why: Exception = TimedOut("no answer")
+    last_error: Exception = TimedOut("no answer")
     try:
-        async with asyncio.timeout(LIMIT_S):
+        async with asyncio.timeout(ANSWER_TIMEOUT_S):
             while answer is None:
                 await in_thread(client.check)  # raises the error that the client was closed with
-                heard: Response[ClientAnswer] = Response()
-                client.locate(heard.set_result, heard.set_error)
+                response: Response[ClientAnswer] = Response()
+                client.locate(response.set_result, response.set_error)
                 try:
-                    answer = await heard
+                    answer = await response
                 except Exception as error:  # noqa: BLE001 - its coordinator may be restarting
-                    why = error
-                    await asyncio.sleep(_AGAIN_S)
+                    last_error = error
+                    await asyncio.sleep(_RETRY_DELAY_S)
     except TimeoutError:
         raise TimedOut(
-            f"island {client.island!r} did not say in time whether it supports {what}: {why}"
+            f"island {client.island!r} did not say in time whether it supports {feature}: "
+            f"{last_error}"
         ) from None
     if client.level < level:
         raise UpgradeNeeded(
-            f"{what} needs a newer paxos_ray than some citizens of island {client.island!r} run: "
-            "install it on every node, then renew the island"
+            f"{feature} needs a newer paxos_ray than some citizens of island {client.island!r} "
+            "run: install it on every node, then renew the island"
         )
 
 

@@ -7,11 +7,11 @@ import contextlib
 import threading
 from collections import deque
 from collections.abc import Callable, Iterator
-from decimal import Decimal
 from queue import Empty, SimpleQueue
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from paxos_ray.machines import Operation
+from paxos_ray.machines.values.sizes import memory_of
 from paxos_ray.released_names import keep_names
 from paxos_ray.wire.errors import Overloaded
 from paxos_ray.wire.settings import Limits
@@ -24,27 +24,7 @@ def weigh(operation: Operation) -> int:
     """About how many bytes a call occupies until it is answered."""
     weight = CALL_BYTES
     for argument in operation[2]:
-        weight += argument.bit_length() >> 3 if type(argument) is int else _weigh(argument)
-    return weight
-
-
-def _weigh(value: Any) -> int:
-    """The same for a plain value, with all values inside it."""
-    weight, values = 0, [value]
-    while values:
-        value = values.pop()
-        weight += 64
-        if isinstance(value, (bytes, bytearray, str)):
-            weight += len(value)
-        elif isinstance(value, int):
-            weight += value.bit_length() >> 3
-        elif isinstance(value, Decimal):
-            weight += len(str(value)) >> 1
-        elif isinstance(value, dict):
-            values += value.keys()
-            values += value.values()
-        elif isinstance(value, (list, tuple, set, frozenset)):
-            values += value
+        weight += argument.bit_length() >> 3 if type(argument) is int else memory_of(argument)
     return weight
 
 
@@ -60,17 +40,17 @@ class Backlog(NamedTuple):
     refused: int
 
 
-class _Waiter:
-    """A call that waits for capacity. It is `settled` once it has some. `why` is a reason to stop
-    waiting."""
+class _WaitingCall:
+    """A call that waits for capacity. It is `admitted` once it has some. `error` is a reason to
+    stop waiting."""
 
-    __slots__ = ("call", "settled", "weight", "why")
+    __slots__ = ("admitted", "error", "wake", "weight")
 
-    def __init__(self, weight: int, call: Callable[[], object]) -> None:
+    def __init__(self, weight: int, wake: Callable[[], object]) -> None:
         self.weight = weight
-        self.call = call
-        self.settled = False
-        self.why: Exception | None = None
+        self.wake = wake
+        self.admitted = False
+        self.error: Exception | None = None
 
 
 class FlowControl:
@@ -84,7 +64,7 @@ class FlowControl:
         self.refused = 0
         # Reentrant: the garbage collector may close a waiting coroutine at any moment.
         self._lock = threading.RLock()
-        self._waiters: deque[_Waiter] = deque()
+        self._waiters: deque[_WaitingCall] = deque()
         self._closed = False
 
     @property
@@ -112,9 +92,9 @@ class FlowControl:
         An interrupted call is not admitted."""
         if patience_s != 0 and in_event_loop():
             raise self._refusal("; in a coroutine, `await method.submit(…)` waits")
-        called: SimpleQueue[None] = SimpleQueue()  # safe to use from finalizers
-        with self._in_line(weight, lambda: called.put(None)), contextlib.suppress(Empty):
-            called.get(timeout=patience_s)
+        woken: SimpleQueue[None] = SimpleQueue()  # safe to use from finalizers
+        with self._queued(weight, lambda: woken.put(None)), contextlib.suppress(Empty):
+            woken.get(timeout=patience_s)
 
     async def wait_async(self, weight: int, patience_s: float | None) -> None:
         """Async version of `wait`. A cancelled call is not admitted."""
@@ -125,39 +105,40 @@ class FlowControl:
             if not future.done():
                 future.set_result(None)
 
-        with self._in_line(weight, lambda: loop.call_soon_threadsafe(finish)):
+        with self._queued(weight, lambda: loop.call_soon_threadsafe(finish)):
             await asyncio.wait([future], timeout=patience_s)
 
     @contextlib.contextmanager
-    def _in_line(self, weight: int, call: Callable[[], object]) -> Iterator[None]:
-        """While this context lasts, a call of `weight` bytes waits for capacity; `call` is called
+    def _queued(self, weight: int, wake: Callable[[], object]) -> Iterator[None]:
+        """While this context lasts, a call of `weight` bytes waits for capacity; `wake` is called
         when it has some. Raises `Overloaded` if it has none at the end. If the wait was cancelled
         or interrupted, the capacity is freed."""
-        waiter, admitted = _Waiter(weight, call), False
+        waiter, admitted = _WaitingCall(weight, wake), False
         try:
             with self._lock:
                 self._waiters.append(waiter)
                 self._admit()
             yield
-            admitted = waiter.settled
+            admitted = waiter.admitted
         finally:
             if not admitted:
                 with self._lock:
-                    if waiter.settled:
+                    if waiter.admitted:
                         self._release(waiter)
                     elif waiter in self._waiters:
                         self._waiters.remove(waiter)
                     self._admit()
         if not admitted:
-            raise self._refusal("" if waiter.why is None else f": {waiter.why}") from waiter.why
+            detail = "" if waiter.error is None else f": {waiter.error}"
+            raise self._refusal(detail) from waiter.error
 
-    def turn_away(self, why: Exception) -> None:
-        """Let all waiting calls raise `Overloaded` because of `why`. They were not sent."""
+    def reject_waiting(self, error: Exception) -> None:
+        """Make all waiting calls raise `Overloaded` because of `error`. They were not sent."""
         with self._lock:
             for waiter in list(self._waiters):
-                waiter.why = why
+                waiter.error = error
                 with contextlib.suppress(RuntimeError):  # its loop is closed
-                    waiter.call()
+                    waiter.wake()
 
     def leave(self, weight: int, calls: int) -> None:
         """`calls` calls with `weight` bytes in total were answered."""
@@ -166,7 +147,7 @@ class FlowControl:
             self.calls -= calls
             self._admit()
 
-    def widen(self, limit: int) -> None:
+    def set_limit(self, limit: int) -> None:
         """Change the limit."""
         with self._lock:
             self.limit = limit
@@ -182,25 +163,25 @@ class FlowControl:
         waiters = self._waiters
         while waiters and (self.weight < self.limit or self._closed):
             waiter = waiters.popleft()
-            waiter.settled = True
+            waiter.admitted = True
             self.weight += waiter.weight
             self.calls += 1
             try:
-                waiter.call()
+                waiter.wake()
             except RuntimeError:  # its loop is closed: it will never be sent
-                if waiter.settled:
+                if waiter.admitted:
                     self._release(waiter)
 
-    def _release(self, waiter: _Waiter) -> None:
-        waiter.settled = False
+    def _release(self, waiter: _WaitingCall) -> None:
+        waiter.admitted = False
         self.weight -= waiter.weight
         self.calls -= 1
 
-    def _refusal(self, more: str = "") -> Overloaded:
+    def _refusal(self, detail: str = "") -> Overloaded:
         self.refused += 1
         return Overloaded(
             f"too many calls are unanswered: {self.calls} with {self.weight} bytes; the limit is "
-            f"{self.limit} bytes{more}"
+            f"{self.limit} bytes{detail}"
         )
 
 

@@ -29,13 +29,13 @@ def wait(
     you can wait again.
     """
     limit_s = limit_of(timeout_s)
-    given, some = _some(responses, num_returns)
+    items, enough = _enough_of(responses, num_returns)
     try:
-        some.result(limit_s)
-    except TimedOut as late:
-        if isinstance(late, NoQuorum):
+        enough.result(limit_s)
+    except TimedOut as timeout:
+        if isinstance(timeout, NoQuorum):
             raise
-    return _divided(given, num_returns)
+    return _split(items, num_returns)
 
 
 async def wait_async(
@@ -43,14 +43,14 @@ async def wait_async(
 ) -> tuple[list[Response[T]], list[Response[T]]]:
     """Async version of `wait`."""
     limit_s = limit_of(timeout_s)
-    given, some = _some(responses, num_returns)
+    items, enough = _enough_of(responses, num_returns)
     try:
         async with asyncio.timeout(limit_s):
-            await some
-    except TimeoutError as late:
-        if isinstance(late, NoQuorum):
+            await enough
+    except TimeoutError as timeout:
+        if isinstance(timeout, NoQuorum):
             raise
-    return _divided(given, num_returns)
+    return _split(items, num_returns)
 
 
 @overload
@@ -70,17 +70,17 @@ def gather(*responses: Response[Any], return_exceptions: bool = False) -> Respon
     """
     if type(return_exceptions) is not bool:
         raise InvalidArgument(f"return_exceptions must be True or False, not {return_exceptions!r}")
-    return _Joint(_checked("gather(*responses)", responses), return_exceptions)
+    return _JointResponse(_checked("gather(*responses)", responses), return_exceptions)
 
 
-class _Joint(Response[list[Any]]):
+class _JointResponse(Response[list[Any]]):
     """A response made of several others: done when all but `spare` of them are. Unless it
     `keeps_errors`, the first error makes it done as well.
 
     It only has callbacks with the others during a wait, so a wait that times out or is cancelled
     leaves nothing behind."""
 
-    __slots__ = ("_keeps_errors", "_parts", "_watches", "spare")
+    __slots__ = ("_counters", "_keeps_errors", "_parts", "spare")
 
     def __init__(
         self, parts: Sequence[Response[Any]], keeps_errors: bool = True, spare: int = 0
@@ -89,7 +89,7 @@ class _Joint(Response[list[Any]]):
         self._parts = parts
         self._keeps_errors = keeps_errors
         self.spare = spare
-        self._watches: dict[Callable[[], object], _Watch] = {}
+        self._counters: dict[Callable[[], object], _PartCounter] = {}
 
     def settles(self, part: Response[Any]) -> bool:
         """Whether the response `part` alone makes this one done."""
@@ -116,45 +116,45 @@ class _Joint(Response[list[Any]]):
         error = self.error
         if error is not None:
             raise error
-        there = [part for part in self._parts if part.done()]
-        return [part.result() if part.error is None else part.error for part in there]
+        done = [part for part in self._parts if part.done()]
+        return [part.result() if part.error is None else part.error for part in done]
 
     def _call_when_done(self, callback: Callable[[], object]) -> None:
-        self._watches[callback] = watch = _Watch(self, callback, len(self._parts))
+        self._counters[callback] = counter = _PartCounter(self, callback, len(self._parts))
         for number, part in enumerate(self._parts):
-            watch.listen(number, part)
+            counter.listen(number, part)
 
     def _forget(self, callback: Callable[[], object]) -> None:
-        watch = self._watches.pop(callback, None)
-        if watch is not None:
-            watch.end()
+        counter = self._counters.pop(callback, None)
+        if counter is not None:
+            counter.end()
 
 
-class _Watch:
+class _PartCounter:
     """Counts the responses as they arrive, in any thread. Calls `callback` when the joint response
     is done, or cannot be done for now. Takes constant time for each response."""
 
-    def __init__(self, joint: _Joint, callback: Callable[[], object], parts: int) -> None:
+    def __init__(self, joint: _JointResponse, callback: Callable[[], object], parts: int) -> None:
         self._joint = joint
         self._callback = callback
         self._missing = dict.fromkeys(range(parts))
         self._stalled: dict[int, None] = {}  # those of the missing whose wait was interrupted
-        self._forgets: list[Callable[[], None]] = []
+        self._unsubscribes: list[Callable[[], None]] = []
         self._ended = False
 
     def end(self) -> None:
         """Stop watching."""
         self._ended = True
-        for forget in self._forgets:
-            forget()
+        for unsubscribe in self._unsubscribes:
+            unsubscribe()
 
     def listen(self, number: int, part: Response[Any]) -> None:
         """Watch the response with this number."""
-        self._forgets.append(part.when_done(partial(self._told, number, part)))
+        self._unsubscribes.append(part.when_done(partial(self._on_part, number, part)))
         if self._ended:  # by another thread, in the meantime: both write before they read
-            self._forgets[-1]()
+            self._unsubscribes[-1]()
 
-    def _told(self, number: int, part: Response[Any]) -> None:
+    def _on_part(self, number: int, part: Response[Any]) -> None:
         if part.done():
             self._missing.pop(number, None)
             self._stalled.pop(number, None)
@@ -167,30 +167,30 @@ class _Watch:
         self.listen(number, part)  # an interrupted response has dropped its callbacks
 
 
-def _some(
+def _enough_of(
     responses: Iterable[Response[Any]], num_returns: int
-) -> tuple[list[Response[Any]], _Joint]:
+) -> tuple[list[Response[Any]], _JointResponse]:
     if isinstance(responses, Response) or not isinstance(responses, Iterable):
         raise InvalidArgument(f"wait takes a list of responses, not {responses!r}")
-    given = list(responses)
-    parts = _checked("wait(responses)", given)
-    if len({id(each) for each in given}) < len(given):
+    items = list(responses)
+    parts = _checked("wait(responses)", items)
+    if len({id(item) for item in items}) < len(items):
         raise InvalidArgument("wait takes each response only once")
     num_returns = native(num_returns)
-    if type(num_returns) is not int or not 1 <= num_returns <= max(1, len(given)):
+    if type(num_returns) is not int or not 1 <= num_returns <= max(1, len(items)):
         raise InvalidArgument(
-            f"num_returns must be a whole number from 1 to the number of responses, {len(given)}, "
+            f"num_returns must be a whole number from 1 to the number of responses, {len(items)}, "
             f"not {num_returns!r}"
         )
-    return given, _Joint(parts, spare=max(0, len(given) - num_returns))
+    return items, _JointResponse(parts, spare=max(0, len(items) - num_returns))
 
 
-def _checked(call: str, given: Sequence[Any]) -> list[Response[Any]]:
+def _checked(call: str, items: Sequence[Any]) -> list[Response[Any]]:
     """The responses. Answers of an object under test count as responses that are done."""
-    return [each if isinstance(each, Response) else _answered(call, each) for each in given]
+    return [item if isinstance(item, Response) else _as_response(call, item) for item in items]
 
 
-def _answered(call: str, answer: Any) -> Response[Any]:
+def _as_response(call: str, answer: Any) -> Response[Any]:
     if not isinstance(answer, Answer):
         raise InvalidArgument(
             f"{call} takes responses, as returned by `remote` of a handle's method, not {answer!r}"
@@ -203,12 +203,12 @@ def _answered(call: str, answer: Any) -> Response[Any]:
     return response
 
 
-def _divided(
-    given: list[Response[Any]], number: int
+def _split(
+    items: list[Response[Any]], number: int
 ) -> tuple[list[Response[Any]], list[Response[Any]]]:
-    there = [each for each in given if each.done()][:number]
-    chosen = set(there)
-    return there, [each for each in given if each not in chosen]
+    done = [item for item in items if item.done()][:number]
+    chosen = set(done)
+    return done, [item for item in items if item not in chosen]
 
 
 keep_names(__name__)

@@ -21,7 +21,7 @@ class CallFailed(Exception):
 
 
 class ConnectionLost(CallFailed):
-    """The connection was closed. The called process may go on."""
+    """The connection was closed. The called process may still be running."""
 
 
 class ProcessLost(CallFailed):
@@ -61,7 +61,7 @@ class References(Protocol):
 
     @property
     def advice(self) -> str:
-        """What to do with a reference in a place where it is not resolved."""
+        """Advice for the user about a reference in a place where it is not resolved."""
 
     def among(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> bool:
         """Whether one of these arguments is a reference."""
@@ -89,7 +89,7 @@ class References(Protocol):
 
 
 class ValueStores(Protocol):
-    """The citizens, as keepers of large values: see `wire.large_values`. The methods can be called
+    """The citizens' stores of large values: see `wire.large_values`. The methods can be called
     by any thread, and wait for no citizen."""
 
     def voters(self, limit_s: float) -> tuple[tuple[str, ...], tuple[str, ...]]:
@@ -173,7 +173,7 @@ class Link(Protocol):
         in progress must be repeated at the new relay."""
 
     async def keep_line(self, lost: Callable[[], None]) -> None:
-        """Keep the fastest connection to the coordinator that there is, until the link ends. Calls
+        """Keep lines to the relays open, until the link ends. Calls
         `lost` when the coordinator seems to have ended. If this is cancelled, all connections of
         the link are closed."""
 

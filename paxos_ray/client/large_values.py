@@ -1,26 +1,26 @@
 """Sends large values to the citizens, and reads them there: see `wire.large_values`.
 
-A value is kept once more than half of the voters have it, like an entry of the log.
+A value is stored once more than half of the voters have it, like an entry of the log.
 """
 
 from __future__ import annotations
 
 import random
-import time
 from collections import deque
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from typing import Any, Protocol
 
 from paxos_ray.client.interfaces import CallFailed, RemoteCall, ValueStores
+from paxos_ray.retry import Deadline
 from paxos_ray.wire.errors import StorageError, TimedOut
 from paxos_ray.wire.large_values import Content, digest_of
 
-AHEAD = 4
+PIECES_AHEAD = 4
 """How many pieces a citizen may be behind, and how many are requested in advance."""
 
-_ASK_S = 5.0  # for a short answer
-_PIECE_S = 30.0
+_CALL_TIMEOUT_S = 5.0  # for a short answer
+_PIECE_TIMEOUT_S = 30.0
 
 
 class Sendable(Protocol):
@@ -33,137 +33,137 @@ class Sendable(Protocol):
 
 
 class CallDeadline:
-    """The time limit of a call that has several steps."""
+    """The deadline of a call that has several steps. Errors name the call by `action`."""
 
-    def __init__(self, what: str, limit_s: float | None) -> None:
-        self._what, self._limit_s = what, limit_s
-        self._began = time.monotonic()
+    def __init__(self, action: str, limit_s: float | None) -> None:
+        self._action, self._limit_s = action, limit_s
+        self._deadline = Deadline(limit_s)
         self.trouble = ""
         """Why it may take long, for errors; empty if nothing is known."""
 
     @property
     def left_s(self) -> float | None:
         """The seconds that are left; None if there is no limit. Raises `TimedOut`."""
-        if self._limit_s is None:
-            return None
-        left_s = self._limit_s - (time.monotonic() - self._began)
-        if left_s <= 0:
-            raise TimedOut(f"{self._what} took longer than {self._limit_s:g} s{self.trouble}")
+        left_s = self._deadline.timeout_s()
+        if left_s == 0:
+            raise TimedOut(f"{self._action} took longer than {self._limit_s:g} s{self.trouble}")
         return left_s
 
-    def within(self, most_s: float) -> float:
-        """The same, but at most `most_s`."""
+    def within(self, max_s: float) -> float:
+        """The seconds that are left, but at most `max_s`. Raises `TimedOut`."""
         left_s = self.left_s
-        return most_s if left_s is None else min(most_s, left_s)
+        return max_s if left_s is None else min(max_s, left_s)
 
-    def result(self, call: RemoteCall, most_s: float) -> Any:
+    def result(self, call: RemoteCall, max_s: float) -> Any:
         """The result of a call; None if it has failed or takes longer."""
         try:
-            return call.wait(self.within(most_s))
+            return call.wait(self.within(max_s))
         except CallFailed:
             return None
 
 
-def is_stored(value_stores: ValueStores, content: Content, limit: CallDeadline) -> bool:
+def is_stored(value_stores: ValueStores, content: Content, deadline: CallDeadline) -> bool:
     """Whether more than half of the voters have the value."""
-    voters, answers = _ask_voters(value_stores, content, limit)
+    voters, answers = _ask_voters(value_stores, content, deadline)
     return 2 * sum(map(bool, answers.values())) > len(voters)
 
 
-def is_lost(value_stores: ValueStores, content: Content, limit: CallDeadline) -> bool:
+def is_lost(value_stores: ValueStores, content: Content, deadline: CallDeadline) -> bool:
     """Whether all living voters answer that they lack the value, and they are a majority."""
-    voters, answers = _ask_voters(value_stores, content, limit)
+    voters, answers = _ask_voters(value_stores, content, deadline)
     return 2 * len(answers) > len(voters) and all(has is False for has in answers.values())
 
 
 def _ask_voters(
-    value_stores: ValueStores, content: Content, limit: CallDeadline
+    value_stores: ValueStores, content: Content, deadline: CallDeadline
 ) -> tuple[tuple[str, ...], dict[str, bool | None]]:
     """All voters, and whether each living one has the value: None if it does not answer."""
-    voters, living = value_stores.voters(limit.within(_ASK_S))
-    asked = {id: value_stores.has(id, content) for id in living}
-    return voters, {id: limit.result(call, _ASK_S + content.verify_s) for id, call in asked.items()}
+    voters, living = value_stores.voters(deadline.within(_CALL_TIMEOUT_S))
+    calls = {id: value_stores.has(id, content) for id in living}
+    timeout_s = _CALL_TIMEOUT_S + content.verify_s
+    return voters, {id: deadline.result(call, timeout_s) for id, call in calls.items()}
 
 
-def prolong(value_stores: ValueStores, contents: Iterable[Content], limit: CallDeadline) -> None:
-    """Use these values, so that the voters keep them for another minute without a key."""
-    _, living = value_stores.voters(limit.within(_ASK_S))
+def prolong(value_stores: ValueStores, contents: Iterable[Content], deadline: CallDeadline) -> None:
+    """Touch these values, so that the voters keep them for another minute without a key."""
+    _, living = value_stores.voters(deadline.within(_CALL_TIMEOUT_S))
     for content in contents:
         for id in living:
             value_stores.has(id, content)
 
 
-def send(value_stores: ValueStores, packed: Sendable, limit: CallDeadline) -> bool:
-    """Send a value to the voters that lack it. Returns whether it is kept. Raises `StorageError` if
-    too few of them have room for it."""
+def send(value_stores: ValueStores, packed: Sendable, deadline: CallDeadline) -> bool:
+    """Send a value to the voters that lack it. Returns whether it is stored. Raises `StorageError`
+    if too few of them have room for it."""
     content = packed.content
-    voters, answers = _ask_voters(value_stores, content, limit)
-    under_way: dict[str, deque[RemoteCall]] = {
+    voters, answers = _ask_voters(value_stores, content, deadline)
+    in_flight: dict[str, deque[RemoteCall]] = {
         id: deque() for id, has in answers.items() if not has
     }
     silent: list[str] = []
     full: list[StorageError] = []
 
-    def await_piece(id: str, most_s: float) -> bool:
-        """Whether this citizen has taken its next piece. If not, the coordinator will see to it."""
+    def await_piece(id: str, max_s: float) -> bool:
+        """Whether this citizen has taken its next piece. If not, the coordinator copies it
+        later."""
         try:
-            if limit.result(under_way[id].popleft(), most_s) is not None:
+            if deadline.result(in_flight[id].popleft(), max_s) is not None:
                 return True
             silent.append(id)
         except StorageError as error:
             full.append(error)
-            for call in under_way[id]:  # Ray would print errors that nobody has read
+            for call in in_flight[id]:  # Ray would print errors that nobody has read
                 with suppress(StorageError):
-                    limit.result(call, _ASK_S)
-        del under_way[id]
+                    deadline.result(call, _CALL_TIMEOUT_S)
+        del in_flight[id]
         return False
 
     for number, piece in enumerate(packed.pieces()):
-        if not under_way:
+        if not in_flight:
             break
-        for id, call in value_stores.keep(list(under_way), content, number, piece).items():
-            under_way[id].append(call)
-        for id, calls in list(under_way.items()):
-            if len(calls) > AHEAD:
-                await_piece(id, _PIECE_S)
-    until = time.monotonic() + _PIECE_S  # they all receive at the same time
-    for id, calls in list(under_way.items()):
-        while calls and await_piece(id, max(0.0, until - time.monotonic())):
-            until = time.monotonic() + _PIECE_S
+        for id, call in value_stores.keep(list(in_flight), content, number, piece).items():
+            in_flight[id].append(call)
+        for id, calls in list(in_flight.items()):
+            if len(calls) > PIECES_AHEAD:
+                await_piece(id, _PIECE_TIMEOUT_S)
+    piece_deadline = Deadline(_PIECE_TIMEOUT_S)  # they all receive at the same time
+    for id, calls in list(in_flight.items()):
+        while calls and await_piece(id, piece_deadline.left_s()):
+            piece_deadline = Deadline(_PIECE_TIMEOUT_S)
     if full and 2 * (len(answers) - len(full)) <= len(voters):
         raise full[0]
     if silent:
-        limit.trouble = f": {' and '.join(silent)} did not take the value from this process"
-    return is_stored(value_stores, content, limit)
+        deadline.trouble = f": {' and '.join(silent)} did not take the value from this process"
+    return is_stored(value_stores, content, deadline)
 
 
-def fetch(value_stores: ValueStores, content: Content, limit: CallDeadline) -> bytearray | None:
+def fetch(value_stores: ValueStores, content: Content, deadline: CallDeadline) -> bytearray | None:
     """The bytes of a value; None if no citizen that answers has an intact copy."""
-    _, living = value_stores.voters(limit.within(_ASK_S))
+    _, living = value_stores.voters(deadline.within(_CALL_TIMEOUT_S))
     leader, others = living[:1], list(living[1:])
     random.shuffle(others)  # so that readers use all of them
     for id in (*others, *leader):
-        if limit.result(value_stores.has(id, content), _ASK_S + content.verify_s):
-            found = _fetch_from(value_stores, id, content, limit)
-            if found is not None and digest_of([memoryview(found)]) == content.id:
-                return found
+        if deadline.result(value_stores.has(id, content), _CALL_TIMEOUT_S + content.verify_s):
+            value = _fetch_from(value_stores, id, content, deadline)
+            if value is not None and digest_of([memoryview(value)]) == content.id:
+                return value
     return None
 
 
 def _fetch_from(
-    value_stores: ValueStores, id: str, content: Content, limit: CallDeadline
+    value_stores: ValueStores, id: str, content: Content, deadline: CallDeadline
 ) -> bytearray | None:
-    found, at = bytearray(content.size), 0
+    value, offset = bytearray(content.size), 0
     calls: deque[RemoteCall] = deque()
-    for number in range(content.pieces + AHEAD):
+    for number in range(content.pieces + PIECES_AHEAD):
         if number < content.pieces:
             calls.append(value_stores.read(id, content, number))
-        if number >= AHEAD or number >= content.pieces:
+        if number >= PIECES_AHEAD or number >= content.pieces:
             if not calls:
                 break
-            piece = limit.result(calls.popleft(), _PIECE_S)
+            piece = deadline.result(calls.popleft(), _PIECE_TIMEOUT_S)
             if piece is None:
                 return None
-            found[at : at + len(piece)] = piece
-            at += len(piece)
-    return found if at == content.size else None
+            value[offset : offset + len(piece)] = piece
+            offset += len(piece)
+    return value if offset == content.size else None

@@ -1,7 +1,7 @@
-"""What a client knows of its calls to the leader: the session, the unanswered operations and
-queries, and when to send them again.
+"""The state of a client's calls to the leader: the session, the unanswered operations and queries,
+and when to send them again.
 
-It does no input or output, and reads no clock. `Client` moves its calls on Ray, and the simulator
+It does no input or output, and reads no clock. `Client` makes the calls on Ray, and the simulator
 in simulated time.
 """
 
@@ -13,10 +13,11 @@ from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple
 
 from paxos_ray.client.response import Response
-from paxos_ray.client.session import BATCH, ENOUGH, ClientSession, WriteBatch, tell
+from paxos_ray.client.session import BATCH, PIPELINE_AT, ClientSession, WriteBatch, deliver_all
 from paxos_ray.core.position import Position
 from paxos_ray.machines import Operation, decode_replies
 from paxos_ray.machines.replica.long_queries import may_be_long
+from paxos_ray.retry import Backoff
 from paxos_ray.wire.codec import seal
 from paxos_ray.wire.errors import OutcomeUnknown
 from paxos_ray.wire.messages import PENDING_ANSWER_TIMEOUT_S, ClientAnswer
@@ -28,18 +29,18 @@ READ: Final = "read"
 KEEPALIVES = 4
 """How many keep-alives an idle client sends in the lifetime of a session."""
 
-CALL_LIMIT_S = 20.0
-"""After this time without an answer, a call is made again. A coordinator gives up earlier."""
+CALL_TIMEOUT_S = 20.0
+"""After this time without an answer, a call is retried. A coordinator gives up earlier."""
 
-READ_LIMIT_S = CALL_LIMIT_S + PENDING_ANSWER_TIMEOUT_S
-"""The same for a read, as its answer may take long to make."""
+READ_TIMEOUT_S = CALL_TIMEOUT_S + PENDING_ANSWER_TIMEOUT_S
+"""The same for a read, as its answer may take long to compute."""
 
-RETRY_S = 0.02
-RETRY_MOST_S = 0.5
-"""The pause after a failure, in seconds. It doubles with each further one, up to this."""
+RETRY_DELAY_S = 0.02
+MAX_RETRY_DELAY_S = 0.5
+"""The back-off after a failed call."""
 
-Asked = tuple[Operation, Response[Any]]
-"""An operation or query, and the response for whoever made it."""
+PendingOperation = tuple[Operation, Response[Any]]
+"""An operation or query, and its caller's response."""
 
 
 class Inquiry(NamedTuple):
@@ -58,10 +59,10 @@ class LeaderCall:
 
     method: str
     began: float = 0.0
-    limit_s: float = CALL_LIMIT_S
+    limit_s: float = CALL_TIMEOUT_S
     session: ClientSession | None = None
     batch: WriteBatch | None = None
-    queries: Sequence[Asked] = ()
+    queries: Sequence[PendingOperation] = ()
     inquiry: Inquiry | None = None
 
     @property
@@ -75,45 +76,45 @@ class LeaderCall:
 
 
 @dataclass(slots=True)
-class _Queries:
+class _QueryQueue:
     """The queries that are sent together. Those that may take long are sent one by one, so that
     they delay no others."""
 
-    most: int
-    waiting: deque[Asked] = field(default_factory=deque)
-    asking: bool = False  # whether a call with them is in progress
+    batch_size: int
+    waiting: deque[PendingOperation] = field(default_factory=deque)
+    in_flight: bool = False  # whether a call with some of them is in progress
 
 
 class LeaderCalls:
-    """All calls of one client to the leader. `leave` is told the total weight and the number of
-    those that were answered, before their callers are. For `pipeline_at` see `ClientSession`."""
+    """All calls of one client to the leader. `leave` gets the total weight and the number of
+    answered calls, before their callers are woken. For `pipeline_at` see `ClientSession`."""
 
     def __init__(
         self,
         leave: Callable[[int, int], None] = lambda weight, calls: None,
-        pipeline_at: int = ENOUGH,
+        pipeline_at: int = PIPELINE_AT,
     ) -> None:
         self.session: ClientSession | None = None
         """The present session; None before the first write, and after a session has ended."""
-        self.waiting: deque[Asked] = deque()
+        self.waiting: deque[PendingOperation] = deque()
         """Operations that were not sent yet. Any thread may append."""
         self.inquiries: deque[Inquiry] = deque()
-        """The same."""
+        """Inquiries that were not sent yet. Any thread may append."""
         self.open: dict[LeaderCall, None] = {}
         """The calls in progress."""
         self.not_before = 0.0
         """When the next call may be made."""
-        self._short, self._long = _Queries(BATCH), _Queries(1)
+        self._short, self._long = _QueryQueue(BATCH), _QueryQueue(1)
         self._opening = False
         self._keepalive_s = 0.0
         self._used_at = 0.0
-        self._failures = 0
+        self._backoff = Backoff(RETRY_DELAY_S, MAX_RETRY_DELAY_S)
         self._leave = leave
         self._pipeline_at = pipeline_at
 
     def read(self, query: Operation, response: Response[Any]) -> None:
-        """Have a query answered."""
-        self._kind_of(query).waiting.append((query, response))
+        """Queue a query."""
+        self._queue_for(query).waiting.append((query, response))
 
     def next(self, now: float) -> LeaderCall | None:
         """The next call to make. None if there is none at the time `now`."""
@@ -132,30 +133,33 @@ class LeaderCalls:
                 self._opening = True
                 return LeaderCall(OPEN)
         elif batch := (session.repeat() or session.new(self.waiting) or self._keepalive(now)):
-            session.under_way += 1
+            session.in_flight += 1
             self._used_at = now
             return LeaderCall(WRITE, session=session, batch=batch)
         if self.inquiries:
-            return LeaderCall(READ, limit_s=READ_LIMIT_S, inquiry=self.inquiries.popleft())
-        for kind in (self._short, self._long):
-            if kind.waiting and not kind.asking:
-                kind.asking = True
-                taken = [kind.waiting.popleft() for _ in range(min(len(kind.waiting), kind.most))]
-                return LeaderCall(READ, limit_s=READ_LIMIT_S, queries=taken)
+            return LeaderCall(READ, limit_s=READ_TIMEOUT_S, inquiry=self.inquiries.popleft())
+        for queue in (self._short, self._long):
+            if queue.waiting and not queue.in_flight:
+                queue.in_flight = True
+                taken = [
+                    queue.waiting.popleft()
+                    for _ in range(min(len(queue.waiting), queue.batch_size))
+                ]
+                return LeaderCall(READ, limit_s=READ_TIMEOUT_S, queries=taken)
         return None
 
     def _keepalive(self, now: float) -> WriteBatch | None:
         session = self.session
-        if session is None or session.under_way or session.unanswered:
+        if session is None or session.in_flight or session.unanswered:
             return None
         return session.keepalive() if now - self._used_at >= self._keepalive_s else None
 
     def wakeup(self, now: float) -> float | None:
-        """When `next` may have another call, if nothing happens before; None: not without that."""
+        """The time at which `next` may have another call; None if that takes an event."""
         if now < self.not_before:
             return self.not_before
         session = self.session
-        if session is None or session.under_way or session.unanswered:
+        if session is None or session.in_flight or session.unanswered:
             return None
         return self._used_at + self._keepalive_s
 
@@ -180,46 +184,45 @@ class LeaderCalls:
         if call.session is None:
             read = list(zip([response for _, response in call.queries], replies, strict=True))
             self._succeeded(call)
-            self._kind_of(call.queries[0][0]).asking = False
+            self._queue_for(call.queries[0][0]).in_flight = False
             self._leave(sum(response.weight for response, _ in read), len(read))
-            tell(read)
+            deliver_all(read)
             return
         session, batch = call.session, call.batch
         assert batch is not None
-        told = session.answer(batch, replies) if session is self.session else []
+        answered = session.answer(batch, replies) if session is self.session else []
         self._succeeded(call)
-        session.under_way -= 1
-        if told is None:
+        session.in_flight -= 1
+        if answered is None:
             self.session = None
             what = "the session has ended; the operation was applied once or not at all"
             session.end(OutcomeUnknown(what))
         self._leave(*session.dropped())
-        tell(told or ())  # last, as whoever waits goes on at once
+        deliver_all(answered or ())  # last, as the waiting callers continue at once
 
     def _succeeded(self, call: LeaderCall) -> None:
         del self.open[call]
-        self._failures = 0
+        self._backoff.reset()
 
     def failed(self, call: LeaderCall, error: Exception, now: float, pauses: bool = True) -> None:
-        """A call has no answer: it is made again, after a pause if it `pauses`. Inquiries fail with
+        """Queue a failed call for a retry, after a back-off if it `pauses`. Inquiries fail with
         `error`."""
         del self.open[call]
         if pauses:
-            self.not_before = now + min(RETRY_S * 2**self._failures, RETRY_MOST_S)
-            self._failures += 1
+            self.not_before = now + self._backoff.next_s()
         if call.method == OPEN:
             self._opening = False
         elif call.inquiry is not None:
             call.inquiry.failed(error)
         elif call.session is not None:
-            call.session.under_way -= 1
-            call.session.again = True
+            call.session.in_flight -= 1
+            call.session.must_repeat = True
         else:
-            kind = self._kind_of(call.queries[0][0])
-            kind.waiting.extendleft(reversed(call.queries))
-            kind.asking = False
+            queue = self._queue_for(call.queries[0][0])
+            queue.waiting.extendleft(reversed(call.queries))
+            queue.in_flight = False
 
-    def late(self, now: float) -> list[LeaderCall]:
+    def overdue(self, now: float) -> list[LeaderCall]:
         """The calls in progress whose time is up."""
         return [call for call in self.open if now - call.began >= call.limit_s]
 
@@ -229,13 +232,13 @@ class LeaderCalls:
         """Use another session from now on. Returns the present one; None if there is none, or it
         is in use."""
         session = self.session
-        if session is None or session.under_way or self.writing:
+        if session is None or session.in_flight or self.writing:
             return None
         self.session = None
         return session
 
     def end(self, error: Exception) -> None:
-        """Let all calls fail with this error."""
+        """Fail all calls with this error."""
         calls, self.open = self.open, {}
         for call in calls:
             for _, response in call.queries:
@@ -252,14 +255,14 @@ class LeaderCalls:
                 queue.popleft()[1].set_error(error)
 
     @property
-    def waits(self) -> bool:
-        """Whether there may be another call to make."""
+    def has_waiting(self) -> bool:
+        """Whether another call may be waiting to be sent."""
         return bool(
             self.waiting
             or self.inquiries
             or self._short.waiting
             or self._long.waiting
-            or (self.session is not None and self.session.again)
+            or (self.session is not None and self.session.must_repeat)
         )
 
     @property
@@ -281,5 +284,5 @@ class LeaderCalls:
             for _, response in tuple(queue):
                 yield response
 
-    def _kind_of(self, query: Operation) -> _Queries:
+    def _queue_for(self, query: Operation) -> _QueryQueue:
         return self._long if may_be_long(query) else self._short

@@ -80,12 +80,12 @@ class LiveIterator(Generic[T]):
         raise NotImplementedError
 
     def _next(self, timeout_s: Duration | Own | None) -> T | None:
-        found = self._wait(self._take, self._limit(timeout_s))
-        return None if isinstance(found, Absent) else found
+        item = self._wait(self._take, self._limit(timeout_s))
+        return None if isinstance(item, Absent) else item
 
     async def _next_async(self, timeout_s: Duration | Own | None) -> T | None:
-        found = await self._wait_async(self._take, self._limit(timeout_s))
-        return None if isinstance(found, Absent) else found
+        item = await self._wait_async(self._take, self._limit(timeout_s))
+        return None if isinstance(item, Absent) else item
 
     def _limit(self, timeout_s: Duration | Own | None) -> float | None:
         return self._timeout_s if timeout_s is OWN else limit_of(timeout_s)
@@ -93,23 +93,23 @@ class LiveIterator(Generic[T]):
     def _wait(self, poll: Callable[[], Any], timeout_s: float | None) -> Any:
         """The result of `poll` as soon as it is not `EMPTY`. Raises `TimedOut`."""
         end_daemon_thread()
-        found = poll()
-        if found is EMPTY:
+        item = poll()
+        if item is EMPTY:
             deadline = Deadline(timeout_s)
             event = threading.Event()
             with self._notifier.subscribed(event.set):
-                while (found := poll()) is EMPTY:
+                while (item := poll()) is EMPTY:
                     if not event.wait(deadline.timeout_s()):
                         raise self._timed_out(timeout_s)
                     end_daemon_thread()
                     event.clear()
-        return found
+        return item
 
     async def _wait_async(self, poll: Callable[[], Any], timeout_s: float | None) -> Any:
         """Async version of `_wait`. Cancelling it loses no item."""
         await suspend_daemon_task()
-        found = poll()
-        if found is EMPTY:
+        item = poll()
+        if item is EMPTY:
             loop = asyncio.get_running_loop()
             event = asyncio.Event()
 
@@ -120,13 +120,13 @@ class LiveIterator(Generic[T]):
             with self._notifier.subscribed(callback):
                 try:
                     async with asyncio.timeout(timeout_s):
-                        while (found := poll()) is EMPTY:
+                        while (item := poll()) is EMPTY:
                             await event.wait()
                             await suspend_daemon_task()
                             event.clear()
                 except TimeoutError:
                     raise self._timed_out(timeout_s) from None
-        return found
+        return item
 
     def _timed_out(self, timeout_s: float | None) -> TimedOut:
         return TimedOut(f"{self!r}: nothing new within {timeout_s:g} s; you can continue to wait")
@@ -135,19 +135,19 @@ class LiveIterator(Generic[T]):
         return self
 
     def __next__(self) -> T:
-        found = self._next(OWN)
-        if found is None:
+        item = self._next(OWN)
+        if item is None:
             raise StopIteration
-        return found
+        return item
 
     def __aiter__(self) -> Self:
         return self
 
     async def __anext__(self) -> T:
-        found = await self._next_async(OWN)
-        if found is None:
+        item = await self._next_async(OWN)
+        if item is None:
             raise StopAsyncIteration
-        return found
+        return item
 
     def __enter__(self) -> Self:
         try:

@@ -24,7 +24,7 @@ ADVICE = "call its .result() or await it, and pass on the result"
 _MISSING: Final = object()
 
 
-class _Advising(type):
+class _WithAdvice(type):
     """The metaclass of `Response`. The errors of `ray.get` and `ray.wait` for a wrong argument show
     its type as text; for a response, that text says what to do instead."""
 
@@ -32,7 +32,7 @@ class _Advising(type):
         return f"{cls!r} (not an ObjectRef: {ADVICE})"
 
 
-class Response(Generic[T], metaclass=_Advising):
+class Response(Generic[T], metaclass=_WithAdvice):
     """The response to a call. `result()` waits for the result in a thread, `await` in a coroutine.
     To wait for several responses, use `paxos_ray.wait` or `paxos_ray.gather`.
 
@@ -83,16 +83,16 @@ class Response(Generic[T], metaclass=_Advising):
     def result_within(self, limit_s: float | None, spent_s: float = 0.0) -> T:
         """For handles: like `result`, if `spent_s` of `limit_s` seconds have passed already."""
         if not self.done():
-            called: SimpleQueue[None] = SimpleQueue()  # safe to use from finalizers
-            call = partial(called.put, None)
-            self._call_when_done(call)
+            woken: SimpleQueue[None] = SimpleQueue()  # safe to use from finalizers
+            wake = partial(woken.put, None)
+            self._call_when_done(wake)
             try:
-                called.get(timeout=None if limit_s is None else max(0.0, limit_s - spent_s))
+                woken.get(timeout=None if limit_s is None else max(0.0, limit_s - spent_s))
             except Empty:
                 if not self.done():
                     raise TimedOut(f"no result within {limit_s:g} s; the call goes on") from None
             finally:
-                self._forget(call)
+                self._forget(wake)
         return self._outcome()
 
     def _outcome(self) -> T:
@@ -191,7 +191,7 @@ class Response(Generic[T], metaclass=_Advising):
             callback()
 
     def interrupt(self, why: TimedOut) -> None:
-        """For the client: let the present calls of `result` raise `why`. The call itself
+        """For the client: make the present calls of `result` raise `why`. The call itself
         continues."""
         self._interruption = why
         self._call_all()

@@ -1,6 +1,6 @@
 """The client's side of a session: which operations to send, and which are unanswered.
 
-It does no input or output: see `calls`.
+It does no input or output: see `leader_calls`.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ BATCH_BYTES = 1 << 20
 WINDOW = 8
 """The most unanswered batches. After a failure, all of them are sent again in one call."""
 
-ENOUGH = 256
+PIPELINE_AT = 256
 """How many waiting operations justify a second call while the first is in progress."""
 
 
@@ -51,7 +51,7 @@ class WriteBatch:
     repeated: bool = False
 
 
-Told = tuple[Response[Any], Reply]
+Answered = tuple[Response[Any], Reply]
 """A response, and its reply."""
 
 
@@ -67,9 +67,9 @@ def deliver(response: Response[Any], reply: Reply) -> None:
         response.set_result(value)
 
 
-def tell(told: Iterable[Told]) -> None:
-    """Give responses their replies."""
-    for response, reply in told:
+def deliver_all(answered: Iterable[Answered]) -> None:
+    """Set the result or error of each response from its reply."""
+    for response, reply in answered:
         status, value = reply
         if status is OK:
             response.set_result(value)
@@ -87,22 +87,26 @@ class ClientSession:
     While one batch is in progress, a second is sent if `pipeline_at` operations are waiting.
     """
 
-    def __init__(self, name: Position, pipeline_at: int = ENOUGH) -> None:
+    def __init__(self, name: Position, pipeline_at: int = PIPELINE_AT) -> None:
         self.name = name
         self._pipeline_at = pipeline_at
         self.acknowledged = 0
         # All batches from the first unanswered one on. Later ones may be answered already, but are
         # kept: a repeated call must not leave a gap in the sequence numbers.
         self.unanswered: deque[WriteBatch] = deque()
-        self.under_way = 0  # calls in progress
-        self.again = False  # whether all unanswered operations must be sent again
+        self.in_flight = 0  # calls in progress
+        self.must_repeat = False  # whether all unanswered operations must be sent again
         self._next = 1
         self._dropped = (0, 0)  # see `dropped`
 
     def new(self, waiting: deque[tuple[Operation, Response[Any]]]) -> WriteBatch | None:
         """The next batch of the waiting operations; None if it should not be sent now."""
         count, unanswered = len(waiting), self.unanswered
-        if self.again or self.under_way > 1 or count < (self._pipeline_at if self.under_way else 1):
+        if (
+            self.must_repeat
+            or self.in_flight > 1
+            or count < (self._pipeline_at if self.in_flight else 1)
+        ):
             return None
         if unanswered and (unanswered[0].repeated or len(unanswered) >= WINDOW):
             return None  # otherwise the repeated call would grow with each failure
@@ -122,31 +126,31 @@ class ClientSession:
     def repeat(self) -> WriteBatch | None:
         """After a failure, a batch of all unanswered operations, without a gap in the sequence
         numbers."""
-        if not self.again or self.under_way:
+        if not self.must_repeat or self.in_flight:
             return None
-        self.again = False
+        self.must_repeat = False
         if not self.unanswered:
             return None
-        whole = WriteBatch(self.unanswered[0].first, [], [], repeated=True)
+        merged = WriteBatch(self.unanswered[0].first, [], [], repeated=True)
         for batch in self.unanswered:
-            whole.operations += batch.operations
-            whole.weight += batch.weight
+            merged.operations += batch.operations
+            merged.weight += batch.weight
             # The answered ones need new responses, which are then ignored.
-            again = [Response[Any](response.weight) for response in batch.responses]
-            whole.responses += again if batch.answered else batch.responses
-        self.unanswered = deque((whole,))
-        return whole
+            ignored = [Response[Any](response.weight) for response in batch.responses]
+            merged.responses += ignored if batch.answered else batch.responses
+        self.unanswered = deque((merged,))
+        return merged
 
     def keepalive(self) -> WriteBatch:
         """A batch without operations."""
         return WriteBatch(self._next, [], [])
 
     def encode(self, batch: WriteBatch) -> bytes:
-        """The encoded batch."""
+        """The batch as a body of the log."""
         return encode_batch(self.name, batch.first, self.acknowledged, batch.operations)
 
-    def answer(self, batch: WriteBatch, replies: list[Reply]) -> list[Told] | None:
-        """Take in the replies to a batch. Returns what to `tell` now. None if they show that the
+    def answer(self, batch: WriteBatch, replies: list[Reply]) -> list[Answered] | None:
+        """Process the replies to a batch. Returns those to deliver now. None if they show that the
         session has ended: it expired, or the island was recovered without entries that this session
         had seen acknowledged. Raises `ValueError` if the number of replies is wrong; then nothing
         has changed."""
@@ -156,9 +160,9 @@ class ClientSession:
             if batch.repeated:
                 # All operations before it are answered, so a live session would have no gap.
                 return None
-            self.again = True
+            self.must_repeat = True
             return []
-        told = list(zip(batch.responses, replies, strict=True))
+        answered = list(zip(batch.responses, replies, strict=True))
         batch.answered = True
         while self.unanswered and self.unanswered[0].answered:
             self._drop(self.unanswered.popleft())
@@ -166,10 +170,10 @@ class ClientSession:
             self.acknowledged = self.unanswered[0].first - 1
         else:
             self.acknowledged = self._next - 1
-        return told
+        return answered
 
     def end(self, error: Exception) -> None:
-        """Let all unanswered operations fail with this error."""
+        """Fail all unanswered operations with this error."""
         for batch in self.unanswered:
             for response in () if batch.answered else batch.responses:
                 response.set_error(error)

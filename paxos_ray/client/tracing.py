@@ -13,15 +13,15 @@ from paxos_ray.machines.replica.idempotency import without_key
 
 API = "opentelemetry.trace"
 
-LOOK_S = 0.1
-"""How often to look whether a tracer provider was set, in seconds. Asking for it takes longer than
-all else that happens here to a call."""
+CHECK_INTERVAL_S = 0.1
+"""How often to check whether a tracer provider was set. That check takes longer than the rest of
+`trace`."""
 
-_look_at = 0.0
+_next_check_at = 0.0
 
 
 def trace(island: str, operation: Operation, response: Response[Any]) -> None:
-    """Have a span last until the response is there. Its parent is the current span of the caller.
+    """Start a span that ends with the response. Its parent is the current span of the caller.
 
     This does nothing unless the program has set a tracer provider, and never imports OpenTelemetry.
     """
@@ -46,13 +46,13 @@ def trace(island: str, operation: Operation, response: Response[Any]) -> None:
 
 def _api() -> Any:
     """The module of OpenTelemetry, if there is a tracer provider."""
-    global _look_at
+    global _next_check_at
     now = time.monotonic()
-    if now < _look_at:
+    if now < _next_check_at:
         return None
     api: Any = sys.modules.get(API)
     if api is None or isinstance(api.get_tracer_provider(), api.ProxyTracerProvider):
-        _look_at = now + LOOK_S
+        _next_check_at = now + CHECK_INTERVAL_S
         return None
     return api
 

@@ -151,7 +151,7 @@ class Launcher:
         coordinator = self._create_coordinator(republic, credentials)
         client = get_client(name, credentials, coordinator)
         # Other clients learn this limit from the coordinator.
-        client.flow_control.widen(settings.limits.client_bytes)
+        client.flow_control.set_limit(settings.limits.client_bytes)
         return self._await_target(client, new=True)
 
     def _restart(self, stored: RestartPlan, credentials: Credentials) -> Client:

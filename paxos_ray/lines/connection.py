@@ -1,4 +1,4 @@
-"""What both ends of a line have in common."""
+"""The base class of both ends of a line."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from typing import cast
 from paxos_ray.system import keep_alive
 
 RECEIVE_BYTES = 1 << 16
-"""The most that is received at once on asyncio's own event loop."""
+"""The most bytes that are received at once on asyncio's own event loop."""
 
 
 class LineEnd(asyncio.Protocol):
@@ -18,16 +18,16 @@ class LineEnd(asyncio.Protocol):
     is done, and the other end would wait for that."""
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """The connection is open."""
+        """The connection is open: tune its socket."""
         self._transport = cast(asyncio.Transport, transport)
         if hasattr(transport, "max_size"):
             # The default is so large that each receipt maps memory. That takes longer than a call.
             transport.max_size = RECEIVE_BYTES
-        own = transport.get_extra_info("socket")
-        if own is not None and own.family != socket.AF_UNIX:
-            keep_alive(own)
+        sock = transport.get_extra_info("socket")
+        if sock is not None and sock.family != socket.AF_UNIX:
+            keep_alive(sock)
         encrypted = transport.get_extra_info("ssl_object") is not None
-        self._file = None if own is None or encrypted else own.fileno()
+        self._file = None if sock is None or encrypted else sock.fileno()
 
     def close(self) -> None:
         """Close the line, at once. Calls in progress raise `LineLost`."""

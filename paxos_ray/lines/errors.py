@@ -13,8 +13,8 @@ class LineLost(ConnectionLost):
 
 
 def encode_error(error: BaseException) -> bytes:
-    """An error that a method has raised. Errors of this package stay as they are, and others become
-    a `CallFailed` with their text: the caller may not have their class."""
+    """Encode an error that a method has raised. Errors of this package stay as they are, and others
+    become a `CallFailed` with their text: the caller may not have their class."""
     if isinstance(error, PaxosError):
         try:
             return pickle.dumps(error)
@@ -24,7 +24,7 @@ def encode_error(error: BaseException) -> bytes:
 
 
 def decode_error(body: bytes) -> Exception:
-    """The error in such bytes."""
+    """Decode the result of `encode_error`."""
     try:
         error = pickle.loads(body)
     except Exception:  # noqa: BLE001 - for example, its class is of a later release

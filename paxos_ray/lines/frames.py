@@ -38,24 +38,24 @@ class FrameReader:
     """Finds the frames in the bytes that a line receives."""
 
     def __init__(self) -> None:
-        self._held = bytearray()
+        self._buffer = bytearray()
 
     def feed(self, data: bytes) -> Sequence[Frame]:
         """The frames that are complete with `data`."""
-        if not self._held and len(data) >= _SIZE:  # usually it is exactly one frame
+        if not self._buffer and len(data) >= _SIZE:  # usually it is exactly one frame
             size, number, kind = _HEAD.unpack_from(data)
             if len(data) == _SIZE + size:
                 return ((number, kind, data[_SIZE:]),)
-        held = self._held
-        held += data
-        found, start = [], 0
-        while len(held) - start >= _SIZE:
-            size, number, kind = _HEAD.unpack_from(held, start)
+        buffer = self._buffer
+        buffer += data
+        frames, start = [], 0
+        while len(buffer) - start >= _SIZE:
+            size, number, kind = _HEAD.unpack_from(buffer, start)
             end = start + _SIZE + size
-            if len(held) < end:
+            if len(buffer) < end:
                 break
-            with memoryview(held) as view:
-                found.append((number, kind, bytes(view[start + _SIZE : end])))
+            with memoryview(buffer) as view:
+                frames.append((number, kind, bytes(view[start + _SIZE : end])))
             start = end
-        del held[:start]
-        return found
+        del buffer[:start]
+        return frames

@@ -9,7 +9,7 @@ from collections.abc import Callable
 from paxos_ray.lines.connection import LineEnd
 from paxos_ray.lines.errors import LineLost, decode_error
 from paxos_ray.lines.frames import ANSWER, CALL, FAILED, HELLO, FrameReader, frame
-from paxos_ray.lines.handshake import REPLY_BYTES, Proof
+from paxos_ray.lines.handshake import REPLY_BYTES, Handshake
 from paxos_ray.lines.local import connected
 from paxos_ray.lines.tls import client_context
 from paxos_ray.wire.codec import VERSION
@@ -18,7 +18,7 @@ from paxos_ray.wire.reports import LineAddress
 log = logging.getLogger("paxos_ray")
 
 Done = Callable[[bytes | None, Exception | None], None]
-"""Gets the result of a call, or its error."""
+"""A callback for the result of a call, or its error."""
 
 
 class Line(LineEnd):
@@ -27,7 +27,7 @@ class Line(LineEnd):
     def __init__(self, address: LineAddress) -> None:
         loop = asyncio.get_running_loop()
         self.address = address
-        """Where the line leads."""
+        """The address of the other end."""
         self.methods: dict[str, bytes] = {}
         """The methods that can be called, with their names in frames; none once the line is
         closed."""
@@ -38,11 +38,11 @@ class Line(LineEnd):
         self.closed: asyncio.Future[None] = loop.create_future()
         """Done when the line is closed, by either end or the network."""
         self._loop = loop
-        self._proof: Proof | None = Proof(address[2])
+        self._handshake: Handshake | None = Handshake(address[2])
         self._reply = b""
         self._frames = FrameReader()
         self._calls: dict[int, Done] = {}
-        self._waits_since = 0.0  # calls are open, and nothing has come since
+        self._silent_since = 0.0  # while calls are open
         self._number = 0
 
     def call(self, method: str, argument: bytes, done: Done) -> None:
@@ -54,7 +54,7 @@ class Line(LineEnd):
         self._number += 1
         self._write(frame(self._number, CALL, argument, self.methods[method]))
         if not self._calls:
-            self._waits_since = self._loop.time()
+            self._silent_since = self._loop.time()
         self._calls[self._number] = done
 
     @property
@@ -64,34 +64,34 @@ class Line(LineEnd):
 
     @property
     def silent_s(self) -> float:
-        """How long nothing has come, though calls are open, in seconds."""
-        return self._loop.time() - self._waits_since if self._calls else 0.0
+        """The seconds since the last data arrived, while calls are open; otherwise 0."""
+        return self._loop.time() - self._silent_since if self._calls else 0.0
 
     # -- called by the event loop -------------------------------------------------------------
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """The connection is open: prove that this end has the key."""
         super().connection_made(transport)
-        assert self._proof is not None
-        self._transport.write(self._proof.hello())
+        assert self._handshake is not None
+        self._transport.write(self._handshake.hello())
 
     def data_received(self, data: bytes) -> None:
-        """Take in answers."""
-        self._waits_since = self._loop.time()
-        if self._proof is not None:
+        """Finish the handshake, and pass answers to their callbacks."""
+        self._silent_since = self._loop.time()
+        if self._handshake is not None:
             self._reply += data
             if len(self._reply) < REPLY_BYTES:
                 return
-            confirmation = self._proof.confirm(self._reply[:REPLY_BYTES])
+            confirmation = self._handshake.confirm(self._reply[:REPLY_BYTES])
             if confirmation is None:
                 self.close()
                 return
             self._transport.write(confirmation + frame(0, HELLO, b"%d" % VERSION))
-            self._proof, data = None, self._reply[REPLY_BYTES:]
+            self._handshake, data = None, self._reply[REPLY_BYTES:]
         for number, kind, body in self._frames.feed(data):
             if kind == HELLO:
-                theirs, *methods = body.decode().split()
-                self.version = min(VERSION, int(theirs))
+                version, *methods = body.decode().split()
+                self.version = min(VERSION, int(version))
                 self.methods = {method: b"%s\0" % method.encode() for method in methods}
                 if not self.ready.done():
                     self.ready.set_result(None)
@@ -108,14 +108,14 @@ class Line(LineEnd):
                 log.exception("an answer could not be processed")
 
     def connection_lost(self, _: Exception | None) -> None:
-        """The line is closed."""
+        """The line is closed: fail its open calls."""
         self.methods = {}
         lost, self._calls = self._calls, {}
         for done in lost.values():
             self._loop.call_soon(done, None, LineLost("the line was closed before the answer"))
-        for waiting in (self.ready, self.closed):
-            if not waiting.done():
-                waiting.set_result(None)
+        for future in (self.ready, self.closed):
+            if not future.done():
+                future.set_result(None)
 
 
 async def connect(address: LineAddress, limit_s: float) -> Line:

@@ -15,33 +15,33 @@ from paxos_ray.system import abstract_address
 
 def connected(key: bytes) -> socket.socket | None:
     """A connection to the process with this key; None if it is on another machine, or has ended."""
-    own = _new()
+    sock = _new_socket()
     try:
-        own.connect(_name(key))
+        sock.connect(_address(key))
     except OSError:
-        own.close()
+        sock.close()
         return None
-    return own
+    return sock
 
 
 def listening(key: bytes) -> socket.socket:
     """A socket for connections to the process with this key. Raises `OSError`."""
-    own = _new()
+    sock = _new_socket()
     try:
-        own.bind(_name(key))
-        own.listen(socket.SOMAXCONN)
+        sock.bind(_address(key))
+        sock.listen(socket.SOMAXCONN)
     except OSError:
-        own.close()
+        sock.close()
         raise
-    return own
+    return sock
 
 
-def _new() -> socket.socket:
-    made = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
-    made.setblocking(False)
-    return made
+def _new_socket() -> socket.socket:
+    sock = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
+    sock.setblocking(False)
+    return sock
 
 
-def _name(key: bytes) -> str:
+def _address(key: bytes) -> str:
     digest = blake2b(key, digest_size=16, person=b"line socket").hexdigest()
     return abstract_address(f"paxos_ray/{digest}")

@@ -15,7 +15,7 @@ from typing import cast
 from paxos_ray.lines.connection import LineEnd
 from paxos_ray.lines.errors import encode_error
 from paxos_ray.lines.frames import ANSWER, FAILED, HELLO, NOTHING, FrameReader, frame
-from paxos_ray.lines.handshake import CONFIRM_BYTES, HELLO_BYTES, Proof, new_key
+from paxos_ray.lines.handshake import CONFIRM_BYTES, HELLO_BYTES, Handshake, new_key
 from paxos_ray.lines.local import listening
 from paxos_ray.lines.tls import server_context
 from paxos_ray.system import raise_file_limit
@@ -24,21 +24,22 @@ from paxos_ray.wire.reports import LineAddress
 
 log = logging.getLogger("paxos_ray")
 
-PROOF_S = 3.0
+HANDSHAKE_TIMEOUT_S = 3.0
 """How long a new connection has to prove that it has the key, in seconds. This includes the
 handshake of TLS."""
 
-STRANGERS = 64
-"""The most connections that have not proved that yet. A further one ends the oldest of them."""
+MAX_STRANGERS = 64
+"""The most connections that have not finished their handshake. A further one ends the oldest of
+them."""
 
-MOST = 4_000
+MAX_LINES = 4_000
 """The most lines to one process. Further callers use Ray."""
 
 Respond = Callable[[bytes | None, BaseException | None], None]
-"""Takes the result of a call, or its error."""
+"""A callback that sends the result of a call, or its error."""
 
 LineMethod = Callable[[bytes, Respond], None]
-"""A method as lines call it: with the argument. It gives the answer now or later."""
+"""A method that a line serves. It gets the argument, and responds now or later."""
 
 
 class LineServer:
@@ -47,8 +48,8 @@ class LineServer:
     def __init__(self, methods: Mapping[str, LineMethod]) -> None:
         self.methods = {name.encode(): method for name, method in methods.items()}
         self.key = new_key()
-        self.lines: set[_Served] = set()
-        self.strangers: deque[_Served] = deque()
+        self.lines: set[_ServedLine] = set()
+        self.strangers: deque[_ServedLine] = deque()
         self._servers: list[asyncio.Server] = []
 
     async def listen(self, host: str, ports: tuple[int, int] | None = None) -> LineAddress:
@@ -56,7 +57,9 @@ class LineServer:
         (first and last). Returns the address for callers. Raises `OSError` if there is none."""
         loop, context = asyncio.get_running_loop(), server_context()
         raise_file_limit()  # each caller takes a descriptor
-        accept = partial(_Served, self) if context is None else partial(_BeforeTls, self, context)
+        accept = (
+            partial(_ServedLine, self) if context is None else partial(_BeforeTls, self, context)
+        )
         # With a full backlog the system would be silent, as if this node were cut off.
         create = partial(loop.create_server, backlog=socket.SOMAXCONN)
         for port in (0,) if ports is None else range(ports[0], ports[1] + 1):
@@ -69,8 +72,8 @@ class LineServer:
                 break
         if context is None:  # callers on the same machine
             with contextlib.suppress(OSError):  # only Linux has such sockets
-                own = listening(self.key)
-                self._servers.append(await loop.create_unix_server(accept, sock=own))
+                sock = listening(self.key)
+                self._servers.append(await loop.create_unix_server(accept, sock=sock))
         return host, int(self._servers[0].sockets[0].getsockname()[1]), self.key
 
     def close(self) -> None:
@@ -82,7 +85,7 @@ class LineServer:
 
 
 class _BeforeTls(asyncio.Protocol):
-    """Hands a new connection to `_Served` before its handshake. A server with TLS would show it
+    """Hands a new connection to `_ServedLine` before TLS begins. A server with TLS would show it
     only afterwards, so that silent strangers could be neither counted nor closed."""
 
     def __init__(self, server: LineServer, context: ssl.SSLContext) -> None:
@@ -91,48 +94,49 @@ class _BeforeTls(asyncio.Protocol):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         with contextlib.suppress(OSError):  # too many open files
-            _Served(self._server).start_tls(transport.get_extra_info("socket").dup(), self._context)
+            accepted = transport.get_extra_info("socket").dup()
+            _ServedLine(self._server).start_tls(accepted, self._context)
         cast(asyncio.Transport, transport).abort()  # it has read nothing
 
 
-class _Served(LineEnd):
-    """One connection."""
+class _ServedLine(LineEnd):
+    """The called end of one line."""
 
     def __init__(self, server: LineServer) -> None:
         self._server = server
-        self._proof: Proof | None = Proof(server.key)
+        self._handshake: Handshake | None = Handshake(server.key)
         self._replied = False
         self._version = VERSION  # the latest that both ends know
         self._received = b""
         self._frames = FrameReader()
-        self._handshaking: socket.socket | None = None
+        self._tls_socket: socket.socket | None = None
 
     def start_tls(self, accepted: socket.socket, context: ssl.SSLContext) -> None:
         """Serve a connection on which nothing was read yet, beginning with the handshake."""
-        self._handshaking = accepted
-        self._await_proof()
-        self._handshake = asyncio.create_task(self._shake_hands(accepted, context))
+        self._tls_socket = accepted
+        self._await_handshake()
+        self._tls_task = asyncio.create_task(self._negotiate_tls(accepted, context))
 
     def close(self) -> None:
         """Close the connection, at once."""
-        if self._handshaking is None:
+        if self._tls_socket is None:
             super().close()
         else:
             with contextlib.suppress(OSError):  # the handshake fails, and its transport closes it
-                self._handshaking.shutdown(socket.SHUT_RDWR)
+                self._tls_socket.shutdown(socket.SHUT_RDWR)
 
     # -- called by the event loop -------------------------------------------------------------
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         super().connection_made(transport)
-        if self._handshaking is None:
-            self._await_proof()
-        self._handshaking = None
+        if self._tls_socket is None:
+            self._await_handshake()
+        self._tls_socket = None
 
     def data_received(self, data: bytes) -> None:
-        if self._proof is not None:
+        if self._handshake is not None:
             self._received += data
-            if not self._prove(self._proof):
+            if not self._continue_handshake(self._handshake):
                 return
             data, self._received = self._received, b""
         for number, kind, body in self._frames.feed(data):
@@ -150,27 +154,27 @@ class _Served(LineEnd):
 
     # -- inside -------------------------------------------------------------------------------
 
-    def _await_proof(self) -> None:
+    def _await_handshake(self) -> None:
         strangers = self._server.strangers
-        if len(strangers) >= STRANGERS:
+        if len(strangers) >= MAX_STRANGERS:
             strangers.popleft().close()
         strangers.append(self)
-        self._timer = asyncio.get_running_loop().call_later(PROOF_S, self.close)
+        self._timer = asyncio.get_running_loop().call_later(HANDSHAKE_TIMEOUT_S, self.close)
 
-    async def _shake_hands(self, accepted: socket.socket, context: ssl.SSLContext) -> None:
+    async def _negotiate_tls(self, accepted: socket.socket, context: ssl.SSLContext) -> None:
         loop = asyncio.get_running_loop()
         try:
             await loop.connect_accepted_socket(lambda: self, accepted, ssl=context)
         except OSError as error:
             self.connection_lost(error)
 
-    def _prove(self, proof: Proof) -> bool:
-        """Go on with the proof. Returns whether the caller has the key; what follows the proof is
-        then left in `_received`."""
+    def _continue_handshake(self, handshake: Handshake) -> bool:
+        """Process the received part of the handshake. Returns whether the caller has the key; the
+        bytes after the handshake are then left in `_received`."""
         if not self._replied:
             if len(self._received) < HELLO_BYTES:
                 return False
-            reply = proof.reply(self._received) if len(self._received) == HELLO_BYTES else None
+            reply = handshake.reply(self._received) if len(self._received) == HELLO_BYTES else None
             if reply is None:
                 self.close()
                 return False
@@ -180,25 +184,25 @@ class _Served(LineEnd):
         if len(self._received) < CONFIRM_BYTES:
             return False
         server = self._server
-        if not proof.accepts(self._received[:CONFIRM_BYTES]) or len(server.lines) >= MOST:
+        if not handshake.accepts(self._received[:CONFIRM_BYTES]) or len(server.lines) >= MAX_LINES:
             self.close()
             return False
         self._timer.cancel()
         server.strangers.remove(self)
         server.lines.add(self)
-        self._proof, self._received = None, self._received[CONFIRM_BYTES:]
+        self._handshake, self._received = None, self._received[CONFIRM_BYTES:]
         self._transport.write(frame(0, HELLO, b" ".join((b"%d" % VERSION, *server.methods))))
         return True
 
     def _call(self, number: int, name: bytes, argument: bytes) -> None:
-        answer = partial(self._answer, number)
+        respond = partial(self._respond, number)
         set_reply_version(self._version)
         try:
-            self._server.methods[name](argument, answer)
+            self._server.methods[name](argument, respond)
         except Exception as error:  # noqa: BLE001 - the caller gets it
-            answer(None, error)
+            respond(None, error)
 
-    def _answer(self, number: int, result: bytes | None, error: BaseException | None) -> None:
+    def _respond(self, number: int, result: bytes | None, error: BaseException | None) -> None:
         if error is not None:
             self._write(frame(number, FAILED, encode_error(error)))
         elif result is None:

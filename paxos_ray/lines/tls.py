@@ -18,19 +18,20 @@ def uses_tls() -> bool:
 
 
 def client_context() -> ssl.SSLContext | None:
-    """For the end that connects; None without TLS. Raises `OSError` if the files cannot be used."""
+    """The TLS context of the calling end; None without TLS. Raises `OSError` if the files cannot be
+    used."""
     return _context(ssl.PROTOCOL_TLS_CLIENT) if uses_tls() else None
 
 
 def server_context() -> ssl.SSLContext | None:
-    """For the end that is connected to; None without TLS. Raises as `client_context` does."""
+    """The TLS context of the called end; None without TLS. Raises as `client_context` does."""
     return _context(ssl.PROTOCOL_TLS_SERVER) if uses_tls() else None
 
 
 @cache
 def _context(protocol: int) -> ssl.SSLContext:
     try:
-        files = [os.environ[f"RAY_TLS_{each}"] for each in ("SERVER_CERT", "SERVER_KEY", "CA_CERT")]
+        files = [os.environ[f"RAY_TLS_{name}"] for name in ("SERVER_CERT", "SERVER_KEY", "CA_CERT")]
     except KeyError as missing:
         raise OSError(f"RAY_USE_TLS is set, but {missing} is not") from None
     certificate, key, authority = files

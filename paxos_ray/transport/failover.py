@@ -22,24 +22,24 @@ from paxos_ray.transport.ray_calls import named
 from paxos_ray.wire.errors import RayNotInitialised
 from paxos_ray.wire.settings import DEPUTY
 
-SILENCE_S = 0.25
-"""A call unanswered for this time, in seconds, triggers a check of the relay, repeated at this
+CHECK_AFTER_S = 0.25
+"""A call that is unanswered for this time triggers a check of the relay, repeated at this
 interval."""
 
-PATIENCE_S = 0.3
-"""How soon a live relay answers a check, in seconds."""
+CHECK_TIMEOUT_S = 0.3
+"""A live relay answers a check within this time."""
 
-DEPUTY_S = 2.0
-"""A deputy that does not answer for this time, in seconds, which includes an election, may be away
-too."""
+DEPUTY_TIMEOUT_S = 2.0
+"""A deputy that does not answer for this time, which includes an election, may be away too."""
 
-SEEK_S = 2.0
-"""How often Ray is asked for the deputy until it is known, in seconds. This is done in advance, as
-Ray's control service may be away when the deputy is needed."""
+LOOKUP_INTERVAL_S = 2.0
+"""How often Ray is asked for the deputy until it is known. This is done in advance, as Ray's
+control service may be away when the deputy is needed."""
 
 
 class Failover:
-    """Used by one thread, except for `relay`, which any thread may read."""
+    """The relay of one client. Used by one thread, except for `relay`, which any thread may
+    read."""
 
     def __init__(self, island: str, coordinator: Any) -> None:
         self.coordinator = coordinator
@@ -47,79 +47,80 @@ class Failover:
         self._island = island
         self.deputy: Any = None
         """The deputy, once it is known."""
-        self._doubtful = False  # the known deputy did not help: there may be a new one
-        self._finding: threading.Thread | None = None
-        self._sought_at = float("-inf")
-        self._asked: Future[Any] | None = None
-        self._asked_at = 0.0
-        self._heard_at = 0.0
+        self._deputy_suspected = False  # the known deputy did not help: there may be a new one
+        self._lookup_thread: threading.Thread | None = None
+        self._looked_up_at = float("-inf")
+        self._check: Future[Any] | None = None
+        self._checked_at = 0.0
+        self._answered_at = 0.0
 
-    def look(self, silent_s: float, lost: bool) -> bool:
+    def choose_relay(self, silent_s: float, lost: bool) -> bool:
         """Decide which relay to use. `silent_s` is how long the oldest call has been unanswered,
         and `lost` whether Ray reported the relay as unreachable. Returns whether the calls in
         progress must be repeated at the new relay."""
         try:
-            return self._look(silent_s, lost)
+            return self._choose_relay(silent_s, lost)
         except RayNotInitialised:
             return False  # no relay can be called any more
 
-    def _look(self, silent_s: float, lost: bool) -> bool:
+    def _choose_relay(self, silent_s: float, lost: bool) -> bool:
         now = time.monotonic()
-        if (self.deputy is None or self._doubtful) and now - self._sought_at >= SEEK_S:
-            self._seek(now)
+        needs_deputy = self.deputy is None or self._deputy_suspected
+        if needs_deputy and now - self._looked_up_at >= LOOKUP_INTERVAL_S:
+            self._start_lookup(now)
         if self.relay is not self.coordinator:
-            lost = lost or silent_s >= DEPUTY_S
-            self._doubtful = self._doubtful or lost
-            if lost or self._is_there(now):
+            lost = lost or silent_s >= DEPUTY_TIMEOUT_S
+            self._deputy_suspected = self._deputy_suspected or lost
+            if lost or self._coordinator_answers(now):
                 self.relay = self.coordinator
-            elif now - self._asked_at >= PATIENCE_S:
-                self._asked = None  # the check may have been lost in the network
+            elif now - self._checked_at >= CHECK_TIMEOUT_S:
+                self._check = None  # the check may have been lost in the network
             return lost
-        if silent_s < SILENCE_S and not lost:
-            self._asked = None
+        if silent_s < CHECK_AFTER_S and not lost:
+            self._check = None
             return False
         if not lost:
-            there = self._is_there(now)
-            if there or (there is None and now - self._asked_at < PATIENCE_S):
+            alive = self._coordinator_answers(now)
+            if alive or (alive is None and now - self._checked_at < CHECK_TIMEOUT_S):
                 return False
-        self._asked = None
-        if self.deputy is None:  # the next look may know it
-            self._seek(now)
+        self._check = None
+        if self.deputy is None:  # the next call may know it
+            self._start_lookup(now)
             return False
         self.relay = self.deputy
         return True
 
-    def _is_there(self, now: float) -> bool | None:
+    def _coordinator_answers(self, now: float) -> bool | None:
         """Whether the coordinator answers; None if that is not known yet. Sends it a check."""
-        if self._asked is None:
-            if now - self._heard_at < SILENCE_S:
+        if self._check is None:
+            if now - self._answered_at < CHECK_AFTER_S:
                 return True
-            self._asked, self._asked_at = self.coordinator.alive.remote().future(), now
-        if not self._asked.done():
+            self._check, self._checked_at = self.coordinator.alive.remote().future(), now
+        if not self._check.done():
             return None
-        there = self._asked.exception() is None
-        self._asked = None
-        if there:
-            self._heard_at = now
-        return there
+        alive = self._check.exception() is None
+        self._check = None
+        if alive:
+            self._answered_at = now
+        return alive
 
-    def _seek(self, now: float) -> None:
+    def _start_lookup(self, now: float) -> None:
         """Ask Ray for the deputy in a background thread: Ray's control service may be silent, too,
         and must not keep the client from calling a live coordinator."""
-        self._sought_at = now
-        if self._finding is None or not self._finding.is_alive():
+        self._looked_up_at = now
+        if self._lookup_thread is None or not self._lookup_thread.is_alive():
             name = f"paxos_ray client of {self._island}: deputy"
-            self._finding = threading.Thread(target=self._look_up, name=name, daemon=True)
-            self._finding.start()
+            self._lookup_thread = threading.Thread(target=self._find_deputy, name=name, daemon=True)
+            self._lookup_thread.start()
 
-    def _look_up(self) -> None:
+    def _find_deputy(self) -> None:
         try:
-            found = Peer(named(DEPUTY, self._island), self.coordinator.credentials)
+            deputy = Peer(named(DEPUTY, self._island), self.coordinator.credentials)
             if not holds_name(self._island, self.coordinator):
                 return  # it may belong to another island that has the name now
             # Ray looks up an actor's address at its first call, so make one now.
-            found.known.remote().future().add_done_callback(lambda known: known.exception())
-            self.deputy, self._doubtful = found, False
+            deputy.known.remote().future().add_done_callback(lambda known: known.exception())
+            self.deputy, self._deputy_suspected = deputy, False
         except (ValueError, RayError, OSError, RuntimeError):
             pass
         except Exception:

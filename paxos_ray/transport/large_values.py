@@ -8,8 +8,9 @@ from typing import Any
 
 import ray
 from ray.exceptions import ObjectStoreFullError, OutOfDiskError
+from typing_extensions import override
 
-from paxos_ray.client.interfaces import CallFailed, ProcessLost
+from paxos_ray.client.interfaces import CallFailed, ProcessLost, ValueStores
 from paxos_ray.transport.peer import Peer, PendingCall
 from paxos_ray.transport.ray_calls import call_ray
 from paxos_ray.transport.rpc import pack, translate_error
@@ -26,7 +27,7 @@ def put_piece(piece: bytes) -> Any:
         raise StorageError("Ray's object store", "it is full, or its disk is full") from error
 
 
-class _Unsigned(PendingCall):
+class _UnsignedCall(PendingCall):
     """A call whose answer is not signed, since its value is compared with its digest."""
 
     __slots__ = ()
@@ -35,19 +36,19 @@ class _Unsigned(PendingCall):
         return signed
 
 
-class _Failed:
+class _FailedCall:
     """A call that could not be made."""
 
     def __init__(self, error: Exception) -> None:
         self._error = error
 
     def wait(self, timeout_s: float | None = None) -> Any:
-        """Raises the reason."""
+        """Raise the error that prevented the call."""
         raise self._error
 
 
-class RayValueStores:
-    """See `client.interfaces.RayValueStores`."""
+class RayValueStores(ValueStores):
+    """The stores of an island of Ray actors. `citizen` finds a citizen by its id."""
 
     def __init__(
         self, coordinator: Callable[[], Peer], citizen: Callable[[str], Peer | None]
@@ -55,8 +56,8 @@ class RayValueStores:
         self._coordinator = coordinator
         self._citizen = citizen
 
+    @override
     def voters(self, limit_s: float) -> tuple[tuple[str, ...], tuple[str, ...]]:
-        """See `client.interfaces.RayValueStores`."""
         try:
             progress: Progress = self._coordinator().progress.remote().wait(limit_s)
         except CallFailed:
@@ -66,38 +67,38 @@ class RayValueStores:
         voters = progress.government.parliament
         return voters, tuple(id for id in voters if id in progress.living)
 
+    @override
     def keep(
         self, ids: Sequence[str], content: Content, number: int, piece: bytes
     ) -> dict[str, Any]:
-        """See `client.interfaces.RayValueStores`."""
         reference = put_piece(piece)
         return {id: self._call(id, "keep_piece", (content, number), reference) for id in ids}
 
+    @override
     def has(self, id: str, content: Content) -> Any:
-        """See `client.interfaces.RayValueStores`."""
         return self._call(id, "has_value", (content,))
 
+    @override
     def read(self, id: str, content: Content, number: int) -> Any:
-        """See `client.interfaces.RayValueStores`."""
-        return self._call(id, "read_piece", (content, number), made=_Unsigned)
+        return self._call(id, "read_piece", (content, number), call_type=_UnsignedCall)
 
     def _call(
         self,
         id: str,
         method: str,
         arguments: tuple[Any, ...],
-        *more: Any,
-        made: type[PendingCall] = PendingCall,
+        *unsigned: Any,
+        call_type: type[PendingCall] = PendingCall,
     ) -> Any:
         citizen = self._citizen(id)
         if citizen is None:
-            return _Failed(ProcessLost(f"citizen {id} cannot be found"))
+            return _FailedCall(ProcessLost(f"citizen {id} cannot be found"))
         content, *others = arguments
         signed = pack(citizen.credentials, method, (tuple(content), *others))
         try:
-            reference = call_ray(getattr(citizen.actor, method).remote, signed, *more)
+            reference = call_ray(getattr(citizen.actor, method).remote, signed, *unsigned)
         except AttributeError:  # an earlier release has launched it
-            return _Failed(CallFailed(f"citizen {id} keeps no large values"))
+            return _FailedCall(CallFailed(f"citizen {id} keeps no large values"))
         except Exception as error:  # noqa: BLE001 - the caller gets it
-            return _Failed(translate_error(error))
-        return made(reference, citizen, method)
+            return _FailedCall(translate_error(error))
+        return call_type(reference, citizen, method)

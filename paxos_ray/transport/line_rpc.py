@@ -148,17 +148,3 @@ class _SignedMethod:
 
     def _pack(self, result: Any) -> bytes:
         return self._credentials.sign(self._name + "<", seal(result, False, reply_version()))
-
-
-def called_by_line(credentials: Credentials, name: str, method: Callable[..., Any]) -> LineMethod:
-    """One method of `line_methods`."""
-    return line_methods(credentials, {name: method})[name]
-
-
-passed_by_line = called_by_line
-
-
-def in_thread_of(pool: Executor, method: Any) -> LineMethod:
-    """The same method, run by a thread of `pool`."""
-    method.__self__._pool = pool  # noqa: SLF001
-    return method.__self__.handler()  # type: ignore[no-any-return]

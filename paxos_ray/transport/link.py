@@ -46,12 +46,12 @@ from paxos_ray.wire.signing import Credentials
 
 _RETRY_DELAY_S = 0.02
 
-_ROSTER_S = 1.0
+_ROSTER_TIMEOUT_S = 1.0
 """How long to wait for the coordinator's list of citizens before Ray is asked, in seconds."""
 
 
 class RayLink(RayConnection):
-    """A client's connection to its island."""
+    """The `Link` to an island of Ray actors."""
 
     references = object_refs
     is_idle = staticmethod(is_idle)
@@ -74,38 +74,38 @@ class RayLink(RayConnection):
         if known:
             self.known.set()
         self._reopen = reopen
-        self._processes = CitizenPeers() if citizens is None else citizens
+        self._citizen_peers = CitizenPeers() if citizens is None else citizens
         self._relay_lines = RelayLines(lambda: self.failover, lambda: self.end() is None)
         self.value_stores = RayValueStores(lambda: self.coordinator, self.citizen)
-        self._turn_to(coordinator)
+        self._use(coordinator)
 
-    def _turn_to(self, coordinator: Peer) -> None:
+    def _use(self, coordinator: Peer) -> None:
         self.coordinator = coordinator
         self.failover = Failover(self.island, coordinator)
 
     @property
     def relay(self) -> Any:
-        """See `Link.relay`."""
+        """The coordinator, or its deputy while the coordinator is away."""
         return self.failover.relay
 
     def fail_over(self, silent_s: float, lost: bool) -> bool:
         """See `Link.fail_over`. If calls are unanswered, also checks the line."""
         self._relay_lines.check(silent_s)
-        return self.failover.look(silent_s, lost)
+        return self.failover.choose_relay(silent_s, lost)
 
     async def keep_line(self, lost: Callable[[], None]) -> None:
         """See `Link.keep_line`. Without a line, calls go by Ray."""
         try:
             await self._relay_lines.keep(lost)
         finally:
-            self._processes.close()
+            self._citizen_peers.close()
 
     def pinned(self) -> RayLink:
-        """See `Link.pinned`."""
-        return RayLink(self.island, self.coordinator, citizens=self._processes)
+        """A link that stays with the present coordinator, and shares the lines to citizens."""
+        return RayLink(self.island, self.coordinator, citizens=self._citizen_peers)
 
     def pickled(self) -> tuple[Any, ...]:
-        """See `Link.pickled`."""
+        """The pickle of a client: another process reopens the island with the credentials."""
         assert self._reopen is not None
         return self._reopen, (self.island, self.credentials)
 
@@ -113,17 +113,17 @@ class RayLink(RayConnection):
 
     @property
     def credentials(self) -> Credentials:
-        """See `Link.credentials`."""
+        """The credentials with the island's root, which is asked for if it is not known yet."""
         credentials = self.coordinator.credentials
         if credentials.root:
             return credentials
         try:
-            known = self.known.wait(_ROSTER_S)
+            known = self.known.wait(_ROSTER_TIMEOUT_S)
             root = root_at(self.coordinator.actor, credentials) if known else None
         except NotAdmitted:
             return credentials  # they are wrong in any process
         except ProcessEnded:
-            raise self._gone() from None
+            raise self._shut_down_error() from None
         if root is None:
             raise TimedOut(
                 f"island {self.island!r} does not answer, so handles cannot be pickled yet"
@@ -138,12 +138,12 @@ class RayLink(RayConnection):
             if coordinator.actor is NO_ACTOR:
                 found = named(COORDINATOR, self.island)
                 coordinator = Peer(found, coordinator.credentials)
-                self._turn_to(coordinator)
-            self._turn_to(identified(self.island, coordinator.actor, coordinator.credentials))
+                self._use(coordinator)
+            self._use(identified(self.island, coordinator.actor, coordinator.credentials))
         except TimedOut:
             return None
-        except (IslandReplaced, NotAdmitted, RayNotInitialised) as why:
-            error = why
+        except (IslandReplaced, NotAdmitted, RayNotInitialised) as reason:
+            error = reason
         except (ValueError, RayError, OSError, RuntimeError):  # it has ended, or Ray does not know
             time.sleep(_RETRY_DELAY_S)
             return self.follow()
@@ -154,7 +154,7 @@ class RayLink(RayConnection):
         """See `Link.follow`. Keeps the present coordinator while its successor is unknown."""
         found = successor(self.island, self.coordinator.actor)
         if found is None:
-            return self._gone()
+            return self._shut_down_error()
         if found is self.coordinator.actor:
             return None
         try:
@@ -168,15 +168,15 @@ class RayLink(RayConnection):
     def switch_to(self, coordinator: Any, root: str) -> Exception | None:
         """The actor `coordinator` has the island's name now, and serves an island with this root.
         Change to it if it is the same island after a recovery. Returns the same as `identify`."""
-        own = self.coordinator.credentials.root
-        if not own and not self.known.is_set():
+        own_root = self.coordinator.credentials.root
+        if not own_root and not self.known.is_set():
             return None  # `identify` finds out which island has the name
-        if not root or root != own:
+        if not root or root != own_root:
             return replaced(self.island)
-        self._turn_to(Peer(coordinator, self.coordinator.credentials))
+        self._use(Peer(coordinator, self.coordinator.credentials))
         return None
 
-    def _gone(self) -> IslandShutDown:
+    def _shut_down_error(self) -> IslandShutDown:
         elsewhere = " or is on another cluster" if self.coordinator.actor is NO_ACTOR else ""
         return shut_down_error(self.island, elsewhere)
 
@@ -185,7 +185,7 @@ class RayLink(RayConnection):
     def roster(self) -> ReplicaRoster | None:
         """See `Link.roster`. Asks the coordinator first, then Ray."""
         try:
-            progress: Progress = self.coordinator.progress.remote().wait(_ROSTER_S)
+            progress: Progress = self.coordinator.progress.remote().wait(_ROSTER_TIMEOUT_S)
             if progress.government is not None:
                 roster = roster_of(progress.government)
                 living = tuple(id for id in roster.citizens if id in progress.living)
@@ -196,28 +196,28 @@ class RayLink(RayConnection):
             if not ray.is_initialized():
                 return None
         try:
-            return ReplicaRoster(0, self._citizens())
+            return ReplicaRoster(0, self._named_citizens())
         except Exception:  # noqa: BLE001 - Ray's control service is away, too
             return None
 
     def citizens(self) -> tuple[str, ...]:
-        """See `Link.citizens`."""
+        """The ids of the citizens that Ray has names for; empty if Ray cannot list them now."""
         try:
-            return self._citizens()
+            return self._named_citizens()
         except Exception:  # noqa: BLE001 - raised by Ray while the head node is away
             return ()
 
-    def _citizens(self) -> tuple[str, ...]:
+    def _named_citizens(self) -> tuple[str, ...]:
         found = names(self.island)
         if not holds_name(self.island, self.coordinator):
             return ()  # another island has its name now
         return tuple(name.removeprefix(CITIZEN) for name in found if name.startswith(CITIZEN))
 
     def citizen(self, id: str) -> CitizenPeer | None:
-        """See `Link.citizen`."""
+        """The citizen `id`; None if there is none, or Ray cannot find it now."""
         try:
             actor = named(CITIZEN + id, self.island)
-            citizen = self._processes.get(id, actor, self.coordinator.credentials)
+            citizen = self._citizen_peers.get(id, actor, self.coordinator.credentials)
             # For the first method of a handle, Ray Client waits for a task. In the event loop,
             # that would hold up all calls and heartbeats.
             call_ray(hasattr, citizen.actor, "introduce")

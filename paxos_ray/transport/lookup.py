@@ -9,6 +9,7 @@ from typing import Any
 from ray.exceptions import RayError
 
 from paxos_ray.client.interfaces import CallFailed, ProcessEnded
+from paxos_ray.retry import Deadline
 from paxos_ray.transport.peer import Peer, PendingCall
 from paxos_ray.transport.ray_calls import actors_of, find_named, named
 from paxos_ray.transport.ray_internals import actor_id
@@ -16,19 +17,18 @@ from paxos_ray.wire.errors import IslandReplaced, NotAdmitted, TimedOut
 from paxos_ray.wire.settings import CITIZEN, COORDINATOR, RECOVERY
 from paxos_ray.wire.signing import Credentials, root_of
 
-LIMIT_S = 20.0
-"""How long to ask an island before `TimedOut` is raised, in seconds: Ray may be restarting its
-coordinator."""
+IDENTIFY_TIMEOUT_S = 20.0
+"""How long to ask an island before `TimedOut` is raised: Ray may be restarting its coordinator."""
 
-OPEN_LIMIT_S = 5.0
+NO_SECRET_TIMEOUT_S = 5.0
 """The same for an island attached by name without a secret. After that it can still be used."""
 
 STRANGER = ""
 """The root of an actor that rejects the caller's credentials."""
 
-_STEP_S = 2.0
-_SOON_S = 0.5  # a running actor answers sooner
-_AGAIN_S = 0.1
+_CALL_TIMEOUT_S = 2.0
+_FIRST_CALL_TIMEOUT_S = 0.5  # a running actor answers sooner
+_RETRY_DELAY_S = 0.1
 
 
 def identified(island: str, coordinator: Any, credentials: Credentials) -> Peer:
@@ -43,10 +43,10 @@ def identified(island: str, coordinator: Any, credentials: Credentials) -> Peer:
     island can at least be shut down.
     """
     bound = bool(credentials.root)
-    started, step_s = time.monotonic(), _SOON_S
+    started, timeout_s = time.monotonic(), _FIRST_CALL_TIMEOUT_S
     while True:
         try:
-            root = root_at(coordinator, credentials, step_s) or _root_among(island, credentials)
+            root = root_at(coordinator, credentials, timeout_s) or _root_among(island, credentials)
         except NotAdmitted:
             if bound:
                 raise replaced(island) from None
@@ -60,20 +60,22 @@ def identified(island: str, coordinator: Any, credentials: Credentials) -> Peer:
                 raise replaced(island)
             return Peer(coordinator, credentials.under(root))
         waited_s = time.monotonic() - started
-        if not bound and not credentials.secret and waited_s > OPEN_LIMIT_S:
+        if not bound and not credentials.secret and waited_s > NO_SECRET_TIMEOUT_S:
             return Peer(coordinator, credentials)
-        if waited_s > LIMIT_S:
+        if waited_s > IDENTIFY_TIMEOUT_S:
             raise TimedOut(f"island {island!r}: none of its actors answers")
-        time.sleep(_AGAIN_S)
-        step_s = _STEP_S
+        time.sleep(_RETRY_DELAY_S)
+        timeout_s = _CALL_TIMEOUT_S
 
 
-def root_at(coordinator: Any, credentials: Credentials, limit_s: float = _STEP_S) -> str | None:
+def root_at(
+    coordinator: Any, credentials: Credentials, limit_s: float = _CALL_TIMEOUT_S
+) -> str | None:
     """The root of the coordinator's cluster id; None if it does not answer within `limit_s`
     seconds. Raises `ProcessEnded` if it has ended for good; `NotAdmitted`, `RayNotInitialised`."""
     try:
-        asked: PendingCall = Peer(coordinator, credentials).greet.remote()
-        return root_of(asked.future().result(limit_s))
+        call: PendingCall = Peer(coordinator, credentials).greet.remote()
+        return root_of(call.future().result(limit_s))
     except ProcessEnded:
         raise
     except (CallFailed, TimeoutError):
@@ -81,18 +83,18 @@ def root_at(coordinator: Any, credentials: Credentials, limit_s: float = _STEP_S
 
 
 def roots_of(
-    citizens: Mapping[str, Any], credentials: Credentials, limit_s: float = _SOON_S
+    citizens: Mapping[str, Any], credentials: Credentials, limit_s: float = _FIRST_CALL_TIMEOUT_S
 ) -> dict[str, str]:
     """The root of each citizen's cluster id, given the citizens' handles by id; `STRANGER` if it
     rejects the caller. Citizens that do not answer within `limit_s` seconds are left out."""
-    asked = {}
+    calls = {}
     for id, handle in citizens.items():
-        asked[id] = Peer(handle, credentials).testify.remote(None).future()
-    deadline, roots = time.monotonic() + limit_s, {}
-    for id, answer in asked.items():
+        calls[id] = Peer(handle, credentials).testify.remote(None).future()
+    deadline, roots = Deadline(limit_s), {}
+    for id, answer in calls.items():
         try:
-            said = answer.result(max(0.0, deadline - time.monotonic()))
-            roots[id] = root_of(said.identity.republic)
+            holdings = answer.result(deadline.left_s())
+            roots[id] = root_of(holdings.identity.republic)
         except NotAdmitted:
             roots[id] = STRANGER
         except (CallFailed, TimeoutError):
@@ -133,11 +135,11 @@ def successor(island: str, coordinator: Any) -> Any | None:
     try:
         # In this order: a recovery starts before the old coordinator ends, and ends after the new
         # one has started.
-        underway = find_named(RECOVERY, island) is not None
+        recovering = find_named(RECOVERY, island) is not None
         found = find_named(COORDINATOR, island)
     except (RayError, OSError, RuntimeError):
         return coordinator  # Ray's control service is away
     if found is not None and actor_id(found) != actor_id(coordinator):
         return found
     # If this coordinator has the name, it is the successor: another failed call has found it.
-    return coordinator if underway or found is not None else None
+    return coordinator if recovering or found is not None else None

@@ -34,7 +34,7 @@ advice = "pass its value, `ray.get(reference)`, or the reference itself as an ar
 Arguments = tuple[tuple[Any, ...], dict[str, Any]]
 """Positional and keyword arguments."""
 
-_SHOWN = 3
+_MAX_PLACES_SHOWN = 3
 
 
 class NestedObjectRef(UserWarning):
@@ -44,10 +44,10 @@ class NestedObjectRef(UserWarning):
 
 def among(args: tuple[Any, ...], kwargs: dict[str, Any]) -> bool:
     """Whether one of these arguments is an ObjectRef."""
-    for each in args:
-        if isinstance(each, ray.ObjectRef):
+    for argument in args:
+        if isinstance(argument, ray.ObjectRef):
             return True
-    return bool(kwargs) and any(isinstance(each, ray.ObjectRef) for each in kwargs.values())
+    return bool(kwargs) and any(isinstance(argument, ray.ObjectRef) for argument in kwargs.values())
 
 
 def resolved(
@@ -59,11 +59,11 @@ def resolved(
     references = _references(args, kwargs)
     try:
         if in_event_loop():
-            values = _at_once(references)
+            values = _values_now(references)
         else:
             values = call_ray(ray.get, references, timeout=limit_s)
     except Exception as error:  # noqa: BLE001 - whatever the task has raised
-        raise _meant(error, limit_s) from None
+        raise _translate_error(error, limit_s) from None
     return _with_values(args, kwargs, values)
 
 
@@ -75,7 +75,7 @@ async def resolved_async(
         async with asyncio.timeout(limit_s):
             values = await asyncio.gather(*map(ray_client.cancellable, _references(args, kwargs)))
     except Exception as error:  # noqa: BLE001 - whatever the task has raised
-        raise _meant(error, limit_s) from None
+        raise _translate_error(error, limit_s) from None
     return _with_values(args, kwargs, values)
 
 
@@ -90,16 +90,18 @@ def warn_of_nested(what: str, packed: bytes, args: Any, kwargs: dict[str, Any]) 
     if OBJECT_REF_MARK not in packed:  # a quick check: searching all values takes long
         return
     try:
-        places = list(islice(places_of(args, kwargs), _SHOWN + 1))
+        places = list(islice(places_of(args, kwargs), _MAX_PLACES_SHOWN + 1))
     except Exception:  # noqa: BLE001 - attributes of users' classes can raise anything
         places = []
     places = places or ["somewhere"]
-    named = ", ".join(places[:_SHOWN]) + (", …" if len(places) > _SHOWN else "")
+    listed = ", ".join(places[:_MAX_PLACES_SHOWN]) + (
+        ", …" if len(places) > _MAX_PLACES_SHOWN else ""
+    )
     text = (
-        f"{what} is given ObjectRefs inside its arguments: {named}. They are not resolved there, "
+        f"{what} is given ObjectRefs inside its arguments: {listed}. They are not resolved there, "
         f"and their values are lost when the process that owns them ends: {advice}"
     )
-    warnings.warn(text, NestedObjectRef, stacklevel=_depth())
+    warnings.warn(text, NestedObjectRef, stacklevel=_stack_level())
 
 
 def places_of(args: tuple[Any, ...], kwargs: dict[str, Any]) -> Iterator[str]:
@@ -147,21 +149,23 @@ def _attributes(value: Any) -> Iterator[str]:
 
 
 def _references(args: tuple[Any, ...], kwargs: dict[str, Any]) -> list[Any]:
-    return [each for each in (*args, *kwargs.values()) if isinstance(each, ray.ObjectRef)]
+    return [
+        argument for argument in (*args, *kwargs.values()) if isinstance(argument, ray.ObjectRef)
+    ]
 
 
 def _with_values(args: tuple[Any, ...], kwargs: dict[str, Any], values: Sequence[Any]) -> Arguments:
     """The arguments, with ObjectRefs replaced by these values in order."""
-    left = iter(values)
+    remaining = iter(values)
 
     def value_of(argument: Any) -> Any:
-        return next(left) if isinstance(argument, ray.ObjectRef) else argument
+        return next(remaining) if isinstance(argument, ray.ObjectRef) else argument
 
-    positional = tuple([value_of(each) for each in args])
-    return positional, {name: value_of(each) for name, each in kwargs.items()}
+    positional = tuple([value_of(argument) for argument in args])
+    return positional, {name: value_of(argument) for name, argument in kwargs.items()}
 
 
-def _at_once(references: list[Any]) -> list[Any]:
+def _values_now(references: list[Any]) -> list[Any]:
     futures = [call_ray(reference.future) for reference in references]
     missing = concurrent.futures.wait(futures, timeout=MAX_LOOP_BLOCK_S).not_done
     if missing:
@@ -172,7 +176,7 @@ def _at_once(references: list[Any]) -> list[Any]:
     return [future.result() for future in futures]
 
 
-def _meant(error: Exception, limit_s: float | None) -> Exception:
+def _translate_error(error: Exception, limit_s: float | None) -> Exception:
     """The error to raise if waiting for the values failed with `error`."""
     if isinstance(error, RayTaskError):
         return ArgumentFailed(error)
@@ -184,7 +188,7 @@ def _meant(error: Exception, limit_s: float | None) -> Exception:
     return error if isinstance(error, (TimedOut, RayNotInitialised)) else ArgumentFailed(error)
 
 
-def _depth() -> int:
+def _stack_level() -> int:
     """How many calls above `warn_of_nested` the code is that called this package."""
     depth, frame = 1, sys._getframe(1)  # noqa: SLF001 - Python has no public name for it
     own = __name__.partition(".")[0]

@@ -25,24 +25,24 @@ _NICENESS = "RAY_worker_niceness"
 def call_ray(function: Callable[..., T], *arguments: Any, **options: Any) -> T:
     """Call a function of Ray and return its result. Raises its errors, and `RayNotInitialised`,
     also if Ray is shut down in the meantime."""
-    ray_shutdown.inside.append(None)  # before the check: `disconnect.leave` looks in reverse order
+    ray_shutdown.calls_in_progress.append(None)  # before the check: `leave` reads in reverse order
     try:
-        barred = ray_shutdown.barred()
-        if barred is None and ray.is_initialized():
+        error = ray_shutdown.call_error()
+        if error is None and ray.is_initialized():
             return without_auto_init(function)(*arguments, **options)
     except Exception:
         if ray.is_initialized():
             raise
     finally:
-        ray_shutdown.inside.pop()
-    if barred is not None:
-        raise barred
+        ray_shutdown.calls_in_progress.pop()
+    if error is not None:
+        raise error
     raise RayNotInitialised("this process is not connected to a Ray cluster: call ray.init()")
 
 
 @cache
 def as_remote(
-    defined: Callable[..., Any], concurrency_groups: tuple[tuple[str, int], ...] = ()
+    definition: Callable[..., Any], concurrency_groups: tuple[tuple[str, int], ...] = ()
 ) -> Any:
     """A function or class as Ray calls it. It is made once: each time, Ray would store another copy
     on the cluster, and spend up to 0.1 s of processor time on it.
@@ -52,7 +52,7 @@ def as_remote(
     options: dict[str, Any] = {"scheduling_strategy": "DEFAULT"}
     if concurrency_groups:
         options["concurrency_groups"] = dict(concurrency_groups)
-    return ray.remote(**options)(defined)
+    return ray.remote(**options)(definition)
 
 
 def normal_priority() -> dict[str, Any]:
@@ -81,17 +81,17 @@ class RayConnection:
     with a later one."""
 
     def __init__(self) -> None:
-        self._id = _known_id()
+        self._id = _connection_id_or_empty()
 
     def end(self) -> IslandShutDown | RayNotInitialised | ProcessForked | None:
         """The error to raise if this connection has ended, otherwise None. It depends on whether
         there is a new connection."""
-        barred = ray_shutdown.barred()
-        if barred is not None:
-            return barred
+        error = ray_shutdown.call_error()
+        if error is not None:
+            return error
         if not ray.is_initialized():
             return ray_shutdown.shut_down()
-        if self._id == _known_id():
+        if self._id == _connection_id_or_empty():
             return None
         return IslandShutDown(
             "this process has a new connection to Ray: attach to the island again"
@@ -104,7 +104,7 @@ class RayConnection:
             raise error
 
 
-def _known_id() -> str:
+def _connection_id_or_empty() -> str:
     try:
         return connection_id()
     except (RayNotInitialised, AttributeError):  # Ray is being shut down
@@ -118,7 +118,7 @@ def named(actor: str, island: str) -> Any:
 
 
 def find_named(actor: str, island: str) -> Any | None:
-    """The same, but None if there is no such actor."""
+    """Like `named`, but None if there is no such actor."""
     try:
         return named(actor, island)
     except ValueError:
@@ -142,8 +142,8 @@ def create_named(actor: Any, *arguments: Any) -> Any:
 
 def names(island: str) -> list[str]:
     """The names of the island's actors. Raises the errors of Ray, and `RayNotInitialised`."""
-    place = namespace(island)
-    return [actor["name"] for actor in all_named() if actor["namespace"] == place]
+    island_namespace = namespace(island)
+    return [actor["name"] for actor in all_named() if actor["namespace"] == island_namespace]
 
 
 def actors_of(island: str, prefix: str = "") -> dict[str, Any]:

@@ -1,4 +1,4 @@
-"""What differs in a process that is connected by Ray Client, with `ray.init("ray://…")`.
+"""Special cases for a process that is connected by Ray Client, with `ray.init("ray://…")`.
 
 Such a process is not part of the cluster. A server there makes its calls of Ray, so each costs a
 round trip, and Ray's private functions do not work.

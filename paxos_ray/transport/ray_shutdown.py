@@ -24,27 +24,27 @@ import ray
 
 import paxos_ray.client.event_loop  # noqa: F401 - its exit handler must run after the one here
 from paxos_ray.client.program_end import end_daemon_thread
+from paxos_ray.retry import Deadline
 from paxos_ray.transport import ray_client
 from paxos_ray.transport.ray_internals import wrap_shutdown
 from paxos_ray.wire.errors import ProcessForked, RayNotInitialised
 
 T = TypeVar("T")
 
-LIMIT_S = 1.0
+SHUTDOWN_TIMEOUT_S = 1.0
 """How long this may delay the end of a program, in seconds."""
 
-farewells: list[Callable[[float], None]] = []
-"""Functions to call while Ray still works. Each gets the time (monotonic, s) by which it must
-return."""
+hooks: list[Callable[[Deadline], None]] = []
+"""Functions to call while Ray still works. Each must return before the deadline that it gets."""
 
-inside: deque[None] = deque()
+calls_in_progress: deque[None] = deque()
 """One element for each call of Ray in progress."""
 
 _waiting: dict[int, Future[Any]] = {}
 _left = _forked = False
 
 
-def barred() -> RayNotInitialised | ProcessForked | None:
+def call_error() -> RayNotInitialised | ProcessForked | None:
     """The error to raise if Ray must not be called, otherwise None."""
     if _forked:
         return ProcessForked(
@@ -70,19 +70,19 @@ def wait(future: Future[T], timeout_s: float | None) -> T:
 
 
 def leave() -> None:
-    """Call the functions in `farewells`, then end all calls of Ray by this package."""
+    """Call the functions in `hooks`, then end all calls of Ray by this package."""
     global _left
-    if barred() is not None or not ray.is_initialized():
+    if call_error() is not None or not ray.is_initialized():
         return
-    deadline = time.monotonic() + LIMIT_S
-    for farewell in farewells:
+    deadline = Deadline(SHUTDOWN_TIMEOUT_S)
+    for hook in hooks:
         with contextlib.suppress(Exception):
-            farewell(deadline)
+            hook(deadline)
     _left = True
     for future in list(_waiting.values()):
         with contextlib.suppress(InvalidStateError):
             future.set_exception(shut_down())
-    while inside and time.monotonic() < deadline:
+    while calls_in_progress and not deadline.expired:
         time.sleep(0.001)
 
 
@@ -92,7 +92,7 @@ def shut_down() -> RayNotInitialised:
     return RayNotInitialised("Ray was shut down in this process: call ray.init()")
 
 
-def _precede(shutdown: Callable[..., None]) -> Callable[..., None]:
+def _leaving_first(shutdown: Callable[..., None]) -> Callable[..., None]:
     """Ray's `shutdown`, with `leave` called first: Ray has no hook for that."""
 
     @functools.wraps(shutdown)
@@ -113,5 +113,5 @@ def _note_fork() -> None:
 
 
 os.register_at_fork(after_in_child=_note_fork)
-wrap_shutdown(_precede)
+wrap_shutdown(_leaving_first)
 atexit.register(leave)  # runs before the exit handlers of Ray and of `event_loop`

@@ -12,6 +12,7 @@ from typing import Any, cast
 from paxos_ray.client import program_end
 from paxos_ray.client.client import Client
 from paxos_ray.machines.classes.running_method import refuse_nested_call
+from paxos_ray.retry import Deadline
 from paxos_ray.transport import ray_shutdown
 from paxos_ray.transport.link import RayLink
 from paxos_ray.transport.lookup import identified
@@ -23,7 +24,7 @@ from paxos_ray.wire.errors import ProcessForked, RayNotInitialised
 from paxos_ray.wire.settings import COORDINATOR
 from paxos_ray.wire.signing import Credentials
 
-_LOOK_S = 0.002
+_POLL_INTERVAL_S = 0.002
 
 _clients: dict[tuple[str, Credentials, str], Client] = {}
 _lock = threading.RLock()
@@ -42,25 +43,25 @@ def client(island: str, credentials: Credentials, launched: Any | None = None) -
     key = (island, credentials, connection)
     present = _clients.get(key)
     if launched is None and present is not None and present.fresh:
-        return _handed(present)
+        return _for_caller(present)
     coordinator = named(COORDINATOR, island) if launched is None else launched
     if present is not None and _serves(present, coordinator):
         present.answered_at = time.monotonic()  # as Ray has just confirmed
-        return _handed(present)
+        return _for_caller(present)
     if launched is None:
-        handle = identified(island, coordinator, credentials)
+        peer = identified(island, coordinator, credentials)
     else:
-        handle = Peer(launched, credentials)
-    for former in _all(island, connection) if handle.credentials.root else ():
-        if not former.closed and not _serves(former, handle.actor):
-            former.switch_to(handle.actor, handle.credentials.root)
-    rooted_key = (island, handle.credentials, connection)
+        peer = Peer(launched, credentials)
+    for earlier in _clients_of(island, connection) if peer.credentials.root else ():
+        if not earlier.closed and not _serves(earlier, peer.actor):
+            earlier.switch_to(peer.actor, peer.credentials.root)
+    rooted_key = (island, peer.credentials, connection)
     with _lock:
         present = _clients.get(rooted_key)
-        if present is None or not _serves(present, handle.actor):
-            present = Client(RayLink(island, handle, reopen=connect))
+        if present is None or not _serves(present, peer.actor):
+            present = Client(RayLink(island, peer, reopen=connect))
         _clients[rooted_key] = _clients[key] = present
-    return _handed(present)
+    return _for_caller(present)
 
 
 def connect(island: str, credentials: Credentials) -> Client:
@@ -83,17 +84,17 @@ class _Unconnected:
 
     def __init__(self, island: str, credentials: Credentials) -> None:
         self.island = island
-        self._known = credentials
-        self._found: Client | None = None
+        self._credentials = credentials
+        self._client: Client | None = None
 
     def __getattr__(self, name: str) -> Any:
-        if self._found is None:
+        if self._client is None:
             refuse_nested_call(self.island)  # the process of a large object has no Ray
-            self._found = _connected(self.island, self._known)
-        return getattr(self._found, name)
+            self._client = _connected(self.island, self._credentials)
+        return getattr(self._client, name)
 
     def __reduce__(self) -> tuple[Any, ...]:
-        return connect, (self.island, self._known)
+        return connect, (self.island, self._credentials)
 
 
 def _connected(island: str, credentials: Credentials) -> Client:
@@ -101,13 +102,13 @@ def _connected(island: str, credentials: Credentials) -> Client:
     with _lock:
         present = _clients.get(key)
         if present is None or present.closed:
-            handle = Peer(NO_ACTOR, credentials)
-            present = Client(RayLink(island, handle, known=False, reopen=connect))
+            peer = Peer(NO_ACTOR, credentials)
+            present = Client(RayLink(island, peer, known=False, reopen=connect))
             _clients[key] = present
-    return _handed(present)
+    return _for_caller(present)
 
 
-def _handed(present: Client) -> Client:
+def _for_caller(present: Client) -> Client:
     if not in_worker() or when_actor_ends(ray_shutdown.leave):
         return present
     with _lock:
@@ -119,37 +120,41 @@ def _serves(present: Client, coordinator: Any) -> bool:
     return not present.closed and actor_id(present.coordinator) == actor_id(coordinator)
 
 
-def _all(island: str, connection: str) -> list[Client]:
+def _clients_of(island: str, connection: str) -> list[Client]:
     with _lock:
-        ours = [each for key, each in _clients.items() if (key[0], key[2]) == (island, connection)]
-    return list(dict.fromkeys(ours))
+        matching = [
+            each for key, each in _clients.items() if (key[0], key[2]) == (island, connection)
+        ]
+    return list(dict.fromkeys(matching))
 
 
-def _say_goodbye(deadline: float) -> None:
-    """End the sessions of this process's clients, and close them, by the time `deadline`
-    (monotonic, s). So their locks and leases are released at once.
+def _end_sessions(deadline: Deadline) -> None:
+    """End the sessions of this process's clients, and close them, before `deadline`. So their locks
+    and leases are released at once.
 
     Unanswered operations may take half of the time, so that they are applied before their session
     ends."""
     with _lock:
-        ours = list(dict.fromkeys(_clients.values()))
-    clients = [each for each in ours if not each.closed]
-    patience_until = (time.monotonic() + deadline) / 2
-    while time.monotonic() < patience_until and any(map(_has_more_to_do, clients)):
-        time.sleep(_LOOK_S)
-    ended = [each.end_session() for each in clients]
-    for answer in ended:
+        known = list(dict.fromkeys(_clients.values()))
+    clients = [client for client in known if not client.closed]
+    drain = Deadline(deadline.left_s() / 2)
+    while not drain.expired and any(map(_is_busy, clients)):
+        time.sleep(_POLL_INTERVAL_S)
+    answers = [client.end_session() for client in clients]
+    for answer in answers:
         if answer is not None:
             with contextlib.suppress(Exception):
-                answer.result(max(0.0, deadline - time.monotonic()))
-    for each in clients:
-        each.close(ray_shutdown.shut_down())
+                answer.result(deadline.left_s())
+    for client in clients:
+        client.close(ray_shutdown.shut_down())
 
 
-def _has_more_to_do(client: Client) -> bool:
+def _is_busy(client: Client) -> bool:
     """Whether an operation is unanswered, or it is being checked whether the session can be
     ended."""
-    return client.writing or (client.session is not None and not client.closes and client.asking)
+    return client.writing or (
+        client.session is not None and not client.can_end_session and client.calling
+    )
 
 
 def _after_fork() -> None:
@@ -157,12 +162,12 @@ def _after_fork() -> None:
     longer exists."""
     global _lock
     _lock = threading.RLock()
-    error = ray_shutdown.barred()
+    error = ray_shutdown.call_error()
     if error is not None:
         for each in dict.fromkeys(_clients.values()):
             each.orphan(error)
 
 
-ray_shutdown.farewells.append(_say_goodbye)
-atexit.register(program_end.begin)  # runs before the exit handler of `disconnect`
+ray_shutdown.hooks.append(_end_sessions)
+atexit.register(program_end.begin)  # runs before the exit handler of `ray_shutdown`
 os.register_at_fork(after_in_child=_after_fork)

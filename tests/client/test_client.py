@@ -15,7 +15,7 @@ import pytest
 import ray
 from ray.exceptions import RpcError
 
-from paxos_ray.client import client as clients
+from paxos_ray.client import client as client_module
 from paxos_ray.client import event_loop
 from paxos_ray.client.client import Client
 from paxos_ray.client.interfaces import ProcessEnded, ProcessLost
@@ -57,12 +57,12 @@ class Coordinator:
     def ask(self, name: str, arguments: tuple[Any, ...], done: Callable[..., None]) -> None:
         loop = asyncio.get_running_loop()
 
-        def back(future: Future[Any]) -> None:
+        def forward(future: Future[Any]) -> None:
             error = future.exception()
             result = future.result() if error is None else None
             loop.call_soon_threadsafe(done, result, error)
 
-        self._ask(name, arguments).add_done_callback(back)
+        self._ask(name, arguments).add_done_callback(forward)
 
     def _ask(self, name: str, arguments: tuple[Any, ...]) -> Future[Any]:
         future: Future[Any] = Future()
@@ -79,19 +79,19 @@ class Coordinator:
     def call(self, name: str, count: int = 1) -> Future[Any]:
         """Wait for the `count`-th call of the method `name`, and return its future."""
 
-        def made() -> list[Future[Any]]:
+        def futures() -> list[Future[Any]]:
             return [future for each, future in self.asked if each == name]
 
         with self._news:
-            assert self._news.wait_for(lambda: len(made()) >= count, SOON_S), self.asked
-            return made()[count - 1]
+            assert self._news.wait_for(lambda: len(futures()) >= count, SOON_S), self.asked
+            return futures()[count - 1]
 
 
 def opens() -> bytes:
     return seal(SessionOpened(Position(1, 1), 60_000))
 
 
-def says(*values: Any) -> bytes:
+def answer_with(*values: Any) -> bytes:
     return seal(ClientAnswer(ANSWERED, encode_replies([Reply(OK, value) for value in values])))
 
 
@@ -136,9 +136,9 @@ def client(coordinator: Coordinator) -> Iterator[Client]:
     client.close(IslandShutDown("the test has ended"))
 
 
-def soon(told: Callable[[], Any]) -> None:
+def soon(condition: Callable[[], Any]) -> None:
     deadline = time.monotonic() + SOON_S
-    while not told():
+    while not condition():
         assert time.monotonic() < deadline
         time.sleep(0.01)
 
@@ -147,7 +147,7 @@ def soon(told: Callable[[], Any]) -> None:
 def test_after_ctrl_c_during_a_call_others_are_still_answered(kind: str) -> None:
     """Ctrl-C can interrupt the main thread at any moment. (Not before a lock is released, as the
     function of `comes_in_between` could: that file is left out.)"""
-    among = (clients.__file__, event_loop.__file__)
+    among = (client_module.__file__, event_loop.__file__)
 
     def interrupt() -> None:
         raise KeyboardInterrupt
@@ -190,7 +190,7 @@ def test_no_error_ends_the_thread_that_repeats_calls(
         rounds.append(1)
         raise ZeroDivisionError
 
-    monkeypatch.setattr(client, "_look", fails)
+    monkeypatch.setattr(client._retries, "retry_overdue", fails)
     soon(lambda: len(rounds) > 2)
     monkeypatch.undo()
 
@@ -200,7 +200,7 @@ def test_an_answer_of_an_unsupported_version_ends_the_call(
     coordinator: Coordinator, client: Client, method: str
 ) -> None:
     """The answer is from citizens of a later version. The coordinator only passes it on."""
-    later = MARK + bytes([VERSION + 2]) + says(1)[2:]
+    later = MARK + bytes([VERSION + 2]) + answer_with(1)[2:]
     coordinator.answers.update(open=opens, write=lambda _: later, read=lambda _: later)
     with pytest.raises(WrongVersion):
         getattr(client, method)(CALL).result(SOON_S)
@@ -209,12 +209,12 @@ def test_an_answer_of_an_unsupported_version_ends_the_call(
 
 @pytest.mark.parametrize("method", ["write", "read"])
 @pytest.mark.parametrize(
-    "wrong", [b"", seal(ClientAnswer(Position(1, 2), b"none")), says(), says(1, 2)]
+    "wrong", [b"", seal(ClientAnswer(Position(1, 2), b"none")), answer_with(), answer_with(1, 2)]
 )
 def test_a_call_is_repeated_after_an_unreadable_answer(
     coordinator: Coordinator, client: Client, method: str, wrong: bytes
 ) -> None:
-    answers = [wrong, says(7)]
+    answers = [wrong, answer_with(7)]
     coordinator.answers.update(open=opens)
     coordinator.answers[method] = lambda _: answers.pop(0)
     assert getattr(client, method)(CALL).result(SOON_S) == 7
@@ -227,13 +227,15 @@ def test_a_call_is_repeated_if_its_answer_ends_the_receiving_thread(
 ) -> None:
     exits, saw = [SystemExit("no more")], client.replica_reads.saw
 
-    def heard(position: Position) -> None:
+    def exit_once(position: Position) -> None:
         if position == ANSWERED and exits:
             raise exits.pop()
         saw(position)
 
-    monkeypatch.setattr(client.replica_reads, "saw", heard)
-    coordinator.answers.update(open=opens, write=lambda _: says(7), read=lambda _: says(7))
+    monkeypatch.setattr(client.replica_reads, "saw", exit_once)
+    coordinator.answers.update(
+        open=opens, write=lambda _: answer_with(7), read=lambda _: answer_with(7)
+    )
     for _ in range(2):
         assert getattr(client, method)(CALL).result(SOON_S) == 7
     assert not exits
@@ -243,13 +245,13 @@ def test_a_call_is_repeated_if_its_answer_ends_the_receiving_thread(
 def test_closing_a_client_answers_each_pending_call_once(
     coordinator: Coordinator, client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    told: list[Response[Any]] = []
+    answered: list[Response[Any]] = []
     finish = Response.set_error
-    monkeypatch.setattr(Response, "set_result", lambda response, _: told.append(response))
+    monkeypatch.setattr(Response, "set_result", lambda response, _: answered.append(response))
     monkeypatch.setattr(
         Response,
         "set_error",
-        lambda response, error: (told.append(response), finish(response, error)),
+        lambda response, error: (answered.append(response), finish(response, error)),
     )
     coordinator.answers.update(open=opens)
     asked = [client.read(CALL), client.write(CALL)]
@@ -264,8 +266,8 @@ def test_closing_a_client_answers_each_pending_call_once(
             response.result(SOON_S)
     assert located == [client.closed_by]
     for call in calls:
-        call.set_result(says(7))
-    assert sorted(map(id, told)) == sorted(map(id, asked))
+        call.set_result(answer_with(7))
+    assert sorted(map(id, answered)) == sorted(map(id, asked))
     assert len(located) == 1
 
 
@@ -302,13 +304,15 @@ class Applying(Coordinator):
     def __init__(self) -> None:
         super().__init__()
         self.applied: list[int] = []  # sequence numbers
-        self.answers.update(open=opens, write=self._apply, read=lambda body: says(*unseal(body)))
+        self.answers.update(
+            open=opens, write=self._apply, read=lambda body: answer_with(*unseal(body))
+        )
 
     def _apply(self, body: bytes) -> bytes:
         batch = decode(body)
         assert isinstance(batch, Batch)
         self.applied += range(batch.first, batch.first + len(batch.operations))
-        return says(*batch.operations)
+        return answer_with(*batch.operations)
 
 
 @pytest.mark.parametrize("other", ["write", "read"])
@@ -340,11 +344,11 @@ def test_long_reads_do_not_delay_short_ones(coordinator: Coordinator, client: Cl
     long = [client.read(everything), client.read(everything)]
     first = coordinator.call("read")
     short = client.read(CALL)
-    coordinator.call("read", 2).set_result(says(7))
+    coordinator.call("read", 2).set_result(answer_with(7))
     assert short.result(SOON_S) == 7
     assert not long[0].done()
-    first.set_result(says(1))
-    coordinator.call("read", 3).set_result(says(2))
+    first.set_result(answer_with(1))
+    coordinator.call("read", 3).set_result(answer_with(2))
     assert [each.result(SOON_S) for each in long] == [1, 2]
 
 
@@ -357,17 +361,17 @@ def test_a_call_that_one_relay_has_lost_is_not_blamed_on_the_next_relay(
     client.write(CALL)
     client.read(("sold", "value", ()))
     written, read = coordinator.call("write"), coordinator.call("read")
-    lookout = client.link.failover
+    failover = client.link.failover
 
-    def look(silent_s: float, lost: bool) -> bool:
+    def choose_relay(silent_s: float, lost: bool) -> bool:
         if lost:
-            seen.append(lookout.relay)
-        if lost and lookout.relay is coordinator:
+            seen.append(failover.relay)
+        if lost and failover.relay is coordinator:
             read.set_exception(ProcessLost("as this one turns to the other"))
-            lookout.relay = deputy
+            failover.relay = deputy
         return False
 
-    monkeypatch.setattr(lookout, "look", look)
+    monkeypatch.setattr(failover, "choose_relay", choose_relay)
     written.set_exception(ProcessLost("it is restarted"))
     deputy.call("write")
     deputy.call("read")

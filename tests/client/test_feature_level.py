@@ -27,11 +27,11 @@ class Client:
             raise self.answers[0]
 
     def locate(self, done: Any, failed: Any) -> None:
-        told = self.answers.pop(0) if self.answers else None
-        if isinstance(told, Exception):
-            failed(told)
-        elif told is not None:
-            self.level = told
+        answer = self.answers.pop(0) if self.answers else None
+        if isinstance(answer, Exception):
+            failed(answer)
+        elif answer is not None:
+            self.level = answer
             done("answer")
 
 
@@ -54,7 +54,7 @@ def test_the_island_is_asked_until_it_answers(
         asked(Client(1), coroutine)
     with pytest.raises(IslandShutDown):
         asked(Client(IslandShutDown("gone")), coroutine)
-    monkeypatch.setattr(feature_level, "LIMIT_S", 0.05)
+    monkeypatch.setattr(feature_level, "ANSWER_TIMEOUT_S", 0.05)
     with pytest.raises(TimedOut, match=r"'rome' did not say in time .*: away"):
         asked(Client(OSError("away")), coroutine)
 

@@ -18,160 +18,160 @@ SOON_S = 30.0
 
 
 def full() -> FlowControl:
-    gate = FlowControl(limit=100)
-    assert gate.enter(60)
-    assert gate.enter(60), "a limit is exceeded by one"
-    assert not gate.enter(1)
-    return gate
+    flow = FlowControl(limit=100)
+    assert flow.enter(60)
+    assert flow.enter(60), "a limit is exceeded by one"
+    assert not flow.enter(1)
+    return flow
 
 
-def waiting(gate: FlowControl, count: int) -> None:
+def waiting(flow: FlowControl, count: int) -> None:
     """Wait until `count` callers wait for capacity."""
-    while len(gate._waiters) < count:
+    while len(flow._waiters) < count:
         pass
 
 
 def test_calls_are_admitted_until_the_limit_is_reached_and_again_when_there_is_room() -> None:
-    gate = full()
-    assert (gate.weight, gate.calls) == (120, 2)
-    gate.leave(60, 1)
-    assert gate.enter(10_000), "whatever it weighs"
-    assert not gate.enter(1)
+    flow = full()
+    assert (flow.weight, flow.calls) == (120, 2)
+    flow.leave(60, 1)
+    assert flow.enter(10_000), "whatever it weighs"
+    assert not flow.enter(1)
 
 
 def test_waiting_calls_are_admitted_in_order() -> None:
-    gate, order = full(), []
+    flow, order = full(), []
 
     def come(name: str) -> None:
-        gate.wait(50, None)
+        flow.wait(50, None)
         order.append(name)
 
     threads = []
     for count, name in enumerate("abc", start=1):
         threads.append(threading.Thread(target=come, args=(name,)))
         threads[-1].start()
-        waiting(gate, count)
-    gate.leave(60, 1)  # 60 bytes are left: the first one is admitted
+        waiting(flow, count)
+    flow.leave(60, 1)  # 60 bytes are left: the first one is admitted
     threads[0].join(SOON_S)
     assert order == ["a"]
-    assert not gate.enter(1), "two wait already"
-    gate.leave(60, 1)
+    assert not flow.enter(1), "two wait already"
+    flow.leave(60, 1)
     threads[1].join(SOON_S)
-    gate.leave(50, 1)
+    flow.leave(50, 1)
     threads[2].join(SOON_S)
     assert order == ["a", "b", "c"]
-    assert (gate.weight, gate.calls, len(gate._waiters)) == (100, 2, 0)
+    assert (flow.weight, flow.calls, len(flow._waiters)) == (100, 2, 0)
 
 
 @pytest.mark.parametrize("patience_s", [0.0, 0.01])
 def test_a_call_that_may_not_wait_longer_is_refused_and_leaves_nothing_behind(
     patience_s: float,
 ) -> None:
-    gate = full()
+    flow = full()
     with pytest.raises(Overloaded, match="unanswered: 2 with 120 bytes; the limit is 100"):
-        gate.wait(7, patience_s)
+        flow.wait(7, patience_s)
     with pytest.raises(Overloaded):
-        asyncio.run(gate.wait_async(7, patience_s))
-    assert (gate.weight, gate.refused, len(gate._waiters)) == (120, 2, 0)
-    gate.leave(120, 2)
-    assert gate.enter(1)
+        asyncio.run(flow.wait_async(7, patience_s))
+    assert (flow.weight, flow.refused, len(flow._waiters)) == (120, 2, 0)
+    flow.leave(120, 2)
+    assert flow.enter(1)
 
 
 def test_an_event_loop_is_never_blocked() -> None:
-    gate = full()
+    flow = full()
 
     async def come() -> None:
         with pytest.raises(Overloaded, match="submit"):
-            gate.wait(7, None)
-        first = asyncio.create_task(gate.wait_async(50, None))
-        second = asyncio.create_task(gate.wait_async(50, None))
-        cancelled = asyncio.create_task(gate.wait_async(50, None))
+            flow.wait(7, None)
+        first = asyncio.create_task(flow.wait_async(50, None))
+        second = asyncio.create_task(flow.wait_async(50, None))
+        cancelled = asyncio.create_task(flow.wait_async(50, None))
         await asyncio.sleep(0)
         cancelled.cancel()
-        gate.leave(60, 1)
+        flow.leave(60, 1)
         await first
         assert not second.done()
-        gate.leave(60, 1)
+        flow.leave(60, 1)
         await second
         with pytest.raises(asyncio.CancelledError):
             await cancelled
 
     asyncio.run(come())
-    assert (gate.weight, gate.calls, len(gate._waiters)) == (100, 2, 0)
+    assert (flow.weight, flow.calls, len(flow._waiters)) == (100, 2, 0)
 
 
 def test_a_call_that_is_cancelled_as_it_is_admitted_returns_its_capacity() -> None:
-    gate = full()
+    flow = full()
 
     async def come() -> None:
-        task = asyncio.create_task(gate.wait_async(30, None))
+        task = asyncio.create_task(flow.wait_async(30, None))
         await asyncio.sleep(0)
-        gate.leave(60, 1)
+        flow.leave(60, 1)
         task.cancel()
         with pytest.raises(asyncio.CancelledError):
             await task
 
     asyncio.run(come())
-    assert (gate.weight, gate.calls) == (60, 1)
+    assert (flow.weight, flow.calls) == (60, 1)
 
 
 @pytest.mark.parametrize("its_turn", [False, True])
 def test_who_is_interrupted_leaves_nothing_behind(
     monkeypatch: pytest.MonkeyPatch, its_turn: bool
 ) -> None:
-    gate = full()
+    flow = full()
 
     class Interrupted(list[None]):
         put = list[None].append
 
         def get(self, **_: object) -> None:
             if its_turn:
-                gate.leave(60, 1)
+                flow.leave(60, 1)
             raise KeyboardInterrupt
 
     monkeypatch.setattr(module, "SimpleQueue", Interrupted)
     with pytest.raises(KeyboardInterrupt):
-        gate.wait(50, None)
+        flow.wait(50, None)
     if not its_turn:
-        gate.leave(60, 1)
-    assert (gate.weight, gate.calls, len(gate._waiters)) == (60, 1, 0)
+        flow.leave(60, 1)
+    assert (flow.weight, flow.calls, len(flow._waiters)) == (60, 1, 0)
 
 
 @pytest.mark.parametrize("its_turn", [False, True])
 def test_a_discarded_coroutine_leaves_nothing_behind(its_turn: bool) -> None:
-    gate = full()
+    flow = full()
 
     async def come() -> None:
-        waits = gate.wait_async(30, None)
+        waits = flow.wait_async(30, None)
         waits.send(None)
         if its_turn:
-            gate.leave(60, 1)
+            flow.leave(60, 1)
         waits.close()
 
     asyncio.run(come())
     if not its_turn:
-        gate.leave(60, 1)
-    assert (gate.weight, gate.calls, len(gate._waiters)) == (60, 1, 0)
+        flow.leave(60, 1)
+    assert (flow.weight, flow.calls, len(flow._waiters)) == (60, 1, 0)
 
 
 def test_a_coroutine_whose_loop_has_ended_returns_its_capacity_once() -> None:
-    gate, loop = full(), asyncio.new_event_loop()
+    flow, loop = full(), asyncio.new_event_loop()
 
     async def come() -> Any:
-        waits = gate.wait_async(30, None)
+        waits = flow.wait_async(30, None)
         waits.send(None)
         return waits
 
     waits = loop.run_until_complete(come())
     loop.close()
-    gate.leave(60, 1)
-    assert (gate.weight, gate.calls, len(gate._waiters)) == (60, 1, 0)
+    flow.leave(60, 1)
+    assert (flow.weight, flow.calls, len(flow._waiters)) == (60, 1, 0)
     waits.close()
-    assert (gate.weight, gate.calls) == (60, 1)
+    assert (flow.weight, flow.calls) == (60, 1)
 
 
 def test_the_garbage_collector_may_end_a_waiting_coroutine_at_any_moment() -> None:
-    gate = full()
+    flow = full()
 
     class Garbage(deque[Any]):
         """Ends a waiting coroutine as another one joins the queue, in the same thread."""
@@ -185,61 +185,61 @@ def test_the_garbage_collector_may_end_a_waiting_coroutine_at_any_moment() -> No
                 waits.close()
 
     async def come() -> None:
-        gate._waiters = line = Garbage()
-        waits = gate.wait_async(30, None)
+        flow._waiters = line = Garbage()
+        waits = flow.wait_async(30, None)
         waits.send(None)
         line.waits = waits
         with pytest.raises(Overloaded):
-            await gate.wait_async(30, 0.01)
+            await flow.wait_async(30, 0.01)
 
     thread = threading.Thread(target=asyncio.run, args=(come(),), daemon=True)
     thread.start()
     thread.join(SOON_S)
     assert not thread.is_alive()
-    assert (gate.weight, gate.calls, len(gate._waiters)) == (120, 2, 0)
+    assert (flow.weight, flow.calls, len(flow._waiters)) == (120, 2, 0)
 
 
 def test_waiting_calls_are_admitted_when_the_limit_rises_or_the_client_closes() -> None:
-    gate = full()
-    thread = threading.Thread(target=gate.wait, args=(50, None))
+    flow = full()
+    thread = threading.Thread(target=flow.wait, args=(50, None))
     thread.start()
-    waiting(gate, 1)
-    gate.widen(150)
+    waiting(flow, 1)
+    flow.set_limit(150)
     thread.join(SOON_S)
-    assert gate.weight == 170
-    thread = threading.Thread(target=gate.wait, args=(50, None))
+    assert flow.weight == 170
+    thread = threading.Thread(target=flow.wait, args=(50, None))
     thread.start()
-    waiting(gate, 1)
-    gate.close()
+    waiting(flow, 1)
+    flow.close()
     thread.join(SOON_S)
-    assert gate.enter(1_000_000)
+    assert flow.enter(1_000_000)
 
 
 def test_waiting_calls_are_refused_when_there_is_no_majority() -> None:
-    gate, told = full(), []
+    flow, result = full(), []
 
     def come() -> None:
         with pytest.raises(Overloaded, match=r"unanswered: 2 .*: b is dead") as refused:
-            gate.wait(7, None)
-        told.append(refused.value.__cause__)
+            flow.wait(7, None)
+        result.append(refused.value.__cause__)
 
     async def come_async() -> None:
-        task = asyncio.create_task(gate.wait_async(7, None))
+        task = asyncio.create_task(flow.wait_async(7, None))
         await asyncio.sleep(0)
-        gate.turn_away(NoQuorum("b is dead"))
+        flow.reject_waiting(NoQuorum("b is dead"))
         with pytest.raises(Overloaded, match="b is dead"):
             await task
 
     thread = threading.Thread(target=come)
     thread.start()
-    waiting(gate, 1)
-    gate.turn_away(NoQuorum("b is dead"))
+    waiting(flow, 1)
+    flow.reject_waiting(NoQuorum("b is dead"))
     thread.join(SOON_S)
-    assert isinstance(told[0], NoQuorum)
+    assert isinstance(result[0], NoQuorum)
     asyncio.run(come_async())
-    assert (gate.weight, gate.calls, gate.refused, len(gate._waiters)) == (120, 2, 2, 0)
-    gate.leave(60, 1)
-    assert gate.enter(1)
+    assert (flow.weight, flow.calls, flow.refused, len(flow._waiters)) == (120, 2, 2, 0)
+    flow.leave(60, 1)
+    assert flow.enter(1)
 
 
 @pytest.mark.parametrize(

@@ -159,11 +159,11 @@ async def _awaited(response: Response[Any]) -> Any:
 def test_many_threads_can_wait_for_the_same_responses() -> None:
     """Each thread waits for a different number of responses, which arrive meanwhile."""
     responses = some(200)
-    told: list[int] = []
+    result: list[int] = []
 
     def wait(number: int) -> None:
         there, _ = paxos_ray.wait(responses, num_returns=number, timeout_s=SOON_S)
-        told.append(len(there))
+        result.append(len(there))
 
     threads = [threading.Thread(target=wait, args=[number]) for number in range(1, 201, 10)]
     for thread in threads:
@@ -172,7 +172,7 @@ def test_many_threads_can_wait_for_the_same_responses() -> None:
         response.set_result(1)
     for thread in threads:
         thread.join(SOON_S)
-    assert sorted(told) == list(range(1, 201, 10))
+    assert sorted(result) == list(range(1, 201, 10))
 
 
 def test_responses_of_an_object_under_test_are_finished_at_once() -> None:

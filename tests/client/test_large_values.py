@@ -25,28 +25,28 @@ class Call:
         return self.result
 
 
-class Keepers:
+class Stores:
     """Citizens of which some take what they are sent, and the others do not answer."""
 
     def __init__(self, *taking: str) -> None:
-        self.taking, self.kept = taking, set[str]()
+        self.taking, self.stored = taking, set[str]()
 
     def voters(self, limit_s: float) -> Any:
         return VOTERS, VOTERS
 
     def has(self, id: str, content: Any) -> Call:
-        return Call(id in self.kept)
+        return Call(id in self.stored)
 
     def keep(self, ids: list[str], content: Any, number: int, piece: bytes) -> dict[str, Call]:
-        self.kept.update(set(ids) & set(self.taking))
+        self.stored.update(set(ids) & set(self.taking))
         return {id: Call(True if id in self.taking else None) for id in ids}
 
 
-@pytest.mark.parametrize(("taking", "kept"), [(("ann", "cyd"), True), (("ann",), False)])
-def test_an_error_names_those_that_do_not_take_a_value(taking: Any, kept: bool) -> None:
+@pytest.mark.parametrize(("taking", "stored"), [(("ann", "cyd"), True), (("ann",), False)])
+def test_an_error_names_those_that_do_not_take_a_value(taking: Any, stored: bool) -> None:
     limit = CallDeadline("putting 'v1'", 60.0)
-    assert send(Keepers(*taking), PackedValue(bytes(100)), limit) is kept
-    limit._limit_s = 0.0
+    assert send(Stores(*taking), PackedValue(bytes(100)), limit) is stored
+    limit._deadline.at = 0.0
     silent = " and ".join(id for id in VOTERS if id not in taking)
     with pytest.raises(TimedOut, match=f"{silent} did not take the value from this process$"):
         assert limit.left_s
@@ -57,10 +57,10 @@ def test_many_pieces_that_are_not_taken_are_not_waited_for_one_by_one(
 ) -> None:
     waits = []
     monkeypatch.setattr(Call, "wait", lambda self, limit_s: waits.append(limit_s) or self.result)
-    packed = PackedValue(bytes(large_values.AHEAD * 5_000_000))
+    packed = PackedValue(bytes(large_values.PIECES_AHEAD * 5_000_000))
     assert packed.content.pieces > 1
-    assert not send(Keepers(), packed, CallDeadline("putting 'v1'", None))
-    pieces = [limit_s for limit_s in waits if limit_s > large_values._PIECE_S / 2]
+    assert not send(Stores(), packed, CallDeadline("putting 'v1'", None))
+    pieces = [limit_s for limit_s in waits if limit_s > large_values._PIECE_TIMEOUT_S / 2]
     assert len(pieces) <= len(VOTERS)
 
 
@@ -70,7 +70,7 @@ def test_a_value_is_refused_if_no_majority_has_room(full: tuple[str, ...]) -> No
         def wait(self, timeout_s: float | None = None) -> bool:
             raise StorageError("values", "the disk is full")
 
-    class Full(Keepers):
+    class Full(Stores):
         def keep(self, ids: list[str], content: Any, number: int, piece: bytes) -> dict[str, Any]:
             return super().keep(ids, content, number, piece) | {id: Refused() for id in full}
 

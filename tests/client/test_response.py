@@ -60,19 +60,19 @@ def test_who_is_interrupted_leaves_nothing_behind(monkeypatch: pytest.MonkeyPatc
 @pytest.mark.parametrize("interrupted", [False, True])
 def test_a_callback_may_be_removed_while_callbacks_are_called(interrupted: bool) -> None:
     response: Response[int] = Response()
-    told = []
+    result = []
 
     def give_up() -> None:
-        told.append("first")
+        result.append("first")
         response._forget(give_up)
 
     response._call_when_done(give_up)
-    response._call_when_done(lambda: told.append("second"))
+    response._call_when_done(lambda: result.append("second"))
     if interrupted:
         response.interrupt(NoQuorum("two are missing"))
     else:
         response.set_result(5)
-    assert told == ["first", "second"]
+    assert result == ["first", "second"]
 
 
 def test_the_answer_may_come_in_the_thread_that_waits_for_it() -> None:

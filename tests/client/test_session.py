@@ -10,8 +10,16 @@ from typing import Any
 import pytest
 
 from paxos_ray import OperationFailed, OutcomeUnknown, Position, TimedOut
+from paxos_ray.client.leader_calls import MAX_RETRY_DELAY_S, LeaderCalls
 from paxos_ray.client.response import Response
-from paxos_ray.client.session import BATCH, BATCH_BYTES, ENOUGH, WINDOW, ClientSession, tell
+from paxos_ray.client.session import (
+    BATCH,
+    BATCH_BYTES,
+    PIPELINE_AT,
+    WINDOW,
+    ClientSession,
+    deliver_all,
+)
 from paxos_ray.machines import (
     ACKNOWLEDGED,
     ERROR,
@@ -37,7 +45,7 @@ def waiting(count: int) -> deque[tuple[Any, Response[Any]]]:
 def send(session: ClientSession, queue: deque[Any]) -> Any:
     batch = session.new(queue)
     if batch is not None:
-        session.under_way += 1
+        session.in_flight += 1
     return batch
 
 
@@ -47,11 +55,11 @@ def decoded(session: ClientSession, batch: Any) -> Batch:
     return body
 
 
-def taken(session: ClientSession, batch: Any, replies: list[Reply]) -> bool:
+def answered_with(session: ClientSession, batch: Any, replies: list[Reply]) -> bool:
     """Give a batch its replies. Returns whether the session goes on."""
-    found = session.answer(batch, replies)
-    tell(found or ())
-    return found is not None
+    answered = session.answer(batch, replies)
+    deliver_all(answered or ())
+    return answered is not None
 
 
 def ok(batch: Any) -> list[Reply]:
@@ -62,7 +70,7 @@ def test_waiting_operations_share_a_call_and_a_second_call_needs_enough_of_them(
     session, queue = ClientSession(NAME), waiting(3)
     first = send(session, queue)
     assert (first.first, len(first.operations)) == (1, 3)
-    queue.extend(waiting(ENOUGH - 1))
+    queue.extend(waiting(PIPELINE_AT - 1))
     assert send(session, queue) is None
     queue.extend(waiting(BATCH))
     second = send(session, queue)
@@ -74,61 +82,61 @@ def test_waiting_operations_share_a_call_and_a_second_call_needs_enough_of_them(
 def test_operations_are_acknowledged_up_to_the_first_unanswered_one() -> None:
     session, queue = ClientSession(NAME), waiting(2)
     first = send(session, queue)
-    queue.extend(waiting(ENOUGH))
+    queue.extend(waiting(PIPELINE_AT))
     second = send(session, queue)
     assert decoded(session, second).acknowledged == 0
-    taken(session, second, ok(second))
+    answered_with(session, second, ok(second))
     assert session.acknowledged == 0
-    taken(session, first, ok(first))
-    assert session.acknowledged == 2 + ENOUGH
+    answered_with(session, first, ok(first))
+    assert session.acknowledged == 2 + PIPELINE_AT
     assert first.responses[1].result() == 2
 
 
 def test_after_a_gap_all_unanswered_operations_are_sent_again_in_one_call() -> None:
     session, queue = ClientSession(NAME), waiting(2)
     first = send(session, queue)
-    queue.extend(waiting(ENOUGH))
+    queue.extend(waiting(PIPELINE_AT))
     second = send(session, queue)
-    session.under_way -= 1
-    assert taken(session, second, [Reply(GAP, None)] * ENOUGH)
+    session.in_flight -= 1
+    assert answered_with(session, second, [Reply(GAP, None)] * PIPELINE_AT)
     assert session.repeat() is None, "the other call is still under way"
     assert send(session, waiting(1)) is None, "nothing new before it"
-    session.under_way -= 1
-    session.again = True  # the first was lost
+    session.in_flight -= 1
+    session.must_repeat = True  # the first was lost
     again = session.repeat()
     assert again is not None
-    assert (again.first, len(again.operations)) == (1, 2 + ENOUGH)
+    assert (again.first, len(again.operations)) == (1, 2 + PIPELINE_AT)
     assert session.repeat() is None
-    taken(session, again, ok(again))
-    assert second.responses[-1].result() == 2 + ENOUGH
+    answered_with(session, again, ok(again))
+    assert second.responses[-1].result() == 2 + PIPELINE_AT
     assert first.responses[0].result() == 1
-    assert session.acknowledged == 2 + ENOUGH
+    assert session.acknowledged == 2 + PIPELINE_AT
     next_one = send(session, waiting(1))
-    assert next_one.first == 3 + ENOUGH
+    assert next_one.first == 3 + PIPELINE_AT
 
 
 def test_operations_keep_their_numbers_when_they_are_sent_again() -> None:
     """The second call was answered, the first and the third were lost."""
     session, queue = ClientSession(NAME), waiting(2)
     first = send(session, queue)
-    queue.extend(waiting(ENOUGH))
+    queue.extend(waiting(PIPELINE_AT))
     second = send(session, queue)
-    told, lost = list(second.responses), list(first.responses)
-    session.under_way -= 1
-    taken(session, second, ok(second))
-    queue.extend(waiting(ENOUGH))
+    answered, lost = list(second.responses), list(first.responses)
+    session.in_flight -= 1
+    answered_with(session, second, ok(second))
+    queue.extend(waiting(PIPELINE_AT))
     third = send(session, queue)
-    session.under_way -= 2
-    session.again = True
+    session.in_flight -= 2
+    session.must_repeat = True
     again = session.repeat()
     assert again is not None
     assert decoded(session, again).acknowledged == 0
     assert again.first == 1
     assert again.operations == [*first.operations, *second.operations, *third.operations]
-    taken(session, again, ok(again))
+    answered_with(session, again, ok(again))
     assert [response.result() for response in lost] == [1, 2]
-    assert told[0].result() == 3
-    assert session.acknowledged == 2 + 2 * ENOUGH
+    assert answered[0].result() == 3
+    assert session.acknowledged == 2 + 2 * PIPELINE_AT
 
 
 def test_a_gap_after_operations_that_are_all_answered_ends_the_session() -> None:
@@ -136,17 +144,17 @@ def test_a_gap_after_operations_that_are_all_answered_ends_the_session() -> None
     applied, however often they are sent."""
     session, queue = ClientSession(NAME), waiting(2)
     first = send(session, queue)
-    session.under_way -= 1
-    assert taken(session, first, ok(first))
+    session.in_flight -= 1
+    assert answered_with(session, first, ok(first))
     queue.extend(waiting(1))
     second = send(session, queue)
-    session.under_way -= 1
-    assert taken(session, second, [Reply(GAP, None)]), "one before it may be on its way"
+    session.in_flight -= 1
+    assert answered_with(session, second, [Reply(GAP, None)]), "one before it may be on its way"
     again = session.repeat()
     assert again is not None
     assert again.first == session.acknowledged + 1 == 3
-    assert not taken(session, again, [Reply(GAP, None)])
-    session.end(OutcomeUnknown("told more than is left"))
+    assert not answered_with(session, again, [Reply(GAP, None)])
+    session.end(OutcomeUnknown("entries were lost"))
     with pytest.raises(OutcomeUnknown):
         again.responses[0].result(0.0)
 
@@ -154,19 +162,19 @@ def test_a_gap_after_operations_that_are_all_answered_ends_the_session() -> None
 def test_an_expired_session_leaves_the_outcome_unknown() -> None:
     session, queue = ClientSession(NAME), waiting(2)
     batch = send(session, queue)
-    assert not taken(session, batch, [Reply(EXPIRED, None)] * 2)
+    assert not answered_with(session, batch, [Reply(EXPIRED, None)] * 2)
     session.end(OutcomeUnknown("expired"))
     for response in batch.responses:
         with pytest.raises(OutcomeUnknown):
             response.result()
-    assert not taken(session, session.keepalive(), [Reply(EXPIRED, None)])
+    assert not answered_with(session, session.keepalive(), [Reply(EXPIRED, None)])
 
 
 def test_errors_are_raised_where_the_result_is_asked_for() -> None:
     session, queue = ClientSession(NAME), waiting(3)
     batch = send(session, queue)
     replies = [Reply(OK, 1), Reply(ERROR, ("InvalidArguments", "no")), Reply(ACKNOWLEDGED, None)]
-    taken(session, batch, replies)
+    answered_with(session, batch, replies)
     assert batch.responses[0].result() == 1
     with pytest.raises(TypeError, match="no"):
         batch.responses[1].result()
@@ -204,10 +212,12 @@ def test_a_result_that_raises_system_exit_is_an_error_and_others_are_answered(
 ) -> None:
     session, queue = ClientSession(NAME), waiting(3)
     batch = send(session, queue)
-    told: tuple[Any, ...] = (structural_digest(1), pack(answer))
+    payload: tuple[Any, ...] = (structural_digest(1), pack(answer))
     if raised:
-        told = (structural_digest("Wrong"), "Wrong", "by the object", "", pack(answer))
-    taken(session, batch, [Reply(OK, 1), Reply(RAISED if raised else RESULT, told), Reply(OK, 3)])
+        payload = (structural_digest("Wrong"), "Wrong", "by the object", "", pack(answer))
+    answered_with(
+        session, batch, [Reply(OK, 1), Reply(RAISED if raised else RESULT, payload), Reply(OK, 3)]
+    )
     assert [batch.responses[n].result(0.0) for n in (0, 2)] == [1, 3]
     with pytest.raises(OperationFailed, match="Wrong: by the object" if raised else "be read here"):
         batch.responses[1].result(0.0)
@@ -221,8 +231,8 @@ class Untouchable(Exception):
 def test_an_exception_that_raises_system_exit_is_replaced() -> None:
     session, queue = ClientSession(NAME), waiting(2)
     batch = send(session, queue)
-    told = (structural_digest("Untouchable"), "Untouchable", "", "", pack(Untouchable()))
-    taken(session, batch, [Reply(RAISED, tuple(told)), Reply(OK, 2)])
+    payload = (structural_digest("Untouchable"), "Untouchable", "", "", pack(Untouchable()))
+    answered_with(session, batch, [Reply(RAISED, tuple(payload)), Reply(OK, 2)])
     assert batch.responses[1].result(0.0) == 2
     with pytest.raises(OperationFailed, match="cannot be read: SystemExit"):
         batch.responses[0].result(0.0)
@@ -244,53 +254,65 @@ def heavy(count: int, weight: int) -> deque[tuple[Any, Response[Any]]]:
 def test_a_batch_is_limited_in_bytes_too() -> None:
     session, queue = ClientSession(NAME), heavy(10, BATCH_BYTES // 3)
     assert len(send(session, queue).operations) == 3
-    queue.extend(heavy(ENOUGH, 2 * BATCH_BYTES))
-    assert len(queue) > ENOUGH
+    queue.extend(heavy(PIPELINE_AT, 2 * BATCH_BYTES))
+    assert len(queue) > PIPELINE_AT
     assert len(send(session, queue).operations) == 3, "and one at the least"
 
 
 def test_operations_are_dropped_when_all_earlier_ones_are_answered() -> None:
     session, queue = ClientSession(NAME), heavy(2, 70)
     first = send(session, queue)
-    queue.extend(heavy(ENOUGH, 5))
+    queue.extend(heavy(PIPELINE_AT, 5))
     second = send(session, queue)
-    taken(session, second, ok(second))
+    answered_with(session, second, ok(second))
     assert session.dropped() == (0, 0), "it may have to be sent again"
-    taken(session, first, ok(first))
-    assert session.dropped() == (140 + 5 * ENOUGH, 2 + ENOUGH)
+    answered_with(session, first, ok(first))
+    assert session.dropped() == (140 + 5 * PIPELINE_AT, 2 + PIPELINE_AT)
     assert session.dropped() == (0, 0)
 
 
 def test_a_batch_that_is_sent_again_keeps_its_weight_and_does_not_grow() -> None:
     session, queue = ClientSession(NAME), heavy(2, 70)
     first = send(session, queue)
-    queue.extend(heavy(ENOUGH, 5))
+    queue.extend(heavy(PIPELINE_AT, 5))
     second = send(session, queue)
-    taken(session, second, ok(second))
+    answered_with(session, second, ok(second))
     for _ in range(3):
-        session.under_way, session.again = 0, True
+        session.in_flight, session.must_repeat = 0, True
         whole = session.repeat()
         assert whole is not None
-        session.under_way += 1
-        assert len(whole.operations) == 2 + ENOUGH
-        queue.extend(heavy(ENOUGH, 5))
+        session.in_flight += 1
+        assert len(whole.operations) == 2 + PIPELINE_AT
+        queue.extend(heavy(PIPELINE_AT, 5))
         assert send(session, queue) is None, "first what was lost"
-    taken(session, whole, ok(whole))
-    assert session.dropped() == (140 + 5 * ENOUGH, 2 + ENOUGH)
+    answered_with(session, whole, ok(whole))
+    assert session.dropped() == (140 + 5 * PIPELINE_AT, 2 + PIPELINE_AT)
     assert first.responses[0].done()
-    session.under_way = 0
+    session.in_flight = 0
     assert send(session, queue) is not None
     session.end(TimedOut("gone"))
-    assert session.dropped() == (5 * 3 * ENOUGH, 3 * ENOUGH)
+    assert session.dropped() == (5 * 3 * PIPELINE_AT, 3 * PIPELINE_AT)
 
 
 def test_the_number_of_batches_to_send_again_is_limited() -> None:
     session, queue = ClientSession(NAME), heavy(1, 1)
     send(session, queue)
     for _ in range(WINDOW - 1):
-        queue.extend(heavy(ENOUGH, 1))
+        queue.extend(heavy(PIPELINE_AT, 1))
         batch = send(session, queue)
-        session.under_way -= 1
-        taken(session, batch, ok(batch))
-    queue.extend(heavy(ENOUGH, 1))
+        session.in_flight -= 1
+        answered_with(session, batch, ok(batch))
+    queue.extend(heavy(PIPELINE_AT, 1))
     assert send(session, queue) is None
+
+
+def test_a_write_is_still_retried_after_thousands_of_failures() -> None:
+    calls, now = LeaderCalls(), 0.0
+    calls.waiting.extend(waiting(1))
+    calls.opened(calls.next(now), NAME, 60_000)
+    for _ in range(2_000):
+        call = calls.next(now)
+        assert call.batch.first == 1
+        calls.failed(call, TimedOut("no answer"), now)
+        assert calls.not_before <= now + MAX_RETRY_DELAY_S
+        now = calls.not_before

@@ -26,7 +26,7 @@ def exported(monkeypatch: pytest.MonkeyPatch) -> InMemorySpanExporter:
     provider = TracerProvider()
     provider.add_span_processor(SimpleSpanProcessor(exporter))
     monkeypatch.setattr(trace, "_TRACER_PROVIDER", provider)
-    time.sleep(tracing.LOOK_S)
+    time.sleep(tracing.CHECK_INTERVAL_S)
     return exporter
 
 

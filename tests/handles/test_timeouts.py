@@ -105,7 +105,7 @@ def test_calls_of_counters_and_users_objects_have_a_timeout() -> None:
 
 def test_the_timeout_includes_waiting_for_capacity() -> None:
     client: Any = Mute()
-    client.flow_control.widen(0)
+    client.flow_control.set_limit(0)
     counter = Counter(client, "c")
     with pytest.raises(TimedOut, match=r"the call was not made within 0\.001 s"):
         counter.increment(1, timeout_s=0.001)

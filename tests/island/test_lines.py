@@ -35,7 +35,7 @@ def addresses(island: Island) -> list[Any]:
 def lines_to_citizens(island: Island) -> set[Line | None]:
     """The lines of this process to citizens that it calls directly."""
     client: Any = island._client
-    return {citizen.line for citizen in client.link._processes._known.values()}
+    return {citizen.line for citizen in client.link._citizen_peers._known.values()}
 
 
 def use(island: Island) -> None:
@@ -113,7 +113,7 @@ def test_the_deputy_is_called_by_a_line_at_once(name: str) -> None:
         raise AssertionError("this goes by Ray")
 
     deputy._by_ray = refuse
-    client.link.failover._is_there = lambda _: False  # otherwise the client soon returns
+    client.link.failover._coordinator_answers = lambda _: False  # otherwise the client soon returns
     pid = island.status().coordinator_pid
     assert pid is not None
     os.kill(pid, signal.SIGKILL)

@@ -16,7 +16,7 @@ from paxos_ray import InvalidArgument
 from paxos_ray.client.interfaces import CallFailed
 from paxos_ray.lines import server as servers
 from paxos_ray.lines.errors import LineLost
-from paxos_ray.lines.handshake import Proof, new_key
+from paxos_ray.lines.handshake import Handshake, new_key
 from paxos_ray.lines.line import Line, connect
 from paxos_ray.lines.server import LineServer, Respond
 from paxos_ray.wire.reports import LineAddress
@@ -49,14 +49,14 @@ class Process:
         self.kept.append(answer)
 
 
-def served(story: Callable[[Process, LineAddress], Coroutine[Any, Any, None]]) -> None:
-    """Run `story` with a process that accepts lines."""
+def served(scenario: Callable[[Process, LineAddress], Coroutine[Any, Any, None]]) -> None:
+    """Run `scenario` with a process that accepts lines."""
 
     async def run() -> None:
         process = Process()
         address = await process.server.listen(HERE)
         async with asyncio.timeout(SOON_S):
-            await story(process, address)
+            await scenario(process, address)
         process.server.close()
 
     asyncio.run(run())
@@ -77,7 +77,7 @@ async def called(line: Line, method: str, argument: bytes = b"") -> bytes | None
 
 
 def test_results_and_errors_arrive() -> None:
-    async def story(process: Process, address: LineAddress) -> None:
+    async def scenario(process: Process, address: LineAddress) -> None:
         line = await connect(address, SOON_S)
         assert set(line.methods) == {"echo", "nothing", "fail", "keep"}
         long = os.urandom(3_000_000)
@@ -92,12 +92,12 @@ def test_results_and_errors_arrive() -> None:
             await called(line, "unknown")
         assert await called(line, "echo", b"still there") == b"still there"
 
-    served(story)
+    served(scenario)
 
 
 @pytest.mark.parametrize("by_caller", [False, True])
 def test_a_closed_line_loses_its_calls(by_caller: bool) -> None:
-    async def story(process: Process, address: LineAddress) -> None:
+    async def scenario(process: Process, address: LineAddress) -> None:
         line = await connect(address, SOON_S)
         waiting = asyncio.ensure_future(called(line, "keep"))
         await called(line, "echo")
@@ -110,23 +110,23 @@ def test_a_closed_line_loses_its_calls(by_caller: bool) -> None:
             await called(line, "echo")
         process.kept[0](b"too late", None)
 
-    served(story)
+    served(scenario)
 
 
 def test_an_error_in_the_caller_does_not_close_the_line(caplog: pytest.LogCaptureFixture) -> None:
-    async def story(process: Process, address: LineAddress) -> None:
+    async def scenario(process: Process, address: LineAddress) -> None:
         line = await connect(address, SOON_S)
         line.call("echo", b"", lambda *_: 1 // 0)  # type: ignore[arg-type,func-returns-value]
         assert await called(line, "echo", b"next") == b"next"
 
-    served(story)
+    served(scenario)
     assert "could not be processed" in caplog.text
 
 
 def test_lines_work_on_systems_without_abstract_sockets(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("paxos_ray.system.LINUX", False)
 
-    async def story(process: Process, address: LineAddress) -> None:
+    async def scenario(process: Process, address: LineAddress) -> None:
         line = await connect(address, SOON_S)
         assert await called(line, "echo", b"by TCP") == b"by TCP"
         own = line._transport.get_extra_info("socket")
@@ -134,11 +134,11 @@ def test_lines_work_on_systems_without_abstract_sockets(monkeypatch: pytest.Monk
         assert own.getsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE) == 60
         assert own.getsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT) == 30_000
 
-    served(story)
+    served(scenario)
 
 
 def test_a_port_in_the_range_is_chosen() -> None:
-    async def story(process: Process, address: LineAddress) -> None:
+    async def scenario(process: Process, address: LineAddress) -> None:
         taken = address[1]
         other = Process()
         with pytest.raises(OSError, match="in use"):
@@ -147,7 +147,7 @@ def test_a_port_in_the_range_is_chosen() -> None:
         assert taken < port <= taken + 50
         other.server.close()
 
-    served(story)
+    served(scenario)
 
 
 # -- strangers -------------------------------------------------------------------------------
@@ -155,15 +155,15 @@ def test_a_port_in_the_range_is_chosen() -> None:
 
 def test_both_ends_must_have_the_key() -> None:
     key = new_key()
-    caller, server = Proof(key), Proof(key)
+    caller, server = Handshake(key), Handshake(key)
     hello = caller.hello()
     reply = server.reply(hello)
     assert reply is not None
     confirmation = caller.confirm(reply)
     assert confirmation is not None and server.accepts(confirmation)
-    assert Proof(new_key()).reply(hello) is None, "a stranger gets no answer"
-    assert Proof(key).confirm(reply) is None, "an answer to another caller"
-    repeated = Proof(key)
+    assert Handshake(new_key()).reply(hello) is None, "a stranger gets no answer"
+    assert Handshake(key).confirm(reply) is None, "an answer to another caller"
+    repeated = Handshake(key)
     assert repeated.reply(hello) is not None
     assert not repeated.accepts(confirmation), "what was sent on another line is worth nothing"
 
@@ -195,8 +195,8 @@ class Harm:
         b"",
         b"G",
         b"GET / HTTP/1.1\r\n\r\n" * 10,
-        Proof(new_key()).hello(),
-        Proof(new_key()).hello()[:20],
+        Handshake(new_key()).hello(),
+        Handshake(new_key()).hello()[:20],
         pickle.dumps(Harm()) * 10,
         bytes(50_000_000),
     ],
@@ -205,9 +205,9 @@ class Harm:
 def test_strangers_get_nothing_and_disturb_nobody(
     sent: bytes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(servers, "PROOF_S", 0.2)
+    monkeypatch.setattr(servers, "HANDSHAKE_TIMEOUT_S", 0.2)
 
-    async def story(process: Process, address: LineAddress) -> None:
+    async def scenario(process: Process, address: LineAddress) -> None:
         line = await connect(address, SOON_S)
         stranger = asyncio.ensure_future(answered(address, sent))
         while not stranger.done():
@@ -216,13 +216,13 @@ def test_strangers_get_nothing_and_disturb_nobody(
         assert stranger.result() == b""
         assert not process.server.strangers
 
-    served(story)
+    served(scenario)
 
 
 def test_many_strangers_do_not_keep_others_out(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(servers, "STRANGERS", 3)
+    monkeypatch.setattr(servers, "MAX_STRANGERS", 3)
 
-    async def story(process: Process, address: LineAddress) -> None:
+    async def scenario(process: Process, address: LineAddress) -> None:
         waiting = [await asyncio.open_connection(*address[:2]) for _ in range(10)]
         line = await connect(address, SOON_S)
         assert await called(line, "echo", b"in") == b"in"
@@ -230,13 +230,13 @@ def test_many_strangers_do_not_keep_others_out(monkeypatch: pytest.MonkeyPatch) 
         for _, writer in waiting:
             writer.transport.abort()
 
-    served(story)
+    served(scenario)
 
 
 def test_there_is_a_limit_of_lines(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(servers, "MOST", 2)
+    monkeypatch.setattr(servers, "MAX_LINES", 2)
 
-    async def story(process: Process, address: LineAddress) -> None:
+    async def scenario(process: Process, address: LineAddress) -> None:
         lines = [await connect(address, SOON_S) for _ in range(2)]
         with pytest.raises(ConnectionRefusedError):
             await connect(address, SOON_S)
@@ -246,12 +246,12 @@ def test_there_is_a_limit_of_lines(monkeypatch: pytest.MonkeyPatch) -> None:
             await asyncio.sleep(0.001)
         await connect(address, SOON_S)
 
-    served(story)
+    served(scenario)
 
 
 def test_a_caller_does_not_trust_a_process_without_the_key() -> None:
-    async def story(process: Process, address: LineAddress) -> None:
+    async def scenario(process: Process, address: LineAddress) -> None:
         with pytest.raises(ConnectionRefusedError):
             await connect((*address[:2], new_key()), SOON_S)
 
-    served(story)
+    served(scenario)

@@ -10,7 +10,7 @@ from tests.lines.test_line import SOON_S, Process, called, served
 
 
 def test_1100_lines_work_under_the_default_limit_of_linux() -> None:
-    async def story(process: Process, address: LineAddress) -> None:
+    async def scenario(process: Process, address: LineAddress) -> None:
         lines = [await connect(address, SOON_S) for _ in range(1_100)]
         for line in lines:
             assert await called(line, "echo", b"hello") == b"hello"
@@ -19,6 +19,6 @@ def test_1100_lines_work_under_the_default_limit_of_linux() -> None:
     limits = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (1_024, limits[1]))
     try:
-        served(story)
+        served(scenario)
     finally:
         resource.setrlimit(resource.RLIMIT_NOFILE, limits)

@@ -41,7 +41,7 @@ def use(monkeypatch: pytest.MonkeyPatch) -> Iterator[Callable[[str | None], None
 def test_both_ends_check_the_certificate_of_the_other(
     use: Callable[[str | None], None], run: Callable[..., None]
 ) -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         use("own")
         server = LineServer({"echo": lambda argument, answer: answer(argument, None)})
         address = await server.listen(HERE)
@@ -57,7 +57,7 @@ def test_both_ends_check_the_certificate_of_the_other(
                 await connect(address, 3.0)
         server.close()
 
-    run(story())
+    run(scenario())
 
 
 class Strangers:
@@ -95,27 +95,27 @@ async def await_closed(*readers: asyncio.StreamReader) -> None:
 def test_a_stranger_is_closed_at_any_stage_of_the_handshake(
     use: Callable[[str | None], None], run: Callable[..., None], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(servers, "PROOF_S", 0.2)
+    monkeypatch.setattr(servers, "HANDSHAKE_TIMEOUT_S", 0.2)
     use("own")
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with Strangers() as strangers:
             await await_closed(await strangers.open(), await strangers.open(b"\x16\x03\x01"))
             with contextlib.suppress(ConnectionError):  # on a slow machine, its time is up earlier
                 await await_closed(await strangers.open(ssl=tls.client_context()))
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize("run", [asyncio.run, uvloop.run])
 def test_unfinished_handshakes_count_as_strangers(
     use: Callable[[str | None], None], run: Callable[..., None], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(servers, "STRANGERS", 3)
-    monkeypatch.setattr(servers, "PROOF_S", 10 * SOON_S)
+    monkeypatch.setattr(servers, "MAX_STRANGERS", 3)
+    monkeypatch.setattr(servers, "HANDSHAKE_TIMEOUT_S", 10 * SOON_S)
     use("own")
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with Strangers() as strangers:
             waiting = [await strangers.open() for _ in range(10)]
             (await connect(strangers.address, SOON_S)).close()
@@ -124,7 +124,7 @@ def test_unfinished_handshakes_count_as_strangers(
             strangers.server.close()
             await await_closed(*waiting[8:])
 
-    run(story())
+    run(scenario())
 
 
 def test_a_missing_setting_is_named(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -58,22 +58,22 @@ class Witness(Client):
         self._places: dict[Response[Any], list[OperationId]] = {}
         super().__init__(RayLink(island.name, island._client.coordinator))
 
-    def _write_inside(self, operation: Call, weight: int) -> Response[Any]:
+    def _write_admitted(self, operation: Call, weight: int) -> Response[Any]:
         name, method, arguments = call = _meant(operation)
         open = self._recorder.begin(self.name, name, method, *arguments)
         write = PendingWrite(self.name, call, open=open)
         self.writes.append(write)
-        response = super()._write_inside(operation, weight)
+        response = super()._write_admitted(operation, weight)
         write.operation_ids = self._places.setdefault(response, write.operation_ids)
         self._when_told(response, open, method, write)
         return response
 
-    def _read_inside(self, query: Call, weight: int, consistency: Consistency) -> Response[Any]:
+    def _read_admitted(self, query: Call, weight: int, consistency: Consistency) -> Response[Any]:
         assert consistency == "linearizable", "for other reads there are other checkers"
         name, method, arguments = _meant(query)
         open = self._recorder.begin(self.name, name, method, *arguments)
         self.reads.append(open)
-        response = super()._read_inside(query, weight, consistency)
+        response = super()._read_admitted(query, weight, consistency)
         self._when_told(response, open, method, None)
         return response
 

@@ -71,11 +71,11 @@ class Scene:
             pass
 
 
-def play(story: Callable[[Scene], Coroutine[Any, Any, None]], scene: Scene) -> None:
+def play(scenario: Callable[[Scene], Coroutine[Any, Any, None]], scene: Scene) -> None:
     async def whole() -> None:
         scene.address = await scene.server.listen("127.0.0.1")
         async with asyncio.timeout(SOON_S):
-            await story(scene)
+            await scenario(scene)
         scene.server.close()
 
     asyncio.run(whole())
@@ -87,13 +87,13 @@ def _ray(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def test_the_first_call_goes_by_ray_and_later_ones_by_one_line() -> None:
-    async def story(scene: Scene) -> None:
+    async def scenario(scene: Scene) -> None:
         assert await scene.ask() == "Ray"
         await scene.asks_until("a line")
         assert set(await asyncio.gather(*(scene.ask() for _ in range(20)))) == {"a line"}
         assert (len(scene.server.lines), scene.introduced) == (1, 1)
 
-    play(story, Scene())
+    play(scenario, Scene())
 
 
 @pytest.mark.parametrize("lacks", [ECHO, "a line"])
@@ -102,7 +102,7 @@ def test_a_citizen_that_has_no_lines_for_clients_is_called_by_ray(
 ) -> None:
     monkeypatch.setattr(citizens, "RECONNECT_DELAY_S", 0.0)
 
-    async def story(scene: Scene) -> None:
+    async def scenario(scene: Scene) -> None:
         if lacks == "a line":
             scene.address = None
         await scene.ask()
@@ -111,21 +111,21 @@ def test_a_citizen_that_has_no_lines_for_clients_is_called_by_ray(
         assert await scene.ask() == "Ray"
         assert (scene.citizen.line, scene.introduced) == (None, 1)
 
-    play(story, Scene(lacks))
+    play(scenario, Scene(lacks))
 
 
 def test_a_method_that_a_citizen_does_not_serve_by_lines_is_called_by_ray() -> None:
-    async def story(scene: Scene) -> None:
+    async def scenario(scene: Scene) -> None:
         await scene.ask()
         while scene.citizen.line is None:  # noqa: ASYNC110 - there is no event for this
             await asyncio.sleep(0.001)
         assert await scene.ask() == "Ray"
 
-    play(story, Scene("look"))
+    play(scenario, Scene("look"))
 
 
 def test_calls_of_a_line_that_is_cut_are_made_again_by_ray() -> None:
-    async def story(scene: Scene) -> None:
+    async def scenario(scene: Scene) -> None:
         await scene.asks_until("a line")
         scene.held = []
         waiting = [scene.ask() for _ in range(3)]
@@ -137,24 +137,24 @@ def test_calls_of_a_line_that_is_cut_are_made_again_by_ray() -> None:
         scene.held = None
         await scene.asks_until("a line")
 
-    play(story, Scene())
+    play(scenario, Scene())
 
 
 def test_calls_of_a_silent_line_are_made_again_by_ray(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(citizens, "ECHO_AFTER_S", 0.05)
 
-    async def story(scene: Scene) -> None:
+    async def scenario(scene: Scene) -> None:
         await scene.asks_until("a line")
         scene.held = []
         assert await scene.ask() == "Ray"
 
-    play(story, Scene())
+    play(scenario, Scene())
 
 
 def test_a_call_may_take_long_while_echoes_come(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(citizens, "ECHO_AFTER_S", 0.01)
 
-    async def story(scene: Scene) -> None:
+    async def scenario(scene: Scene) -> None:
         await scene.asks_until("a line")
         kept: list[Respond] = []
         scene.server.methods[b"look"] = lambda _, answer: kept.append(answer)
@@ -164,13 +164,13 @@ def test_a_call_may_take_long_while_echoes_come(monkeypatch: pytest.MonkeyPatch)
         kept[0](pack_answer(NO_SECRET, "look", "at last"), None)
         assert await waiting == "at last"
 
-    play(story, Scene())
+    play(scenario, Scene())
 
 
 def test_a_process_that_was_held_up_itself_keeps_its_lines(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(citizens, "ECHO_AFTER_S", 0.02)
 
-    async def story(scene: Scene) -> None:
+    async def scenario(scene: Scene) -> None:
         await scene.asks_until("a line")
         line = scene.citizen.line
         assert line is not None
@@ -180,23 +180,23 @@ def test_a_process_that_was_held_up_itself_keeps_its_lines(monkeypatch: pytest.M
             time.sleep(0.05)  # noqa: ASYNC251 - this holds up the event loop
             assert await asked
 
-    play(story, Scene())
+    play(scenario, Scene())
 
 
 def test_a_line_that_is_not_used_is_closed(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(citizens, "IDLE_TIMEOUT_S", 0.05)
 
-    async def story(scene: Scene) -> None:
+    async def scenario(scene: Scene) -> None:
         await scene.asks_until("a line")
         while scene.server.lines:  # noqa: ASYNC110 - there is no event for this
             await asyncio.sleep(0.001)
         await scene.asks_until("a line")
 
-    play(story, Scene())
+    play(scenario, Scene())
 
 
 def test_lines_are_closed_and_citizens_forgotten() -> None:
-    async def story(scene: Scene) -> None:
+    async def scenario(scene: Scene) -> None:
         await scene.asks_until("a line")
         assert scene.citizens.get("a", scene.actor, NO_SECRET) is scene.citizen
         scene.citizens.close()
@@ -207,7 +207,7 @@ def test_lines_are_closed_and_citizens_forgotten() -> None:
         gc.collect()
         assert not scene.citizens._known
 
-    play(story, Scene())
+    play(scenario, Scene())
 
 
 def test_a_citizen_with_another_actor_is_called_there() -> None:

@@ -10,9 +10,8 @@ from typing import Any
 import pytest
 import ray
 
-from paxos_ray.transport import failover as lookout
-from paxos_ray.transport import ray_calls as connection
-from paxos_ray.transport.failover import DEPUTY_S, PATIENCE_S, SILENCE_S, Failover
+from paxos_ray.transport import failover, ray_calls
+from paxos_ray.transport.failover import CHECK_AFTER_S, CHECK_TIMEOUT_S, DEPUTY_TIMEOUT_S, Failover
 from paxos_ray.transport.peer import Peer
 from paxos_ray.transport.ray_internals import without_auto_init
 from paxos_ray.wire.errors import RayNotInitialised
@@ -20,23 +19,23 @@ from paxos_ray.wire.settings import DEPUTY
 from paxos_ray.wire.signing import NO_SECRET
 
 
-class Carrier:
-    """The handle of a relay, which answers only while `there` is true."""
+class FakeRelay:
+    """The handle of a relay, which answers only while `answers` is true."""
 
     def __init__(self) -> None:
         self._actor_id = uuid.uuid4().bytes
-        self.there = True
+        self.answers = True
         self.alive = self.known = self
         self.asked: list[Future[int]] = []
 
-    def remote(self, *_: object) -> Carrier:
+    def remote(self, *_: object) -> FakeRelay:
         return self
 
     credentials = NO_SECRET
 
     def future(self) -> Future[int]:
         future: Future[int] = Future()
-        if self.there:
+        if self.answers:
             future.set_result(1)
         self.asked.append(future)
         return future
@@ -45,30 +44,31 @@ class Carrier:
 class Scene:
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
         self.now = 100.0
-        self.coordinator, self.deputy = Carrier(), Carrier()
-        monkeypatch.setattr(lookout.time, "monotonic", lambda: self.now)
-        monkeypatch.setattr(lookout.ray, "is_initialized", lambda: True)
-        monkeypatch.setattr(lookout.ray, "get_actor", self.get_actor)
+        self.coordinator, self.deputy = FakeRelay(), FakeRelay()
+        monkeypatch.setattr(failover.time, "monotonic", lambda: self.now)
+        monkeypatch.setattr(failover.ray, "is_initialized", lambda: True)
+        monkeypatch.setattr(failover.ray, "get_actor", self.get_actor)
         self.named = self.coordinator  # the actor with the coordinator's name
-        self.lookout = Failover("island", self.coordinator)
+        self.failover = Failover("island", self.coordinator)
 
-    def look(self, silent_s: float, lost: bool = False) -> bool:
-        """Call `Failover.look` 0.1 s later. Returns whether calls in progress must be repeated."""
+    def choose_relay(self, silent_s: float, lost: bool = False) -> bool:
+        """Call `Failover.choose_relay` 0.1 s later. Returns whether calls in progress must be
+        repeated."""
         self.now += 0.1
-        return self.lookout.look(silent_s, lost)
+        return self.failover.choose_relay(silent_s, lost)
 
-    def get_actor(self, name: str, namespace: str) -> Carrier:
+    def get_actor(self, name: str, namespace: str) -> FakeRelay:
         return self.deputy if name == DEPUTY else self.named
 
     @property
     def relay(self) -> Any:
-        found = self.lookout.relay
+        found = self.failover.relay
         return found.actor if isinstance(found, Peer) else found
 
     def lose_the_coordinator(self) -> None:
-        self.coordinator.there = False
-        while not self.look(SILENCE_S):
-            assert self.now < 100.0 + 2 * (SILENCE_S + PATIENCE_S)
+        self.coordinator.answers = False
+        while not self.choose_relay(CHECK_AFTER_S):
+            assert self.now < 100.0 + 2 * (CHECK_AFTER_S + CHECK_TIMEOUT_S)
 
 
 @pytest.fixture
@@ -77,9 +77,9 @@ def scene(monkeypatch: pytest.MonkeyPatch) -> Scene:
 
 
 def test_a_client_that_gets_answers_keeps_its_relay(scene: Scene) -> None:
-    assert not scene.look(0.0)
-    assert not scene.look(SILENCE_S), "it is there, and only slow"
-    assert not scene.look(10 * SILENCE_S)
+    assert not scene.choose_relay(0.0)
+    assert not scene.choose_relay(CHECK_AFTER_S), "it is there, and only slow"
+    assert not scene.choose_relay(10 * CHECK_AFTER_S)
     assert scene.relay is scene.coordinator
 
 
@@ -89,46 +89,46 @@ def test_a_client_without_answers_switches_to_the_deputy(scene: Scene) -> None:
 
 
 def test_a_client_does_not_switch_to_the_deputy_of_another_island(scene: Scene) -> None:
-    scene.named = Carrier()
-    assert not scene.look(0.0, lost=True)
+    scene.named = FakeRelay()
+    assert not scene.choose_relay(0.0, lost=True)
     assert scene.relay is scene.coordinator
 
 
 def test_a_client_returns_to_the_coordinator_when_that_is_back(scene: Scene) -> None:
     scene.lose_the_coordinator()
-    assert not scene.look(0.0)
-    scene.coordinator.there = True
+    assert not scene.choose_relay(0.0)
+    scene.coordinator.answers = True
     while scene.relay is scene.deputy:
-        assert not scene.look(0.0), "what the deputy was asked it answers"
-        assert scene.now < 110.0, "what was asked while it was away is not waited for"
+        assert not scene.choose_relay(0.0), "the deputy answers the calls that it has"
+        assert scene.now < 110.0, "earlier checks are not waited for"
 
 
 def test_a_client_returns_to_the_coordinator_if_the_deputy_does_not_answer(scene: Scene) -> None:
     scene.lose_the_coordinator()
-    assert not scene.look(DEPUTY_S - 0.1)
-    assert scene.look(DEPUTY_S), "all is asked again"
+    assert not scene.choose_relay(DEPUTY_TIMEOUT_S - 0.1)
+    assert scene.choose_relay(DEPUTY_TIMEOUT_S), "all is asked again"
     assert scene.relay is scene.coordinator
     scene.lose_the_coordinator()
     assert scene.relay is scene.deputy
 
 
 def test_a_client_switches_at_once_if_ray_reports_a_lost_relay(scene: Scene) -> None:
-    assert scene.look(0.0, lost=True)
+    assert scene.choose_relay(0.0, lost=True)
     assert scene.relay is scene.deputy
-    assert scene.look(0.0, lost=True)
+    assert scene.choose_relay(0.0, lost=True)
     assert scene.relay is scene.coordinator
 
 
 def test_the_deputy_is_found_before_ray_s_control_service_fails(
     scene: Scene, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    assert not scene.look(0.0)
-    seeking = scene.lookout._finding
+    assert not scene.choose_relay(0.0)
+    seeking = scene.failover._lookup_thread
     assert seeking is not None
     seeking.join()
     assert scene.deputy.asked, "it was called, so that this process knows where it is"
-    monkeypatch.setattr(lookout.ray, "get_actor", None)
-    assert scene.look(0.0, lost=True)
+    monkeypatch.setattr(failover.ray, "get_actor", None)
+    assert scene.choose_relay(0.0, lost=True)
     assert scene.relay is scene.deputy
 
 
@@ -137,24 +137,24 @@ def test_a_client_does_not_wait_while_ray_looks_for_the_deputy(
 ) -> None:
     """A client that cannot reach the control service still calls its coordinator."""
     asked: list[threading.Thread] = []
-    begun, says = threading.Event(), threading.Event()
+    begun, replies = threading.Event(), threading.Event()
 
-    def get_actor(name: str, namespace: str) -> Carrier:
+    def get_actor(name: str, namespace: str) -> FakeRelay:
         if name == DEPUTY:
             asked.append(threading.current_thread())
             begun.set()
-            says.wait()
+            replies.wait()
         return scene.get_actor(name, namespace)
 
-    monkeypatch.setattr(lookout.ray, "get_actor", get_actor)
-    assert not scene.look(0.0, lost=True)
-    assert not scene.look(0.0, lost=True)
+    monkeypatch.setattr(failover.ray, "get_actor", get_actor)
+    assert not scene.choose_relay(0.0, lost=True)
+    assert not scene.choose_relay(0.0, lost=True)
     assert scene.relay is scene.coordinator
     begun.wait()
     (finding,) = asked
-    says.set()
+    replies.set()
     finding.join()
-    assert scene.look(0.0, lost=True)
+    assert scene.choose_relay(0.0, lost=True)
     assert scene.relay is scene.deputy
 
 
@@ -163,10 +163,10 @@ def test_the_deputy_is_not_looked_for_without_ray(
 ) -> None:
     """Otherwise Ray would start a cluster of its own."""
     asked: list[object] = []
-    monkeypatch.setattr(lookout.ray, "is_initialized", lambda: False)
-    monkeypatch.setattr(lookout.ray, "get_actor", lambda *_, **__: asked.append(1))
-    assert not scene.look(0.0, lost=True)
-    finding = scene.lookout._finding
+    monkeypatch.setattr(failover.ray, "is_initialized", lambda: False)
+    monkeypatch.setattr(failover.ray, "get_actor", lambda *_, **__: asked.append(1))
+    assert not scene.choose_relay(0.0, lost=True)
+    finding = scene.failover._lookup_thread
     assert finding is not None
     finding.join()
     assert not asked
@@ -175,9 +175,9 @@ def test_the_deputy_is_not_looked_for_without_ray(
 
 
 def test_a_relay_is_not_called_without_ray(scene: Scene, monkeypatch: pytest.MonkeyPatch) -> None:
-    scene.lookout.coordinator = Peer(scene.coordinator, NO_SECRET)
-    monkeypatch.setattr(lookout.ray, "is_initialized", lambda: False)
-    assert not scene.look(SILENCE_S)
+    scene.failover.coordinator = Peer(scene.coordinator, NO_SECRET)
+    monkeypatch.setattr(failover.ray, "is_initialized", lambda: False)
+    assert not scene.choose_relay(CHECK_AFTER_S)
     assert not scene.coordinator.asked
 
 
@@ -186,7 +186,7 @@ def test_the_automatic_start_of_ray_is_bypassed(monkeypatch: pytest.MonkeyPatch)
     for function in (ray.get_actor, ray.util.list_named_actors, ray.get, ray.kill):
         assert function.__code__.co_name == "auto_init_wrapper", "or else Ray has changed"
         assert without_auto_init(function) is function.__wrapped__
-    there = [True, False]
-    monkeypatch.setattr(ray, "is_initialized", lambda: there.pop(0))
+    connected = [True, False]
+    monkeypatch.setattr(ray, "is_initialized", lambda: connected.pop(0))
     with pytest.raises(RayNotInitialised):
-        connection.call_ray(dict.__getitem__, {}, "what there is no more")
+        ray_calls.call_ray(dict.__getitem__, {}, "missing")

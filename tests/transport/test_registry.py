@@ -15,8 +15,7 @@ from ray.exceptions import ActorDiedError
 
 from paxos_ray import IslandReplaced, IslandShutDown, RayNotInitialised
 from paxos_ray.handles.counter import Counter
-from paxos_ray.transport import lookup as greeting
-from paxos_ray.transport import registry as clients
+from paxos_ray.transport import lookup, registry
 from paxos_ray.transport.registry import client, connect
 from paxos_ray.transport.rpc import pack_answer
 from paxos_ray.wire.settings import COORDINATOR, namespace
@@ -33,15 +32,15 @@ class Handle:
 
     def __init__(self, id: str, republic: str = "", credentials: Credentials = OPEN) -> None:
         self._actor_id = id.encode()
-        self.told: Future[Any] = Future()
+        self.greeting: Future[Any] = Future()
         if republic:
-            self.told.set_result(pack_answer(credentials, "greet", republic))
-        self.greet = SimpleNamespace(remote=lambda _: SimpleNamespace(future=lambda: self.told))
+            self.greeting.set_result(pack_answer(credentials, "greet", republic))
+        self.greet = SimpleNamespace(remote=lambda _: SimpleNamespace(future=lambda: self.greeting))
         self.limits = SimpleNamespace(remote=lambda _: SimpleNamespace(future=Future))
 
     def dies(self) -> None:
-        self.told = Future()
-        self.told.set_exception(ActorDiedError())
+        self.greeting = Future()
+        self.greeting.set_exception(ActorDiedError())
 
 
 class Connection:
@@ -83,17 +82,17 @@ class Connection:
 @pytest.fixture
 def connection(monkeypatch: pytest.MonkeyPatch) -> Iterator[Connection]:
     connection = Connection()
-    made: Any = {}
+    clients: Any = {}
     monkeypatch.setattr(ray, "is_initialized", lambda: True)
     monkeypatch.setattr(ray, "get_actor", connection.get_actor)
     monkeypatch.setattr(ray, "get", connection.get)
     monkeypatch.setattr(ray, "get_runtime_context", lambda: connection)
     monkeypatch.setattr(ray.util, "list_named_actors", lambda **_: [])
-    monkeypatch.setattr(greeting, "OPEN_LIMIT_S", 0.0)
-    monkeypatch.setattr(greeting, "_SOON_S", 0.01)
-    monkeypatch.setattr(clients, "_clients", made)
+    monkeypatch.setattr(lookup, "NO_SECRET_TIMEOUT_S", 0.0)
+    monkeypatch.setattr(lookup, "_FIRST_CALL_TIMEOUT_S", 0.01)
+    monkeypatch.setattr(registry, "_clients", clients)
     yield connection
-    for each in made.values():
+    for each in clients.values():
         each.close(IslandShutDown("the test has ended"))
 
 
@@ -166,26 +165,26 @@ def test_a_client_is_closed_even_if_the_other_island_has_the_same_secret(
 def test_a_handle_s_credentials_are_for_one_founding_of_an_island(connection: Connection) -> None:
     """Handles are pickled with these credentials."""
     first = client("rome", OPEN)
-    kept = first.credentials
-    assert kept.root == "republic"
-    assert connect("rome", kept) is first
+    credentials = first.credentials
+    assert credentials.root == "republic"
+    assert connect("rome", credentials) is first
     connection.names(Handle("another", "other"))
     assert client("rome", OPEN).credentials.root == "other"
-    late = connect("rome", kept)
+    late = connect("rome", credentials)
     with pytest.raises(IslandReplaced, match="another island has its name"):
         late.write(CALL).result(SOON_S)
     connection.names(Handle("heir", "republic+2-x"))
-    connect("rome", kept).check()
+    connect("rome", credentials).check()
 
 
 def test_a_handle_is_refused_if_the_other_island_has_another_secret(connection: Connection) -> None:
     secret = credentials_of("rome", "a secret of sixteen bytes")
     other = credentials_of("rome", "another secret of more bytes")
     connection.names(Handle("first", "republic", secret))
-    kept = client("rome", secret).credentials
+    credentials = client("rome", secret).credentials
     connection.names(Handle("another", "other", other))
-    clients._clients.clear()  # as in another process
-    for old in (kept, OPEN.under("republic")):
+    registry._clients.clear()  # as in another process
+    for old in (credentials, OPEN.under("republic")):
         with pytest.raises(IslandReplaced):
             connect("rome", old).write(CALL).result(SOON_S)
 

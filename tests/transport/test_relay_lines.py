@@ -46,13 +46,13 @@ def test_a_line_is_closed_if_it_is_silent_or_leads_to_another_process(to: str, f
         if fault != "silent":
             answer(argument, None)
 
-    async def story() -> None:
+    async def scenario() -> None:
         server = LineServer({ECHO: echo})
         coordinator, deputy = Relay("coordinator"), Relay("deputy")
         link = RayLink("rome", coordinator)
         relay = coordinator if to == "coordinator" else deputy
         link.failover.deputy, link.failover.relay = deputy, relay
-        link.failover.look = lambda *_: False  # type: ignore[method-assign]
+        link.failover.choose_relay = lambda *_: False  # type: ignore[method-assign]
         relay.line = line = await connect(await server.listen("127.0.0.1"), SOON_S)
         relay.address = line.address if fault != "elsewhere" else ("127.0.0.1", 1, b"another")
         link.fail_over(relay_lines.CHECK_AFTER_S, lost=False)
@@ -63,4 +63,4 @@ def test_a_line_is_closed_if_it_is_silent_or_leads_to_another_process(to: str, f
         while server.lines or not line.closed.done():  # noqa: ASYNC110 - there is no event for this
             await asyncio.sleep(0.001)
 
-    asyncio.run(story())
+    asyncio.run(scenario())

@@ -56,11 +56,11 @@ def soon(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(lines, "RECONNECT_DELAY_S", 0.01)
 
 
-def run(story: Callable[[Scene], Coroutine[Any, Any, None]]) -> None:
+def run(scenario: Callable[[Scene], Coroutine[Any, Any, None]]) -> None:
     async def whole() -> None:
         scene = Scene()
         await scene.begin()
-        await story(scene)
+        await scenario(scene)
         scene.member.stopped = True
         scene.citizen.close()
         async with asyncio.timeout(SOON_S):
@@ -70,7 +70,7 @@ def run(story: Callable[[Scene], Coroutine[Any, Any, None]]) -> None:
 
 
 def test_there_is_one_line_however_often_a_citizen_introduces_itself() -> None:
-    async def story(scene: Scene) -> None:
+    async def scenario(scene: Scene) -> None:
         line = scene.member.citizen.line
         assert scene.member.introduction is not None
         scene.introduce(scene.member, scene.member.introduction)
@@ -78,35 +78,35 @@ def test_there_is_one_line_however_often_a_citizen_introduces_itself() -> None:
         assert scene.member.citizen.line is line
         assert len(scene.tasks) == 1
 
-    run(story)
+    run(scenario)
 
 
 def test_a_line_that_was_cut_is_opened_again_and_nobody_is_suspected() -> None:
-    async def story(scene: Scene) -> None:
+    async def scenario(scene: Scene) -> None:
         line = scene.member.citizen.line
         for each in list(scene.citizen.lines):
             each.close()
         await scene.until(lambda: scene.member.citizen.line not in (line, None))
         assert scene.suspected == []
 
-    run(story)
+    run(scenario)
 
 
 def test_a_citizen_whose_port_refuses_another_line_is_suspected() -> None:
-    async def story(scene: Scene) -> None:
+    async def scenario(scene: Scene) -> None:
         scene.citizen.close()
         await scene.until(lambda: bool(scene.suspected))
         assert scene.member.citizen.line is None, "its calls go by Ray"
         assert scene.suspected == ["b"]
 
-    run(story)
+    run(scenario)
 
 
 def test_a_citizen_of_a_release_without_lines_is_called_by_ray() -> None:
-    async def story(scene: Scene) -> None:
+    async def scenario(scene: Scene) -> None:
         other = Member("c", Silent())
         scene.introduce(other, INTRODUCTION)
         assert other.introduction == INTRODUCTION
         assert len(scene.tasks) == 1
 
-    run(story)
+    run(scenario)
