@@ -52,7 +52,7 @@ class Waiting:
 
     @property
     def waits(self) -> bool:
-        return self.found is None and not self._board._waiters[self._who].called.is_set()
+        return self.found is None and not self._board._waiters[self._who].woken.is_set()
 
 
 def until(there: Callable[[], bool]) -> None:

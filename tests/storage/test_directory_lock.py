@@ -14,8 +14,8 @@ from paxos_ray.storage.directory import LOCK, claim_directory, delete_lock
 
 HOLD = """
 import pathlib, sys
-from paxos_ray.storage.directory import claim
-claim(pathlib.Path(sys.argv[1]), "other")
+from paxos_ray.storage.directory import claim_directory
+claim_directory(pathlib.Path(sys.argv[1]), "other")
 print(flush=True)
 sys.stdin.read()
 """

@@ -83,7 +83,7 @@ def test_it_has_what_a_simulated_disk_has(
 
     monkeypatch.setattr(FileContents, "write", write_both)
     monkeypatch.setattr(FileContents, "save", save_both)
-    monkeypatch.setattr("paxos_ray.storage.file._AT_ONCE", 0)  # one entry at a time is deleted
+    monkeypatch.setattr("paxos_ray.storage.file._DELETE_BATCH_BYTES", 0)  # one entry at a time
     assert ScheduleWithDisks(seed).run().failure is None
     assert compared > 40
 
