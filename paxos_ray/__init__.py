@@ -29,11 +29,11 @@ if TYPE_CHECKING:  # the names that `_WHERE` lists, for type checkers
     from paxos_ray.core.government import Government as Government
     from paxos_ray.core.position import Position as Position
     from paxos_ray.core.position import Promise as Promise
-    from paxos_ray.handles.acquisition import Holding as Holding
     from paxos_ray.handles.barrier import Barrier as Barrier
     from paxos_ray.handles.barrier import Inside as Inside
     from paxos_ray.handles.counter import Counter as Counter
     from paxos_ray.handles.election import Election as Election
+    from paxos_ray.handles.holding import Holding as Holding
     from paxos_ray.handles.large_map import LargeMap as LargeMap
     from paxos_ray.handles.leader_watch import Leader as Leader
     from paxos_ray.handles.leader_watch import Observation as Observation
@@ -160,7 +160,7 @@ _WHERE = {
     "client.response": "Response",
     "core.government": "Citizen Government",
     "core.position": "Position Promise",
-    "handles.acquisition": "Holding",
+    "handles.holding": "Holding",
     "handles.barrier": "Barrier Inside",
     "handles.counter": "Counter",
     "handles.election": "Election",

@@ -71,7 +71,7 @@ actors.settings             wire.settings                       Limits Settings 
 actors.several              client.gather                       gather wait wait_async
 actors.standard.barrier     handles.barrier                     Barrier Inside
 actors.standard.base        island.legacy_handles               _again=standard
-actors.standard.deeds       handles.acquisition                 Holding
+actors.standard.deeds       handles.holding                     Holding
 actors.standard.election    handles.election                    Election
 actors.standard.lock        handles.locks                       Lock
 actors.standard.map         handles.map                         Map

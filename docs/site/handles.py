@@ -1,6 +1,6 @@
 """An extension of griffe: the reference shows the methods of handles as what they are, methods.
 
-Handles state their methods by assignment, `put = Change(Machine.put)` in a class or
+Handles state their methods by assignment, `put = ChangeMethod(Machine.put)` in a class or
 with `value: Value`. Signature and docstring are those of `Machine.put`, without
 the arguments that only the machine is given, or those of `Value.remote`. What a class says of the
 machine that it is a handle of, `machine = Machine`, is followed by what that machine says.
@@ -11,6 +11,8 @@ from __future__ import annotations
 from typing import Any
 
 import griffe
+
+_QUERIES = ("QueryMethod", "Value", "Get[V]", "_PageQuery")
 
 
 class Handles(griffe.Extension):
@@ -80,5 +82,5 @@ def _method(member: Any, known: Any) -> griffe.Function | None:
         returns=_result(function.returns),
         docstring=function.docstring,
     )
-    method.labels = {"query"} if str(kind) in ("Query", "Value", "Get[V]", "_Page") else set()
+    method.labels = {"query"} if str(kind) in _QUERIES else set()
     return method

@@ -4,9 +4,17 @@ from __future__ import annotations
 
 from typing import Any, NamedTuple
 
-from paxos_ray.handles.acquisition import LOST, WAITING, Granting, Verdict, Waiting, acquire, until
-from paxos_ray.handles.standard import Change, Query
-from paxos_ray.handles.waiting import Steps, ask, wait, wait_async
+from paxos_ray.handles.acquisition import (
+    LOST,
+    WAITING,
+    GrantingHandle,
+    RequestSpec,
+    RequestStatus,
+    acquire,
+    retry_on_event,
+)
+from paxos_ray.handles.standard import ChangeMethod, QueryMethod
+from paxos_ray.handles.steps import Steps, ask, wait, wait_async
 from paxos_ray.machines.errors import InvalidArguments, UnknownObject
 from paxos_ray.machines.standard.barrier import Barrier as Machine
 from paxos_ray.machines.values.checks import Duration
@@ -21,7 +29,7 @@ class Inside(NamedTuple):
     ticket: int
 
 
-class Barrier(Granting):
+class Barrier(GrantingHandle):
     """A replicated barrier: it opens when a given number of parties have arrived. It also has a
     gate that can be closed.
 
@@ -33,18 +41,18 @@ class Barrier(Granting):
 
     machine = Machine
 
-    arrive = Change(Machine.arrive)
-    cancel = Change(Machine.cancel)
-    leave = Change(Machine.leave)
-    hold = Change(Machine.hold)
-    lift = Change(Machine.lift)
+    arrive = ChangeMethod(Machine.arrive)
+    cancel = ChangeMethod(Machine.cancel)
+    leave = ChangeMethod(Machine.leave)
+    hold = ChangeMethod(Machine.hold)
+    lift = ChangeMethod(Machine.lift)
 
-    held = Query(Machine.held)
-    opened = Query(Machine.opened)
-    parties = Query(Machine.parties)
-    waiting = Query(Machine.waiting)
-    inside = Query(Machine.inside)
-    state = Query(Machine.state)
+    held = QueryMethod(Machine.held)
+    opened = QueryMethod(Machine.opened)
+    parties = QueryMethod(Machine.parties)
+    waiting = QueryMethod(Machine.waiting)
+    inside = QueryMethod(Machine.inside)
+    state = QueryMethod(Machine.state)
 
     def wait(self, parties: int, *, timeout_s: Duration | None = None, label: Any = None) -> int:
         """Arrive, and wait until `parties` parties have arrived, at most `timeout_s` seconds.
@@ -80,7 +88,7 @@ class Barrier(Granting):
 
     def exit(self, inside: Inside, *, timeout_s: Duration | None = None) -> None:
         """Leave, and wait until all parties that entered with this one have left, at most
-        `timeout_s` seconds. `inside` is what `enter` returned. The party has left even if the wait
+        `timeout_s` seconds. `inside` is the result of `enter`. The party has left even if the wait
         times out. Raises `TimedOut`, `NoQuorum`, `InvalidArguments`; and `NotHeld` if this
         process's session ended in the meantime, or the party had left before."""
         return wait(self._exit(inside), timeout_s)
@@ -99,22 +107,21 @@ class Barrier(Granting):
         return await wait_async(self._pass(), timeout_s)
 
     def _enter(self, parties: int, stays: bool, label: Any) -> Steps[Inside]:
-        return acquire(_Gathering(self, parties, stays, label))
+        return acquire(_ArrivalSpec(self, parties, stays, label))
 
     def _exit(self, inside: Inside) -> Steps[None]:
         if type(inside) is not Inside:
             raise InvalidArguments(f"exit takes the value that enter returned, not {inside!r}")
-        Barrier.inside.arguments(
-            self.client, (inside.gathering,), {}
-        )  # raises before the party leaves
+        # A wrong argument must raise before the party leaves.
+        Barrier.inside.arguments(self.client, (inside.gathering,), {})
 
         def is_empty() -> Steps[bool | None]:
             return not (yield from ask(self.inside, inside.gathering)) or None
 
         last, _ = yield from ask(self.leave, inside.ticket)
         if not last:
-            late = f"some parties had not left gathering {inside.gathering} when the time was up"
-            yield from until(self, inside.gathering, is_empty, f"{late}; this one has")
+            message = f"some parties had not left gathering {inside.gathering} when the time was up"
+            yield from retry_on_event(self, inside.gathering, is_empty, f"{message}; this one has")
 
     def _pass(self) -> Steps[None]:
         def is_open() -> Steps[bool | None]:
@@ -123,10 +130,12 @@ class Barrier(Granting):
             except UnknownObject:
                 return True
 
-        yield from until(self, "gate", is_open, "the gate was still closed when the time was up")
+        yield from retry_on_event(
+            self, "gate", is_open, "the gate was still closed when the time was up"
+        )
 
 
-class _Gathering(Waiting[Inside]):
+class _ArrivalSpec(RequestSpec[Inside]):
     """A place in a gathering. Events have the number of the gathering as key, for all its parties.
 
     A gathering that has opened stays open when a party's session ends. So if the outcome of an
@@ -134,7 +143,7 @@ class _Gathering(Waiting[Inside]):
     gathering.
     """
 
-    of_session = False
+    ends_with_session = False
 
     def __init__(self, barrier: Barrier, parties: int, stays: bool, label: Any) -> None:
         give_back = barrier.leave if stays else None
@@ -142,30 +151,30 @@ class _Gathering(Waiting[Inside]):
             barrier, barrier.arrive, lambda _: (parties, stays, label), give_back, "opened"
         )
         self._opened = barrier.opened
-        self.late = f"fewer than {parties} parties had arrived when the time was up"
+        self.timeout_message = f"fewer than {parties} parties had arrived when the time was up"
 
-    def value(self, answer: tuple[Any, ...], told: Any) -> Inside:
+    def value(self, answer: tuple[Any, ...], payload: Any) -> Inside:
         return Inside(answer[2], answer[1])
 
     def key(self, answer: tuple[Any, ...]) -> Any:
         return answer[2]
 
-    def look(self, answer: tuple[Any, ...]) -> Steps[Verdict]:
+    def query_status(self, answer: tuple[Any, ...]) -> Steps[RequestStatus]:
         if (yield from self._is_open(answer)):
-            return Verdict("held")
+            return RequestStatus("held")
         state = yield from ask(self.handle.state, answer[1])
         if state == "waiting":
             return WAITING
         # It may have opened in between.
-        return Verdict("held") if (yield from self._is_open(answer)) else LOST
+        return RequestStatus("held") if (yield from self._is_open(answer)) else LOST
 
     def _is_open(self, answer: tuple[Any, ...]) -> Steps[bool]:
         return bool((yield from ask(self._opened)) >= answer[2])
 
-    def read(self, answer: tuple[Any, ...], event: Any) -> Verdict:
-        what, number = event
-        if what == self.held:
-            return Verdict("held")
+    def status_after(self, answer: tuple[Any, ...], event: Any) -> RequestStatus:
+        event_name, number = event
+        if event_name == self.granted_word:
+            return RequestStatus("held")
         return LOST if number == answer[1] else WAITING
 
 

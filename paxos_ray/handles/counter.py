@@ -22,12 +22,12 @@ class CounterMethod(Method[T]):
     __slots__ = ()
 
     def _operation(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> tuple[Operation, int]:
-        found = tuple([native(argument) for argument in args])
-        for argument in found:
+        arguments = tuple([native(argument) for argument in args])
+        for argument in arguments:
             if type(argument) is not int:  # `type` also rejects bool, a subclass of int
-                an = "an integer" if len(args) == 1 else "integers"
-                raise InvalidArgument(f"{self._method} takes {an}, not {argument!r}")
-        return (self._object, self._method, found), FIRST
+                expected = "an integer" if len(args) == 1 else "integers"
+                raise InvalidArgument(f"{self._method} takes {expected}, not {argument!r}")
+        return (self._object, self._method, arguments), FIRST
 
 
 class Increment(CounterMethod[int]):
@@ -74,7 +74,7 @@ class CompareAndSet(CounterMethod[bool]):
         return self._wait((expected, new), {}, timeout_s)
 
 
-class Set(CounterMethod[int]):
+class SetValue(CounterMethod[int]):
     """The method `Counter.set`."""
 
     __slots__ = ()
@@ -142,7 +142,7 @@ class Counter:
     name: str
     increment: Increment
     compare_and_set: CompareAndSet
-    set: Set
+    set: SetValue
     value: Value
 
     def __init__(self, client: Client, name: str) -> None:
@@ -150,7 +150,7 @@ class Counter:
         methods = {
             "increment": Increment(client, name, "increment"),
             "compare_and_set": CompareAndSet(client, name, "compare_and_set"),
-            "set": Set(client, name, "set"),
+            "set": SetValue(client, name, "set"),
             "value": Value(client, name, "value"),
         }
         for attribute, value in {"_client": client, "name": name, **methods}.items():

@@ -9,24 +9,24 @@ from dataclasses import dataclass
 from typing import Any, Generic, NamedTuple
 
 from paxos_ray.client.client import Client
-from paxos_ray.handles.acquisition import Holding, Verdict, Waiting
-from paxos_ray.handles.standard import Call
+from paxos_ray.handles.acquisition import RequestSpec, RequestStatus
+from paxos_ray.handles.holding import Holding
+from paxos_ray.handles.standard import StandardCall
+from paxos_ray.handles.steps import Steps, ask
 from paxos_ray.handles.typed import UnreadableValue
-from paxos_ray.handles.waiting import Steps, ask
 from paxos_ray.machines.errors import NotHeld, format_error
 from paxos_ray.machines.level import FIRST, Feature
 from paxos_ray.machines.values.argument_kinds import V
 from paxos_ray.machines.values.checks import Duration, milliseconds
+from paxos_ray.retry import Backoff
 
 log = logging.getLogger("paxos_ray")
 
-FIRST_PAUSE_MS = 100
-"""The pause after the second attempt of a job that fails in `taking`. It then doubles each time."""
-
 MAX_PAUSE_MS = 60_000
-"""The longest such pause."""
+"""The longest pause before the next attempt of a job that fails in `taking`."""
 
-_REASON_LENGTH = 1_000  # characters
+_BACKOFF = Backoff(0.1, MAX_PAUSE_MS / 1_000)
+_MAX_REASON_CHARACTERS = 1_000
 
 
 class Taken(NamedTuple, Generic[V]):
@@ -40,11 +40,11 @@ class Taken(NamedTuple, Generic[V]):
     attempts: int
 
 
-class TakeRequest(Waiting[Taken[V]]):
+class TakeRequest(RequestSpec[Taken[V]]):
     """How `Queue.take` asks for an item."""
 
     handle: Any  # the `Queue`, without `of`: only `accept` decodes
-    late = "there was no item in time"
+    timeout_message = "there was no item in time"
 
     def __init__(self, queue: Any, lease_ms: Duration | None) -> None:
         self._decode = queue._decode  # noqa: SLF001 - this class is part of the handle
@@ -52,15 +52,15 @@ class TakeRequest(Waiting[Taken[V]]):
         super().__init__(queue, queue.ask, lambda wait: (lease_ms, wait), queue.release, "taken")
 
     @property
-    def undo(self) -> Call[Any, Any] | None:
+    def undo(self) -> StandardCall[Any, Any] | None:
         """See `Waiting.undo`. Nobody has worked on the item."""
         queue = self.handle
-        undo: Call[Any, Any] = (
+        undo: StandardCall[Any, Any] = (
             queue.untake if queue.client.level >= Feature.QUEUE_UNTAKE else queue.release
         )
         return undo
 
-    def choose_calls(self) -> Steps[tuple[Call[Any, Any], Call[Any, Any] | None]]:
+    def choose_calls(self) -> Steps[tuple[StandardCall[Any, Any], StandardCall[Any, Any] | None]]:
         """See `Waiting.choose_calls`."""
         queue = self.handle
         if queue.client.level == FIRST:  # a new client learns the level from its first answer
@@ -69,12 +69,12 @@ class TakeRequest(Waiting[Taken[V]]):
             return self.ask, None
         return queue._claim, queue._confirm  # noqa: SLF001
 
-    def accept(self, answer: tuple[Any, ...], verdict: Verdict) -> Steps[Verdict | None]:
+    def accept(self, answer: tuple[Any, ...], status: RequestStatus) -> Steps[RequestStatus | None]:
         """See `Waiting.accept`. An item that is not valid for the handle's type becomes dead: so it
         neither blocks the queue nor is lost."""
-        id, stored, *rest = verdict.told
+        id, stored, *rest = status.payload
         try:
-            return Verdict("held", (id, self._decode(stored), *rest))
+            return RequestStatus("held", (id, self._decode(stored), *rest))
         except UnreadableValue as error:
             reason = reason_of(error)
         with suppress(NotHeld):  # its lease has ended
@@ -82,13 +82,13 @@ class TakeRequest(Waiting[Taken[V]]):
             log.warning("%r: item %d is dead, see `dead` and `revive`: %s", self.handle, id, reason)
         return None
 
-    def value(self, answer: tuple[Any, ...], told: Any) -> Taken[V]:
+    def value(self, answer: tuple[Any, ...], payload: Any) -> Taken[V]:
         """See `Waiting.value`."""
-        return Taken(answer[1], *told)
+        return Taken(answer[1], *payload)
 
 
 @dataclass(slots=True)
-class Block:
+class TakingBlock:
     """A `with queue.taking()` that has an item."""
 
     attempts: int
@@ -107,10 +107,10 @@ class Taking(Holding[Taken[V]]):
         self._delay_ms = (
             None if retry_delay_ms is None else milliseconds("retry_delay_ms", retry_delay_ms)
         )
-        self._blocks: dict[int, Block] = {}  # by delivery
+        self._blocks: dict[int, TakingBlock] = {}  # by delivery
         _takings.add(self)
 
-    def block(self, client: Client, queue: str, delivery: int) -> Block | None:
+    def block(self, client: Client, queue: str, delivery: int) -> TakingBlock | None:
         """The block that has this delivery, if it is one of this context manager."""
         own = client is self._queue.client and queue == self._queue.name
         return self._blocks.get(delivery) if own else None
@@ -132,16 +132,16 @@ class Taking(Holding[Taken[V]]):
         failed = isinstance(error, Exception)  # otherwise the worker was stopped
         return queue.retry, number, delay_ms if failed else None, None, reason_of(error)
 
-    def _hold(self, answer: tuple[Any, ...], told: Any) -> Taken[V]:
-        taken = super()._hold(answer, told)
-        self._blocks[taken.delivery] = Block(taken.attempts)
+    def _hold(self, answer: tuple[Any, ...], payload: Any) -> Taken[V]:
+        taken = super()._hold(answer, payload)
+        self._blocks[taken.delivery] = TakingBlock(taken.attempts)
         return taken
 
 
 _takings: weakref.WeakSet[Taking[Any]] = weakref.WeakSet()
 
 
-def block_of(client: Client, queue: str, delivery: object) -> Block | None:
+def block_of(client: Client, queue: str, delivery: object) -> TakingBlock | None:
     """The block of this process that has the delivery, if any."""
     if isinstance(delivery, int):
         for taking in list(_takings):
@@ -151,13 +151,11 @@ def block_of(client: Client, queue: str, delivery: object) -> Block | None:
 
 
 def pause_ms(attempts: int) -> int:
-    """How long a job waits after it has failed this often. One failure may be an accident of its
+    """The pause after a job has failed `attempts` times. One failure may be an accident of its
     worker, so the second attempt follows at once."""
-    if attempts < 2:
-        return 0
-    return min(MAX_PAUSE_MS, FIRST_PAUSE_MS << min(attempts - 2, MAX_PAUSE_MS.bit_length()))
+    return 0 if attempts < 2 else round(1_000 * _BACKOFF.delay_s(attempts - 2))
 
 
 def reason_of(error: BaseException) -> str:
     """An error as the reason why an item is dead."""
-    return format_error(error)[:_REASON_LENGTH]
+    return format_error(error)[:_MAX_REASON_CHARACTERS]

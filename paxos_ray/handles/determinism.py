@@ -1,7 +1,7 @@
 """Warns of clocks, random numbers and remote calls in a class that is about to be deployed.
 
 The check reads the bytecode of the methods, and of the user's functions that they reach. It cannot
-know what becomes of a value, so it only warns: a time for a log line is harmless.
+know how a value is used, so it only warns: a time for a log line is harmless.
 """
 
 from __future__ import annotations
@@ -40,14 +40,15 @@ _ADVICE = {
     r"(os|posix)\.getpid|_?socket\.gethostname": "pass the value as an argument",
     r"ray(\._private\.worker)?\.(get|put|wait|get_actor|kill|cancel)": _REMOTE,
 }
-"""What to do instead, by a pattern of the dotted name. `()` stands for a call without arguments."""
+"""The advice for each suspicious name, by a pattern of the dotted name. `()` stands for a call
+without arguments."""
 
 _ATTRIBUTE = ("LOAD_ATTR", "LOAD_METHOD")
 _PREPARATION = ("PUSH_NULL", "PRECALL", "EXTENDED_ARG")
 _CONSTRUCTORS = ("__new__", "__init__", "__post_init__", "model_post_init")
 
 
-class Finding(NamedTuple):
+class SuspiciousUse(NamedTuple):
     """The function `method` uses `name` at `place`, directly or through other functions."""
 
     method: str
@@ -60,12 +61,13 @@ class Finding(NamedTuple):
 
 
 def warn_if_not_deterministic(cls: type, migrate: object = None) -> None:
-    """Warn with `NotDeterministic` if there are `findings`. The warning points at the caller of the
-    function that calls this one. Raises `InvalidClass` if the class is not marked as replicated."""
+    """Warn with `NotDeterministic` if `suspicious_uses` finds any. The warning points at the caller
+    of the function that calls this one. Raises `InvalidClass` if the class is not marked as
+    replicated."""
     options_of(cls)
-    found = findings(cls, migrate)
-    if found:
-        lines = "".join(f"\n  {each}" for each in found)
+    uses = suspicious_uses(cls, migrate)
+    if uses:
+        lines = "".join(f"\n  {use}" for use in uses)
         text = (
             f"{cls.__qualname__} may not be deterministic. Every citizen runs its methods, and "
             f"acknowledged data can be lost if their results differ.{lines}"
@@ -73,29 +75,29 @@ def warn_if_not_deterministic(cls: type, migrate: object = None) -> None:
         warnings.warn(text, NotDeterministic, stacklevel=3)
 
 
-def findings(cls: type, migrate: object = None) -> list[Finding]:
+def suspicious_uses(cls: type, migrate: object = None) -> list[SuspiciousUse]:
     """The suspicious places in the methods and hooks of `cls`, and in `migrate`, each once. In a
     query only remote calls count, because one citizen answers it."""
     methods = methods_of(cls)
     writers = [*_CONSTRUCTORS, *sorted(hooks_of(cls)), *(n for n in methods if not methods[n])]
-    found: dict[tuple[str, str], Finding] = {}
-    # Users' classes can raise anything when they are examined; `deploy` reports what matters.
+    uses: dict[tuple[str, str], SuspiciousUse] = {}
+    # Users' classes can raise anything when they are examined; `deploy` reports real problems.
     with including_package_of(cls), suppress(Exception):
         scanner = _Scanner(examine_class(cls)[1])
         roots = [(f"{cls.__qualname__}.{name}", getattr(cls, name, None)) for name in writers]
         for method, function in (*roots, ("migrate", migrate)):
             for name, place, advice in scanner.scan(function):
-                found.setdefault((name, place), Finding(method, name, place, advice))
+                uses.setdefault((name, place), SuspiciousUse(method, name, place, advice))
         for query in (name for name in methods if methods[name]):
             method = f"{cls.__qualname__}.{query}"
             for name, place, advice in scanner.scan(getattr(cls, query)):
                 if advice is _REMOTE:
-                    found.setdefault((name, place), Finding(method, name, place, advice))
-    return list(found.values())
+                    uses.setdefault((name, place), SuspiciousUse(method, name, place, advice))
+    return list(uses.values())
 
 
 _Use = tuple[str, str, str]
-"""The name, place and advice of a `Finding`."""
+"""The name, place and advice of a `SuspiciousUse`."""
 
 
 class _Scanner:
@@ -115,11 +117,12 @@ class _Scanner:
                 continue
             self._scanned.add(function)
             code = function.__code__
-            if code.co_qualname.startswith("__create_fn__"):  # of a dataclass, see `_constructed`
+            # A generated method of a dataclass: see `_uses_in_constructor`.
+            if code.co_qualname.startswith("__create_fn__"):
                 continue
             defaults = *(function.__defaults__ or ()), *(function.__kwdefaults__ or {}).values()
             for default in defaults:
-                yield from self._used(default, [], f"{code.co_filename}:{code.co_firstlineno}")
+                yield from self._uses_in(default, [], f"{code.co_filename}:{code.co_firstlineno}")
             variables = dict(function.__globals__)
             cells = map(cell_content, function.__closure__ or ())
             variables.update(zip(code.co_freevars, cells, strict=True))
@@ -130,32 +133,39 @@ class _Scanner:
     def _scan_code(
         self, code: CodeType, variables: dict[str, Any], imported: dict[str, _Imported]
     ) -> Iterator[_Use]:
-        steps = [each for each in dis.get_instructions(code) if each.opname not in _PREPARATION]
-        imported.update(_imports(steps))
-        calls = {_start(each) for each in steps if each.opname.startswith("CALL")}
-        for index, step in enumerate(steps):
-            if not step.opname.startswith(("LOAD_", "STORE_FAST_LOAD")):
+        instructions = [op for op in dis.get_instructions(code) if op.opname not in _PREPARATION]
+        imported.update(_imports(instructions))
+        calls = {_source_start(op) for op in instructions if op.opname.startswith("CALL")}
+        for index, instruction in enumerate(instructions):
+            if not instruction.opname.startswith(("LOAD_", "STORE_FAST_LOAD")):
                 continue
-            place = f"{code.co_filename}:{_start(step)[0]}"
-            following = (steps[at] for at in range(index + 1, len(steps)))
-            attributes = [e.argval for e in takewhile(lambda e: e.opname in _ATTRIBUTE, following)]
-            is_called = _start(step) in calls and not attributes
-            if step.opname in (*_ATTRIBUTE, "LOAD_SUPER_ATTR"):
-                if step.argval == "remote" and is_called:
+            place = f"{code.co_filename}:{_source_start(instruction)[0]}"
+            following = (instructions[later] for later in range(index + 1, len(instructions)))
+            attributes = [
+                ahead.argval
+                for ahead in takewhile(lambda ahead: ahead.opname in _ATTRIBUTE, following)
+            ]
+            is_called = _source_start(instruction) in calls and not attributes
+            if instruction.opname in (*_ATTRIBUTE, "LOAD_SUPER_ATTR"):
+                if instruction.argval == "remote" and is_called:
                     yield ".remote()", place, _REMOTE
                 for cls in self._classes:
-                    if step.argval in vars(cls):
-                        yield from self._used(vars(cls)[step.argval], [], place)
-            elif (value := _loaded(step, code, variables, imported)) is not None:
+                    if instruction.argval in vars(cls):
+                        yield from self._uses_in(vars(cls)[instruction.argval], [], place)
+            elif (value := _loaded_value(instruction, code, variables, imported)) is not None:
                 while attributes and _is_users_module(value):
                     value = vars(value).get(attributes.pop(0))
                     index += 1
-                after = steps[index + 1 + len(attributes)]
-                yield from self._used(value, attributes, place, _is_empty_call(after))
-                if isinstance(value, type) and not attributes and _start(step) in calls:
-                    yield from self._constructed(value, code, place)
+                after = instructions[index + 1 + len(attributes)]
+                yield from self._uses_in(value, attributes, place, _is_empty_call(after))
+                if (
+                    isinstance(value, type)
+                    and not attributes
+                    and _source_start(instruction) in calls
+                ):
+                    yield from self._uses_in_constructor(value, code, place)
 
-    def _used(
+    def _uses_in(
         self, value: Any, attributes: list[str], place: str, empty_call: bool = False
     ) -> Iterator[_Use]:
         """The uses in an expression: `value`, followed by these attributes."""
@@ -171,17 +181,19 @@ class _Scanner:
                 return
         yield from self.scan(value)
 
-    def _constructed(self, cls: type, caller: CodeType, place: str) -> Iterator[_Use]:
+    def _uses_in_constructor(self, cls: type, caller: CodeType, place: str) -> Iterator[_Use]:
         """The uses in creating an instance. They include the default factories of a dataclass or
         pydantic model, except for fields that `caller` passes by name."""
         for name in _CONSTRUCTORS:
             yield from self.scan(getattr(cls, name, None))
-        passed = [name for each in caller.co_consts if type(each) is tuple for name in each]
+        passed = [
+            name for constant in caller.co_consts if type(constant) is tuple for name in constant
+        ]
         for kind in ("__dataclass_fields__", "__pydantic_fields__"):
             for name, field in getattr(cls, kind, {}).items():
                 if name not in passed:
                     where = f"{place}, the default of {cls.__qualname__}.{name}"
-                    yield from self._used(field.default_factory, [], where, empty_call=True)
+                    yield from self._uses_in(field.default_factory, [], where, empty_call=True)
 
 
 class _Imported(NamedTuple):
@@ -190,33 +202,39 @@ class _Imported(NamedTuple):
     name: str
 
 
-def _imports(steps: list[dis.Instruction]) -> Iterator[tuple[str, _Imported]]:
+def _imports(instructions: list[dis.Instruction]) -> Iterator[tuple[str, _Imported]]:
     """The local variables that import statements set."""
     module, name, names_given = "", "", False
-    for index, step in enumerate(steps):
-        if step.opname == "IMPORT_NAME":
-            module, names_given = step.argval, steps[index - 1].argval is not None
+    for index, instruction in enumerate(instructions):
+        if instruction.opname == "IMPORT_NAME":
+            module, names_given = instruction.argval, instructions[index - 1].argval is not None
             name = module.partition(".")[0]
-        elif step.opname == "IMPORT_FROM":
-            name = f"{module}.{step.argval}" if names_given else module
-        elif step.opname.startswith("STORE_") and name:
-            yield step.argval[0] if type(step.argval) is tuple else step.argval, _Imported(name)
+        elif instruction.opname == "IMPORT_FROM":
+            name = f"{module}.{instruction.argval}" if names_given else module
+        elif instruction.opname.startswith("STORE_") and name:
+            yield (
+                instruction.argval[0] if type(instruction.argval) is tuple else instruction.argval,
+                _Imported(name),
+            )
             name = ""
 
 
-def _loaded(
-    step: dis.Instruction, code: CodeType, variables: dict[str, Any], imported: dict[str, _Imported]
+def _loaded_value(
+    instruction: dis.Instruction,
+    code: CodeType,
+    variables: dict[str, Any],
+    imported: dict[str, _Imported],
 ) -> Any:
     """The value of the variable that an instruction loads; None if it is not known."""
-    if step.opname == "LOAD_GLOBAL":
-        return variables.get(step.argval)
-    if step.opname != "LOAD_DEREF" and "LOAD_FAST" not in step.opname:
+    if instruction.opname == "LOAD_GLOBAL":
+        return variables.get(instruction.argval)
+    if instruction.opname != "LOAD_DEREF" and "LOAD_FAST" not in instruction.opname:
         return None
-    name = step.argval[-1] if type(step.argval) is tuple else step.argval
+    name = instruction.argval[-1] if type(instruction.argval) is tuple else instruction.argval
     if name in imported:
         module, _, attribute = imported[name].name.rpartition(".")
-        found = sys.modules.get(imported[name].name)
-        return found or getattr(sys.modules.get(module), attribute, imported[name])
+        module_object = sys.modules.get(imported[name].name)
+        return module_object or getattr(sys.modules.get(module), attribute, imported[name])
     return variables.get(name) if name in code.co_freevars else None
 
 
@@ -258,11 +276,11 @@ def _is_users_module(value: Any) -> bool:
     return isinstance(value, ModuleType) and is_user_module(value.__name__)
 
 
-def _is_empty_call(step: dis.Instruction) -> bool:
-    return step.opname == "CALL" and step.arg == 0
+def _is_empty_call(instruction: dis.Instruction) -> bool:
+    return instruction.opname == "CALL" and instruction.arg == 0
 
 
-def _start(step: dis.Instruction) -> tuple[int | None, int | None]:
+def _source_start(instruction: dis.Instruction) -> tuple[int | None, int | None]:
     """The line and column at which the expression of an instruction begins."""
-    at = step.positions
-    return (None, None) if at is None else (at.lineno, at.col_offset)
+    positions = instruction.positions
+    return (None, None) if positions is None else (positions.lineno, positions.col_offset)

@@ -4,35 +4,36 @@ from __future__ import annotations
 
 from typing import Any
 
-from paxos_ray.handles.acquisition import Granting, Holding, Waiting, acquire
+from paxos_ray.handles.acquisition import GrantingHandle, RequestSpec, acquire
+from paxos_ray.handles.holding import Holding
 from paxos_ray.handles.leader_watch import Observation
-from paxos_ray.handles.standard import Change, Query
-from paxos_ray.handles.waiting import wait, wait_async
+from paxos_ray.handles.standard import ChangeMethod, QueryMethod
+from paxos_ray.handles.steps import wait, wait_async
 from paxos_ray.machines.standard.election import Election as Machine
 from paxos_ray.machines.values.checks import Duration
 from paxos_ray.released_names import keep_names
 
 
-class Election(Granting):
+class Election(GrantingHandle):
     """A replicated election: one candidate leads at a time, and the next is elected when it stops.
 
     `campaign` and `leading` wait until elected. `stand` does not: it returns a term, or a ticket
-    for a place in line.
+    for a place in the wait queue.
     """
 
     __slots__ = ()
 
     machine = Machine
 
-    stand = Change(Machine.campaign)
-    proclaim = Change(Machine.proclaim)
-    resign = Change(Machine.resign)
-    renew = Change(Machine.renew)
-    cancel = Change(Machine.cancel)
+    stand = ChangeMethod(Machine.campaign)
+    proclaim = ChangeMethod(Machine.proclaim)
+    resign = ChangeMethod(Machine.resign)
+    renew = ChangeMethod(Machine.renew)
+    cancel = ChangeMethod(Machine.cancel)
 
-    leader = Query(Machine.leader)
-    candidates = Query(Machine.candidates)
-    state = Query(Machine.state)
+    leader = QueryMethod(Machine.leader)
+    candidates = QueryMethod(Machine.candidates)
+    state = QueryMethod(Machine.state)
 
     def campaign(
         self,
@@ -50,7 +51,7 @@ class Election(Granting):
         Raises `TimedOut`, `NoQuorum`, `InvalidArguments`; and `NotHeld` if it was elected but lost
         that at once, or the election was retired.
         """
-        return wait(acquire(self._line(value, lease_ms)), timeout_s)
+        return wait(acquire(self._request_spec(value, lease_ms)), timeout_s)
 
     async def campaign_async(
         self,
@@ -60,7 +61,7 @@ class Election(Granting):
         lease_ms: Duration | None = None,
     ) -> int:
         """Async version of `campaign`."""
-        return await wait_async(acquire(self._line(value, lease_ms)), timeout_s)
+        return await wait_async(acquire(self._request_spec(value, lease_ms)), timeout_s)
 
     def leading(
         self,
@@ -72,16 +73,16 @@ class Election(Granting):
         """A context manager, `with election.leading("me") as term:` or `async with`, that waits
         until elected and resigns at the end. Arguments and errors are those of `campaign`. Raises
         `NotHeld` at the end if the leadership was lost in the meantime."""
-        return Holding(self._line(value, lease_ms), timeout_s)
+        return Holding(self._request_spec(value, lease_ms), timeout_s)
 
     def observe(self, *, timeout_s: Duration | None = None) -> Observation:
-        """Iterate over the leaders, from the present one on: `for leader in election.observe():`,
+        """Iterate over the leaders, from the current one on: `for leader in election.observe():`,
         or `async for`. `timeout_s` limits the wait for each; see `Observation`. Raises
         `InvalidArgument`."""
         return Observation(self, self.leader, timeout_s)
 
-    def _line(self, value: Any, lease_ms: Duration | None) -> Waiting[int]:
-        return Waiting(self, self.stand, lambda _: (value, lease_ms), self.resign, "elected")
+    def _request_spec(self, value: Any, lease_ms: Duration | None) -> RequestSpec[int]:
+        return RequestSpec(self, self.stand, lambda _: (value, lease_ms), self.resign, "elected")
 
 
 keep_names(__name__)

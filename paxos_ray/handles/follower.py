@@ -1,5 +1,4 @@
-"""What copies of an object in this process have in common: each follows the object by itself, in a
-thread of its own."""
+"""The base classes of local copies. Each copy follows its object in a thread of its own."""
 
 from __future__ import annotations
 
@@ -11,51 +10,51 @@ from typing import Any, Self
 
 from paxos_ray.wire.errors import EntryGone, IslandShutDown, Overloaded, TimedOut
 
-_AGAIN_S = 0.5  # after an error that may pass
+_RETRY_DELAY_S = 0.5  # after a transient error
 
 
-class BeginAgain(Exception):
-    """What was followed is another one now, so the copy begins again."""
+class ObjectReplaced(Exception):
+    """The object was retired, and its name may belong to a new one, so the copy starts over."""
 
 
-class Follower:
+class CopyFollower:
     """Follows an object until it is closed, or the island ends. `changed` is notified of each
     change of the copy."""
 
     def __init__(self) -> None:
         self.changed = threading.Condition()
-        self.problem: Exception | None = None  # it may pass
+        self.last_error: Exception | None = None  # a transient one
         self.ended: Exception | None = None
-        self._news: Any = None
+        self._source: Any = None
         self._closed = False
 
     def _open(self) -> Any:
-        """The news to follow: a context manager that `close` can end at any moment."""
+        """Open the source of changes: a context manager that `close` can end at any moment."""
         raise NotImplementedError
 
-    def _follow(self, news: Any) -> None:
-        """Make the copy, and keep it up to date until `news` ends. Raises `BeginAgain`."""
+    def _follow(self, source: Any) -> None:
+        """Make the copy, and keep it up to date until `source` ends. Raises `ObjectReplaced`."""
         raise NotImplementedError
 
     def close(self) -> None:
         """Stop following."""
-        self._closed = True  # before the look: `run` does so in reverse order
-        if self._news is not None:
-            self._news.close()
+        self._closed = True  # before reading `_source`: `run` does the two in reverse order
+        if self._source is not None:
+            self._source.close()
 
     def run(self) -> None:
         """Follow the object until the end."""
         while not self._closed and self.ended is None:
             try:
-                with self._open() as self._news:
+                with self._open() as self._source:
                     if not self._closed:
-                        self._follow(self._news)
+                        self._follow(self._source)
                 self._end(IslandShutDown("the island was shut down"))
-            except (EntryGone, BeginAgain):
-                continue  # in the first case, it was too slow
+            except (EntryGone, ObjectReplaced):
+                continue  # after `EntryGone`, this follower was too slow
             except (TimedOut, Overloaded) as error:
-                self.problem = error
-                time.sleep(_AGAIN_S)
+                self.last_error = error
+                time.sleep(_RETRY_DELAY_S)
             except Exception as error:  # noqa: BLE001 - its readers get it
                 self._end(error)
 
@@ -66,26 +65,29 @@ class Follower:
             self.changed.notify_all()
 
 
-class Following:
+class LocalView:
     """The part of a copy that its readers hold."""
 
-    def _begin(self, follower: Follower, what: str) -> None:
-        """Start to follow the object called `what`."""
+    def _start(self, follower: CopyFollower, name: str) -> None:
+        """Start to follow the object called `name`."""
         self._end = weakref.finalize(self, follower.close)  # also if it is garbage collected
         self._end.atexit = False  # see `program_end`
-        threading.Thread(target=follower.run, name=f"copy of {what}", daemon=True).start()
+        threading.Thread(target=follower.run, name=f"copy of {name}", daemon=True).start()
 
     @staticmethod
-    def _await(
-        follower: Follower, look: Callable[[], object], limit_s: float | None, late: str
+    def _wait_until(
+        follower: CopyFollower,
+        predicate: Callable[[], object],
+        limit_s: float | None,
+        timeout_message: str,
     ) -> None:
-        """Wait until `look` returns something true. Raises `TimedOut` with the message `late` after
-        `limit_s` seconds, and the error that has ended the copy."""
+        """Wait until `predicate` returns something true. Raises `TimedOut` with the message
+        `timeout_message` after `limit_s` seconds, and the error that has ended the copy."""
         with follower.changed:
-            there = follower.changed.wait_for(lambda: follower.ended or look(), limit_s)
-        if not there:
-            why = "" if follower.problem is None else f" ({follower.problem})"
-            raise TimedOut(f"{late}{why}")
+            satisfied = follower.changed.wait_for(lambda: follower.ended or predicate(), limit_s)
+        if not satisfied:
+            cause = "" if follower.last_error is None else f" ({follower.last_error})"
+            raise TimedOut(f"{timeout_message}{cause}")
         if follower.ended is not None:
             raise follower.ended
 

@@ -21,7 +21,7 @@ P = ParamSpec("P")
 R = TypeVar("R")
 
 DEFAULT_TTL_MS = 3_600_000
-"""How long the island stores a key unless the caller says otherwise: an hour."""
+"""The default time for which the island stores a key: an hour."""
 
 
 class IdempotencyKey(NamedTuple):
@@ -30,7 +30,8 @@ class IdempotencyKey(NamedTuple):
     key: str
     ttl_ms: int
     compared: Sequence[Any] = ()
-    """What identifies a call of a standard object, if its arguments do not."""
+    """The values by which retries of a standard object's call are compared, if not its
+    arguments."""
 
     @classmethod
     def checked(cls, key: str | None, ttl_ms: Duration | None) -> IdempotencyKey | None:
@@ -80,10 +81,10 @@ class IdempotencyKey(NamedTuple):
         """As `attach`, for an operation of a standard object. Raises `InvalidArgument` if its
         effect ends with the session."""
         name, method, arguments = operation
-        if _is_of_a_session(method, arguments):
+        if _ends_with_session(method, arguments):
             raise InvalidArgument(
-                f"this call of {method} of {name!r} cannot have an idempotency key: what it gets "
-                "or puts belongs to this process's session, and ends with it. Call it without a "
+                f"this call of {method} of {name!r} cannot have an idempotency key: its "
+                "effect belongs to this process's session, and ends with it. Call it without a "
                 "key; a retry has to get its own"
             )
         return self.attach(operation, _parameters(method), self.compared or arguments, {})
@@ -91,7 +92,8 @@ class IdempotencyKey(NamedTuple):
 
 @cache
 def _parameters(method: str) -> Parameters:
-    """Those of a standard object's method, by its name with the kind. A counter's have no names."""
+    """The parameters of a standard object's method, by its name with the kind. A counter's have no
+    names."""
     for machine in machines.STANDARD:
         for name, change in machine.changes.items():
             if qualified(machine.kind, name) == method:
@@ -99,12 +101,12 @@ def _parameters(method: str) -> Parameters:
     return [], {}
 
 
-def _is_of_a_session(method: str, arguments: Sequence[Any]) -> bool:
+def _ends_with_session(method: str, arguments: Sequence[Any]) -> bool:
     """Whether the call's result says that the caller's session holds something. For a retry in
     another session that would be wrong."""
     if method == "map.transaction":
         calls = (call for branch in arguments[1:] for call in branch)
-        return any(_is_of_a_session(qualified("map", call[0]), call[1:]) for call in calls)
+        return any(_ends_with_session(qualified("map", call[0]), call[1:]) for call in calls)
     names = _parameters(method)[0]
     named = dict(zip(names, arguments, strict=False))
     if method in ("queue.request", "queue.request_kept"):

@@ -18,7 +18,7 @@ from paxos_ray.machines.values.checks import Duration, seconds, text
 
 T = TypeVar("T")
 
-_LIMIT_S = 120.0  # how long configuring may take
+_CONFIGURE_TIMEOUT_S = 120.0
 
 
 class IslandObjects:
@@ -86,19 +86,19 @@ class IslandObjects:
     ) -> handles.Handle[T]:
         """Replace the class of the deployed object `name`, keep its state, and return a handle.
 
-        All citizens do this at the same position of the log. The object's attributes go over as
-        pickling allows, and `__setstate__` is called if the class has it. Then `migrate` gets the
-        object, which has the new class and the old attributes. It changes the object, or returns
-        another one. Like a replicated method, it must do the same on every citizen.
+        All citizens do this at the same position of the log. The object's attributes are carried
+        over as pickling allows, and `__setstate__` is called if the class has it. Then `migrate`
+        gets the object, which has the new class and the old attributes. It changes the object, or
+        returns another one. Like a replicated method, it must be deterministic.
 
-        Declared fields and members of enums go over by name. If a value or a waiting timer does not
-        fit the new code, the upgrade is refused with `InvalidClass`, which names it.
+        Declared fields and members of enums are matched by name. If a value or a waiting timer does
+        not fit the new code, the upgrade is refused with `InvalidClass`, which names it.
 
         If `migrate` raises an exception, it is raised here, and the object keeps its old class and
         state. If the object has this class already, nothing happens. Raises `AlreadyDeployed` if
         another program upgrades the object to other code at the same time; `UnknownObject`,
         `WrongKind`, `InvalidClass`, `InvalidArgument`, `InvalidArguments`, `CannotSnapshot`,
-        `ClassNeeded`, `UpgradeNeeded`. Warns as `deploy` does, also of `migrate`.
+        `ClassNeeded`, `UpgradeNeeded`. Warns as `deploy` does, and checks `migrate`, too.
         """
         handles.warn_if_not_deterministic(cls, migrate)
         return handles.upgrade(self._client, name, cls, migrate)
@@ -111,8 +111,8 @@ class IslandObjects:
         return handles.find(self._client, name, cls)
 
     def handle(self, name: str, about: Mapping[str, Any]) -> handles.Handle[Any]:
-        """The deployed object `name`, without asking the island: `about` describes its class and
-        methods, as the island does."""
+        """The deployed object `name`, without asking the island: `about` is the island's
+        description of its class and methods."""
         return handles.Handle(self._client, name, about)
 
     def objects(self) -> dict[str, str]:
@@ -147,8 +147,8 @@ class IslandObjects:
 
         Raises `ConfiguredOtherwise` if others have given another number of partitions; `TimedOut`,
         `NoQuorum`, `InvalidArgument`."""
-        stored = self.map(f"share {text('the name of a share', name)}")
-        return handles.Share(stored, partitions, seconds("timeout_s", timeout_s))
+        assignments = self.map(f"share {text('the name of a share', name)}")
+        return handles.Share(assignments, partitions, seconds("timeout_s", timeout_s))
 
     def lock(self, name: str) -> handles.Lock:
         """The replicated lock called `name`."""
@@ -164,7 +164,7 @@ class IslandObjects:
         """
         semaphore = handles.Semaphore(self._client, name)
         if permits is not None:
-            semaphore.configure.remote(permits).result(_LIMIT_S)
+            semaphore.configure.remote(permits).result(_CONFIGURE_TIMEOUT_S)
         return semaphore
 
     def election(self, name: str) -> handles.Election:
@@ -194,9 +194,9 @@ class IslandObjects:
         """
         queue: handles.Queue[Any] = handles.Queue(self._client, name, of)
         if attempts is not None:
-            queue.limit_attempts.remote(attempts).result(_LIMIT_S)
+            queue.limit_attempts.remote(attempts).result(_CONFIGURE_TIMEOUT_S)
         if limit is not None:
-            queue.configure.remote(limit).result(_LIMIT_S)
+            queue.configure.remote(limit).result(_CONFIGURE_TIMEOUT_S)
         return queue
 
     def sequence(self, name: str) -> handles.Sequence:

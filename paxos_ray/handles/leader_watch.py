@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import Any, NamedTuple
 
 from paxos_ray.client.live_iterator import OWN, LiveIterator, Notifier, Own
-from paxos_ray.handles.standard import Call, StandardObject
-from paxos_ray.handles.waiting import Steps, ask, next_change, wait, wait_async
+from paxos_ray.handles.standard import StandardCall, StandardObject
+from paxos_ray.handles.steps import Steps, ask, next_change, wait, wait_async
 from paxos_ray.handles.watch import Watch, refuse_if_shut_down
 from paxos_ray.machines.replica.registry import RETIRED
 from paxos_ray.machines.values.checks import Duration
@@ -22,17 +22,17 @@ class Leader(NamedTuple):
 
 
 class Observation(LiveIterator[Leader | None]):
-    """Iterates over the leaders of an election: first the present one, then one item for each
+    """Iterates over the leaders of an election: first the current one, then one item for each
     change. Each item is a `Leader`, or None if there is none. Created by `Election.observe`.
 
     It works with `for` and `async for`, and ends when it is closed. Changes come in the order of
     the log; a few from just before it began may be among them. A reader that falls too far behind
-    skips changes and continues with the present leader. If there is no change within `timeout_s`
+    skips changes and continues with the current leader. If there is no change within `timeout_s`
     seconds, it raises `TimedOut`, and you can continue afterwards. Also raises `IslandShutDown`.
     """
 
     def __init__(
-        self, election: StandardObject, leader: Call[[], Any], timeout_s: Duration | None
+        self, election: StandardObject, leader: StandardCall[[], Any], timeout_s: Duration | None
     ) -> None:
         super().__init__(Notifier(), timeout_s)
         refuse_if_shut_down(election.client)
@@ -44,7 +44,7 @@ class Observation(LiveIterator[Leader | None]):
 
     def next(self, timeout_s: Duration | Own | None = OWN) -> Leader | None:
         """Wait for the next change of the leader, and return the new one; the first call returns
-        the present one at once. Waits at most `timeout_s` seconds (None: no limit; by default, the
+        the current one at once. Waits at most `timeout_s` seconds (None: no limit; by default, the
         limit given to `observe`). Raises `TimedOut`, `InvalidArgument`, `IslandShutDown`."""
         return wait(self._advance(), self._limit(timeout_s))
 
@@ -55,9 +55,9 @@ class Observation(LiveIterator[Leader | None]):
     def close(self) -> None:
         """Stop observing. Further calls do nothing."""
         self._closed = True
-        self._end()
+        self._close_watch()
 
-    def _end(self) -> None:
+    def _close_watch(self) -> None:
         watch, self._watch = self._watch, None
         if watch is not None:
             watch.close()
@@ -67,38 +67,38 @@ class Observation(LiveIterator[Leader | None]):
         while True:
             watch, before = self._watch, self._leader
             if watch is None:
-                yield from self._begin()
+                yield from self._start_watch()
                 return self._leader
             try:
                 change = yield from next_change(watch, on_its_way=has_changed)
             except EventsGone:
-                self._end()
+                self._close_watch()
                 continue
             except TimedOut as error:
                 if has_changed or isinstance(error, NoQuorum):
                     raise
                 # The leader may have changed already though the event has not arrived yet.
-                has_changed = (yield from self._ask()) != before
+                has_changed = (yield from self._query_leader()) != before
                 if not has_changed:
                     raise
                 continue
-            self._leader = _after(before, change.key, change.event)
+            self._leader = _leader_after(before, change.key, change.event)
             if self._leader != before:
                 return self._leader
 
-    def _begin(self) -> Steps[None]:
-        """Ask for the present leader, and watch the changes since before that."""
+    def _start_watch(self) -> Steps[None]:
+        """Ask for the current leader, and watch the changes since before that."""
         client = self._election.client
         if client.seen is None:
             yield from ask(self._ask_leader)
         seen = client.seen
-        self._leader = yield from self._ask()
+        self._leader = yield from self._query_leader()
         self._watch = self._election.watch(after=seen)
 
-    def _ask(self) -> Steps[Leader | None]:
-        """The present leader."""
-        told = yield from ask(self._ask_leader)
-        return None if told is None else Leader(told[0], told[1])
+    def _query_leader(self) -> Steps[Leader | None]:
+        """The current leader."""
+        result = yield from ask(self._ask_leader)
+        return None if result is None else Leader(result[0], result[1])
 
     def __next__(self) -> Leader | None:
         try:
@@ -122,15 +122,15 @@ class Observation(LiveIterator[Leader | None]):
         """The first call of `next` finds out the starting position."""
 
 
-def _after(leader: Leader | None, key: Any, event: Any) -> Leader | None:
+def _leader_after(leader: Leader | None, key: Any, event: Any) -> Leader | None:
     """The leader after an event, given the leader before it. Events of earlier terms than the
-    present leader's are ignored, since terms only rise."""
+    current leader's are ignored, since terms only rise."""
     if key is None:
         return None if event == RETIRED else leader
-    what, term, value = event
+    event_name, term, value = event
     if leader is not None and term < leader.term:
         return leader
-    if what in ("elected", "proclaimed"):
+    if event_name in ("elected", "proclaimed"):
         return Leader(term, value)
     return None if leader is not None and term == leader.term else leader
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Generic
 
-from paxos_ray.handles.standard import Change, Query, StandardObject
+from paxos_ray.handles.standard import ChangeMethod, QueryMethod, StandardObject
 from paxos_ray.machines.standard.list import List as Machine
 from paxos_ray.machines.values.argument_kinds import V
 
@@ -18,15 +18,15 @@ class List(StandardObject, Generic[V]):
     machine = Machine
     _events_with_values = dict.fromkeys(("added", "removed", "set"), tuple[str, int, V])
 
-    append = Change(Machine[V].append)
-    extend = Change(Machine[V].extend)
-    appendleft = Change(Machine[V].appendleft)
-    pop = Change(Machine[V].pop)
-    popleft = Change(Machine[V].popleft)
-    set = Change(Machine[V].set)
-    trim = Change(Machine[V].trim)
-    clear = Change(Machine[V].clear)
+    append = ChangeMethod(Machine[V].append)
+    extend = ChangeMethod(Machine[V].extend)
+    appendleft = ChangeMethod(Machine[V].appendleft)
+    pop = ChangeMethod(Machine[V].pop)
+    popleft = ChangeMethod(Machine[V].popleft)
+    set = ChangeMethod(Machine[V].set)
+    trim = ChangeMethod(Machine[V].trim)
+    clear = ChangeMethod(Machine[V].clear)
 
-    get = Query(Machine[V].get)
-    items = Query(Machine[V].items)
-    size = Query(Machine[V].size)
+    get = QueryMethod(Machine[V].get)
+    items = QueryMethod(Machine[V].items)
+    size = QueryMethod(Machine[V].size)

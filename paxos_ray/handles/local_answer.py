@@ -1,8 +1,7 @@
-"""The answer of a query in this process, which follows the object by itself."""
+"""The result of a query, kept up to date in this process."""
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, Generic, TypeVar
@@ -12,27 +11,28 @@ from paxos_ray.client.event_loop import shared_loop
 from paxos_ray.client.live_iterator import limit_of
 from paxos_ray.client.response import Response
 from paxos_ray.core.position import Position
-from paxos_ray.handles.follower import Follower, Following
+from paxos_ray.handles.follower import CopyFollower, LocalView
 from paxos_ray.handles.log_stream import Stream
 from paxos_ray.machines import LogEntry
 from paxos_ray.machines.values.checks import Duration
 from paxos_ray.released_names import keep_names
+from paxos_ray.retry import Deadline
 from paxos_ray.wire.errors import IslandShutDown, TimedOut
 
 T = TypeVar("T")
 
-START_S = 30.0
-"""How long to wait for the first answer, in seconds."""
+FIRST_ANSWER_TIMEOUT_S = 30.0
+"""The default timeout for the first answer, in seconds."""
 
-LOOK_S = 1.0
-"""How often to ask again if no call has changed the object, in seconds: timers may have."""
+REFRESH_INTERVAL_S = 1.0
+"""The seconds between queries while no call changes the object: its timers may change it."""
 
-_ANSWER_S = 30.0
-_AT_ONCE = 10_000  # entries that are read together
+_ANSWER_TIMEOUT_S = 30.0
+_BATCH_ENTRIES = 10_000  # entries that are read together
 
 
-class LocalAnswer(Following, Generic[T]):
-    """What a query returns, kept up to date in this process: `value` is read without a call.
+class LocalAnswer(LocalView, Generic[T]):
+    """The result of a query, kept up to date in this process: `value` is read without a call.
     Created by the method `local_copy` of a query.
 
     It follows the object's calls, usually within milliseconds, and its timers within a second. For
@@ -42,12 +42,16 @@ class LocalAnswer(Following, Generic[T]):
     """
 
     def __init__(
-        self, client: Client, object: str, ask: Callable[[], Response[T]], limit_s: float | None
+        self,
+        client: Client,
+        object: str,
+        send_query: Callable[[], Response[T]],
+        limit_s: float | None,
     ) -> None:
-        self._follower = _Follower(client, object, ask)
-        self._begin(self._follower, object)
+        self._follower = _AnswerFollower(client, object, send_query)
+        self._start(self._follower, object)
         try:
-            self._until(lambda: self._follower.answers > 0, limit_s)
+            self._wait_for(lambda: self._follower.answers > 0, limit_s)
         except BaseException:
             self.close()
             raise
@@ -60,29 +64,33 @@ class LocalAnswer(Following, Generic[T]):
         return answer
 
     def wait_for(self, told: Callable[[T], object], timeout_s: Duration | None = None) -> T:
-        """Wait until `told` is true for the value, at most `timeout_s` seconds, and return the
-        value. Raises `TimedOut`, and what `value` raises."""
-        found: list[T] = []
+        """Wait until the predicate `told` is true for the value, at most `timeout_s` seconds, and
+        return the value. Raises `TimedOut`, and the errors of `value`."""
+        latest: list[T] = []
 
-        def look() -> bool:
-            found[:] = [self._follower.value()]
-            return bool(told(found[0]))
+        def predicate() -> bool:
+            latest[:] = [self._follower.value()]
+            return bool(told(latest[0]))
 
-        self._until(look, limit_of(timeout_s))
-        return found[0]
+        self._wait_for(predicate, limit_of(timeout_s))
+        return latest[0]
 
-    def _until(self, look: Callable[[], bool], limit_s: float | None) -> None:
-        self._await(self._follower, look, limit_s, "the value was not there in time")
+    def _wait_for(self, predicate: Callable[[], bool], limit_s: float | None) -> None:
+        self._wait_until(
+            self._follower, predicate, limit_s, "the expected value did not arrive in time"
+        )
 
 
-class _Follower(Follower):
+class _AnswerFollower(CopyFollower):
     """Keeps the answer up to date."""
 
-    def __init__(self, client: Client, object: str, ask: Callable[[], Response[Any]]) -> None:
+    def __init__(
+        self, client: Client, object: str, send_query: Callable[[], Response[Any]]
+    ) -> None:
         super().__init__()
         self.answers = 0
         self._answer: Response[Any] = Response()
-        self._client, self._object, self._ask = client, object, ask
+        self._client, self._object, self._send_query = client, object, send_query
 
     def value(self) -> Any:
         """The latest answer. Raises the error of the query, or the one that has ended the copy."""
@@ -93,46 +101,46 @@ class _Follower(Follower):
     # -- in the thread -----------------------------------------------------------------------
 
     def _open(self) -> Stream:
-        return Stream(self._client.link.pinned(), None, _ANSWER_S)
+        return Stream(self._client.link.pinned(), None, _ANSWER_TIMEOUT_S)
 
     def _follow(self, stream: Stream) -> None:
-        self._read(stream.position)
+        self._refresh(stream.position)
         while not stream.closed:
-            due, touched = time.monotonic() + LOOK_S, False
-            while not touched and (left_s := due - time.monotonic()) > 0:
+            next_refresh, touched = Deadline(REFRESH_INTERVAL_S), False
+            while not touched and (left_s := next_refresh.left_s()) > 0:
                 with suppress(TimedOut):
                     entry = stream.get(left_s)
                     if entry is None:
                         return
                     touched = self._touches(entry)
-            with suppress(TimedOut):  # what is there already needs one answer
-                for _ in range(_AT_ONCE):
+            with suppress(TimedOut):  # one answer covers all entries that have arrived
+                for _ in range(_BATCH_ENTRIES):
                     stream.get(0)
             if not self._closed:
-                self._read(stream.position)
+                self._refresh(stream.position)
 
     def _touches(self, entry: LogEntry) -> bool:
         """Whether the entry may have changed the object: it calls it, or has its name among the
         arguments."""
         return any(
-            each.object == self._object
-            or any(type(value) is str and value == self._object for value in each.arguments)
-            for each in entry.operations
+            operation.object == self._object
+            or any(type(value) is str and value == self._object for value in operation.arguments)
+            for operation in entry.operations
         )
 
-    def _read(self, position: Position | None) -> None:
+    def _refresh(self, position: Position | None) -> None:
         """Ask for an answer that reflects this position at least."""
         if position is not None:
             shared_loop().call_soon_threadsafe(self._client.replica_reads.saw, position)
-        answer = self._ask()
+        answer = self._send_query()
         with suppress(Exception):  # the reader gets it
-            answer.result(_ANSWER_S)
+            answer.result(_ANSWER_TIMEOUT_S)
         if not answer.done():
             raise TimedOut("the island does not answer")
         if isinstance(answer.error, IslandShutDown):
             raise answer.error
         with self.changed:
-            self._answer, self.problem = answer, None
+            self._answer, self.last_error = answer, None
             self.answers += 1
             self.changed.notify_all()
 

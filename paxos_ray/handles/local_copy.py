@@ -1,8 +1,7 @@
-"""A copy of a replicated map in this process, which follows the map by itself."""
+"""A copy of a replicated map, kept up to date in this process."""
 
 from __future__ import annotations
 
-import time
 from collections.abc import ItemsView, Iterator, Mapping, ValuesView
 from typing import Any
 
@@ -10,20 +9,21 @@ from sortedcontainers import SortedDict
 
 from paxos_ray.client.live_iterator import seconds_of
 from paxos_ray.client.streams.event_buffer import Change
-from paxos_ray.handles.follower import BeginAgain, Follower, Following
+from paxos_ray.handles.follower import CopyFollower, LocalView, ObjectReplaced
 from paxos_ray.handles.typed import Convert, UnreadableValue
 from paxos_ray.handles.watch import Watch
 from paxos_ray.machines.replica.registry import RETIRED
 from paxos_ray.machines.values.argument_kinds import V
 from paxos_ray.machines.values.checks import Duration, integer
+from paxos_ray.retry import Deadline
 from paxos_ray.wire.errors import TimedOut
 
-_AT_ONCE = 10_000  # changes that are applied together
+_BATCH_CHANGES = 10_000  # changes that are applied together
 
 
-class LocalCopy(Following, Mapping[str, V]):
-    """A copy of a `Map` in this process. It follows the map by itself, usually within milliseconds,
-    and is read without a call: `copy["tea"]`. Created by `Map.local_copy`.
+class LocalCopy(LocalView, Mapping[str, V]):
+    """A copy of a `Map` in this process. It follows the map in the background, usually within
+    milliseconds, and is read without a call: `copy["tea"]`. Created by `Map.local_copy`.
 
     It has the methods of a `dict` for reading, in the order of the keys. Values are shared between
     readers: do not change them. All changes of one call or transaction appear together. If a value
@@ -37,12 +37,13 @@ class LocalCopy(Following, Mapping[str, V]):
         self, map: Any, timeout_s: Duration, decode: Convert = lambda stored: stored
     ) -> None:
         self._name = map.name
-        timeout_s, began = seconds_of(timeout_s), time.monotonic()
+        timeout_s = seconds_of(timeout_s)
+        deadline = Deadline(timeout_s)
         map.revision(timeout_s=timeout_s)  # raises an error if there is no majority
-        self._follower = _Follower(map, decode)
-        self._begin(self._follower, map.name)
+        self._follower = _MapFollower(map, decode)
+        self._start(self._follower, map.name)
         try:
-            self.wait_for(0, max(0.0, timeout_s - (time.monotonic() - began)))
+            self.wait_for(0, deadline.left_s())
         except BaseException:
             self.close()
             raise
@@ -77,11 +78,11 @@ class LocalCopy(Following, Mapping[str, V]):
             return dict(self._follower.rows())
 
     def items(self) -> ItemsView[str, V]:
-        """See `dict.items`. All are of one moment."""
+        """The keys with their values, as they were at one moment."""
         return self.snapshot().items()
 
     def values(self) -> ValuesView[V]:
-        """See `dict.values`. All are of one moment."""
+        """The values, as they were at one moment."""
         return self.snapshot().values()
 
     def __len__(self) -> int:
@@ -101,12 +102,16 @@ class LocalCopy(Following, Mapping[str, V]):
         """Wait until the copy has this revision of the map: `copy.wait_for(prices.put("tea", 3))`
         waits for that change. Raises `TimedOut`, `IslandShutDown`, `InvalidArgument`."""
         revision, timeout_s = integer("revision", revision, least=0), seconds_of(timeout_s)
-        late = f"the copy of map {self._name!r} does not follow"
+        timeout_message = (
+            f"the copy of map {self._name!r} did not reach revision {revision} in time"
+        )
         follower = self._follower
-        self._await(follower, lambda: follower.revision >= revision, timeout_s, late)
+        self._wait_until(
+            follower, lambda: follower.revision >= revision, timeout_s, timeout_message
+        )
 
 
-class _Follower(Follower):
+class _MapFollower(CopyFollower):
     """Keeps the rows, `(value, version)` by key, up to date."""
 
     def __init__(self, map: Any, decode: Convert) -> None:
@@ -129,28 +134,31 @@ class _Follower(Follower):
         return watch
 
     def _follow(self, watch: Watch) -> None:
-        rows, revision = self._read()
+        rows, revision = self._read_map()
         # The pages may be of different moments. All changes up to the last one are here by now.
-        while changes := _by_now(watch):
-            revision = max(revision, _apply(rows, changes, self._value))
+        while changes := _pending_changes(watch):
+            revision = max(revision, _apply(rows, changes, self._decode_or_error))
         with self.changed:
-            self._rows, self.revision, self.problem = rows, revision, None
+            self._rows, self.revision, self.last_error = rows, revision, None
             self.changed.notify_all()
         while (first := watch.next(None)) is not None:
-            changes = [first, *_by_now(watch)]
+            changes = [first, *_pending_changes(watch)]
             with self.changed:
-                self.revision = max(self.revision, _apply(rows, changes, self._value))
+                self.revision = max(self.revision, _apply(rows, changes, self._decode_or_error))
                 self.changed.notify_all()
 
-    def _read(self) -> tuple[Any, int]:
+    def _read_map(self) -> tuple[Any, int]:
         """The rows of the map, and a revision that they have at least."""
         revision = self._map.revision()
         rows = SortedDict(
-            {key: (self._value(value), version) for key, value, version in self._map.scan()}
+            {
+                key: (self._decode_or_error(value), version)
+                for key, value, version in self._map.scan()
+            }
         )
         return rows, revision
 
-    def _value(self, stored: Any) -> Any:
+    def _decode_or_error(self, stored: Any) -> Any:
         """The value for a row; or the error for its readers, so that other keys stay readable."""
         try:
             return self._decode(stored)
@@ -165,32 +173,33 @@ def _readable(row: tuple[Any, int]) -> tuple[Any, int]:
     return row
 
 
-def _by_now(watch: Watch) -> list[Change]:
-    """The changes that are here already, and all that this process must know of."""
-    found: list[Change] = []
-    while len(found) < _AT_ONCE:
+def _pending_changes(watch: Watch) -> list[Change]:
+    """The changes that are here already, including those of all calls that this process has seen
+    answered."""
+    changes: list[Change] = []
+    while len(changes) < _BATCH_CHANGES:
         try:
             change = watch.next(0)
         except TimedOut:
             break
         if change is None:
             break
-        found.append(change)
-    return found
+        changes.append(change)
+    return changes
 
 
 def _apply(rows: Any, changes: list[Change], decode: Convert) -> int:
     """Apply changes to the rows, unless these are newer. Returns the revision of the last one.
-    Raises `BeginAgain`."""
+    Raises `ObjectReplaced`."""
     last = 0
     for change in changes:
         if change.event == RETIRED:
-            raise BeginAgain  # a new map of this name counts its revisions from 1
-        what, *about, version = change.event
+            raise ObjectReplaced  # a new map of this name counts its revisions from 1
+        event_name, *fields, version = change.event
         row = rows.get(change.key)
         if row is None or row[1] <= version:
-            if what == "put":
-                rows[change.key] = (decode(about[0]), version)
+            if event_name == "put":
+                rows[change.key] = (decode(fields[0]), version)
             elif row is not None:
                 del rows[change.key]
         last = version

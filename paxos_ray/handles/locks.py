@@ -6,17 +6,19 @@ from types import TracebackType
 from typing import Any
 
 from paxos_ray.client.client import Client
-from paxos_ray.handles.acquisition import Granting, Holding, Waiting, acquire
-from paxos_ray.handles.standard import Change, Query
-from paxos_ray.handles.waiting import wait, wait_async
+from paxos_ray.handles.acquisition import GrantingHandle, RequestSpec, acquire
+from paxos_ray.handles.holding import Holding
+from paxos_ray.handles.standard import ChangeMethod, QueryMethod
+from paxos_ray.handles.steps import wait, wait_async
 from paxos_ray.machines.standard.lock import Lock as LockMachine
 from paxos_ray.machines.standard.semaphore import Semaphore as SemaphoreMachine
 from paxos_ray.machines.values.checks import Duration, flag
 from paxos_ray.released_names import keep_names
 
 
-class Enterable(Granting):
-    """Acquires the object when entered, without a time limit, and releases it at the end."""
+class EnterableHandle(GrantingHandle):
+    """Base class of handles that acquire their object when entered, without a time limit, and
+    release it at the end."""
 
     __slots__ = ("_holding",)
 
@@ -35,9 +37,9 @@ class Enterable(Granting):
         self,
         kind: type[BaseException] | None,
         error: BaseException | None,
-        at: TracebackType | None,
+        traceback: TracebackType | None,
     ) -> None:
-        self._holding.__exit__(kind, error, at)
+        self._holding.__exit__(kind, error, traceback)
 
     async def __aenter__(self) -> int:
         return await self._holding.__aenter__()
@@ -46,33 +48,33 @@ class Enterable(Granting):
         self,
         kind: type[BaseException] | None,
         error: BaseException | None,
-        at: TracebackType | None,
+        traceback: TracebackType | None,
     ) -> None:
-        await self._holding.__aexit__(kind, error, at)
+        await self._holding.__aexit__(kind, error, traceback)
 
 
-class Lock(Enterable):
+class Lock(EnterableHandle):
     """A replicated lock. Requests are granted in order, each with a fencing token.
 
     `acquire` and `held` wait until the lock is granted. `ask` does not: it returns a token, or a
-    ticket for a place in line. `with lock:` is short for `with lock.held():`.
+    ticket for a place in the wait queue. `with lock:` is short for `with lock.held():`.
     """
 
     __slots__ = ()
 
     machine = LockMachine
 
-    ask = Change(LockMachine.acquire)
-    share = Change(LockMachine.share)
-    release = Change(LockMachine.release)
-    renew = Change(LockMachine.renew)
-    cancel = Change(LockMachine.cancel)
-    revoke = Change(LockMachine.revoke)
+    ask = ChangeMethod(LockMachine.acquire)
+    share = ChangeMethod(LockMachine.share)
+    release = ChangeMethod(LockMachine.release)
+    renew = ChangeMethod(LockMachine.renew)
+    cancel = ChangeMethod(LockMachine.cancel)
+    revoke = ChangeMethod(LockMachine.revoke)
 
-    holder = Query(LockMachine.holder)
-    holders = Query(LockMachine.holders)
-    waiters = Query(LockMachine.waiters)
-    state = Query(LockMachine.state)
+    holder = QueryMethod(LockMachine.holder)
+    holders = QueryMethod(LockMachine.holders)
+    waiters = QueryMethod(LockMachine.waiters)
+    state = QueryMethod(LockMachine.state)
 
     def acquire(
         self,
@@ -92,7 +94,7 @@ class Lock(Enterable):
         `TimedOut`, `NoQuorum`, `InvalidArguments`; and `NotHeld` if the lock was granted but lost
         at once, or the object was retired.
         """
-        return wait(acquire(self._line(shared, lease_ms, label)), timeout_s)
+        return wait(acquire(self._request_spec(shared, lease_ms, label)), timeout_s)
 
     async def acquire_async(
         self,
@@ -103,7 +105,7 @@ class Lock(Enterable):
         label: Any = None,
     ) -> int:
         """Async version of `acquire`."""
-        return await wait_async(acquire(self._line(shared, lease_ms, label)), timeout_s)
+        return await wait_async(acquire(self._request_spec(shared, lease_ms, label)), timeout_s)
 
     def held(
         self,
@@ -116,38 +118,40 @@ class Lock(Enterable):
         """A context manager, `with lock.held() as token:` or `async with`, that acquires the lock
         and releases it at the end. Arguments and errors are those of `acquire`. Raises `NotHeld` at
         the end if the lock was lost in the meantime."""
-        return Holding(self._line(shared, lease_ms, label), timeout_s)
+        return Holding(self._request_spec(shared, lease_ms, label), timeout_s)
 
-    def _line(self, shared: bool, lease_ms: Duration | None, label: Any) -> Waiting[int]:
+    def _request_spec(
+        self, shared: bool, lease_ms: Duration | None, label: Any
+    ) -> RequestSpec[int]:
         ask = self.share if flag("shared", shared) else self.ask
-        return Waiting(self, ask, lambda wait: (lease_ms, wait, label), self.release, "granted")
+        return RequestSpec(self, ask, lambda wait: (lease_ms, wait, label), self.release, "granted")
 
 
-class Semaphore(Enterable):
+class Semaphore(EnterableHandle):
     """A replicated semaphore. It has 1 permit until it is configured. Requests are granted in
     order.
 
     `acquire` and `held` wait until permits are granted. `ask` does not: it returns a token, or a
-    ticket for a place in line. `with semaphore:` is short for `with semaphore.held():`.
+    ticket for a place in the wait queue. `with semaphore:` is short for `with semaphore.held():`.
     """
 
     __slots__ = ()
 
     machine = SemaphoreMachine
 
-    configure = Change(SemaphoreMachine.configure)
-    resize = Change(SemaphoreMachine.resize)
-    ask = Change(SemaphoreMachine.acquire)
-    release = Change(SemaphoreMachine.release)
-    renew = Change(SemaphoreMachine.renew)
-    cancel = Change(SemaphoreMachine.cancel)
-    revoke = Change(SemaphoreMachine.revoke)
+    configure = ChangeMethod(SemaphoreMachine.configure)
+    resize = ChangeMethod(SemaphoreMachine.resize)
+    ask = ChangeMethod(SemaphoreMachine.acquire)
+    release = ChangeMethod(SemaphoreMachine.release)
+    renew = ChangeMethod(SemaphoreMachine.renew)
+    cancel = ChangeMethod(SemaphoreMachine.cancel)
+    revoke = ChangeMethod(SemaphoreMachine.revoke)
 
-    limit = Query(SemaphoreMachine.limit)
-    available = Query(SemaphoreMachine.available)
-    holders = Query(SemaphoreMachine.holders)
-    waiters = Query(SemaphoreMachine.waiters)
-    state = Query(SemaphoreMachine.state)
+    limit = QueryMethod(SemaphoreMachine.limit)
+    available = QueryMethod(SemaphoreMachine.available)
+    holders = QueryMethod(SemaphoreMachine.holders)
+    waiters = QueryMethod(SemaphoreMachine.waiters)
+    state = QueryMethod(SemaphoreMachine.state)
 
     def acquire(
         self,
@@ -160,7 +164,7 @@ class Semaphore(Enterable):
         """Wait for `permits` permits, all at once, and return the token that releases them.
         Otherwise like `Lock.acquire`. Raises `InvalidArguments` if the semaphore has fewer
         permits."""
-        return wait(acquire(self._line(permits, lease_ms, label)), timeout_s)
+        return wait(acquire(self._request_spec(permits, lease_ms, label)), timeout_s)
 
     async def acquire_async(
         self,
@@ -171,7 +175,7 @@ class Semaphore(Enterable):
         label: Any = None,
     ) -> int:
         """Async version of `acquire`."""
-        return await wait_async(acquire(self._line(permits, lease_ms, label)), timeout_s)
+        return await wait_async(acquire(self._request_spec(permits, lease_ms, label)), timeout_s)
 
     def held(
         self,
@@ -183,10 +187,14 @@ class Semaphore(Enterable):
     ) -> Holding[int]:
         """A context manager, `with semaphore.held() as token:` or `async with`, like
         `Lock.held`."""
-        return Holding(self._line(permits, lease_ms, label), timeout_s)
+        return Holding(self._request_spec(permits, lease_ms, label), timeout_s)
 
-    def _line(self, permits: int, lease_ms: Duration | None, label: Any) -> Waiting[int]:
-        return Waiting(self, self.ask, lambda wait: (permits, lease_ms, wait, label), self.release)
+    def _request_spec(
+        self, permits: int, lease_ms: Duration | None, label: Any
+    ) -> RequestSpec[int]:
+        return RequestSpec(
+            self, self.ask, lambda wait: (permits, lease_ms, wait, label), self.release
+        )
 
 
 keep_names(__name__)

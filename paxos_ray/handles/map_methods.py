@@ -8,13 +8,13 @@ from typing import TYPE_CHECKING, Any, Concatenate, Generic, Self, TypeVar, over
 from paxos_ray.client.client import Client
 from paxos_ray.client.response import Response
 from paxos_ray.handles.standard import (
-    Call,
-    Change,
+    ChangeMethod,
     MachineMethod,
     P,
     PlainCall,
-    Query,
+    QueryMethod,
     R,
+    StandardCall,
     StandardObject,
 )
 from paxos_ray.handles.typed import Convert
@@ -32,8 +32,8 @@ if TYPE_CHECKING:
     class _NoType:
         """No map has values of this class, so `_GetCall[_NoType]` only matches `_GetCall[Any]`."""
 
-    class _GetCall(Call[..., Any], Generic[V]):
-        """What type checkers know of `get`. For a map without `of`, it returns `Any`."""
+    class _GetCall(StandardCall[..., Any], Generic[V]):
+        """The signatures of `get` for type checkers. For a map without `of`, it returns `Any`."""
 
         @overload  # type: ignore[override]
         def __call__(
@@ -68,7 +68,7 @@ if TYPE_CHECKING:
         async def submit(self, *args: Any, **kwargs: Any) -> Any: ...
 
 
-class Get(Query[..., Any], Generic[V]):
+class Get(QueryMethod[..., Any], Generic[V]):
     """`Map.get`. With `of`, the default stays in this process, and is returned as it is."""
 
     def __init__(self, function: Callable[..., Any]) -> None:
@@ -99,7 +99,7 @@ class Get(Query[..., Any], Generic[V]):
         )
 
 
-class Increment(Change[P, R]):
+class MapIncrement(ChangeMethod[P, R]):
     """`Map.increment`. The island computes the new value, so the client cannot validate it."""
 
     def __init__(self, function: Callable[Concatenate[Any, Context, P], R]) -> None:
@@ -116,16 +116,16 @@ class Increment(Change[P, R]):
         return super().encode(value_type, args)
 
 
-class Transaction(Change[P, R]):
+class Transaction(ChangeMethod[P, R]):
     """`Map.transaction`. Its calls are converted as if they were made one by one."""
 
     def __set_name__(self, owner: type[StandardObject], name: str) -> None:
         super().__set_name__(owner, name)
         self.has_values = True
         self._methods = {
-            each.name: each
-            for each in vars(owner).values()
-            if isinstance(each, MachineMethod) and each is not self
+            method.name: method
+            for method in vars(owner).values()
+            if isinstance(method, MachineMethod) and method is not self
         }
 
     def arguments(
@@ -139,9 +139,9 @@ class Transaction(Change[P, R]):
             if isinstance(part, list | tuple) and len(part) > limit:
                 raise TooLarge(
                     f"a transaction has at most {limit:,} compares, and {limit:,} calls in each "
-                    f"branch (Limits.transaction_calls), not {len(part):,}: make several of it"
+                    f"branch (Limits.transaction_calls), not {len(part):,}: split it into several"
                 )
-        branches = (_each(branch, self._with_whole_ms) for branch in args[1:])
+        branches = (_convert_parts(branch, self._with_whole_ms) for branch in args[1:])
         arguments, extended = super().arguments(client, (*args[:1], *branches), {})
         Machine.plan(*arguments)
         return arguments, extended
@@ -166,12 +166,12 @@ class Transaction(Change[P, R]):
         def decode_answers(result: tuple[bool, list[Any]]) -> tuple[bool, list[Any]]:
             held, answers = result
             branch = decoders[0 if held else 1] if answers else []
-            return held, [decode(each) for decode, each in zip(branch, answers, strict=True)]
+            return held, [decode(answer) for decode, answer in zip(branch, answers, strict=True)]
 
-        parts = [_each(compares, encode_compare) for compares in args[:1]]
+        parts = [_convert_parts(compares, encode_compare) for compares in args[:1]]
         for calls in args[1:]:
             decoders.append([])
-            parts.append(_each(calls, encode_call))
+            parts.append(_convert_parts(calls, encode_call))
         return self, tuple(parts), decode_answers
 
     def _method_of(self, call: Any) -> MachineMethod[Any, Any] | None:
@@ -182,14 +182,15 @@ class Transaction(Change[P, R]):
         method = Machine.changes.get(call[0]) if call and isinstance(call[0], str) else None
         if method is None or "ttl_ms" not in method.parameters:
             return call
-        place = 1 + list(method.parameters).index("ttl_ms")
-        if len(call) <= place or call[place] is None:
+        index = 1 + list(method.parameters).index("ttl_ms")
+        if len(call) <= index or call[index] is None:
             return call
-        return *call[:place], method.duration("ttl_ms", call[place]), *call[place + 1 :]
+        return *call[:index], method.duration("ttl_ms", call[index]), *call[index + 1 :]
 
 
-def _each(parts: Any, convert: Convert) -> Any:
-    """Convert each compare or call. What is malformed stays, for `Machine.plan` to refuse."""
+def _convert_parts(parts: Any, convert: Convert) -> Any:
+    """Convert each compare or call. Malformed ones stay as they are, for `Machine.plan` to
+    refuse."""
     if not isinstance(parts, list | tuple):
         return parts
-    return [convert(each) if isinstance(each, list | tuple) else each for each in parts]
+    return [convert(part) if isinstance(part, list | tuple) else part for part in parts]

@@ -14,7 +14,7 @@ from paxos_ray.client.live_iterator import limit_of
 from paxos_ray.client.reads.read_batches import Consistency, check_consistency
 from paxos_ray.client.response import Response
 from paxos_ray.handles.idempotency import IdempotencyKey
-from paxos_ray.handles.local_answer import START_S, LocalAnswer
+from paxos_ray.handles.local_answer import FIRST_ANSWER_TIMEOUT_S, LocalAnswer
 from paxos_ray.machines import FIRST, Operation
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.values.checks import Duration, seconds
@@ -34,7 +34,7 @@ class Method(Generic[T]):
     `Overloaded` if `options` ask for that. It never blocks a thread that runs an event loop, but
     always raises there; use `await method.submit(…)` instead.
 
-    If the method only reads, `options(consistency=…)` sets what the answer must reflect:
+    If the method only reads, `options(consistency=…)` sets which writes the answer must reflect:
 
     - `"linearizable"`, the default: all writes acknowledged before the call, to any client. The
       leader answers.
@@ -72,19 +72,19 @@ class Method(Generic[T]):
         idempotency_key: str | None = None,
         idempotency_ttl_ms: Duration | None = None,
     ) -> Self:
-        """This method with other options. Raises `InvalidArgument`.
+        """Return a copy of this method with other options. Raises `InvalidArgument`.
 
-        - `overload`: what to do when too many calls are unanswered. `"wait"` waits, at most
+        - `overload`: the behaviour when too many calls are unanswered. `"wait"` waits, at most
           `timeout_s` seconds; `"raise"` raises `Overloaded` at once.
         - `timeout_s`: also limits how long to wait for the value of an ObjectRef argument.
         - `consistency`: for queries only, see above.
-        - `idempotency_key`: for calls that change something. Of all calls of the object with this
+        - `idempotency_key`: for calls that change the object. Of all calls of the object with this
           key, from any process, one is applied, and the others return its result. They raise
           `IdempotencyConflict` if their method or arguments differ. A call that raises does not use
           up the key. Calls raise `TooManyKeys` if the island has no room for the key, and
-          `InvalidArgument` if they get something for the session, such as a lock.
-        - `idempotency_ttl_ms`: for how long after the call was applied that holds; by default an
-          hour, at most a week.
+          `InvalidArgument` if their effect ends with the session, as that of acquiring a lock does.
+        - `idempotency_ttl_ms`: how long the island remembers the key after the call was applied; by
+          default an hour, at most a week.
         """
         changed = copy(self)
         changed.patience_s = self.options_of(overload, timeout_s)
@@ -95,7 +95,8 @@ class Method(Generic[T]):
         return changed.keyed(IdempotencyKey.checked(idempotency_key, idempotency_ttl_ms))
 
     def keyed(self, key: IdempotencyKey | None) -> Self:
-        """This method with that key, if there is one. For handles; programs use `options`."""
+        """Return this method with the idempotency key `key`, if there is one. For handles; programs
+        use `options`."""
         if key is None:
             return self
         if self._reads:
@@ -105,30 +106,32 @@ class Method(Generic[T]):
         return changed
 
     def local_copy(self, /, *args: Any, **kwargs: Any) -> LocalAnswer[T]:
-        """What this query returns for these arguments, kept up to date in this process, where it is
-        read without a call. Waits for the first answer, at most `timeout_s` seconds (by default
-        30), unless the method has an argument of that name. In a coroutine, use `await
-        asyncio.to_thread(stock.left.local_copy, "rope")`.
+        """Return this query's result for these arguments as a `LocalAnswer`, which is kept up to
+        date in this process and read without a call. Waits for the first answer, at most
+        `timeout_s` seconds (by default 30), unless the method has an argument of that name. In a
+        coroutine, use `await asyncio.to_thread(stock.left.local_copy, "rope")`.
 
-        Raises `InvalidArgument` if the method is no query; `TimedOut`, `NoQuorum`,
+        Raises `InvalidArgument` if the method is not a query; `TimedOut`, `NoQuorum`,
         `IslandShutDown`, and errors of the arguments."""
         if not self._reads:
             raise InvalidArgument(f"only a query has a local copy: {self!r} goes through the log")
-        given_s = self._timeout_of(kwargs)
-        limit_s = START_S if given_s is None else limit_of(given_s)
+        timeout_s = self._timeout_of(kwargs)
+        limit_s = FIRST_ANSWER_TIMEOUT_S if timeout_s is None else limit_of(timeout_s)
         try:
-            operation = self._checked(args, kwargs, limit_s)  # has copies of the arguments
+            operation = self._prepare(args, kwargs, limit_s)  # has copies of the arguments
         except ArgumentFailed as failed:
             raise failed.error from None
-        now, later = (self.options(consistency=each) for each in ("linearizable", "session"))
+        first_query, next_query = (
+            self.options(consistency=consistency) for consistency in ("linearizable", "session")
+        )
         try:
-            now._send(operation, limit_s).result(limit_s)  # noqa: SLF001 - of the same class
+            first_query._send(operation, limit_s).result(limit_s)  # noqa: SLF001 - of the same class
         except IslandError:
             raise
         except Exception:  # noqa: BLE001 - `LocalAnswer.value` raises it
             pass
-        ask = partial(later._send, operation, None)  # noqa: SLF001
-        return LocalAnswer(self._client, self._object, ask, limit_s)
+        send_query = partial(next_query._send, operation, None)  # noqa: SLF001
+        return LocalAnswer(self._client, self._object, send_query, limit_s)
 
     def _timeout_of(self, kwargs: dict[str, Any]) -> Duration | None:
         """Remove `timeout_s` from the arguments of a call, and return it; None if there is none."""
@@ -181,12 +184,12 @@ class Method(Generic[T]):
 
     def _remote(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Response[T]:
         try:
-            operation = self._checked(args, kwargs, self.patience_s or None)
+            operation = self._prepare(args, kwargs, self.patience_s or None)
         except ArgumentFailed as failed:
             return Response.failed(failed.error)
         return self._send(operation, self.patience_s)
 
-    def _checked(
+    def _prepare(
         self, args: tuple[Any, ...], kwargs: dict[str, Any], limit_s: float | None
     ) -> Operation:
         """The operation to send for these arguments. Waits at most `limit_s` seconds for the values
@@ -229,7 +232,7 @@ class Method(Generic[T]):
             return self._remote(args, kwargs).result()
         began = time.monotonic()
         try:
-            operation = self._checked(args, kwargs, limit_s)
+            operation = self._prepare(args, kwargs, limit_s)
         except ArgumentFailed as failed:
             raise failed.error from None
         left_s = max(0.0, limit_s - (time.monotonic() - began))

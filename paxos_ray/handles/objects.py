@@ -40,6 +40,7 @@ from paxos_ray.machines.replica.registry import DEPLOYED
 from paxos_ray.machines.standard.base import REGISTRY
 from paxos_ray.machines.values.checks import Duration, text
 from paxos_ray.released_names import keep_names
+from paxos_ray.retry import Deadline
 from paxos_ray.wire.errors import InvalidArgument, UpgradeNeeded
 
 log = logging.getLogger("paxos_ray")
@@ -48,10 +49,10 @@ T = TypeVar("T")
 P = ParamSpec("P")
 R = TypeVar("R")
 
-LIMIT_S = 120.0
-"""How long deploying, finding or retiring an object may take, in seconds."""
+REGISTRY_TIMEOUT_S = 120.0
+"""The timeout for deploying, finding or retiring an object, in seconds."""
 
-_LEVEL_WAIT_S = 10.0  # how long an island that has just started may take to raise its feature level
+_LEVEL_TIMEOUT_S = 10.0  # for an island that has just started to raise its feature level
 _LEVEL_POLL_INTERVAL_S = 0.05
 
 
@@ -71,7 +72,7 @@ class ObjectMethod(Method[Any]):
         self._about = about
 
     def __repr__(self) -> str:
-        return f"{self._what} of {self._object!r}"
+        return f"{self._qualified_name} of {self._object!r}"
 
     @property
     def _reads(self) -> bool:
@@ -99,34 +100,34 @@ class ObjectMethod(Method[Any]):
         return self._wait(args, kwargs, timeout_s)
 
     def _timeout_of(self, kwargs: dict[str, Any]) -> Duration | None:
-        if "timeout_s" not in kwargs or self._takes("timeout_s"):
+        if "timeout_s" not in kwargs or self._has_parameter("timeout_s"):
             return None
         return super()._timeout_of(kwargs)
 
-    def _takes(self, argument: str) -> bool:
+    def _has_parameter(self, argument: str) -> bool:
         """Whether the method has an argument called `argument`."""
-        return argument in self._described("parameters").get(self._method, ())
+        return argument in self._description_field("parameters").get(self._method, ())
 
-    def _described(self, field: str) -> dict[str, Any]:
+    def _description_field(self, field: str) -> dict[str, Any]:
         """A field of the class's description. A handle made by an earlier release lacks it, so it
         asks the island; empty if a citizen of such a release answers."""
         if field not in self._about:
             # Any citizen knows it, so this needs no majority.
-            asked = self._client.read((REGISTRY, "describe", (self._object,)), None, "eventual")
-            about = asked.result(LIMIT_S)
+            response = self._client.read((REGISTRY, "describe", (self._object,)), None, "eventual")
+            about = response.result(REGISTRY_TIMEOUT_S)
             if field not in about:
                 return {}
             self._about[field] = about[field]
-        described: dict[str, Any] = self._about[field]
-        return described
+        value: dict[str, Any] = self._about[field]
+        return value
 
     @property
-    def _what(self) -> str:
+    def _qualified_name(self) -> str:
         return f"{self._about['class']}.{self._method}"
 
     def _operation(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> tuple[Operation, int]:
-        payload = pack_arguments(self._what, args, kwargs, self._about["argument_bytes"])
-        self._client.link.references.warn_of_nested(self._what, payload, args, kwargs)
+        payload = pack_arguments(self._qualified_name, args, kwargs, self._about["argument_bytes"])
+        self._client.link.references.warn_of_nested(self._qualified_name, payload, args, kwargs)
         return (self._object, self._method, (payload,)), FIRST
 
     def _with_key(
@@ -136,7 +137,7 @@ class ObjectMethod(Method[Any]):
         args: tuple[Any, ...],
         kwargs: dict[str, Any],
     ) -> Operation:
-        parameters = self._described("signatures").get(self._method, ([], {}))
+        parameters = self._description_field("signatures").get(self._method, ([], {}))
         return key.attach(operation, parameters, args, kwargs)
 
 
@@ -164,8 +165,8 @@ class Handle(Watchable, Generic[T]):
         return sorted({*super().__dir__(), *self._about["methods"]})
 
     def __repr__(self) -> str:
-        what = f"{self._about['class']} {self._object!r}"
-        return f"Handle({what} of island {self._client.island!r})"
+        subject = f"{self._about['class']} {self._object!r}"
+        return f"Handle({subject} of island {self._client.island!r})"
 
     def __reduce__(self) -> tuple[Any, ...]:
         return Handle, (self._client, self._object, dict(self._about))
@@ -178,7 +179,7 @@ class Handle(Watchable, Generic[T]):
     def call(self, /, *, method: Callable[..., R], **kwargs: Any) -> Response[R]: ...
     def call(self, /, *args: Any, **kwargs: Any) -> Response[Any]:
         """Like `remote` of the method, but with types: `handle.call(Inventory.reserve, "sku", 2)`
-        is a `Response` of the type that `Inventory.reserve` returns. Raises what `remote` raises,
+        is a `Response` of the type that `Inventory.reserve` returns. Raises the errors of `remote`,
         and `InvalidArgument` if `method` is not a method."""
         method, *rest = args or (kwargs.pop("method", None),)
         name = getattr(method, "__name__", None)
@@ -192,17 +193,21 @@ class Handle(Watchable, Generic[T]):
     def _method(self, name: str) -> ObjectMethod:
         methods = self._about["methods"]
         if name not in methods:
-            hint = f". After an upgrade, island.get({self._object!r}) returns a handle that is new"
+            hint = (
+                f". After an upgrade, island.get({self._object!r}) returns a handle with the "
+                "new methods"
+            )
             raise unknown_method(self._about["class"], methods, name, hint)
         return ObjectMethod(self._client, self._object, name, self._about)
 
 
 def typed(handle: Handle[T]) -> T:
-    """The same handle, for editors and type checkers an object of the user's class. So they know
-    its methods, with arguments and results: `typed(stock).reserve("sku", 2)` has the type that
-    `Stock.reserve` returns. Only for calls that wait; `Handle.call` is for the others.
+    """Return the same handle, typed as an instance of the user's class, so that editors and type
+    checkers know its methods with their arguments and results: `typed(stock).reserve("sku", 2)` has
+    the type that `Stock.reserve` returns. This only covers calls that wait; use `Handle.call` to
+    get a typed response.
 
-    Raises `InvalidArgument` if `handle` is none."""
+    Raises `InvalidArgument` if `handle` is not the handle of a deployed object."""
     if not isinstance(handle, Handle):
         raise InvalidArgument(f"typed takes the handle of a deployed object, not {handle!r}")
     return cast("T", handle)
@@ -221,18 +226,18 @@ def deploy(
             args, kwargs = references.resolved(args, kwargs)
         except ArgumentFailed as failed:
             raise failed.error from None
-    what = f"{cls.__qualname__}.__init__"
-    payload = pack_arguments(what, args, kwargs, limit)
-    references.warn_of_nested(what, payload, args, kwargs)
+    constructor = f"{cls.__qualname__}.__init__"
+    payload = pack_arguments(constructor, args, kwargs, limit)
+    references.warn_of_nested(constructor, payload, args, kwargs)
     try:
         deployment = REGISTRY, "deploy", (name, fingerprint, packed, payload)
-        created = client.write(deployment).result(LIMIT_S)
+        created = client.write(deployment).result(REGISTRY_TIMEOUT_S)
     except ClassNeeded:
-        if _described(client, name)["class"] != cls.__qualname__:
+        if _describe(client, name)["class"] != cls.__qualname__:
             raise
         return upgrade(client, name, cls, None)
     except AlreadyDeployed:
-        if not _has_class(client, name, _described(client, name), cls):
+        if not _has_class(client, name, _describe(client, name), cls):
             raise
         created = False
     if not created and _compare(client, name, fingerprint, packed) == "moved":
@@ -246,34 +251,36 @@ def upgrade(
     """See `Island.upgrade`."""
     name = check_name(name)
     successor = successor_of(cls, migrate)
-    present = _described(client, name)["fingerprint"]
+    current_fingerprint = _describe(client, name)["fingerprint"]
     feature_level.require(client, Feature.UPGRADES)
     comparison = _compare(client, name, successor.fingerprint, successor.packed)
     if comparison == "same":
-        return _handle_of(client, name, cls, present)
+        return _handle_of(client, name, cls, current_fingerprint)
     if comparison == "moved":
         successor = successor._replace(migrate=b"")
     checked = _reaches_level(
-        client, Feature.FIELDS_BY_NAME, 0.0 if comparison is None else _LEVEL_WAIT_S
+        client, Feature.FIELDS_BY_NAME, 0.0 if comparison is None else _LEVEL_TIMEOUT_S
     )
-    if not checked and present != successor.fingerprint:
+    if not checked and current_fingerprint != successor.fingerprint:
         log.warning(
             "upgrading %r on an island with citizens of an older release: changed fields, moved "
             "classes and the arguments of timers are not checked until the island is renewed",
             name,
         )
-    client.write((REGISTRY, "upgrade", (name, present, *successor))).result(LIMIT_S)
+    client.write((REGISTRY, "upgrade", (name, current_fingerprint, *successor))).result(
+        REGISTRY_TIMEOUT_S
+    )
     return _handle_of(client, name, cls, successor.fingerprint)
 
 
 def _reaches_level(client: Client, level: int, limit_s: float) -> bool:
     """Whether the island has this feature level, or gets it within `limit_s` seconds."""
-    deadline = time.monotonic() + limit_s
+    deadline = Deadline(limit_s)
     while True:
         try:
             feature_level.require(client, level)
         except UpgradeNeeded:
-            if time.monotonic() >= deadline:
+            if deadline.expired:
                 return False
             time.sleep(_LEVEL_POLL_INTERVAL_S)
         else:
@@ -282,9 +289,9 @@ def _reaches_level(client: Client, level: int, limit_s: float) -> bool:
 
 def _compare(client: Client, name: str, fingerprint: str, packed: bytes) -> Comparison | None:
     """How a class relates to that of the object; None if the leader runs an older release."""
-    question = REGISTRY, "compare", (name, fingerprint, packed)
+    query = REGISTRY, "compare", (name, fingerprint, packed)
     try:
-        comparison: Comparison = client.read(question).result(LIMIT_S)
+        comparison: Comparison = client.read(query).result(REGISTRY_TIMEOUT_S)
     except UnknownMethod:
         return None
     return comparison
@@ -302,9 +309,9 @@ def _has_class(client: Client, name: str, about: Mapping[str, Any], cls: type) -
     return any(_compare(client, name, *form) in ("same", "moved") for form in forms.items())
 
 
-def _described(client: Client, name: str) -> dict[str, Any]:
-    """What the island says of a deployed object. Raises `UnknownObject`, `WrongKind`."""
-    about: dict[str, Any] = client.read((REGISTRY, "describe", (name,))).result(LIMIT_S)
+def _describe(client: Client, name: str) -> dict[str, Any]:
+    """The island's description of a deployed object. Raises `UnknownObject`, `WrongKind`."""
+    about: dict[str, Any] = client.read((REGISTRY, "describe", (name,))).result(REGISTRY_TIMEOUT_S)
     if about["kind"] != DEPLOYED:
         raise WrongKind(f"{name!r} is a {about['kind']}, not an object of a class")
     return about
@@ -325,7 +332,7 @@ def _handle_of(client: Client, name: str, cls: type[T], fingerprint: str) -> Han
 def find(client: Client, name: str, cls: type[T] | None) -> Handle[T]:
     """See `Island.get`."""
     name = check_name(name)
-    about = _described(client, name)
+    about = _describe(client, name)
     if cls is not None and not _has_class(client, name, about, cls):
         raise AlreadyDeployed(
             f"{name!r} is not an object of this {cls.__qualname__}, but of "
@@ -339,13 +346,13 @@ def find(client: Client, name: str, cls: type[T] | None) -> Handle[T]:
 
 def list_objects(client: Client) -> dict[str, str]:
     """See `Island.objects`."""
-    found = client.read((REGISTRY, "objects", ())).result(LIMIT_S)
-    return {name: of or kind for name, kind, of in found}
+    rows = client.read((REGISTRY, "objects", ())).result(REGISTRY_TIMEOUT_S)
+    return {name: class_name or kind for name, kind, class_name in rows}
 
 
 def retire(client: Client, name: str) -> None:
     """See `Island.retire`."""
-    client.write((REGISTRY, "retire", (check_name(name),))).result(LIMIT_S)
+    client.write((REGISTRY, "retire", (check_name(name),))).result(REGISTRY_TIMEOUT_S)
 
 
 def check_name(name: object) -> str:

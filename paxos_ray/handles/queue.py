@@ -6,30 +6,24 @@ from typing import Any, Generic
 
 from paxos_ray.client.client import Client
 from paxos_ray.client.response import Response
-from paxos_ray.handles.acquisition import (
-    Granting,
-    Holding,
-    acquire,
-    answer_of,
-    call_until_answered,
-    in_background,
-    until,
-)
+from paxos_ray.handles.acquisition import GrantingHandle, acquire, retry_on_event
+from paxos_ray.handles.background import await_answer, call_until_answered, in_background
 from paxos_ray.handles.deliveries import Taken as Taken
 from paxos_ray.handles.deliveries import TakeRequest, Taking
+from paxos_ray.handles.holding import Holding
 from paxos_ray.handles.idempotency import IdempotencyKey, takes_key
 from paxos_ray.handles.queue_methods import (
-    Ask,
-    Cancel,
+    CancelMethod,
+    DeliveryMethod,
     QueueChange,
     QueueQuery,
-    Request,
-    Settling,
-    State,
-    Tickets,
+    RequestMethod,
+    StateQuery,
+    TakeMethod,
+    TicketsQuery,
 )
-from paxos_ray.handles.standard import Call, Change, Query
-from paxos_ray.handles.waiting import Steps, answer_to, ask, send, wait, wait_async
+from paxos_ray.handles.standard import ChangeMethod, QueryMethod, StandardCall
+from paxos_ray.handles.steps import Steps, answer_to, ask, send, wait, wait_async
 from paxos_ray.machines.errors import OperationFailed, QueueFull
 from paxos_ray.machines.standard.queue import Queue as Machine
 from paxos_ray.machines.values.argument_kinds import V
@@ -42,16 +36,17 @@ class PutUnanswered(TimedOut, OutcomeUnknown):
     """The island did not answer `put` in time. The item may have been put, or may still be."""
 
 
-class Queue(Granting, Generic[V]):
+class Queue(GrantingHandle, Generic[V]):
     """A replicated queue with priorities. Each item is taken by one client, and removed when that
     client acknowledges it.
 
     `put` waits for room, `take` for an item, and `call` for the result of an item. `offer`, `ask`
     and `request` do the same without waiting: `offer` and `request` raise `QueueFull` if there is
-    no room; `ask` returns an item or a ticket for a place in line, and `request` a number for
-    `result`, `outcome` and `collect`. `cancel` ends the wait of a ticket; `remove` deletes an item.
+    no room; `ask` returns an item or a ticket for a place in the wait queue, and `request` a number
+    for `result`, `outcome` and `collect`. `cancel` ends the wait of a ticket; `remove` deletes an
+    item.
 
-    An item that fails again and again can be kept apart, so that it delays no others: see
+    An item that keeps failing can be kept apart, so that it delays no others: see
     `limit_attempts`, `bury`, `dead`, `revive` and `drop`.
 
     `Queue[Order]` is the type of `island.queue(name, of=Order)`. Its `take` and `taking` bury an
@@ -64,43 +59,43 @@ class Queue(Granting, Generic[V]):
     machine = Machine
     _events_with_values = {"taken": tuple[str, int, tuple[int, V, int, int]]}  # noqa: RUF012
 
-    configure = Change(Machine[V].configure)
-    resize = Change(Machine[V].resize)
-    offer = Change(Machine[V].put)
-    ask = Ask(Machine[V].take)
-    acknowledge = Settling(Machine[V].acknowledge)
-    release = Settling(Machine[V].release)
-    untake = Settling(Machine[V].untake)
-    renew = Settling(Machine[V].renew)
-    cancel = Cancel(Machine[V].cancel)
+    configure = ChangeMethod(Machine[V].configure)
+    resize = ChangeMethod(Machine[V].resize)
+    offer = ChangeMethod(Machine[V].put)
+    ask = TakeMethod(Machine[V].take)
+    acknowledge = DeliveryMethod(Machine[V].acknowledge)
+    release = DeliveryMethod(Machine[V].release)
+    untake = DeliveryMethod(Machine[V].untake)
+    renew = DeliveryMethod(Machine[V].renew)
+    cancel = CancelMethod(Machine[V].cancel)
     remove = QueueChange(Machine[V].remove)
-    clear = Change(Machine[V].clear)
-    put_later = Change(Machine[V].put_later)
-    put_many = Change(Machine[V].put_many)
-    retry = Settling(Machine[V].retry)
-    limit_attempts = Change(Machine[V].limit_attempts)
-    bury = Settling(Machine[V].bury)
+    clear = ChangeMethod(Machine[V].clear)
+    put_later = ChangeMethod(Machine[V].put_later)
+    put_many = ChangeMethod(Machine[V].put_many)
+    retry = DeliveryMethod(Machine[V].retry)
+    limit_attempts = ChangeMethod(Machine[V].limit_attempts)
+    bury = DeliveryMethod(Machine[V].bury)
     revive = QueueChange(Machine[V].revive)
     drop = QueueChange(Machine[V].drop)
-    request = Request(Machine[V].request_kept)
-    answer = Settling(Machine[V].answer)
-    collect = Change(Machine[V].collect)
-    _cancel_unless_id = Change(Machine[V].cancel_unless_id)
-    _request_unkept = Change(Machine[V].request)
-    _claim = Ask(Machine[V].claim)
-    _confirm = Change(Machine[V].confirm)
+    request = RequestMethod(Machine[V].request_kept)
+    answer = DeliveryMethod(Machine[V].answer)
+    collect = ChangeMethod(Machine[V].collect)
+    _cancel_unless_id = ChangeMethod(Machine[V].cancel_unless_id)
+    _request_unkept = ChangeMethod(Machine[V].request)
+    _claim = TakeMethod(Machine[V].claim)
+    _confirm = ChangeMethod(Machine[V].confirm)
 
-    limit = Query(Machine[V].limit)
-    size = Query(Machine[V].size)
-    ready = Query(Machine[V].ready)
-    taken = Query(Machine[V].taken)
+    limit = QueryMethod(Machine[V].limit)
+    size = QueryMethod(Machine[V].size)
+    ready = QueryMethod(Machine[V].ready)
+    taken = QueryMethod(Machine[V].taken)
     peek = QueueQuery(Machine[V].peek)
     item = QueueQuery(Machine[V].item)
-    deliveries = Tickets(Machine[V].deliveries)
-    waiters = Tickets(Machine[V].waiters)
-    state = State(Machine[V].state)
+    deliveries = TicketsQuery(Machine[V].deliveries)
+    waiters = TicketsQuery(Machine[V].waiters)
+    state = StateQuery(Machine[V].state)
     dead = QueueQuery(Machine[V].dead)
-    outcome = Query(Machine[V].outcome)
+    outcome = QueryMethod(Machine[V].outcome)
 
     def __init__(self, client: Client, name: str, of: Any = None) -> None:
         super().__init__(client, name, of)
@@ -146,10 +141,9 @@ class Queue(Granting, Generic[V]):
         delay_ms: Duration | None = None,
         timeout_s: Duration | None = None,
     ) -> Any:
-        """Put an item, as `put` does, and wait for its result: what the process that has taken it
-        passes to `answer`, or None if that calls `acknowledge`. With
-        `call.options(idempotency_key=…)`, all calls with that key share one item, whose result is
-        kept as long as the key.
+        """Put an item, as `put` does, and wait for its result: the value that the worker passes to
+        `answer`, or None if the worker calls `acknowledge`. With `call.options(idempotency_key=…)`,
+        all calls with that key share one item, whose result is kept as long as the key.
 
         After `timeout_s` seconds, `TimedOut` is raised, and the item stays in the queue. Raises
         `OperationFailed` if the item is dead after its last attempt; `OutcomeUnknown` if it was
@@ -170,7 +164,7 @@ class Queue(Granting, Generic[V]):
         return await wait_async(self._call(value, priority, delay_ms), timeout_s)
 
     def result(self, number: int, *, timeout_s: Duration | None = None) -> Any:
-        """Wait for the result of the request that `request` returned this number for, at most
+        """Wait for the result of the request with this number (see `request`), at most
         `timeout_s` seconds, and `collect` it. Raises as `call` does, and `NotHeld` for another
         session's request that is not kept. After a timeout you can wait again."""
         return wait(self._result(number, self.collect), timeout_s)
@@ -234,28 +228,30 @@ class Queue(Granting, Generic[V]):
 
     def _call(self, value: V, priority: int, delay_ms: Duration | None) -> Steps[Any]:
         if (key := self.idempotency_key) is not None:
-            kept = yield from self._add([], self.request, value, priority, delay_ms, key.ttl_ms)
-            return (yield from self._result(kept, self.outcome))
-        asked: list[Response[Any]] = []
+            kept_number = yield from self._add(
+                [], self.request, value, priority, delay_ms, key.ttl_ms
+            )
+            return (yield from self._result(kept_number, self.outcome))
+        responses: list[Response[Any]] = []
 
-        async def forget() -> None:
-            number = await answer_of(asked[-1])
+        async def give_up() -> None:
+            number = await await_answer(responses[-1])
             await call_until_answered(self.collect, number, True)
 
         try:
-            number: int = yield from self._add(asked, self.request, value, priority, delay_ms)
+            number: int = yield from self._add(responses, self.request, value, priority, delay_ms)
             return (yield from self._result(number, self.outcome))
         finally:  # the island keeps the request, and its result, until then
-            if asked:
-                in_background(forget())
+            if responses:
+                in_background(give_up())
 
-    def _result(self, number: int, get_outcome: Call[Any, tuple[str, Any]]) -> Steps[Any]:
+    def _result(self, number: int, get_outcome: StandardCall[Any, tuple[str, Any]]) -> Steps[Any]:
         def attempt() -> Steps[tuple[str, Any] | None]:
             outcome = yield from ask(get_outcome, number)
             return None if outcome[0] == "waiting" else outcome
 
-        late = "no result in time; the item stays in the queue"
-        state, result = yield from until(self, number, attempt, late)
+        message = "no result in time; the item stays in the queue"
+        state, result = yield from retry_on_event(self, number, attempt, message)
         if state == "answered":
             return result
         if state == "dead":
@@ -270,13 +266,15 @@ class Queue(Granting, Generic[V]):
             "processes, call request(…, keep_ms=…)"
         )
 
-    def _add(self, asked: list[Response[Any]], call: Call[Any, Any], *arguments: Any) -> Steps[Any]:
+    def _add(
+        self, responses: list[Response[Any]], call: StandardCall[Any, Any], *arguments: Any
+    ) -> Steps[Any]:
         """Add an item with this call. Waits while the queue is full. The response of each attempt
-        is added to `asked`."""
+        is added to `responses`."""
 
         def attempt() -> Steps[Any]:
             response = yield from send(call.keyed(self.idempotency_key), *arguments)
-            asked.append(response)
+            responses.append(response)
             try:
                 return (yield from answer_to(response))
             except QueueFull:
@@ -288,15 +286,17 @@ class Queue(Granting, Generic[V]):
                     f"{self!r}: no answer in time; the item may have been put, or may still be"
                 ) from None
 
-        full = "the queue was still full when the time was up; nothing was put"
-        return (yield from until(self, "room", attempt, full))
+        message = "the queue was still full when the time was up; nothing was put"
+        return (yield from retry_on_event(self, "room", attempt, message))
 
     def _join(self) -> Steps[bool]:
         def attempt() -> Steps[bool | None]:
             return (yield from ask(self.size)) == 0 or None
 
         return (
-            yield from until(self, "empty", attempt, "the queue was not empty when the time was up")
+            yield from retry_on_event(
+                self, "empty", attempt, "the queue was not empty when the time was up"
+            )
         )
 
 

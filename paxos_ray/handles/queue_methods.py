@@ -12,7 +12,15 @@ from typing import Any, Self, overload
 from paxos_ray.client.response import Response
 from paxos_ray.handles.deliveries import Taken, block_of, reason_of
 from paxos_ray.handles.idempotency import IdempotencyKey
-from paxos_ray.handles.standard import Call, Change, MachineMethod, P, Query, R, StandardObject
+from paxos_ray.handles.standard import (
+    ChangeMethod,
+    MachineMethod,
+    P,
+    QueryMethod,
+    R,
+    StandardCall,
+    StandardObject,
+)
 from paxos_ray.handles.typed import Convert, DecodedResponse, UnreadableValue, convert_values
 from paxos_ray.machines import Operation
 from paxos_ray.machines.errors import InvalidArguments
@@ -44,9 +52,9 @@ class QueueMethod(MachineMethod[P, R]):
     def __get__(self, handle: None, owner: type) -> Self: ...
 
     @overload
-    def __get__(self, handle: StandardObject, owner: type) -> Call[P, R]: ...
+    def __get__(self, handle: StandardObject, owner: type) -> StandardCall[P, R]: ...
 
-    def __get__(self, handle: StandardObject | None, owner: type) -> Self | Call[P, R]:
+    def __get__(self, handle: StandardObject | None, owner: type) -> Self | StandardCall[P, R]:
         return self if handle is None else _QueueCall(handle, self)
 
     def operation(self, queue: StandardObject, args: tuple[Any, ...]) -> tuple[Operation, int]:
@@ -57,27 +65,27 @@ class QueueMethod(MachineMethod[P, R]):
                 f"{self.name}: {args[0]} is a ticket, a delivery or the number of a request, not "
                 "the id of an item. Pass what `put` returned, `job.id`, or the id in `outcome(…)`"
             )
-        return _operation(queue, self, args)
+        return _encode_operation(queue, self, args)
 
     def decoder(self, queue: StandardObject) -> Convert | None:
         """The function that converts the result; None if there is nothing to convert."""
         if queue._value_type is None or not self.has_values:  # noqa: SLF001 - part of the handle
             return None
         returns = self.__signature__.return_annotation
-        return partial(convert_values, returns, convert=partial(_value, queue))
+        return partial(convert_values, returns, convert=partial(_decode_value, queue))
 
 
-class QueueChange(QueueMethod[P, R], Change[P, R]):
+class QueueChange(QueueMethod[P, R], ChangeMethod[P, R]):
     """A `QueueMethod` that changes the queue."""
 
 
-class QueueQuery(QueueMethod[P, R], Query[P, R]):
+class QueueQuery(QueueMethod[P, R], QueryMethod[P, R]):
     """A `QueueMethod` that only reads."""
 
 
-class Settling(QueueChange[P, R]):
-    """A method that ends a delivery, or renews it. It also takes what `take` returned, and informs
-    the `with queue.taking()` that has the item."""
+class DeliveryMethod(QueueChange[P, R]):
+    """A method that ends a delivery, or renews it. It also accepts the result of `take`, and
+    informs the `with queue.taking()` that has the item."""
 
     def operation(self, queue: StandardObject, args: tuple[Any, ...]) -> tuple[Operation, int]:
         """See `QueueMethod.operation`."""
@@ -95,7 +103,7 @@ class Settling(QueueChange[P, R]):
         return operation
 
 
-class Ask(QueueChange[P, R]):
+class TakeMethod(QueueChange[P, R]):
     """A method that returns `(taken, ticket, item)`."""
 
     def decoder(self, queue: StandardObject) -> Convert:
@@ -103,12 +111,12 @@ class Ask(QueueChange[P, R]):
 
         def decode(result: tuple[bool, int | None, Any]) -> tuple[Any, ...]:
             taken, number, item = result
-            return taken, number and Ticket(number), item and _item(queue, item)
+            return taken, number and Ticket(number), item and _decode_item(queue, item)
 
         return decode
 
 
-class Tickets(QueueQuery[P, R]):
+class TicketsQuery(QueueQuery[P, R]):
     """A query that returns rows which begin with a ticket."""
 
     def decoder(self, queue: StandardObject) -> Convert:
@@ -116,20 +124,20 @@ class Tickets(QueueQuery[P, R]):
         return lambda rows: [(Ticket(number), *rest) for number, *rest in rows]
 
 
-class State(QueueQuery[P, R]):
+class StateQuery(QueueQuery[P, R]):
     """`Queue.state`."""
 
     def decoder(self, queue: StandardObject) -> Convert:
         """See `QueueMethod.decoder`."""
-        return lambda state: (TAKEN, _item(queue, state[1])) if state[0] == TAKEN else state
+        return lambda state: (TAKEN, _decode_item(queue, state[1])) if state[0] == TAKEN else state
 
 
-class Cancel(QueueChange[P, R]):
-    """`Queue.cancel`. For a plain integer, the island first checks that it is no id."""
+class CancelMethod(QueueChange[P, R]):
+    """`Queue.cancel`. For a plain integer, the island first checks that it is not an item's id."""
 
     def __set_name__(self, owner: type[StandardObject], name: str) -> None:
         super().__set_name__(owner, name)
-        self._checked: MachineMethod[Any, Any] = vars(owner)["_cancel_unless_id"]
+        self._checking_cancel: MachineMethod[Any, Any] = vars(owner)["_cancel_unless_id"]
 
     def operation(self, queue: StandardObject, args: tuple[Any, ...]) -> tuple[Operation, int]:
         """See `QueueMethod.operation`."""
@@ -144,10 +152,10 @@ class Cancel(QueueChange[P, R]):
         cannot_check = client.level < Feature.QUEUE_REMOVE and client.session is not None
         if isinstance(args[0], Ticket) or cannot_check:
             return operation
-        return _operation(queue, self._checked, args)
+        return _encode_operation(queue, self._checking_cancel, args)
 
 
-class Request(QueueChange[P, R]):
+class RequestMethod(QueueChange[P, R]):
     """`Queue.request`. Without `keep_ms`, it makes the call that older citizens know, too."""
 
     def __set_name__(self, owner: type[StandardObject], name: str) -> None:
@@ -158,7 +166,7 @@ class Request(QueueChange[P, R]):
     def operation(self, queue: StandardObject, args: tuple[Any, ...]) -> tuple[Operation, int]:
         """See `QueueMethod.operation`."""
         if len(args) < 4 or (len(args) == 4 and args[3] is None):
-            return _operation(queue, self._unkept, args[:3])
+            return _encode_operation(queue, self._unkept, args[:3])
         return super().operation(queue, args)
 
     def decoder(self, queue: StandardObject) -> Convert:
@@ -166,7 +174,7 @@ class Request(QueueChange[P, R]):
         return RequestNumber
 
 
-class _QueueCall(Call[P, R]):
+class _QueueCall(StandardCall[P, R]):
     """A `QueueMethod` of a handle."""
 
     __slots__ = ("_queue", "_queue_method")
@@ -176,7 +184,9 @@ class _QueueCall(Call[P, R]):
         self._queue, self._queue_method = queue, method
 
     def _operation(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> tuple[Operation, int]:
-        return self._queue_method.operation(self._queue, self._verb.in_order(args, kwargs))
+        return self._queue_method.operation(
+            self._queue, self._machine_method.in_order(args, kwargs)
+        )
 
     def _with_key(self, key: IdempotencyKey, operation: Operation, *arguments: Any) -> Operation:
         if operation[1] == "queue.request":
@@ -197,26 +207,26 @@ class _QueueCall(Call[P, R]):
         return response if decode is None else DecodedResponse(response, decode)
 
 
-def _operation(
+def _encode_operation(
     queue: StandardObject, method: MachineMethod[Any, Any], args: tuple[Any, ...]
 ) -> tuple[Operation, int]:
     """The operation for a call of `method`, with its values encoded."""
     value_type = queue._value_type  # noqa: SLF001 - this module is part of the handle
     if value_type is not None and method.has_values:
         _, args, _ = method.encode(value_type, args)
-    return Call(queue.client, queue.name, method)._operation(args, {})  # noqa: SLF001
+    return StandardCall(queue.client, queue.name, method)._operation(args, {})  # noqa: SLF001
 
 
 def _is_request(number: object) -> bool:
     return isinstance(number, RequestNumber) or (type(number) is int and number > KEPT_FROM)
 
 
-def _item(queue: StandardObject, item: tuple[Any, ...]) -> tuple[Any, ...]:
+def _decode_item(queue: StandardObject, item: tuple[Any, ...]) -> tuple[Any, ...]:
     id, stored, *rest = item
-    return id, _value(queue, stored), *rest
+    return id, _decode_value(queue, stored), *rest
 
 
-def _value(queue: StandardObject, stored: Any) -> Any:
+def _decode_value(queue: StandardObject, stored: Any) -> Any:
     """A stored value for the caller, or the error if it is not valid. Raising that would hide the
     id and the delivery, which are needed to deal with the item."""
     try:

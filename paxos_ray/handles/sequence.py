@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from paxos_ray.handles.standard import Change, Query, StandardObject
+from paxos_ray.handles.standard import ChangeMethod, QueryMethod, StandardObject
 from paxos_ray.machines.standard.sequence import Sequence as Machine
 from paxos_ray.released_names import keep_names
 
@@ -14,10 +14,10 @@ class Sequence(StandardObject):
 
     machine = Machine
 
-    reserve = Change(Machine.reserve)
-    advance = Change(Machine.advance)
+    reserve = ChangeMethod(Machine.reserve)
+    advance = ChangeMethod(Machine.advance)
 
-    next = Query(Machine.next)
+    next = QueryMethod(Machine.next)
 
 
 keep_names(__name__)

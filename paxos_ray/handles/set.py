@@ -6,9 +6,9 @@ from collections.abc import Iterator
 from dataclasses import replace
 from typing import Any, Generic
 
-from paxos_ray.client.streams.event_buffer import Change as Event
+from paxos_ray.client.streams.event_buffer import Change
 from paxos_ray.handles.scan import scan_pages
-from paxos_ray.handles.standard import Change, P, Query, R, StandardObject
+from paxos_ray.handles.standard import ChangeMethod, P, QueryMethod, R, StandardObject
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.standard.page_limit import PAGE_BYTES, PAGE_ENTRIES
 from paxos_ray.machines.standard.set import Set as Machine
@@ -16,7 +16,7 @@ from paxos_ray.machines.values.argument_kinds import V
 from paxos_ray.machines.values.checks import Duration
 
 
-class _Page(Query[P, R]):
+class _PageQuery(QueryMethod[P, R]):
     def level_of(self, arguments: tuple[Any, ...]) -> int:
         return Feature.BYTE_PAGES if len(arguments) > 2 else self.since  # `limit_bytes` came later
 
@@ -30,16 +30,16 @@ class Set(StandardObject, Generic[V]):
     machine = Machine
     _events_with_values = dict.fromkeys(("added", "removed"), tuple[str, V])
 
-    add = Change(Machine[V].add)
-    add_many = Change(Machine[V].add_many)
-    remove = Change(Machine[V].remove)
-    remove_many = Change(Machine[V].remove_many)
-    clear = Change(Machine[V].clear)
+    add = ChangeMethod(Machine[V].add)
+    add_many = ChangeMethod(Machine[V].add_many)
+    remove = ChangeMethod(Machine[V].remove)
+    remove_many = ChangeMethod(Machine[V].remove_many)
+    clear = ChangeMethod(Machine[V].clear)
 
-    contains = Query(Machine[V].contains)
-    size = Query(Machine[V].size)
-    members = Query(Machine[V].members)
-    page = _Page(Machine[V].page)
+    contains = QueryMethod(Machine[V].contains)
+    size = QueryMethod(Machine[V].size)
+    members = QueryMethod(Machine[V].members)
+    page = _PageQuery(Machine[V].page)
 
     def scan(self, *, timeout_s: Duration | None = None) -> Iterator[V]:
         """Iterate over all values, as `Map.scan` does over entries."""
@@ -53,6 +53,6 @@ class Set(StandardObject, Generic[V]):
             return key
         return self._value_type.encode(key, "the key")
 
-    def _decode_change(self, change: Event) -> Event:
+    def _decode_change(self, change: Change) -> Change:
         decoded = super()._decode_change(change)
         return change if decoded is change else replace(decoded, key=decoded.event[1])

@@ -1,4 +1,4 @@
-"""What the handles of all standard objects have in common.
+"""The base class and the methods of the handles of standard objects.
 
 A handle class names its state machine and lists the machine's methods. Their arguments, results and
 docstrings are those of the machine. Type checkers see the signatures, and wrong arguments are
@@ -26,7 +26,7 @@ from typing import (
 
 from paxos_ray.client.client import Client
 from paxos_ray.client.response import Response
-from paxos_ray.client.streams.event_buffer import Change as Event
+from paxos_ray.client.streams.event_buffer import Change
 from paxos_ray.handles.local_answer import LocalAnswer
 from paxos_ray.handles.methods import Method
 from paxos_ray.handles.objects import check_name
@@ -36,7 +36,7 @@ from paxos_ray.machines import FIRST, Context, Operation, Standard
 from paxos_ray.machines.errors import InvalidArguments
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.standard.base import qualified
-from paxos_ray.machines.standard.method_spec import MethodSpec as Told
+from paxos_ray.machines.standard.method_spec import MethodSpec
 from paxos_ray.machines.values.argument_kinds import V
 from paxos_ray.machines.values.checks import Duration
 
@@ -46,12 +46,12 @@ if TYPE_CHECKING:
 P = ParamSpec("P")
 R = TypeVar("R")
 
-_TIMEOUT = inspect.Parameter(
+_TIMEOUT_PARAMETER = inspect.Parameter(
     "timeout_s", inspect.Parameter.KEYWORD_ONLY, default=None, annotation="Duration | None"
 )
 
-# The endings of the errors for values that a handle with `of` can store, see `conversion`.
-_NEEDS_TYPE = ("dataclasses.asdict()", ".model_dump()", "its .value")
+# The endings of the errors for values that a handle with `of` can store, see `values.convert`.
+_TYPED_VALUE_ADVICE = ("dataclasses.asdict()", ".model_dump()", "its .value")
 
 
 class StandardObject(Watchable):
@@ -111,7 +111,7 @@ class StandardObject(Watchable):
         """A stored value as the caller gets it. Raises `UnreadableValue`."""
         return stored if self._value_type is None else self._value_type.decode(stored)
 
-    def _decode_change(self, change: Event) -> Event:
+    def _decode_change(self, change: Change) -> Change:
         if self._value_type is None or change.event[0] not in self._events_with_values:
             return change
         annotation = self._events_with_values[change.event[0]]
@@ -120,7 +120,7 @@ class StandardObject(Watchable):
 
 class MachineMethod(Generic[P, R]):
     """A method of a state machine, as a class attribute of a handle. On an instance it gives a
-    `Call`."""
+    `StandardCall`."""
 
     reads: ClassVar[bool]
     """Whether it is a query."""
@@ -129,34 +129,35 @@ class MachineMethod(Generic[P, R]):
         self.name = function.__name__
         self.wire_name = self.name
         self.__doc__ = function.__doc__
-        whole = inspect.signature(function, eval_str=True)
-        given = list(whole.parameters.values())[1 if self.reads else 2 :]  # by callers
-        self.__signature__ = whole.replace(parameters=given)
-        self.has_values = has_values(whole.return_annotation) or any(
-            has_values(each.annotation) for each in given
+        signature = inspect.signature(function, eval_str=True)
+        implicit = 1 if self.reads else 2  # callers pass neither `self` nor `context`
+        parameters = list(signature.parameters.values())[implicit:]
+        self.__signature__ = signature.replace(parameters=parameters)
+        self.has_values = has_values(signature.return_annotation) or any(
+            has_values(parameter.annotation) for parameter in parameters
         )
         """Whether a handle with `of` converts any of its arguments, or its result."""
-        self._told: Told
+        self._spec: MethodSpec
 
     def __set_name__(self, owner: type[StandardObject], name: str) -> None:
         machine = owner.machine
-        self._told = (machine.queries if self.reads else machine.changes)[self.name]
-        self.since = self._told.since
-        """The feature level from which on there is the method."""
+        self._spec = (machine.queries if self.reads else machine.changes)[self.name]
+        self.since = self._spec.since
+        """The feature level that introduced the method."""
         self.wire_name = qualified(machine.kind, self.name)
 
     @overload
     def __get__(self, handle: None, owner: type) -> Self: ...
 
     @overload
-    def __get__(self, handle: StandardObject, owner: type) -> Call[P, R]: ...
+    def __get__(self, handle: StandardObject, owner: type) -> StandardCall[P, R]: ...
 
-    def __get__(self, handle: StandardObject | None, owner: type) -> Self | Call[P, R]:
+    def __get__(self, handle: StandardObject | None, owner: type) -> Self | StandardCall[P, R]:
         if handle is None:
             return self
         value_type = handle._value_type  # noqa: SLF001 - this is an attribute of the handle
         if value_type is None or not self.has_values:
-            return Call(handle.client, handle.name, self)
+            return StandardCall(handle.client, handle.name, self)
         return _TypedCall(handle.client, handle.name, self, value_type)
 
     def __repr__(self) -> str:
@@ -165,9 +166,10 @@ class MachineMethod(Generic[P, R]):
     def arguments(
         self, client: Client, args: tuple[Any, ...], kwargs: dict[str, Any]
     ) -> tuple[Any, bool]:
-        """Check and copy the arguments of a call by `client`. Returns what to send, and whether it
-        contains values that need `Feature.EXTENDED_VALUES`. Raises `InvalidArguments`."""
-        return self._told.accept(self.in_order(args, kwargs))
+        """Check and copy the arguments of a call by `client`. Returns the arguments to send, and
+        whether they contain values that need `Feature.EXTENDED_VALUES`. Raises
+        `InvalidArguments`."""
+        return self._spec.accept(self.in_order(args, kwargs))
 
     def level_of(self, arguments: tuple[Any, ...]) -> int:
         """The feature level that a call with these arguments needs, whatever their values."""
@@ -176,10 +178,11 @@ class MachineMethod(Generic[P, R]):
     def encode(self, value_type: ValueType, args: tuple[Any, ...]) -> PlainCall:
         """The call that a handle with `of` makes for these arguments. Raises `InvalidArguments`."""
         plain = list(args)
-        for place, each in enumerate(list(self.__signature__.parameters.values())[: len(args)]):
-            name = each.name if each.annotation is V else f"one of the {each.name}"
+        parameters = list(self.__signature__.parameters.values())
+        for index, parameter in enumerate(parameters[: len(args)]):
+            name = parameter.name if parameter.annotation is V else f"one of the {parameter.name}"
             encode = partial(value_type.encode, name=f"{self.name}: {name}")
-            plain[place] = convert_values(each.annotation, args[place], encode)
+            plain[index] = convert_values(parameter.annotation, args[index], encode)
         returns = self.__signature__.return_annotation
         return self, tuple(plain), partial(convert_values, returns, convert=value_type.decode)
 
@@ -188,11 +191,11 @@ class MachineMethod(Generic[P, R]):
         if not kwargs:
             return args
         try:
-            bound = self._told.signature.bind(*args, **kwargs)
+            bound = self._spec.signature.bind(*args, **kwargs)
         except TypeError as error:
             hint = "; give it to `.result(…)` instead" if "timeout_s" in kwargs else ""
             raise InvalidArguments(f"{self.name}{self.__signature__}: {error}{hint}") from None
-        last = list(self._told.parameters).index(next(reversed(bound.arguments)))
+        last = list(self._spec.parameters).index(next(reversed(bound.arguments)))
         bound.apply_defaults()
         return bound.args[: last + 1]
 
@@ -201,7 +204,7 @@ PlainCall = tuple[MachineMethod[Any, Any], tuple[Any, ...], Convert]
 """A method, plain arguments for it, and the function that decodes its result."""
 
 
-class Change(MachineMethod[P, R]):
+class ChangeMethod(MachineMethod[P, R]):
     """A method that changes the object. It goes through the log and is applied exactly once."""
 
     reads = False
@@ -210,7 +213,7 @@ class Change(MachineMethod[P, R]):
         super().__init__(function)
 
 
-class Query(MachineMethod[P, R]):
+class QueryMethod(MachineMethod[P, R]):
     """A method that only reads. It is linearizable, unless `options(consistency=…)` sets a weaker
     consistency."""
 
@@ -220,27 +223,27 @@ class Query(MachineMethod[P, R]):
         super().__init__(function)
 
 
-class Call(Method[R], Generic[P, R]):
+class StandardCall(Method[R], Generic[P, R]):
     """A method of a standard object. A call waits for the result, at most `timeout_s` seconds:
     `stock.put("rope", 3, timeout_s=5)`. `remote(…)` returns a response instead."""
 
-    __slots__ = ("_verb",)
+    __slots__ = ("_machine_method",)
 
-    def __init__(self, client: Client, object: str, verb: MachineMethod[P, R]) -> None:
-        super().__init__(client, object, verb.wire_name)
-        self._verb = verb
+    def __init__(self, client: Client, object: str, method: MachineMethod[P, R]) -> None:
+        super().__init__(client, object, method.wire_name)
+        self._machine_method = method
 
     def __repr__(self) -> str:
-        return f"{self._verb!r} of {self._object!r}"
+        return f"{self._machine_method!r} of {self._object!r}"
 
     @property
     def __signature__(self) -> inspect.Signature:
-        verb = self._verb.__signature__
-        return verb.replace(parameters=[*verb.parameters.values(), _TIMEOUT])
+        signature = self._machine_method.__signature__
+        return signature.replace(parameters=[*signature.parameters.values(), _TIMEOUT_PARAMETER])
 
     @property
     def _reads(self) -> bool:
-        return self._verb.reads
+        return self._machine_method.reads
 
     def remote(self, *args: P.args, **kwargs: P.kwargs) -> Response[R]:
         """Send the call with copies of its arguments, and return a response. Errors of the method
@@ -264,12 +267,13 @@ class Call(Method[R], Generic[P, R]):
         return self._wait(args, kwargs, kwargs.pop("timeout_s", None))
 
     def _operation(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> tuple[Operation, int]:
+        method = self._machine_method
         try:
-            arguments, extended = self._verb.arguments(self._client, args, kwargs)
+            arguments, extended = method.arguments(self._client, args, kwargs)
         except InvalidArguments as error:
             references = self._client.link.references
             place = references.place(args, kwargs)
-            if place is None and self._verb.has_values and str(error).endswith(_NEEDS_TYPE):
+            if place is None and method.has_values and str(error).endswith(_TYPED_VALUE_ADVICE):
                 raise InvalidArguments(
                     f"{error}, or give the handle its type: "
                     f"island.{self._method.partition('.')[0]}({self._object!r}, of=…)"
@@ -280,10 +284,10 @@ class Call(Method[R], Generic[P, R]):
                 f"{error}; {place} is an ObjectRef: {references.advice}"
             ) from None
         level = Feature.EXTENDED_VALUES if extended else FIRST
-        return (self._object, self._method, arguments), max(level, self._verb.level_of(arguments))
+        return (self._object, self._method, arguments), max(level, method.level_of(arguments))
 
 
-class _TypedCall(Call[P, R]):
+class _TypedCall(StandardCall[P, R]):
     """A method of a handle with `of`: it encodes the arguments, and decodes the result. How to
     decode depends on the arguments, so each call works on its own copy of this object."""
 
@@ -292,28 +296,28 @@ class _TypedCall(Call[P, R]):
     _decode: Convert
 
     def __init__(
-        self, client: Client, object: str, verb: MachineMethod[P, R], value_type: ValueType
+        self, client: Client, object: str, method: MachineMethod[P, R], value_type: ValueType
     ) -> None:
-        super().__init__(client, object, verb)
+        super().__init__(client, object, method)
         self._value_type = value_type
 
     def local_copy(self, /, *args: Any, **kwargs: Any) -> LocalAnswer[R]:
         """See `Method.local_copy`."""
-        return Call.local_copy(copy(self), *args, **kwargs)
+        return StandardCall.local_copy(copy(self), *args, **kwargs)
 
     def _remote(self, *arguments: Any) -> Response[R]:
-        return Call._remote(copy(self), *arguments)  # noqa: SLF001 - of the base class
+        return StandardCall._remote(copy(self), *arguments)  # noqa: SLF001 - of the base class
 
     async def _submit(self, *arguments: Any) -> Response[R]:
-        return await Call._submit(copy(self), *arguments)  # noqa: SLF001
+        return await StandardCall._submit(copy(self), *arguments)  # noqa: SLF001
 
     def _wait(self, *arguments: Any) -> R:
-        return Call._wait(copy(self), *arguments)  # noqa: SLF001
+        return StandardCall._wait(copy(self), *arguments)  # noqa: SLF001
 
     def _operation(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> tuple[Operation, int]:
-        args = self._verb.in_order(args, kwargs)
-        verb, plain, self._decode = self._verb.encode(self._value_type, args)
-        return Call(self._client, self._object, verb)._operation(plain, {})  # noqa: SLF001
+        args = self._machine_method.in_order(args, kwargs)
+        method, plain, self._decode = self._machine_method.encode(self._value_type, args)
+        return StandardCall(self._client, self._object, method)._operation(plain, {})  # noqa: SLF001
 
     def _send(self, *arguments: Any) -> Response[R]:
         return DecodedResponse(super()._send(*arguments), self._decode)

@@ -1,7 +1,7 @@
 """Finds the values in the arguments and results of a method, for handles that were given `of`.
 
 The annotations of a state machine say where they are: wherever the type variable `V` stands. Type
-checkers read the same annotations, so they agree with what is converted.
+checkers read the same annotations, so they agree with the conversion.
 """
 
 from __future__ import annotations
@@ -34,21 +34,21 @@ def has_values(annotation: Any) -> bool:
     return annotation is V or any(map(has_values, get_args(annotation)))
 
 
-def convert_values(annotation: Any, whole: Any, convert: Convert) -> Any:
-    """Apply `convert` to the parts of `whole` that `annotation` declares as `V`. What does not have
-    the declared shape stays as it is, for the check of arguments to refuse."""
+def convert_values(annotation: Any, value: Any, convert: Convert) -> Any:
+    """Apply `convert` to the parts of `value` that `annotation` declares as `V`. A part that does
+    not have the declared shape stays as it is, for the check of arguments to refuse."""
     if annotation is V:
-        return convert(whole)
-    if not has_values(annotation) or not isinstance(whole, list | tuple):
-        return whole
+        return convert(value)
+    if not has_values(annotation) or not isinstance(value, list | tuple):
+        return value
     origin, parts = get_origin(annotation), get_args(annotation)
     if origin in (Union, UnionType):
-        (present,) = (each for each in parts if each is not NoneType)
-        return convert_values(present, whole, convert)
+        (inner,) = (part for part in parts if part is not NoneType)
+        return convert_values(inner, value, convert)
     if origin is tuple:
-        return tuple(convert_values(*pair, convert) for pair in zip(parts, whole, strict=True))
+        return tuple(convert_values(*pair, convert) for pair in zip(parts, value, strict=True))
     assert origin in (list, Sequence), f"cannot find the values in {annotation}"
-    return [convert_values(parts[0], each, convert) for each in whole]
+    return [convert_values(parts[0], part, convert) for part in value]
 
 
 class DecodedResponse(Response[T]):

@@ -27,12 +27,12 @@ from paxos_ray.wire.errors import InvalidArgument
 _SEQUENCES = (list, tuple, deque)
 _SETS = (set, frozenset)
 _PLAIN = ATOMS | EXTENDED | {bytearray, dict, list, tuple, *_SETS}
-_PROBLEMS_SHOWN = 5
+_MAX_PROBLEMS_SHOWN = 5
 
 # Not strict, because a strict type refuses the stored form of its own enums and dataclasses.
-_READING: dict[str, Any] = {"strict": False}
+_READ_OPTIONS: dict[str, Any] = {"strict": False}
 if "by_name" in inspect.signature(TypeAdapter.validate_python).parameters:  # pydantic 2.11
-    _READING["by_name"] = True
+    _READ_OPTIONS["by_name"] = True
 
 
 class ValueType:
@@ -69,16 +69,16 @@ class ValueType:
         # and it gives equal values one stored form: 3.0 for `price=3`.
         stored = self._dump(valid, name)
         try:
-            read = self._adapter.validate_python(stored, **_READING)
+            restored = self._adapter.validate_python(stored, **_READ_OPTIONS)
         except Exception as error:  # noqa: BLE001 - as above
             raise self._invalid(name, error) from None
-        _check_kept(valid, read, name)
-        return self._dump(read, name)
+        _check_round_trip(valid, restored, name)
+        return self._dump(restored, name)
 
     def decode(self, stored: Any) -> Any:
         """The value for a stored one. Raises `UnreadableValue`."""
         try:
-            return self._adapter.validate_python(stored, **_READING)
+            return self._adapter.validate_python(stored, **_READ_OPTIONS)
         except Exception as error:  # noqa: BLE001 - a validator may raise anything
             raise UnreadableValue(
                 f"a stored value is not a valid {self.name}: {_problems(error)}. This error has it "
@@ -132,8 +132,10 @@ def _problems(error: Exception) -> str:
     if not isinstance(error, ValidationError):
         return format_error(error)
     return "; ".join(
-        f"{'.'.join(map(str, each['loc']))}: {each['msg']}" if each["loc"] else each["msg"]
-        for each in error.errors()[:_PROBLEMS_SHOWN]
+        f"{'.'.join(map(str, problem['loc']))}: {problem['msg']}"
+        if problem["loc"]
+        else problem["msg"]
+        for problem in error.errors()[:_MAX_PROBLEMS_SHOWN]
     )
 
 
@@ -143,7 +145,7 @@ def _plain(value: Any) -> Any:
     if type(value) in ATOMS:
         return value
     if isinstance(value, dict):
-        return {_plain(key): _plain(each) for key, each in value.items()}
+        return {_plain(key): _plain(part) for key, part in value.items()}
     for kind in (list, tuple, *_SETS):
         if isinstance(value, kind):
             return kind(map(_plain, value))
@@ -159,8 +161,8 @@ def _plain(value: Any) -> Any:
     value = native(value)
     if type(value) in ATOMS or type(value) is bytearray:
         return value
-    found = normalized(value)
-    return to_jsonable_python(value) if found is NotImplemented else found
+    extended = normalized(value)
+    return to_jsonable_python(value) if extended is NotImplemented else extended
 
 
 def _fields(value: Any) -> dict[str, Any] | None:
@@ -169,51 +171,51 @@ def _fields(value: Any) -> dict[str, Any] | None:
         declared = {name: getattr(value, name, None) for name in type(value).model_fields}
         return declared | (value.model_extra or {})
     if dataclasses.is_dataclass(value) and not isinstance(value, type):
-        return {each.name: getattr(value, each.name, None) for each in dataclasses.fields(value)}
+        return {field.name: getattr(value, field.name, None) for field in dataclasses.fields(value)}
     return None
 
 
-def _check_kept(given: Any, read: Any, place: str) -> None:
-    """Raises `InvalidArguments` unless `read` has all that `given` has. A class's own `==` is not
-    used: it may ignore fields, or compare identities."""
-    fields = None if type(given) in ATOMS else _fields(given)
+def _check_round_trip(value: Any, copy: Any, place: str) -> None:
+    """Raise `InvalidArguments` if `copy`, which was read back, lacks any part of `value`. A class's
+    own `==` is not used: it may ignore fields, or compare identities."""
+    fields = None if type(value) in ATOMS else _fields(value)
     if fields is not None:
         # `Box(…)` is read as a `Box[int]`, which pydantic derives from it.
-        generic = getattr(read, "__pydantic_generic_metadata__", {}).get("origin")
-        if type(given) not in (type(read), generic):
+        generic = getattr(copy, "__pydantic_generic_metadata__", {}).get("origin")
+        if type(value) not in (type(copy), generic):
             raise InvalidArguments(
-                f"{place} is of type {type(given).__name__}, but would be read back as "
-                f"{type(read).__name__}. Name its class in the type; in a union, give each class a "
+                f"{place} is of type {type(value).__name__}, but would be read back as "
+                f"{type(copy).__name__}. Name its class in the type; in a union, give each class a "
                 "Literal field that tells them apart"
             )
-        kept = _fields(read) or {}
-        for name, each in fields.items():
-            _check_kept(each, kept.get(name), f"{place}.{name}")
-    elif isinstance(given, Mapping) and isinstance(read, Mapping) and len(given) == len(read):
-        for (key, each), (kept_key, kept_value) in zip(given.items(), read.items(), strict=True):
-            if key in read:  # a TypedDict has its own order
-                kept_key, kept_value = key, read[key]
-            _check_kept(key, kept_key, f"a key of {place}")
-            _check_kept(each, kept_value, f"{place}[{key!r}]")
-    elif isinstance(given, _SEQUENCES) and isinstance(read, _SEQUENCES) and len(given) == len(read):
-        for index, pair in enumerate(zip(given, read, strict=True)):
-            _check_kept(*pair, f"{place}[{index}]")
-    elif not _is_kept(given, read):
+        copied_fields = _fields(copy) or {}
+        for name, part in fields.items():
+            _check_round_trip(part, copied_fields.get(name), f"{place}.{name}")
+    elif isinstance(value, Mapping) and isinstance(copy, Mapping) and len(value) == len(copy):
+        for (key, part), (copied_key, copied_part) in zip(value.items(), copy.items(), strict=True):
+            if key in copy:  # a TypedDict has its own order
+                copied_key, copied_part = key, copy[key]
+            _check_round_trip(key, copied_key, f"a key of {place}")
+            _check_round_trip(part, copied_part, f"{place}[{key!r}]")
+    elif isinstance(value, _SEQUENCES) and isinstance(copy, _SEQUENCES) and len(value) == len(copy):
+        for index, pair in enumerate(zip(value, copy, strict=True)):
+            _check_round_trip(*pair, f"{place}[{index}]")
+    elif not _survives(value, copy):
         raise InvalidArguments(
             f"{place} would be read back as another value. Check that its type is declared, that "
             "it is not excluded, and that no validator or serializer changes it each time"
         )
 
 
-def _is_kept(given: Any, read: Any) -> bool:
+def _survives(value: Any, copy: Any) -> bool:
     """Whether a value without fields was read back as itself, or converted to its declared type."""
     try:
-        if given == read:
+        if value == copy:
             return True
-        if isinstance(given, type(read)):  # NaN, or a time in the hour that a time zone repeats
-            return same(_plain(given), _plain(read))
-        return type(given) in _PLAIN and bool(
-            TypeAdapter(type(read)).validate_python(given) == read
+        if isinstance(value, type(copy)):  # NaN, or a time in the hour that a time zone repeats
+            return same(_plain(value), _plain(copy))
+        return type(value) in _PLAIN and bool(
+            TypeAdapter(type(copy)).validate_python(value) == copy
         )
     except Exception:  # noqa: BLE001 - `==` of an array, or a value that cannot be converted
         return False

@@ -21,14 +21,15 @@ from paxos_ray.released_names import keep_names
 from paxos_ray.wire.errors import InvalidArgument, IslandShutDown, TimedOut
 
 AHEAD_BYTES = 1 << 20
-"""How many bytes of events are fetched ahead."""
+"""The maximum bytes of events that are fetched ahead."""
 
-STANDS_S = 60.0
+START_TIMEOUT_S = 60.0
 """Default limit of the time that `watch` waits for its starting position, in seconds."""
 
 
 def refuse_if_shut_down(client: Client) -> None:
-    """Raises `IslandShutDown` if the client knows of that. It does not wait."""
+    """Raise `IslandShutDown` if the client knows that its island was shut down. It does not
+    wait."""
     error = client.closed_by
     if isinstance(error, IslandShutDown):
         raise error
@@ -74,7 +75,7 @@ class Watch(LiveIterator[Change]):
         self._started = False
         # An event loop cannot wait to ask for the end of the log. The last position this process
         # has seen comes before all later calls.
-        self._heard = client.seen
+        self._seen_at_creation = client.seen
         # A watch that is garbage collected is closed.
         self._end = weakref.finalize(self, self._buffer.close)
         self._end.atexit = False  # see `program_end`
@@ -133,24 +134,24 @@ class Watch(LiveIterator[Change]):
         try:
             return super()._next(timeout_s)
         except TimedOut:
-            self._hurry(seen)
-            found = self._wait(self._take_by_now, at_least_answer_time(0))
-            if found is None:
+            self._fetch_up_to(seen)
+            change = self._wait(self._take_pending, at_least_answer_time(0))
+            if change is None:
                 raise
-        return None if isinstance(found, Absent) else found
+        return None if isinstance(change, Absent) else change
 
     async def _next_async(self, timeout_s: Duration | Own | None) -> Change | None:
         seen = self._client.seen
         try:
             return await super()._next_async(timeout_s)
         except TimedOut:
-            self._hurry(seen)
-            found = await self._wait_async(self._take_by_now, at_least_answer_time(0))
-            if found is None:
+            self._fetch_up_to(seen)
+            change = await self._wait_async(self._take_pending, at_least_answer_time(0))
+            if change is None:
                 raise
-        return None if isinstance(found, Absent) else found
+        return None if isinstance(change, Absent) else change
 
-    def _hurry(self, seen: Position | None) -> None:
+    def _fetch_up_to(self, seen: Position | None) -> None:
         """Before timing out, fetch the events that this process must see: those published before
         `seen`."""
         if seen is not None:
@@ -158,13 +159,13 @@ class Watch(LiveIterator[Change]):
         if self._buffer.behind:
             self._reader.wake()
 
-    def _take_by_now(self) -> Change | Absent | None:
+    def _take_pending(self) -> Change | Absent | None:
         """The next event; None if there is none among those that must be returned by now."""
         change = self._take()
         return None if change is EMPTY and not self._buffer.behind else change
 
     def _take(self) -> Change | Absent:
-        self.start(self._heard)
+        self.start(self._seen_at_creation)
         change = self._buffer.take()
         if self._decode is None or isinstance(change, Absent):
             return change
@@ -215,22 +216,24 @@ class Watchable:
         """
         if after is not None and type(after) is not Position:
             raise InvalidArgument(f"after must be a Position, not {after!r}")
-        wanted = _keys(key, keys, prefix, self._encode_key)
-        made = Watch(
+        wanted = _watched_keys(key, keys, prefix, self._encode_key)
+        watch = Watch(
             self._client, self._object, wanted, after, timeout_s, decode=self._decode_change
         )
         if after is not None:
-            made.start()
+            watch.start()
         elif not in_event_loop():
             try:
                 limit_s = (
-                    STANDS_S if timeout_s is None else at_least_answer_time(limit_of(timeout_s))
+                    START_TIMEOUT_S
+                    if timeout_s is None
+                    else at_least_answer_time(limit_of(timeout_s))
                 )
-                made.stand(limit_s)
+                watch.stand(limit_s)
             except BaseException:
-                made.close()
+                watch.close()
                 raise
-        return made
+        return watch
 
     def _encode_key(self, key: Any) -> Any:
         """The key by which the object publishes the events that the caller means."""
@@ -241,25 +244,26 @@ class Watchable:
         return change
 
 
-def _keys(
+def _watched_keys(
     key: Any, keys: Iterable[Any] | None, prefix: str | None, encode: Callable[[Any], Any]
 ) -> Keys | None:
     """The keys to watch; None for all. Raises `InvalidArgument`."""
-    given = [each is not None for each in (key, keys, prefix)]
+    given = [candidate is not None for candidate in (key, keys, prefix)]
     if not any(given):
         return None
     if sum(given) > 1:
         raise InvalidArgument("watch takes only one of key, keys and prefix")
     if prefix is not None:
-        found = native(prefix)
-        if type(found) is not str:
+        text = native(prefix)
+        if type(text) is not str:
             raise InvalidArgument(f"prefix must be a text, not {prefix!r}")
-        return Prefix(found)
+        return Prefix(text)
     if isinstance(keys, (str, bytes)):
         raise InvalidArgument(f"keys must be a collection of keys, not {keys!r}")
     try:
         wanted = tuple(
-            converted(encode(each), "key")[0] for each in ((key,) if keys is None else keys)
+            converted(encode(candidate), "key")[0]
+            for candidate in ((key,) if keys is None else keys)
         )
     except InvalidArguments as error:
         raise InvalidArgument(f"a key must be a plain value: {error}") from None

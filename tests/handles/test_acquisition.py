@@ -19,13 +19,13 @@ from paxos_ray.client import live_iterator as feed
 from paxos_ray.client.response import Response
 from paxos_ray.client.streams.event_buffer import Change
 from paxos_ray.core.position import Position
-from paxos_ray.handles import acquisition as line_module
+from paxos_ray.handles import acquisition, background
 from paxos_ray.handles.barrier import Barrier, Inside
 from paxos_ray.handles.election import Election
-from paxos_ray.handles.leader_watch import Leader, _after
+from paxos_ray.handles.leader_watch import Leader, _leader_after
 from paxos_ray.handles.locks import Lock
 from paxos_ray.handles.queue import Queue
-from paxos_ray.handles.waiting import answer_to, next_change, send, wait
+from paxos_ray.handles.steps import answer_to, next_change, send, wait
 from paxos_ray.handles.watch import Watchable
 from paxos_ray.machines import LEVEL, InvalidArguments, QueueFull
 from paxos_ray.transport import object_refs
@@ -47,8 +47,8 @@ class Island:
 
     def __init__(self, *script: tuple[str, Any]) -> None:
         self.script = list(script)
-        self.admits = True
-        self.turns_away = 0
+        self.has_capacity = True
+        self.refusals = 0
         self.called: list[tuple[str, tuple[Any, ...]]] = []
         self.done = threading.Event()
         self.responses: list[Response[Any]] = []
@@ -57,19 +57,19 @@ class Island:
         self, operation: Any, patience_s: float | None = None, consistency: str = "linearizable"
     ) -> Response[Any]:
         assert consistency == "linearizable"
-        if self.turns_away:
-            self.turns_away -= 1
+        if self.refusals:
+            self.refusals -= 1
             raise Overloaded("no majority")
         _, method, arguments = operation
-        told = self.script.pop(0)
-        assert told[0] == method.partition(".")[2]
-        self.called.append((told[0], arguments))
+        scripted = self.script.pop(0)
+        assert scripted[0] == method.partition(".")[2]
+        self.called.append((scripted[0], arguments))
         response: Response[Any] = Response()
         self.responses.append(response)
-        if isinstance(told[1], Exception):
-            response.set_error(told[1])
-        elif told[1] is not None:
-            response.set_result(told[1])
+        if isinstance(scripted[1], Exception):
+            response.set_error(scripted[1])
+        elif scripted[1] is not None:
+            response.set_result(scripted[1])
         if not self.script:
             self.done.set()
         return response
@@ -77,8 +77,8 @@ class Island:
     read = write
 
     async def write_async(self, operation: Any, patience_s: float | None = None) -> Response[Any]:
-        if not self.admits:
-            self.admits = True
+        if not self.has_capacity:
+            self.has_capacity = True
             raise asyncio.CancelledError
         return self.write(operation)
 
@@ -93,12 +93,12 @@ class Scripted:
 
     def next(self, timeout_s: float | None = None) -> Change | None:
         self.waited_s.append(timeout_s)
-        told = self.changes.pop(0)
-        if isinstance(told, BaseException):
-            raise told
-        if told is None:
+        scripted = self.changes.pop(0)
+        if isinstance(scripted, BaseException):
+            raise scripted
+        if scripted is None:
             return None
-        return Change(Position(1, 2), 0, "x", *told)
+        return Change(Position(1, 2), 0, "x", *scripted)
 
     async def anext(self, timeout_s: float | None = None) -> Change | None:
         return self.next(timeout_s)
@@ -108,7 +108,7 @@ class Scripted:
 
 
 @pytest.fixture(autouse=True)
-def an_answer_comes_at_once_or_not_at_all(monkeypatch: pytest.MonkeyPatch) -> None:
+def short_answer_time(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(feed, "ANSWER_S", 0.01)
 
 
@@ -148,11 +148,11 @@ def test_a_lock_that_is_granted_at_once_is_not_watched() -> None:
 
 def test_a_waiting_request_watches_its_ticket_and_reads_the_state_once(watched: Any) -> None:
     island = Island(("acquire", (False, 7)), ("state", ("waiting", 3)))
-    news = Scripted((None, ("resized", 3)), granted(7))
-    asked = watched(news)
+    events = Scripted((None, ("resized", 3)), granted(7))
+    asked = watched(events)
     assert lock(island).acquire() == 7
     assert asked == [("x", (7, None), Position(1, 1))]
-    assert news.closed
+    assert events.closed
 
 
 def test_a_grant_from_before_the_watch_began_is_found_in_the_state(watched: Any) -> None:
@@ -192,20 +192,20 @@ def test_waiting_does_not_create_a_retired_object_again(watched: Any) -> None:
 
 
 ENDED = OutcomeUnknown("the session has ended")
-ANOTHERS = NotHeld("7 is another session's")
+OTHER_SESSION = NotHeld("7 is another session's")
 
 
-@pytest.mark.parametrize("said", [ENDED, ANOTHERS, "gone"])
-def test_a_request_that_ended_with_its_session_is_repeated(watched: Any, said: Any) -> None:
+@pytest.mark.parametrize("outcome", [ENDED, OTHER_SESSION, "gone"])
+def test_a_request_that_ended_with_its_session_is_repeated(watched: Any, outcome: Any) -> None:
     """There are several ways in which the client can learn of it."""
     island = Island(
-        ("acquire", (False, 7)), ("state", ("waiting", 0)), ("cancel", said), ("acquire", ENDED),
+        ("acquire", (False, 7)), ("state", ("waiting", 0)), ("cancel", outcome), ("acquire", ENDED),
         ("acquire", (False, 8)), ("state", ("waiting", 0)),
     )  # fmt: skip
 
     class Ended(Scripted):
         def next(self, timeout_s: float | None = None) -> Change | None:
-            if said == "gone":
+            if outcome == "gone":
                 island.session = None  # another call has noticed the end of the session
             return super().next(timeout_s)
 
@@ -214,16 +214,16 @@ def test_a_request_that_ended_with_its_session_is_repeated(watched: Any, said: A
     assert not island.script
 
 
-@pytest.mark.parametrize("said", [ENDED, ANOTHERS, "granted"])
+@pytest.mark.parametrize("outcome", [ENDED, OTHER_SESSION, "granted"])
 def test_after_a_long_wait_a_grant_is_verified(
-    watched: Any, monkeypatch: pytest.MonkeyPatch, said: Any
+    watched: Any, monkeypatch: pytest.MonkeyPatch, outcome: Any
 ) -> None:
     """The grant may belong to a session that has ended."""
-    monkeypatch.setattr(line_module, "SESSION_LEAST_MS", 0)
-    is_held = said == "granted"
+    monkeypatch.setattr(acquisition, "SESSION_LEAST_MS", 0)
+    is_held = outcome == "granted"
     then = [] if is_held else [("acquire", (True, 8))]
     island = Island(
-        ("acquire", (False, 7)), ("state", ("waiting", 0)), ("cancel", said), *then
+        ("acquire", (False, 7)), ("state", ("waiting", 0)), ("cancel", outcome), *then
     )  # fmt: skip
     watched(Scripted(granted(7)))
     assert lock(island).acquire() == (7 if is_held else 8)
@@ -260,18 +260,18 @@ def test_a_party_that_may_have_arrived_does_not_arrive_again() -> None:
 
 
 @pytest.mark.parametrize(
-    ("said", "comes_to"), [("cancelled", TimedOut), ("gone", NotHeld), ("granted", 7)]
+    ("outcome", "expected"), [("cancelled", TimedOut), ("gone", NotHeld), ("granted", 7)]
 )
 def test_after_a_timeout_the_answer_to_cancel_decides(
-    watched: Any, said: str, comes_to: Any
+    watched: Any, outcome: str, expected: Any
 ) -> None:
     watched(Scripted(LATE))
-    more = [("state", ("granted", 0))] if said == "granted" else []
-    island = Island(("acquire", (False, 7)), ("state", ("waiting", 0)), ("cancel", said), *more)
-    if comes_to == 7:
+    more = [("state", ("granted", 0))] if outcome == "granted" else []
+    island = Island(("acquire", (False, 7)), ("state", ("waiting", 0)), ("cancel", outcome), *more)
+    if expected == 7:
         assert lock(island).acquire(timeout_s=1) == 7
     else:
-        with pytest.raises(comes_to):
+        with pytest.raises(expected):
             lock(island).acquire(timeout_s=1)
     assert not island.script
 
@@ -299,14 +299,14 @@ class Stop(BaseException):
 
 
 @pytest.mark.parametrize(
-    ("said", "then"), [("cancelled", []), ("granted", [("release", ())]), ("gone", [])]
+    ("outcome", "then"), [("cancelled", []), ("granted", [("release", ())]), ("gone", [])]
 )
 @pytest.mark.parametrize("why", [Stop(), NoQuorum("none"), IslandShutDown("gone")])
 def test_a_wait_that_is_aborted_leaves_nothing_behind(
-    watched: Any, why: BaseException, said: str, then: list[Any]
+    watched: Any, why: BaseException, outcome: str, then: list[Any]
 ) -> None:
     watched(Scripted(why))
-    island = Island(("acquire", (False, 7)), ("state", ("waiting", 0)), ("cancel", said), *then)
+    island = Island(("acquire", (False, 7)), ("state", ("waiting", 0)), ("cancel", outcome), *then)
     with pytest.raises(type(why)):
         lock(island).acquire()
     assert island.done.wait(SOON_S)
@@ -336,7 +336,7 @@ def test_a_wait_that_is_aborted_before_the_first_answer_leaves_nothing_behind(
 def test_a_request_is_withdrawn_before_the_caller_s_next_call(
     watched: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(line_module, "in_background", lambda work: work.close())
+    monkeypatch.setattr(acquisition, "in_background", lambda work: work.close())
     watched(Scripted(Stop()))
     island = Island(("acquire", (False, 7)), ("state", ("waiting", 0)), ("cancel", "cancelled"))
     with pytest.raises(Stop):
@@ -349,7 +349,7 @@ def test_a_lock_is_released_even_if_the_end_of_its_block_is_cancelled() -> None:
 
     async def hold() -> None:
         async with lock(island).held():
-            island.admits = False  # the next call is cancelled while it waits
+            island.has_capacity = False  # the next call is cancelled while it waits
             raise ZeroDivisionError
 
     with pytest.raises(asyncio.CancelledError):
@@ -369,7 +369,7 @@ def test_a_request_is_withdrawn_even_if_calls_are_refused_at_first(answer: Any, 
     island = Island(("acquire", None), *then)
     with pytest.raises(TimedOut):
         lock(island).acquire(timeout_s=0.01)
-    island.turns_away = 3
+    island.refusals = 3
     island.responses[0].set_result(answer)
     assert island.done.wait(SOON_S)
 
@@ -377,7 +377,7 @@ def test_a_request_is_withdrawn_even_if_calls_are_refused_at_first(answer: Any, 
 def test_a_lock_is_released_even_if_calls_are_refused_at_first() -> None:
     island = Island(("acquire", (True, 7)), ("release", ()))
     with pytest.raises(Overloaded), lock(island).held():
-        island.turns_away = 3
+        island.refusals = 3
     assert island.done.wait(SOON_S)
     assert island.called[1] == ("release", (7,))
 
@@ -385,10 +385,10 @@ def test_a_lock_is_released_even_if_calls_are_refused_at_first() -> None:
 def test_withdrawals_end_when_the_island_is_shut_down() -> None:
     island = Island(("acquire", (True, 7)), ("release", IslandShutDown("gone")))
     with pytest.raises(Overloaded), lock(island).held():
-        island.turns_away = 2
+        island.refusals = 2
     assert island.done.wait(SOON_S)
-    wait_for(line_module.running, SOON_S)
-    assert not line_module.running
+    wait_for(background.running_tasks, SOON_S)
+    assert not background.running_tasks
 
 
 def test_a_refused_request_is_not_withdrawn() -> None:
@@ -410,7 +410,7 @@ def test_room_in_a_queue_from_before_the_watch_began_is_noticed(watched: Any) ->
 
 
 @pytest.mark.parametrize(
-    ("wait", "script", "says"),
+    ("wait", "script", "message"),
     [
         (lambda x: Queue(x, "q").put(1), [("put", QueueFull("full"))] * 2, "queue was still full"),
         (lambda x: Queue(x, "q").join(), [("size", 2)] * 2, "the queue was not empty"),
@@ -423,10 +423,12 @@ def test_room_in_a_queue_from_before_the_watch_began_is_noticed(watched: Any) ->
     ],
 )
 def test_a_timeout_says_what_has_not_happened(
-    watched: Any, wait: Callable[[Any], Any], script: list[Any], says: str
+    watched: Any, wait: Callable[[Any], Any], script: list[Any], message: str
 ) -> None:
     watched(Scripted(LATE))
-    with pytest.raises(TimedOut, match=rf"^(Queue|Barrier)\('.' of island 'scripted'\): .*{says}"):
+    with pytest.raises(
+        TimedOut, match=rf"^(Queue|Barrier)\('.' of island 'scripted'\): .*{message}"
+    ):
         wait(Island(*script))
     watched(Scripted(NoQuorum("two are missing")))
     with pytest.raises(NoQuorum, match="two are missing"):
@@ -441,7 +443,7 @@ def test_an_item_without_an_answer_may_have_been_put(watched: Any) -> None:
 
 
 @pytest.mark.parametrize("inside", [None, 5, (1, 2), Inside("a", 2), Inside(1, "b")])
-def test_exit_refuses_what_enter_has_not_returned(inside: Any) -> None:
+def test_exit_accepts_only_the_result_of_enter(inside: Any) -> None:
     with pytest.raises(InvalidArguments):
         Barrier(Island(), "b").exit(inside)  # type: ignore[arg-type]
 
@@ -454,34 +456,34 @@ def test_a_value_that_is_too_large_when_encoded_is_refused_before_it_is_sent() -
 
 def test_a_wrong_number_of_arguments_is_refused() -> None:
     release: Any = lock(Island()).release
-    says = re.escape("release(token) takes 1 argument, 2 were given")
-    with pytest.raises(InvalidArguments, match=f"^{says}$"):
+    message = re.escape("release(token) takes 1 argument, 2 were given")
+    with pytest.raises(InvalidArguments, match=f"^{message}$"):
         release(1, 2)
     with pytest.raises(InvalidArguments, match="takes 1 to 2 arguments, 0 were given"):
         Queue(Island(), "q").offer.remote()  # type: ignore[arg-type, call-arg]
 
 
 def test_a_generator_of_steps_gets_the_errors_of_its_steps() -> None:
-    told = []
+    outcomes = []
 
-    def deed() -> Any:
+    def steps_under_test() -> Any:
         release: Any = lock(Island(("release", ()))).release
         closed: Any = Scripted(None)
         for steps in (send(release, 1), answer_to(Response()), next_change(closed)):
             try:
-                told.append((yield from steps))
+                outcomes.append((yield from steps))
             except Exception as error:  # noqa: BLE001 - it is checked below
-                told.append(type(error))
+                outcomes.append(type(error))
         return "done"
 
-    assert wait(deed(), 0.01) == "done"
-    assert isinstance(told[0], Response)
-    assert told[1:] == [TimedOut, IslandShutDown]
+    assert wait(steps_under_test(), 0.01) == "done"
+    assert isinstance(outcomes[0], Response)
+    assert outcomes[1:] == [TimedOut, IslandShutDown]
 
 
 def test_the_leader_after_an_event() -> None:
     leader = Leader(5, "a")
-    for key, event, comes_to in (
+    for key, event, expected in (
         (7, ("elected", 7, "b"), (7, "b")),
         (5, ("proclaimed", 5, "z"), (5, "z")),
         (5, ("resigned", 5, "a"), None),
@@ -491,9 +493,9 @@ def test_the_leader_after_an_event() -> None:
         (4, ("ended", 4, "old"), leader),
         (6, ("cancelled", 6, "waits"), leader),
     ):
-        assert _after(leader, key, event) == comes_to
-    assert _after(None, 8, ("cancelled", 8, "waits")) is None
-    assert _after(None, 8, ("elected", 8, "b")) == (8, "b")
+        assert _leader_after(leader, key, event) == expected
+    assert _leader_after(None, 8, ("cancelled", 8, "waits")) is None
+    assert _leader_after(None, 8, ("elected", 8, "b")) == (8, "b")
 
 
 def test_an_observer_that_is_too_slow_continues_with_the_present_leader(
@@ -504,15 +506,19 @@ def test_an_observer_that_is_too_slow_continues_with_the_present_leader(
     first, second = watches
     leader = ("leader", (9, "b", None, (1, 1)))
     island = Island(("leader", (5, "a", None, (1, 1))), leader, leader)
-    told = Election(island, "x").observe(timeout_s=1)  # type: ignore[arg-type]
-    assert [next(told), next(told), next(told)] == [(5, "a"), (5, "z"), (9, "b")]
+    observation = Election(island, "x").observe(timeout_s=1)  # type: ignore[arg-type]
+    assert [next(observation), next(observation), next(observation)] == [
+        (5, "a"),
+        (5, "z"),
+        (9, "b"),
+    ]
     assert first.closed
     with pytest.raises(TimedOut):
-        next(told)
+        next(observation)
     with pytest.raises(IslandShutDown):
-        next(told)
-    told.close()
-    assert list(told) == []
+        next(observation)
+    observation.close()
+    assert list(observation) == []
     assert second.closed
 
 
@@ -520,8 +526,13 @@ def test_an_observer_respects_its_timeouts(monkeypatch: pytest.MonkeyPatch) -> N
     watch = Scripted(*[(term, ("elected", term, "b")) for term in range(6, 9)])
     monkeypatch.setattr(Watchable, "watch", lambda *_, **__: watch)
     island = Island(("leader", (5, "a", None, (1, 1))))
-    told = Election(island, "x").observe(timeout_s=50)  # type: ignore[arg-type]
-    assert [told.next(), told.next(), told.next(None), told.next(10**400)] == [
+    observation = Election(island, "x").observe(timeout_s=50)  # type: ignore[arg-type]
+    assert [
+        observation.next(),
+        observation.next(),
+        observation.next(None),
+        observation.next(10**400),
+    ] == [
         (5, "a"),
         (6, "b"),
         (7, "b"),
@@ -532,6 +543,6 @@ def test_an_observer_respects_its_timeouts(monkeypatch: pytest.MonkeyPatch) -> N
     assert 0 < first <= 50
     assert watch.waited_s[1:] == [None, None]
     with pytest.raises(InvalidArgument):
-        told.next(-1)
+        observation.next(-1)
     with pytest.raises(InvalidArgument):
         Election(island, "x").observe(timeout_s=True)  # type: ignore[arg-type]

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from paxos_ray import TimedOut
-from paxos_ray.handles.acquisition import running
+from paxos_ray.handles.background import running_tasks
 from tests.handles.test_acquisition import Island, lock
 
 SOON_S = 30.0
@@ -22,7 +22,7 @@ def test_many_requests_are_withdrawn_at_once(monkeypatch: pytest.MonkeyPatch) ->
     for _ in range(COUNT):
         with pytest.raises(TimedOut):
             lock(island).acquire(timeout_s=0)
-    withdrawals = list(running)
+    withdrawals = list(running_tasks)
     assert len(withdrawals) == COUNT
     for number, response in enumerate(list(island.responses)):
         response.set_result((True, number))

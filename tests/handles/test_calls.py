@@ -28,7 +28,7 @@ class Desk:
     """The arguments of its methods have names that a handle could confuse with its own."""
 
     def __init__(self, name: str = "", cls: str = "", client: str = "") -> None:
-        self.said: Any = (name, cls, client)
+        self.stored: Any = (name, cls, client)
 
     def hold(self, who: str, timeout_s: float = 1.0) -> tuple[str, float]:
         return who, timeout_s
@@ -40,12 +40,12 @@ class Desk:
         return given
 
     def keep(self, value: Any, more: Any = None) -> Any:
-        self.said = value
+        self.stored = value
         return value if more is None else (value, more)
 
     @paxos_ray.query
     def look(self, timeout_s: float | None = None) -> Any:
-        return self.said if timeout_s is None else timeout_s
+        return self.stored if timeout_s is None else timeout_s
 
 
 @dataclass
@@ -103,9 +103,9 @@ def test_a_counter_that_was_never_incremented_is_0(
 
 def test_an_argument_called_timeout_s_is_passed_to_the_method(island: Island, name: str) -> None:
     desk = island.deploy(name, Desk)
-    found: Any = island.get(name, Desk)
+    handle: Any = island.get(name, Desk)
     unseen: Any = island.get(name)  # as in a program without the class
-    for each in (desk, found, unseen, pickle.loads(pickle.dumps(desk))):
+    for each in (desk, handle, unseen, pickle.loads(pickle.dumps(desk))):
         assert each.hold("ann", timeout_s=5) == ("ann", 5)
         assert each.hold("ann") == ("ann", 1.0)
         assert each.look(timeout_s=7) == 7
@@ -243,11 +243,11 @@ def test_an_object_ref_inside_a_value_causes_a_warning(
         lambda: desk.keep(value, timeout_s=SOON_S),
         lambda: island.deploy(f"{name} 2", Desk, value),
     ):
-        with pytest.warns(NestedObjectRef) as told:
+        with pytest.warns(NestedObjectRef) as caught:
             call()
-        assert place in str(told[0].message)
-        assert "ray.get" in str(told[0].message)
-        assert told[0].filename == __file__
+        assert place in str(caught[0].message)
+        assert "ray.get" in str(caught[0].message)
+        assert caught[0].filename == __file__
     with pytest.warns(NestedObjectRef, match=r"kwargs\['more'\]"):
         desk.keep(1, more=value)
     with warnings.catch_warnings():

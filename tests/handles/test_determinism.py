@@ -24,7 +24,7 @@ import ray
 
 import paxos_ray
 from paxos_ray import NotDeterministic, testing
-from paxos_ray.handles.determinism import findings
+from paxos_ray.handles.determinism import suspicious_uses
 
 
 def new_id() -> str:
@@ -114,31 +114,31 @@ HARMLESS: list[Callable[..., Any]] = [
 
 @pytest.mark.parametrize(("name", "method"), SUSPICIOUS)
 def test_a_suspicious_use_is_found(name: str, method: Callable[..., Any]) -> None:
-    (found,) = findings(with_method(method))
-    assert (found.method, found.name) == ("Shop.act", name)
-    assert found.place.startswith(f"{__file__}:")
+    (uses,) = suspicious_uses(with_method(method))
+    assert (uses.method, uses.name) == ("Shop.act", name)
+    assert uses.place.startswith(f"{__file__}:")
 
 
 @pytest.mark.parametrize("method", HARMLESS)
 def test_deterministic_code_is_not_reported(method: Callable[..., Any]) -> None:
-    assert findings(with_method(method)) == []
+    assert suspicious_uses(with_method(method)) == []
 
 
 @pytest.mark.parametrize("name", ["__init__", "bootstrap", "session_ended"])
 def test_constructors_and_hooks_count(name: str) -> None:
-    (found,) = findings(with_method(lambda self: time.time(), name))
-    assert found.method == f"Shop.{name}"
+    (uses,) = suspicious_uses(with_method(lambda self: time.time(), name))
+    assert uses.method == f"Shop.{name}"
 
 
 def test_a_query_may_read_a_clock_but_not_wait_for_ray() -> None:
     query = paxos_ray.query(lambda self, reference: (time.time(), ray.get(reference)))
-    assert [each.name for each in findings(with_method(query))] == ["ray.get"]
+    assert [each.name for each in suspicious_uses(with_method(query))] == ["ray.get"]
 
 
 def test_the_place_is_the_line_of_the_use() -> None:
-    (found,) = findings(with_method(lambda self: new_id()))
+    (uses,) = suspicious_uses(with_method(lambda self: new_id()))
     line = inspect.getsourcelines(new_id)[1] + 1
-    assert str(found) == f"Shop.act uses uuid.uuid4 ({__file__}:{line}): use context().uuid()"
+    assert str(uses) == f"Shop.act uses uuid.uuid4 ({__file__}:{line}): use context().uuid()"
 
 
 def test_deploy_and_upgrade_warn_at_the_callers_line() -> None:

@@ -58,7 +58,7 @@ WRONG = [math.nan, math.inf, -0.5, -1, timedelta(microseconds=-1), True, "1"]
 
 @pytest.mark.parametrize("expiry", EXPIRIES)
 @pytest.mark.parametrize(
-    ("given", "ms"),
+    ("duration", "ms"),
     [
         (300_000.0, 300_000),
         (0.2, 1),
@@ -68,15 +68,15 @@ WRONG = [math.nan, math.inf, -0.5, -1, timedelta(microseconds=-1), True, "1"]
     ],
 )
 def test_the_island_gets_whole_milliseconds(
-    local: LocalIsland, expiry: Callable[..., Any], given: Any, ms: int
+    local: LocalIsland, expiry: Callable[..., Any], duration: Any, ms: int
 ) -> None:
-    found = expiry(local, given)
-    assert (type(found), found) == (int, ms)
+    expires = expiry(local, duration)
+    assert (type(expires), expires) == (int, ms)
 
 
 @pytest.mark.parametrize("expiry", EXPIRIES)
 @pytest.mark.parametrize("wrong", [*WRONG, 0.0, timedelta()], ids=repr)
-def test_what_is_no_duration_is_refused(
+def test_an_invalid_duration_is_refused(
     local: LocalIsland, expiry: Callable[..., Any], wrong: Any
 ) -> None:
     with pytest.raises(InvalidArguments, match="_ms must be a finite number of milliseconds"):
@@ -111,7 +111,9 @@ def test_timers(local: LocalIsland) -> None:
     assert alarm.read() == [100, 1_000, 2_000]
 
 
-def test_timers_of_earlier_levels_refuse_what_they_refused(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_timers_of_earlier_levels_refuse_the_same_durations(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr("paxos_ray.testing.local.server.LEVEL", Feature.TIMER_DURATIONS - 1)
     with testing.island() as island, pytest.raises(InvalidArguments) as refused:
         island.deploy("alarm", Alarm).set("after", 1.0)

@@ -5,23 +5,23 @@ from __future__ import annotations
 from contextlib import contextmanager
 from typing import Any
 
-from paxos_ray.handles.follower import Follower
+from paxos_ray.handles.follower import CopyFollower
 
 
 def test_a_copy_that_is_closed_while_it_begins_follows_nothing() -> None:
     followed: list[object] = []
 
-    class Slow(Follower):
+    class Slow(CopyFollower):
         def _open(self) -> Any:
             @contextmanager
-            def news() -> Any:
-                self.close()  # by another thread, which does not have the news yet
+            def source() -> Any:
+                self.close()  # by another thread, which does not have the source yet
                 yield self
 
-            return news()
+            return source()
 
-        def _follow(self, news: Any) -> None:
-            followed.append(news)
+        def _follow(self, source: Any) -> None:
+            followed.append(source)
 
     follower = Slow()
     follower.run()

@@ -102,15 +102,15 @@ def test_a_task_may_leave_a_block_that_another_has_entered() -> None:
     assert given_back(island) == [1]
 
 
-@pytest.mark.parametrize("said", [NotHeld("7 is held no more"), ENDED])
-def test_a_lock_that_was_lost_during_the_block_raises_not_held(said: Exception) -> None:
-    says = r"^Lock\('x' of island 'scripted'\): 7 was lost before the end of the `with` block"
+@pytest.mark.parametrize("error", [NotHeld("7 is held no more"), ENDED])
+def test_a_lock_that_was_lost_during_the_block_raises_not_held(error: Exception) -> None:
+    message = r"^Lock\('x' of island 'scripted'\): 7 was lost before the end of the `with` block"
     with (
-        pytest.raises(NotHeld, match=says),
-        lock(Island(("acquire", (True, 7)), ("release", said))),
+        pytest.raises(NotHeld, match=message),
+        lock(Island(("acquire", (True, 7)), ("release", error))),
     ):
         pass
-    with pytest.raises(ZeroDivisionError), lock(Island(("acquire", (True, 7)), ("release", said))):
+    with pytest.raises(ZeroDivisionError), lock(Island(("acquire", (True, 7)), ("release", error))):
         raise ZeroDivisionError
 
 
@@ -121,7 +121,7 @@ def test_whether_an_item_was_acknowledged_stays_unknown() -> None:
         assert taken.value == "a"
 
 
-def test_a_block_that_is_used_again_and_again_keeps_nothing() -> None:
+def test_a_context_manager_that_is_reused_leaks_nothing() -> None:
     with testing.island() as shop:
         jobs = shop.queue("jobs")
         jobs.put_many(["one", "two"])

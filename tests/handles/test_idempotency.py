@@ -104,13 +104,13 @@ def test_a_method_of_a_class_is_applied_once_also_after_an_upgrade(
     island: testing.LocalIsland,
 ) -> None:
     till = island.deploy("till", Till)
-    found = island.another_client().get("till")
+    handle = island.another_client().get("till")
     assert keyed(till.sell)({"a": 1, "b": 2}) == Receipt(1, {"a": 1, "b": 2})
-    assert keyed(found.sell)(amount=1, item={"b": 2, "a": 1}) == Receipt(1, {"a": 1, "b": 2})
-    del found._about["signatures"]  # as in a handle of release 0.4.0
-    assert keyed(found.sell)({"a": 1, "b": 2}, 1).number == 1
+    assert keyed(handle.sell)(amount=1, item={"b": 2, "a": 1}) == Receipt(1, {"a": 1, "b": 2})
+    del handle._about["signatures"]  # as in a handle of release 0.4.0
+    assert keyed(handle.sell)({"a": 1, "b": 2}, 1).number == 1
     with pytest.raises(IdempotencyConflict):
-        keyed(found.sell)({"a": 1, "b": 2}, 2)
+        keyed(handle.sell)({"a": 1, "b": 2}, 2)
 
     @paxos_ray.replicated
     class NewTill(Till):
@@ -174,7 +174,7 @@ def test_the_log_has_the_call_once_and_as_it_was_made(island: testing.LocalIslan
         assert last.position == entry.position
 
 
-def test_what_belongs_to_a_session_is_refused(island: testing.LocalIsland) -> None:
+def test_a_call_whose_effect_ends_with_the_session_is_refused(island: testing.LocalIsland) -> None:
     stock = island.map("stock")
     for method, *args in (
         (island.lock("lock").ask,),

@@ -41,7 +41,7 @@ def kill(island: Island, id: str) -> None:
 
 
 def have(island: Island, map: LargeMap, keys: int) -> bool:
-    """Whether all voters have as many values."""
+    """Whether all voters have the expected number of values."""
     value_stores = map._client.link.value_stores
     voters, living = value_stores.voters(LIMIT_S)
     mentions = [row[1] for row in map._map.prefix(map._prefix, timeout_s=LIMIT_S)[0]]

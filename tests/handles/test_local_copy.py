@@ -19,7 +19,7 @@ def shop() -> Iterator[testing.LocalIsland]:
         yield island
 
 
-def test_it_has_what_the_map_has(
+def test_a_copy_has_the_entries_of_its_map(
     shop: testing.LocalIsland, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("paxos_ray.machines.standard.map.PAGE_ENTRIES", 3)
@@ -41,7 +41,7 @@ def test_it_has_what_the_map_has(
         assert dict(copy) == {"a": 1, "b": 1}
 
 
-def test_it_begins_while_the_map_changes(shop: testing.LocalIsland) -> None:
+def test_a_copy_begins_while_the_map_changes(shop: testing.LocalIsland) -> None:
     stock, done = shop.map("stock"), threading.Event()
 
     def change() -> None:
@@ -77,7 +77,7 @@ def test_items_are_of_one_moment(shop: testing.LocalIsland) -> None:
         assert (list(items), list(values)) == ([("rope", 1)], [1])
 
 
-def test_it_reads_the_map_again_if_it_was_too_slow(shop: testing.LocalIsland) -> None:
+def test_a_copy_that_was_too_slow_reads_the_map_again(shop: testing.LocalIsland) -> None:
     stock = shop.map("stock")
     many = [("put", str(number), 0) for number in range(5_000)]
     with stock.local_copy() as copy:
@@ -88,7 +88,7 @@ def test_it_reads_the_map_again_if_it_was_too_slow(shop: testing.LocalIsland) ->
         assert dict(copy) == {"last": 1}
 
 
-def test_it_ends_with_its_island(shop: testing.LocalIsland) -> None:
+def test_a_copy_ends_with_its_island(shop: testing.LocalIsland) -> None:
     stock = shop.map("stock")
     copy, closed = stock.local_copy(), stock.local_copy()
     stock.put("rope", 1)
@@ -120,7 +120,7 @@ def test_there_must_be_a_map(shop: testing.LocalIsland) -> None:
         shop.map("visits").local_copy()
 
 
-def test_it_follows_a_new_map_of_the_same_name(shop: testing.LocalIsland) -> None:
+def test_a_copy_follows_a_new_map_of_the_same_name(shop: testing.LocalIsland) -> None:
     stock = shop.map("stock")
     stock.put("rope", 1)
     with stock.local_copy() as copy:

@@ -49,7 +49,7 @@ def values_of(
     them."""
     values = [] if values is None else values
     for entry in stream:
-        values += [told.value for told in entry.operations if told.object == name]
+        values += [operation.value for operation in entry.operations if operation.object == name]
         if values and values[-1] == last:
             return values
     raise AssertionError(f"the stream ended at {values[-1:]}")
@@ -64,15 +64,20 @@ def test_a_stream_contains_all_calls_made_after_it_began(island: Island) -> None
         responses = [counter.increment.remote(n) for n in range(1, 50)]
         responses.append(counter.compare_and_set.remote(0, 1))
         entries = []
-        while len([told for entry in entries for told in entry.operations]) < 50:
+        while len([operation for entry in entries for operation in entry.operations]) < 50:
             entries.append(next(stream))
         assert stream.position == entries[-1].position
-    operations = [told for entry in entries for told in entry.operations]
-    assert [told.arguments for told in operations] == [*((n,) for n in range(1, 50)), (0, 1)]
-    assert [told.value for told in operations] == [
+    operations = [operation for entry in entries for operation in entry.operations]
+    assert [operation.arguments for operation in operations] == [
+        *((n,) for n in range(1, 50)),
+        (0, 1),
+    ]
+    assert [operation.value for operation in operations] == [
         response.result(SOON_S) for response in responses
     ]
-    assert {(told.object, told.error) for told in operations} == {(counter.name, None)}
+    assert {(operation.object, operation.error) for operation in operations} == {
+        (counter.name, None)
+    }
     positions = [began, *(entry.position for entry in entries)]
     assert positions == sorted(set(positions))
     assert all(entry.session for entry in entries if entry.operations)
@@ -80,7 +85,7 @@ def test_a_stream_contains_all_calls_made_after_it_began(island: Island) -> None
     assert stamps == sorted(stamps)
 
 
-def test_one_goes_on_from_where_one_was(island: Island) -> None:
+def test_a_stream_continues_from_the_position_of_another(island: Island) -> None:
     counter = island.counter(counter_name())
     with island.log(timeout_s=SOON_S) as stream:
         for _ in range(20):
@@ -100,7 +105,11 @@ def test_several_streams_are_read_independently_in_threads_and_in_a_loop(island:
         async with island.log(timeout_s=SOON_S) as stream:
             standing[number].set()
             async for entry in stream:
-                values += [told.value for told in entry.operations if told.object == counter.name]
+                values += [
+                    operation.value
+                    for operation in entry.operations
+                    if operation.object == counter.name
+                ]
                 if 300 in values:
                     break
         read[number] = values
@@ -108,7 +117,7 @@ def test_several_streams_are_read_independently_in_threads_and_in_a_loop(island:
     async def both() -> None:
         await asyncio.gather(follow(0), follow(1))
 
-    def plainly() -> None:
+    def read_in_thread() -> None:
         with island.log(timeout_s=SOON_S) as stream:
             standing[2].set()
             read[2] = values_of(stream, counter.name, 300)
@@ -116,7 +125,7 @@ def test_several_streams_are_read_independently_in_threads_and_in_a_loop(island:
     standing = [threading.Event() for _ in range(3)]
     readers = [
         threading.Thread(target=lambda: asyncio.run(both())),
-        threading.Thread(target=plainly),
+        threading.Thread(target=read_in_thread),
     ]
     for reader in readers:
         reader.start()
@@ -143,7 +152,7 @@ def test_a_stream_has_all_entries_and_governments_though_citizens_die(name: str)
                 counter.increment.remote(1)
             while len(values) < writes:
                 entry = next(stream)
-                values.extend(told.value for told in entry.operations)
+                values.extend(operation.value for operation in entry.operations)
                 if entry.government is not None:
                     governments.append(entry.government)
 
@@ -167,7 +176,7 @@ def test_a_stream_has_all_entries_and_governments_though_citizens_die(name: str)
         assert len({government.leader for government in governments}) > 1
 
 
-def test_who_is_too_slow_is_told_and_what_comes_before_is_whole(name: str) -> None:
+def test_a_slow_stream_raises_after_all_entries_before_the_gap(name: str) -> None:
     limits = Limits(stream_bytes=20_000)
     island = launch(name, limits=limits, audit_s=0, session_ms=10**8)  # nothing writes by itself
     counter = island.counter("sold")
@@ -188,10 +197,10 @@ def test_who_is_too_slow_is_told_and_what_comes_before_is_whole(name: str) -> No
     again = pickle.loads(pickle.dumps(error))
     assert (again.wanted, again.earliest, str(again)) == (error.wanted, error.earliest, str(error))
     citizens = island.settled(timeout_s=SOON_S).citizens
-    assert all(0 < (told.stream_weight or 0) <= limits.stream_bytes for told in citizens)
+    assert all(0 < (citizen.stream_weight or 0) <= limits.stream_bytes for citizen in citizens)
     with pytest.raises(EntryGone) as gone, island.log(Position(0, 0), timeout_s=SOON_S):
         pass
-    assert gone.value.earliest == min(told.stream_from or error.wanted for told in citizens)
+    assert gone.value.earliest == min(citizen.stream_from or error.wanted for citizen in citizens)
     late = values_of(island.log(gone.value.earliest, timeout_s=SOON_S), "sold", 200)
     assert late == list(range(late[0], 201))
 
@@ -204,7 +213,7 @@ def test_a_slow_stream_buffers_no_more_than_its_limit(island: Island) -> None:
         values = []
         for entry in stream:
             assert stream._reader.cursor.size <= 2_000
-            values += [told.value for told in entry.operations]
+            values += [operation.value for operation in entry.operations]
             if len(values) == 100:
                 break
     assert values == list(range(1, 101))
@@ -216,7 +225,7 @@ def test_a_stream_ends_when_the_island_is_shut_down(name: str) -> None:
         island.counter("sold").increment(5, timeout_s=SOON_S)
         threading.Thread(target=island.shutdown).start()
         entries = list(stream)
-    assert [told.value for entry in entries for told in entry.operations] in ([5], [])
+    assert [operation.value for entry in entries for operation in entry.operations] in ([5], [])
     assert stream.get() is None
 
 
@@ -314,7 +323,11 @@ def test_streams_work_in_tasks_and_actors(island: Island) -> None:
             values: list[int] = []
             async with paxos_ray.attach(island).log(since, timeout_s=SOON_S) as stream:
                 async for entry in stream:
-                    values += [told.value for told in entry.operations if told.object == name]
+                    values += [
+                        operation.value
+                        for operation in entry.operations
+                        if operation.object == name
+                    ]
                     if 30 in values:
                         break
             return values

@@ -99,10 +99,10 @@ def test_an_object_is_deployed_called_found_and_retired(island: Island, name: st
 
 def test_errors_have_their_own_types_at_the_caller(island: Island, name: str) -> None:
     stock = island.deploy(name, Inventory, "a", each=1)
-    with pytest.raises(OutOfStock, match="1 a left, 2 wanted") as told:
+    with pytest.raises(OutOfStock, match="1 a left, 2 wanted") as raised:
         stock.reserve("a", 2)
-    assert isinstance(told.value.__cause__, paxos_ray.RemoteTraceback)
-    assert "in reserve" in str(told.value.__cause__)
+    assert isinstance(raised.value.__cause__, paxos_ray.RemoteTraceback)
+    assert "in reserve" in str(raised.value.__cause__)
     assert stock.left("a") == 1
     with pytest.raises(paxos_ray.CannotSnapshot):
         stock.lock()
@@ -194,8 +194,8 @@ def test_call_refuses_anything_but_a_method_of_the_class(method: Any) -> None:
 
 def test_a_handle_can_be_passed_to_tasks(island: Island, name: str) -> None:
     stock = island.deploy(name, Inventory, "a", each=30)
-    said = ray.get([_reserve.remote(stock, 10) for _ in range(3)], timeout=SOON_S)
-    assert min(said) == (0, "Item")
+    results = ray.get([_reserve.remote(stock, 10) for _ in range(3)], timeout=SOON_S)
+    assert min(results) == (0, "Item")
     assert stock.left("a") == 0
 
 

@@ -1,4 +1,4 @@
-"""Partitions of work are spread over the processes that are there. Here the island is in this
+"""Partitions of work are spread over the live processes. Here the island is in this
 process, and each client stands for one."""
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ def shop() -> Iterator[testing.LocalIsland]:
         yield island
 
 
-def test_each_gets_as_many_again_when_one_comes_or_goes(shop: testing.LocalIsland) -> None:
+def test_partitions_are_rebalanced_when_a_process_comes_or_goes(shop: testing.LocalIsland) -> None:
     with shop.share("work", COUNT) as one:
         before = one.mine(SOON_S)
         assert [*before] == [*range(COUNT)]

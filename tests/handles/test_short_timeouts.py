@@ -183,26 +183,26 @@ def come(when: Any) -> str:
 
 
 @ray.remote(num_cpus=0, max_concurrency=2)
-class Moment:
+class Latch:
     def __init__(self) -> None:
-        self.here = asyncio.Event()
+        self.arrived = asyncio.Event()
 
     async def wait(self) -> None:
-        await self.here.wait()
+        await self.arrived.wait()
 
     async def come(self) -> None:
-        self.here.set()
+        self.arrived.set()
 
 
 def test_an_argument_whose_value_is_not_ready_is_not_waited_for(
     island: Island, name: str, call: Callable[..., Any]
 ) -> None:
-    moment, queue = Moment.remote(), island.queue(name)
-    reference = come.remote(moment)
+    latch, queue = Latch.remote(), island.queue(name)
+    reference = come.remote(latch)
     with pytest.raises(TimedOut, match="the call was not made"):
         call(queue, "put", reference)
     assert queue.size() == 0
-    ray.get(moment.come.remote())
+    ray.get(latch.come.remote())
     assert ray.get(reference, timeout=SOON_S) == "value"
     call(queue, "put", reference)
     assert queue.take(timeout_s=SOON_S).value == "value"

@@ -34,14 +34,14 @@ class Link:
     def __init__(self, top: int = 0) -> None:
         self.top = top
         self.ended: Exception | None = None
-        self.news = threading.Event()
+        self.changed = threading.Event()
         self.coordinator = Process(
             read=lambda _: seal(ClientAnswer(at(self.top), b"")), holders=self._on
         )
 
     def _on(self, since: Position, _: str | None, wait_s: float) -> tuple[str, ...]:
         if since >= at(self.top):
-            self.news.wait(wait_s)
+            self.changed.wait(wait_s)
         return ("a",)
 
     def citizens(self) -> tuple[str, ...]:
@@ -62,7 +62,7 @@ class Link:
 
     def write(self, top: int) -> None:
         self.top = top
-        self.news.set()
+        self.changed.set()
 
 
 def stream(link: Link, since: Position | None = None, **options: Any) -> Stream:
@@ -93,12 +93,12 @@ def test_a_stream_that_waits_ends_when_it_is_closed() -> None:
         assert list(log) == []
         assert log.closed
     silent = Link()
-    silent.coordinator = Process(read=lambda _: silent.news.wait())
+    silent.coordinator = Process(read=lambda _: silent.changed.wait())
     log = stream(silent, timeout_s=None)
     threading.Timer(0.05, log.close).start()
     with log:
         assert log.get() is None
-    silent.news.set()
+    silent.changed.set()
 
 
 def test_a_discarded_stream_fetches_no_more() -> None:

@@ -56,18 +56,18 @@ def handles() -> list[Any]:
 
 def arguments_of(call: Any) -> dict[str, Any]:
     """Return a value for each required argument of a method."""
-    found: dict[str, Any] = {}
+    arguments: dict[str, Any] = {}
     for name, parameter in inspect.signature(call).parameters.items():
         if parameter.default is parameter.empty:
             kind = str(parameter.annotation)
-            found[name] = (
+            arguments[name] = (
                 1
                 if "int" in kind or name.endswith("_ms")
                 else []
                 if name in ("compares", "then", "values")
                 else "a"
             )
-    return found
+    return arguments
 
 
 @pytest.mark.parametrize("handle", handles(), ids=lambda handle: type(handle).__name__)
@@ -117,8 +117,11 @@ def test_the_timeout_includes_waiting_for_capacity() -> None:
 
 
 def test_the_parameters_of_an_object_s_methods_are_requested_once() -> None:
-    told = {"kind": "object", "parameters": {"hold": ["who", "timeout_s"], "keep": ["value"]}}
-    client: Any = Mute(told, "held", "kept")
+    description = {
+        "kind": "object",
+        "parameters": {"hold": ["who", "timeout_s"], "keep": ["value"]},
+    }
+    client: Any = Mute(description, "held", "kept")
     desk: Any = Handle(client, "desk", ABOUT)
     assert desk.hold("ann", timeout_s="any") == "held"
     assert desk.keep("ann", timeout_s=SOON_S) == "kept"

@@ -1,4 +1,4 @@
-"""Maps, lists and sets with `of`. What type checkers know of them is in `typed_values`."""
+"""Maps, lists and sets with `of`. Their static types are in `typed_values`."""
 
 from __future__ import annotations
 
@@ -204,7 +204,7 @@ def test_equality_is_that_of_the_fields(local: LocalIsland) -> None:
 
 
 @pytest.mark.parametrize(
-    ("of", "value", "says"),
+    ("of", "value", "message"),
     [
         (Order, {"price": 1}, "put: value is not a valid Order: id: Field required"),
         (Order, Order("sesame"), "not a valid Order: id: Input should be"),  # type: ignore[arg-type]
@@ -221,16 +221,16 @@ def test_equality_is_that_of_the_fields(local: LocalIsland) -> None:
     ],
 )
 def test_a_value_that_would_not_come_back_is_refused(
-    local: LocalIsland, of: Any, value: Any, says: str
+    local: LocalIsland, of: Any, value: Any, message: str
 ) -> None:
-    with pytest.raises(InvalidArguments, match=says) as refused:
+    with pytest.raises(InvalidArguments, match=message) as refused:
         local.map("m", of=of).put("a", value)
     assert "sesame" not in str(refused.value)
     assert local.objects() == {}
 
 
 @pytest.mark.parametrize("of", ["Order", 3, Island])
-def test_what_pydantic_does_not_know_is_no_type(local: LocalIsland, of: Any) -> None:
+def test_a_type_that_pydantic_does_not_know_is_refused(local: LocalIsland, of: Any) -> None:
     with pytest.raises(InvalidArgument, match="of must be a type"):
         local.list("l", of=of)
 

@@ -45,15 +45,15 @@ class Ticker:
     def __init__(self) -> None:
         self.count = 0
 
-    def tell(self, key: Any = None, times: int = 1, text: str = "") -> int:
+    def announce(self, key: Any = None, times: int = 1, text: str = "") -> int:
         for _ in range(times):
             self.count += 1
             paxos_ray.context().publish((self.count, text) if text else self.count, key)
         return self.count
 
     def fail(self) -> None:
-        self.tell()
-        raise ValueError("and nothing is told")
+        self.announce()
+        raise ValueError("and nothing is published")
 
 
 @pytest.fixture(scope="module")
@@ -69,7 +69,7 @@ def ticker(island: Island) -> Any:
     return island.deploy(uuid.uuid4().hex, Ticker)
 
 
-def told(watch: Watch, count: int) -> list[Any]:
+def next_events(watch: Watch, count: int) -> list[Any]:
     """Return the next `count` events."""
     changes = [watch.next(SOON_S) for _ in range(count)]
     assert all(isinstance(change, Change) for change in changes)
@@ -77,12 +77,12 @@ def told(watch: Watch, count: int) -> list[Any]:
 
 
 def test_a_watch_gets_all_events_after_its_start_and_none_from_before(ticker: Any) -> None:
-    ticker.tell()
+    ticker.announce()
     with ticker.watch() as watch:
-        ticker.tell.remote("a")
-        with pytest.raises(ValueError, match="nothing is told"):
+        ticker.announce.remote("a")
+        with pytest.raises(ValueError, match="nothing is published"):
             ticker.fail()
-        ticker.tell("b", 2)
+        ticker.announce("b", 2)
         changes = [watch.next(SOON_S) for _ in range(3)]
         with pytest.raises(TimedOut, match=r"within 0\.05 s"):
             watch.next(0.05)
@@ -100,81 +100,81 @@ def test_watches_select_events_by_key(ticker: Any) -> None:
     with ticker.watch("a") as one, ticker.watch(keys=["b", ("c", 1)]) as two:
         with ticker.watch() as all_of_them:
             for key in ("a", "b", None, ("c", 1), ["d"], "a"):
-                ticker.tell.remote(key)
-            assert told(all_of_them, 6) == [1, 2, 3, 4, 5, 6]
-        assert told(one, 2) == [1, 6]
-        assert told(two, 2) == [2, 4]
+                ticker.announce.remote(key)
+            assert next_events(all_of_them, 6) == [1, 2, 3, 4, 5, 6]
+        assert next_events(one, 2) == [1, 6]
+        assert next_events(two, 2) == [2, 4]
 
 
 def test_keys_can_be_dates_and_numbers_of_numpy(ticker: Any) -> None:
     noon = datetime(2026, 1, 2, 12, tzinfo=ZoneInfo("Europe/Vienna"))
     with ticker.watch(noon) as one, ticker.watch(keys=np.array([5, 6])) as two:
         for key in (noon.astimezone(UTC), "a", 5, 6):
-            ticker.tell(key)
-        assert told(one, 1) == [1]
-        assert told(two, 2) == [3, 4]
+            ticker.announce(key)
+        assert next_events(one, 1) == [1]
+        assert next_events(two, 2) == [3, 4]
 
 
-def test_one_goes_on_from_where_one_was(ticker: Any) -> None:
+def test_a_watch_continues_from_the_position_of_another(ticker: Any) -> None:
     with ticker.watch() as watch:
-        ticker.tell("a", 3)
-        ticker.tell("b", 2)
-        assert told(watch, 1) == [1]
+        ticker.announce("a", 3)
+        ticker.announce("b", 2)
+        assert next_events(watch, 1) == [1]
         whole = watch.position
-        assert told(watch, 3) == [2, 3, 4]
+        assert next_events(watch, 3) == [2, 3, 4]
         part = watch.position
-        assert told(watch, 1) == [5]
+        assert next_events(watch, 1) == [5]
         last = watch.position
     assert whole is not None
     assert part is not None
     assert last is not None
     assert whole < part < last
     with ticker.watch(after=whole) as again:
-        assert told(again, 5) == [1, 2, 3, 4, 5]
+        assert next_events(again, 5) == [1, 2, 3, 4, 5]
     with ticker.watch("b", after=part) as again:
-        assert told(again, 2) == [4, 5]
+        assert next_events(again, 2) == [4, 5]
     with ticker.watch(after=last) as again:
-        ticker.tell("c")
-        assert told(again, 1) == [6]
+        ticker.announce("c")
+        assert next_events(again, 1) == [6]
 
 
 def test_many_watches_in_threads_and_loops_share_a_call(island: Island, ticker: Any) -> None:
-    heard: dict[int, list[Any]] = {}
+    received: dict[int, list[Any]] = {}
     standing = [threading.Event() for _ in range(30)]
 
     async def follow(number: int) -> None:
         async with ticker.watch(number % 3) as watch:
             standing[number].set()
-            heard[number] = [(await anext(watch)).event for _ in range(20)]
+            received[number] = [(await anext(watch)).event for _ in range(20)]
 
     async def all_of_them() -> None:
         await asyncio.gather(*(follow(number) for number in range(20)))
 
-    def plainly(number: int) -> None:
+    def read_in_thread(number: int) -> None:
         with ticker.watch(number % 3, timeout_s=SOON_S) as watch:
             standing[number].set()
-            heard[number] = [next(watch).event for _ in range(20)]
+            received[number] = [next(watch).event for _ in range(20)]
 
     threads = [threading.Thread(target=lambda: asyncio.run(all_of_them()))]
-    threads += [threading.Thread(target=plainly, args=(number,)) for number in range(20, 30)]
+    threads += [threading.Thread(target=read_in_thread, args=(number,)) for number in range(20, 30)]
     for thread in threads:
         thread.start()
     assert all(event.wait(SOON_S) for event in standing)
-    follower = island._client.events
-    assert follower is not None
-    assert len(follower._polls) <= 1
+    reader = island._client.events
+    assert reader is not None
+    assert len(reader._polls) <= 1
     for number in range(60):
-        ticker.tell.remote(number % 3)
+        ticker.announce.remote(number % 3)
     for thread in threads:
         thread.join(SOON_S)
-    assert heard == {number: list(range(number % 3 + 1, 61, 3)) for number in range(30)}
+    assert received == {number: list(range(number % 3 + 1, 61, 3)) for number in range(30)}
 
 
 def test_in_a_loop_a_watch_gets_the_events_of_all_later_calls(ticker: Any) -> None:
     async def follow() -> list[Any]:
-        await ticker.tell.remote("before")  # now this process knows a position in the log
+        await ticker.announce.remote("before")  # now this process knows a position in the log
         watch = ticker.watch()
-        calls = [await ticker.tell.submit("after") for _ in range(5)]
+        calls = [await ticker.announce.submit("after") for _ in range(5)]
         assert [await call for call in calls] == [2, 3, 4, 5, 6]
         events = [(await watch.anext(SOON_S)) for _ in range(5)]
         with pytest.raises(TimedOut):
@@ -193,9 +193,9 @@ def test_in_a_loop_a_watch_gets_the_events_of_all_later_calls(ticker: Any) -> No
 
 
 @ray.remote(num_cpus=0)
-def tell_all(ticker: Any, calls: int) -> None:
+def publish_all(ticker: Any, calls: int) -> None:
     for _ in range(calls):
-        ticker.tell.remote("remote", 2).result(SOON_S)
+        ticker.announce.remote("remote", 2).result(SOON_S)
 
 
 def test_each_event_arrives_once_and_in_order_though_citizens_are_killed(name: str) -> None:
@@ -210,8 +210,8 @@ def test_each_event_arrives_once_and_in_order_though_citizens_are_killed(name: s
         assert began is not None
         events: list[Any] = []
         for victim in ("leader", "asked, and coordinator", "asked, which stands still"):
-            tasks = [tell_all.remote(ticker, 40) for _ in range(2)]
-            events += told(watch, 10)
+            tasks = [publish_all.remote(ticker, 40) for _ in range(2)]
+            events += next_events(watch, 10)
             status = island.status()
             asked = until(lambda: watch._buffer.citizen)
             pids = {citizen.id: citizen.pid for citizen in status.citizens}
@@ -224,7 +224,7 @@ def test_each_event_arrives_once_and_in_order_though_citizens_are_killed(name: s
                 os.kill(pid, signal.SIGKILL)
             if victim.endswith("coordinator"):
                 os.kill(status.coordinator_pid, signal.SIGKILL)
-            events += told(watch, 150)
+            events += next_events(watch, 150)
             ray.get(tasks, timeout=SOON_S)
             if paused is None:
                 await_status(island, is_whole)
@@ -238,10 +238,10 @@ def test_each_event_arrives_once_and_in_order_though_citizens_are_killed(name: s
     holding = [citizen.events_from for citizen in island.settled(SOON_S).citizens]
     assert min(each for each in holding if each) <= began < max(each for each in holding if each)
     with ticker.watch(after=began) as again:  # whichever citizen is asked first
-        assert told(again, 480) == events
+        assert next_events(again, 480) == events
 
 
-def test_who_is_too_slow_is_told_and_what_comes_before_is_whole(name: str) -> None:
+def test_a_slow_watch_raises_after_all_events_before_the_gap(name: str) -> None:
     limits = Limits(event_bytes=20_000)
     island = launch(name, limits=limits, audit_s=0)
     ticker = island.deploy("ticker", Ticker)
@@ -249,7 +249,7 @@ def test_who_is_too_slow_is_told_and_what_comes_before_is_whole(name: str) -> No
     slow.stand(SOON_S)
     fast = ticker.watch(timeout_s=SOON_S)
     for _ in range(100):
-        ticker.tell("a", text="x" * 100)
+        ticker.announce("a", text="x" * 100)
         assert next(fast)
     events = []
     with pytest.raises(EventsGone) as gone:
@@ -266,12 +266,12 @@ def test_who_is_too_slow_is_told_and_what_comes_before_is_whole(name: str) -> No
     again = pickle.loads(pickle.dumps(error))
     assert (type(again), str(again)) == (EventsGone, str(error))
     citizens = island.settled(timeout_s=SOON_S).citizens
-    assert all(0 < (told.event_weight or 0) <= limits.event_bytes for told in citizens)
-    earliest = min(told.events_from or error.wanted for told in citizens)
+    assert all(0 < (citizen.event_weight or 0) <= limits.event_bytes for citizen in citizens)
+    earliest = min(citizen.events_from or error.wanted for citizen in citizens)
     assert error.earliest <= earliest  # the citizen that was asked may have been an entry behind
     with ticker.watch(after=earliest) as late:
-        first = told(late, 1)[0][0]
-        assert [event[0] for event in told(late, 100 - first)] == list(range(first + 1, 101))
+        first = next_events(late, 1)[0][0]
+        assert [event[0] for event in next_events(late, 100 - first)] == list(range(first + 1, 101))
     with pytest.raises(EventsGone), ticker.watch(after=error.wanted, timeout_s=SOON_S) as late:
         next(late)
 
@@ -289,26 +289,26 @@ def test_standard_objects_are_watched_by_ticket(island: Island) -> None:
 
 
 class Follower:
-    async def hear(self, ticker: Any, count: int) -> list[Any]:
+    async def collect(self, ticker: Any, count: int) -> list[Any]:
         async with ticker.watch() as watch:
             for _ in range(count):
-                await ticker.tell.remote("actor")
+                await ticker.announce.remote("actor")
             return [(await anext(watch)).key for _ in range(count)]
 
 
 def test_watches_work_in_actors(ticker: Any) -> None:
     follower = ray.remote(num_cpus=0)(Follower).remote()
     with ticker.watch() as watch:
-        assert ray.get(follower.hear.remote(ticker, 5), timeout=SOON_S) == ["actor"] * 5
-        assert told(watch, 5) == [1, 2, 3, 4, 5]
+        assert ray.get(follower.collect.remote(ticker, 5), timeout=SOON_S) == ["actor"] * 5
+        assert next_events(watch, 5) == [1, 2, 3, 4, 5]
 
 
 def test_watches_end_with_the_island(name: str) -> None:
     island = launch(name, audit_s=0)
     ticker = island.deploy("ticker", Ticker)
     with ticker.watch(timeout_s=SOON_S) as here:
-        ticker.tell("a")
-        assert told(here, 1) == [1]
+        ticker.announce("a")
+        assert next_events(here, 1) == [1]
         threading.Thread(target=island.shutdown).start()
         assert list(here) == []
     assert here.next() is None
@@ -317,13 +317,13 @@ def test_watches_end_with_the_island(name: str) -> None:
 def test_a_discarded_watch_is_closed(island: Island, ticker: Any) -> None:
     watch: Watch | None = ticker.watch()
     assert watch is not None
-    post = watch._buffer
-    follower = watch._reader
-    assert post in follower._buffers
+    buffer = watch._buffer
+    reader = watch._reader
+    assert buffer in reader._buffers
     del watch
-    assert post.closed
+    assert buffer.closed
     deadline = time.monotonic() + SOON_S
-    while post in follower._buffers:
+    while buffer in reader._buffers:
         assert time.monotonic() < deadline
         time.sleep(0.01)
 
@@ -369,20 +369,20 @@ def test_a_watch_without_time_left_returns_events_of_calls_answered_before(ticke
     async def follow() -> None:
         async with ticker.watch("a", timeout_s=0) as watch:
             for number in range(1, 40, 2):
-                await ticker.tell.remote("a")
+                await ticker.announce.remote("a")
                 assert (await anext(watch)).event == number
-                await ticker.tell.remote("b")
+                await ticker.announce.remote("b")
                 with pytest.raises(TimedOut):
                     await anext(watch)
 
     with ticker.watch("a") as watch:
         asyncio.run(follow())
-        assert told(watch, 20) == list(range(1, 40, 2))
+        assert next_events(watch, 20) == list(range(1, 40, 2))
         for number in range(41, 80, 2):
-            ticker.tell("a")
+            ticker.announce("a")
             change = watch.next(0)
             assert change is not None
             assert change.event == number
-            ticker.tell("b")
+            ticker.announce("b")
             with pytest.raises(TimedOut):
                 watch.next(1e-9)

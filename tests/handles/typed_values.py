@@ -1,4 +1,4 @@
-"""What type checkers know of handles with and without `of`. Only mypy reads this file."""
+"""The static types of handles with and without `of`. Only mypy reads this file."""
 
 from __future__ import annotations
 

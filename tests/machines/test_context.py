@@ -25,7 +25,7 @@ def context(events: list[Event], index: int = 0) -> Context:
     return Context(Position(1, 1), 0, index=index, object="a", events=events)
 
 
-def told(events: list[Event]) -> list[tuple[int, Any]]:
+def published(events: list[Event]) -> list[tuple[int, Any]]:
     return [(event.index, event.value) for event in events]
 
 
@@ -35,7 +35,7 @@ def test_a_call_that_publishes_too_many_events_publishes_only_missed() -> None:
         present = context(events, index)
         for number in range(count):
             present.publish(number)
-    assert told(events) == [(0, 0), (0, 1), (0, 2), (1, MISSED), (2, MISSED), (3, 0)]
+    assert published(events) == [(0, 0), (0, 1), (0, 2), (1, MISSED), (2, MISSED), (3, 0)]
 
 
 def test_the_calls_of_an_entry_have_a_common_limit_of_events() -> None:
@@ -44,7 +44,7 @@ def test_the_calls_of_an_entry_have_a_common_limit_of_events() -> None:
         present = context(events, index)
         present.publish("one")
         present.publish("two")
-    assert told(events)[6:] == [(3, MISSED), (4, MISSED)]
+    assert published(events)[6:] == [(3, MISSED), (4, MISSED)]
 
 
 def test_a_call_may_publish_missed_itself_and_withdraw_it() -> None:
@@ -55,9 +55,9 @@ def test_a_call_may_publish_missed_itself_and_withdraw_it() -> None:
     present.miss()
     present.publish("two")
     present.miss()
-    assert told(events) == [(0, "before"), (1, MISSED)]
+    assert published(events) == [(0, "before"), (1, MISSED)]
     present.withdraw()
-    assert told(events) == [(0, "before")]
+    assert published(events) == [(0, "before")]
 
 
 def test_missed_is_the_same_object_after_a_copy() -> None:

@@ -31,7 +31,7 @@ from paxos_ray.machines.level import Feature
 from paxos_ray.machines.values.digest import run_steps
 
 OLD_DIGEST = "164f3159f2a87c0367236351f474972f7fe160510457ffe332a8cce5b5ed7fa0"
-"""What release 0.1.0 makes of the entries of `Story`."""
+"""The digest that release 0.1.0 computes after the entries of `Story`."""
 
 
 DIGESTS_AT_2 = {
@@ -40,7 +40,7 @@ DIGESTS_AT_2 = {
     "m": "33a126ea49a59d70da00e4db988444359937c0f7fda575f569ff4d0169c70412",
     "sold": "ddfbcfaa96e813d13943b719902ea0b70bfcb7e6d741a59b12f24256002afa54",
 }
-"""What release 0.2.0 makes of the entries of `OfAMap` at feature level 2."""
+"""The digests that release 0.2.0 computes after the entries of `OfAMap` at feature level 2."""
 
 WHEEL = next(Path(__file__).parents[1].glob("released/0.1.0/*.whl"))
 
@@ -161,12 +161,12 @@ class OfAMap(Story):
         super().__init__("a")
         self.following = 4
         self.next(encode_raise(level, ["a"]))
-        chance = Random(level)
+        random = Random(level)
         values = [1, True, 1.5, "x", b"x", None, [1, {"a": (2, {3})}], ("y",), 10**30]
         letters = "ab\u00e9\ud800\U0010ffff"
         for number in range(3_000):
-            key = "".join(chance.choices(letters, k=chance.randrange(12)))
-            ttl_ms = chance.choice((None, None, 10**6 + number))
+            key = "".join(random.choices(letters, k=random.randrange(12)))
+            ttl_ms = random.choice((None, None, 10**6 + number))
             calls = [("put", key, values[number % 9], ttl_ms, number % 5 == 0)]
             if number % 700 == 0:
                 calls.append(("delete_prefix", key[:1] or "a"))

@@ -21,7 +21,7 @@ from paxos_ray.client.reads.read_batches import Consistency
 from paxos_ray.client.response import Response
 from paxos_ray.client.streams.log_reader import LogReader
 from paxos_ray.core.log import Entry
-from paxos_ray.handles import acquisition
+from paxos_ray.handles import background
 from paxos_ray.machines.operations import Operation as Call
 from paxos_ray.machines.standard.base import kind_in_name
 from paxos_ray.simulation.histories.exactly_once import OperationId, find_violations
@@ -113,7 +113,7 @@ class Witness(Client):
 
     def finish(self) -> None:
         """Wait until all calls are answered, including those that withdraw another one."""
-        wait(list(acquisition.running), SOON_S)
+        wait(list(background.running_tasks), SOON_S)
         for response in list(self._responses):
             try:
                 response.result(SOON_S)

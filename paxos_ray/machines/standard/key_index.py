@@ -40,9 +40,7 @@ class KeyIndex:
             self._parts[-1].append(pair)
         for part in self._parts:
             part.sort()
-        self._firsts = (
-            self._sorted_firsts()
-        )  # the first pair of each part that is not empty, in order
+        self._firsts = self._sorted_firsts()
 
     def __bool__(self) -> bool:
         return bool(self._firsts)
@@ -120,6 +118,7 @@ class KeyIndex:
         return low, len(self._parts) if end is None else self._split_before(end)
 
     def _sorted_firsts(self) -> list[Pair]:
+        """The first pair of each part that is not empty, in order."""
         return sorted(part[0] for part in self._parts if part)
 
     def _remove_first(self, first: Pair) -> None:

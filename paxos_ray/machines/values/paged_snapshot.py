@@ -126,8 +126,8 @@ def _read_columns(stored: Any) -> Iterator[tuple[Sequence[Any], list[tuple[Any, 
             yield keys, list(zip(*values, strict=True))
     elif type(stored) is dict:
         for batch in batches(stored.items()):
-            values = (fields for _, fields in batch)
-            yield [key for key, _ in batch], list(zip(*values, strict=True))
+            rows = (fields for _, fields in batch)
+            yield [key for key, _ in batch], list(zip(*rows, strict=True))
     elif type(stored) is list:
         for page in stored:
             keys, columns = loads(page)

@@ -22,9 +22,9 @@ def expected_events(kind: str, before: Any, after: Any, method: str, events: Eve
         assert [event[0] for _, event in events] in ([], ["proclaimed"], ["set"])
         assert events or before == after
         events = []
-    told = Counter((key, event[0]) for key, event in events)
-    right = Counter(_KINDS[kind](before, after, method))
-    assert told == right, f"{method}: {events} were published, {dict(right)} should be"
+    published = Counter((key, event[0]) for key, event in events)
+    expected = Counter(_KINDS[kind](before, after, method))
+    assert published == expected, f"{method}: {events} were published, {dict(expected)} should be"
     if kind in ("lock", "semaphore", "election"):
         labels = {
             each.number: each.label for s in (before, after) for each in (*s.held, *s.wait_queue)
@@ -40,7 +40,7 @@ def expected_events(kind: str, before: Any, after: Any, method: str, events: Eve
 
 def _map(before: dict[str, Any], after: dict[str, Any], method: str, events: Events) -> None:
     last = dict(events)
-    assert method == "transaction" or len(last) == len(events), "a key was told twice"
+    assert method == "transaction" or len(last) == len(events), "a key was published twice"
     revisions = {event[-1] for _, event in events}
     assert len(revisions) <= 1, "one call, one revision"
     for key in {*before, *after, *last}:
@@ -58,69 +58,69 @@ def _map(before: dict[str, Any], after: dict[str, Any], method: str, events: Eve
 
 def _grants(kind: str, before: Any, after: Any, method: str) -> list[tuple[Any, str]]:
     granted, released = ("elected", "resigned") if kind == "election" else ("granted", "released")
-    held, line = (
+    held, queued = (
         ({h.number for h in s.held} for s in (before, after)),
         {w.number for w in before.wait_queue},
     )
     old, new = held
     waits = {w.number for w in after.wait_queue}
-    right = [(number, granted) for number in new - old if number in line or kind == "election"]
-    right += [(number, ENDS.get(method, released)) for number in old - new]
-    right += [(number, ENDS[method]) for number in line - waits - new]
+    expected = [(number, granted) for number in new - old if number in queued or kind == "election"]
+    expected += [(number, ENDS.get(method, released)) for number in old - new]
+    expected += [(number, ENDS[method]) for number in queued - waits - new]
     if before.limit != after.limit:
-        right.append((None, "resized"))
-    return right
+        expected.append((None, "resized"))
+    return expected
 
 
 def _barrier(before: Any, after: Any, method: str) -> list[tuple[Any, str]]:
-    right = [(gathering, "opened") for gathering in range(before.opened + 1, after.opened + 1)]
+    expected = [(gathering, "opened") for gathering in range(before.opened + 1, after.opened + 1)]
     inside = [{p.gathering for p in s.present if p.gathering <= s.opened} for s in (before, after)]
-    right += [(gathering, "emptied") for gathering in inside[0] - inside[1]]
-    there = {party.ticket for party in after.present}
-    right += [
+    expected += [(gathering, "emptied") for gathering in inside[0] - inside[1]]
+    present = {party.ticket for party in after.present}
+    expected += [
         (party.gathering, ENDS[method])
         for party in before.present
-        if party.gathering > after.opened and party.ticket not in there
+        if party.gathering > after.opened and party.ticket not in present
     ]
     if before.gate != after.gate:
-        right.append(("gate", "held" if after.gate else "lifted"))
-    return right
+        expected.append(("gate", "held" if after.gate else "lifted"))
+    return expected
 
 
 def _queue(before: Any, after: Any, method: str) -> list[tuple[Any, str]]:
     old, new = ({i.id: i for i in s.items} for s in (before, after))
-    right: list[tuple[Any, str]] = [(("item", id), "put") for id in new if id not in old]
+    expected: list[tuple[Any, str]] = [(("item", id), "put") for id in new if id not in old]
     dead = [{i.id for i in s.dead} for s in (before, after)]
     gone = {"clear": "cleared", "remove": "removed", "drop": "dropped"}.get(method, "done")
-    right += [(("item", id), "dead" if id in dead[1] else gone) for id in old if id not in new]
-    right += [(("item", id), gone) for id in dead[0] - dead[1] if id not in new]
+    expected += [(("item", id), "dead" if id in dead[1] else gone) for id in old if id not in new]
+    expected += [(("item", id), gone) for id in dead[0] - dead[1] if id not in new]
     for number in {r.number for r in before.requests} & {r.number for r in after.requests}:
         was, now = (outcome(state, number)[0] for state in (before, after))
         if was != now != "waiting":
-            right.append((number, now))
+            expected.append((number, now))
     left = {r.number for r in after.requests}
-    right += [
+    expected += [
         (r.number, "gone")
         for r in before.requests
         if r.number not in left and (r.keep_ms or method == "session_ended")
     ]
-    right += [
+    expected += [
         (("item", id), "returned")
         for id in old
         if id in new and old[id].taker is not None and new[id].taker != old[id].taker
     ]
     waiting = {t.number for t in before.takers if t.item is None}
     takers = {t.number: t for t in after.takers}
-    right += [(n, "taken") for n in waiting if n in takers and takers[n].item is not None]
+    expected += [(n, "taken") for n in waiting if n in takers and takers[n].item is not None]
     ended = {t.number for t in before.takers} - set(takers)
     if method in ENDS:
-        right += [(number, ENDS[method]) for number in ended]
+        expected += [(number, ENDS[method]) for number in ended]
     full = [s.limit is not None and len(s.items) >= s.limit for s in (before, after)]
     if full == [True, False]:
-        right.append(("room", "room"))
+        expected.append(("room", "room"))
     if old and not new:
-        right.append(("empty", "empty"))
-    return right
+        expected.append(("empty", "empty"))
+    return expected
 
 
 def _list(before: tuple[Any, ...], after: tuple[Any, ...], method: str) -> list[tuple[Any, str]]:
@@ -133,8 +133,8 @@ def _list(before: tuple[Any, ...], after: tuple[Any, ...], method: str) -> list[
 
 def _set(before: Any, after: Any, method: str) -> list[tuple[Any, str]]:
     (_, old), (_, new) = before, after
-    right = [(value, "added") for number, value in new if (number, value) not in old]
-    return right + [(value, "removed") for number, value in old if (number, value) not in new]
+    expected = [(value, "added") for number, value in new if (number, value) not in old]
+    return expected + [(value, "removed") for number, value in old if (number, value) not in new]
 
 
 _KINDS: dict[str, Any] = {

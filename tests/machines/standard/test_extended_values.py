@@ -95,7 +95,7 @@ def test_before_feature_level_2_extended_values_are_malformed(chronicle: Any) ->
 
 @replicated
 class Clock:
-    def tell(self) -> None:
+    def announce(self) -> None:
         context().publish({"at": NOON}, key=NOON)
 
 
@@ -106,7 +106,7 @@ def test_users_classes_publish_extended_values_from_feature_level_2_on(
     """Citizens of release 0.1.0 refuse such events, and the call with them."""
     chronicle.replica.level = level
     deployed = (*pack_for_deployment(Clock), pack_arguments("Clock", (), {}, 1_000))
-    call = ("clock", "tell", (pack_arguments("tell", (), {}, 1_000),))
+    call = ("clock", "announce", (pack_arguments("announce", (), {}, 1_000),))
     body = encode_batch(chronicle.open(), 1, 0, [("", "deploy", ("clock", *deployed)), call])
     applied = chronicle.append(body)
     events = [(event.key, event.value) for event in applied.events]

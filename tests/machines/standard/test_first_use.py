@@ -118,7 +118,7 @@ def test_an_object_of_another_kind_is_not_touched(shop: Shop, kind: str) -> None
 
 
 @pytest.mark.parametrize("kind", ["list", "set"])
-def test_a_kind_is_there_from_its_feature_level_on(shop: Shop, kind: str) -> None:
+def test_a_kind_exists_from_its_feature_level_on(shop: Shop, kind: str) -> None:
     """Before, every citizen must refuse it in the same words as one that does not know it."""
     create, first = ("", "create", ("x", kind)), ("x", f"{kind}.clear", ())
     for reply in shop.send(create, first):
@@ -181,11 +181,16 @@ def test_readers_of_the_log_get_the_method_name_without_the_kind(shop: Shop) -> 
     applied = shop.chronicle.append(body)
     entry = shop.chronicle.entries[-1]
     replies = encode_replies(applied.replies)
-    (told,) = read_entry(entry.position, entry.stamp, entry.body, 1, replies).operations
-    assert (told.object, told.method, told.arguments, told.value) == ("m", "put", ("a", 1), 1)
+    (operation,) = read_entry(entry.position, entry.stamp, entry.body, 1, replies).operations
+    assert (operation.object, operation.method, operation.arguments, operation.value) == (
+        "m",
+        "put",
+        ("a", 1),
+        1,
+    )
 
 
-def test_watchers_are_told_that_an_object_is_retired(shop: Shop) -> None:
+def test_watchers_learn_that_an_object_is_retired(shop: Shop) -> None:
     shop.send(("m", "map.put", ("a", 1)))
     body = encode_batch(shop.session, shop.sequence, 0, [("", "retire", ("m",))])
     (event,) = shop.chronicle.append(body).events

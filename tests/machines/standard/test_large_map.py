@@ -39,42 +39,46 @@ def small(monkeypatch: pytest.MonkeyPatch) -> None:
         monkeypatch.setattr(module, name, size)
 
 
-def a_change(chance: Random, depth: int = 0) -> tuple[Any, ...]:
+def random_change(random: Random, depth: int = 0) -> tuple[Any, ...]:
     """Return a call that changes a map, mostly one that concerns many keys."""
-    key, other = sorted(chance.choices(KEYS, k=2))
-    ttl_ms = chance.choice((None, None, 10, 50, 200))
-    made: list[tuple[Any, ...]] = [
-        ("put", key, chance.randrange(9), ttl_ms, chance.random() < 0.3),
+    key, other = sorted(random.choices(KEYS, k=2))
+    ttl_ms = random.choice((None, None, 10, 50, 200))
+    candidates: list[tuple[Any, ...]] = [
+        ("put", key, random.randrange(9), ttl_ms, random.random() < 0.3),
         ("put", other, "x", ttl_ms),
         ("touch", key, ttl_ms),
         ("increment", key),
         ("delete", key),
     ]
-    if chance.random() < 0.1:
-        made = [("delete_range", key, other), ("delete_prefix", key[0]), ("delete_range", key)]
-    elif not depth and chance.random() < 0.2:
-        calls = [a_change(chance, 1) for _ in range(chance.randrange(9))]
-        made = [("transaction", [], calls)]
-    return chance.choice(made)
+    if random.random() < 0.1:
+        candidates = [
+            ("delete_range", key, other),
+            ("delete_prefix", key[0]),
+            ("delete_range", key),
+        ]
+    elif not depth and random.random() < 0.2:
+        calls = [random_change(random, 1) for _ in range(random.randrange(9))]
+        candidates = [("transaction", [], calls)]
+    return random.choice(candidates)
 
 
 @settings(deadline=None, max_examples=30)
 @given(seed=st.integers(0, 2**32))
 def test_a_large_map_agrees_with_its_model(seed: int) -> None:
-    chance, twins = Random(seed), Twins(Map)
+    random, twins = Random(seed), Twins(Map)
     for _ in range(150):
-        step = chance.random()
-        session = chance.choice(SESSIONS)
+        step = random.random()
+        session = random.choice(SESSIONS)
         if step < 0.9:
-            twins.call(session, *a_change(chance))
+            twins.call(session, *random_change(random))
         elif step < 0.95:
-            twins.wait(chance.randrange(1, 60))
+            twins.wait(random.randrange(1, 60))
         elif step < 0.97:
             twins.end(session)
         else:
             twins.restore()
-    start, end = sorted(chance.choices(KEYS, k=2))
-    twins.ask("range", start, end, chance.randrange(1, 30), chance.random() < 0.5)
+    start, end = sorted(random.choices(KEYS, k=2))
+    twins.ask("range", start, end, random.randrange(1, 30), random.random() < 0.5)
     twins.ask("count", start[0])
     twins.ask("count")
 
@@ -82,17 +86,17 @@ def test_a_large_map_agrees_with_its_model(seed: int) -> None:
 @settings(deadline=None, max_examples=30)
 @given(seed=st.integers(0, 2**32), level=st.sampled_from((1, 2, Feature.PAGED_STATE)))
 def test_a_restored_map_behaves_like_the_original(seed: int, level: int) -> None:
-    chance, one, other = Random(seed), Map(), Map()
+    random, one, other = Random(seed), Map(), Map()
     for entry in range(200):
-        if chance.random() < 0.03:
+        if random.random() < 0.03:
             with snapshot_level(level):
                 snapshot = one.snapshot()
             other = Map()
             other.restore(pickle.loads(pickle.dumps(snapshot)))
-        change = a_change(chance)
-        told = []
+        change = random_change(random)
+        outcomes = []
         for each in (one, other):
-            context = Context(Position(1, entry), entry * 5, chance_session(entry), level=level)
+            context = Context(Position(1, entry), entry * 5, random_session(entry), level=level)
             while (due := each.due()) is not None and due <= context.stamp:
                 each.tick(context)
             try:
@@ -101,20 +105,20 @@ def test_a_restored_map_behaves_like_the_original(seed: int, level: int) -> None
                 reply = str(error)
             if entry % 40 == 0:
                 each.session_ended(SESSIONS[0], context)
-            told.append((reply, context._events, each.due()))
-        assert told[0] == told[1]
+            outcomes.append((reply, context._events, each.due()))
+        assert outcomes[0] == outcomes[1]
     assert digest(one.snapshot()) == digest(other.snapshot())
 
 
-def chance_session(entry: int) -> Position:
+def random_session(entry: int) -> Position:
     return SESSIONS[entry % len(SESSIONS)]
 
 
 def filled(count: int) -> Map:
-    made = Map()
+    store = Map()
     for key in range(count):
-        made.apply("put", (f"{key:04}", key, 100, True), Context(Position(1, 1), 0, SESSIONS[0]))
-    return made
+        store.apply("put", (f"{key:04}", key, 100, True), Context(Position(1, 1), 0, SESSIONS[0]))
+    return store
 
 
 @pytest.mark.parametrize("level", [2, Feature.PAGED_STATE])
@@ -123,7 +127,7 @@ def test_a_large_number_of_events_is_not_published(
 ) -> None:
     monkeypatch.setattr(map_module, "MANY_EVENTS", 29)
     monkeypatch.setitem(Context.publish.__globals__, "MANY_EVENTS", 29)
-    deeds: list[Any] = [
+    actions: list[Any] = [
         lambda machine, context: machine.apply("delete_prefix", ("",), context),
         lambda machine, context: machine.session_ended(SESSIONS[0], context),
         lambda machine, context: machine.tick(context),
@@ -131,9 +135,9 @@ def test_a_large_number_of_events_is_not_published(
             "transaction", ((), [("delete_range", "", "0015"), ("delete_range",)]), context
         ),
     ]
-    for deed in deeds:
+    for action in actions:
         machine, context = filled(30), Context(Position(1, 2), 100, level=level)
-        deed(machine, context)
+        action(machine, context)
         assert [event.value for event in context._events] == [MISSED]
         assert (machine.query("count", ()), machine.query("revision", ())) == (0, 31)
         after = Context(Position(1, 3), 100, level=level)
@@ -170,35 +174,35 @@ MARKED = st.dictionaries(st.sampled_from(KEYS), st.integers(0, 9))
     bounds=st.tuples(st.sampled_from(KEYS), st.sampled_from(KEYS)).map(sorted),
 )
 def test_owned_keys_agree_with_a_dict(filled, changes, bounds) -> None:
-    made, model = SessionKeyIndex((filled[key], key) for key in sorted(filled)), dict(filled)
-    check(made, model)
+    index, model = SessionKeyIndex((filled[key], key) for key in sorted(filled)), dict(filled)
+    check(index, model)
     for key, mark in changes:
         if key in model:
-            made.remove(model.pop(key), key)
+            index.remove(model.pop(key), key)
         if mark is not None:
-            made.add(mark, key)
+            index.add(mark, key)
             model[key] = mark
-        check(made, model)
+        check(index, model)
     start = bounds[0]
     for end in (None, bounds[1]):
-        gone = made.cut(start, end)
-        there = {key: model[key] for key in model if key < start or (end and key >= end)}
-        check(made, there)
-        made.paste(start, end, gone)
-        check(made, model)
+        gone = index.cut(start, end)
+        outside = {key: model[key] for key in model if key < start or (end and key >= end)}
+        check(index, outside)
+        index.paste(start, end, gone)
+        check(index, model)
     with pytest.raises(ValueError, match="no mark"):
-        made.remove(10, "a00")
+        index.remove(10, "a00")
 
 
-def check(made: SessionKeyIndex, model: dict[str, int]) -> None:
-    assert bool(made) is bool(model)
-    assert made.first() == min(model.values(), default=None)
+def check(index: SessionKeyIndex, model: dict[str, int]) -> None:
+    assert bool(index) is bool(model)
+    assert index.first() == min(model.values(), default=None)
     ordered = sorted((mark, key) for key, mark in model.items())
     for mark in (0, 4, 9):
-        assert made.until(mark) == [key for each, key in ordered if each <= mark]
-        assert made.until(mark, 5) == [key for each, key in ordered if each <= mark][:5]
-        assert made.having(mark) == [key for each, key in ordered if each == mark]
-        assert made.having(mark, 2) == [key for each, key in ordered if each == mark][:2]
+        assert index.until(mark) == [key for each, key in ordered if each <= mark]
+        assert index.until(mark, 5) == [key for each, key in ordered if each <= mark][:5]
+        assert index.having(mark) == [key for each, key in ordered if each == mark]
+        assert index.having(mark, 2) == [key for each, key in ordered if each == mark][:2]
 
 
 def test_a_mass_expiry_is_spread_over_several_entries(

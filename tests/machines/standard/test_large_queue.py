@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pickle
-import random
+from random import Random
 from typing import Any
 
 import pytest
@@ -60,26 +60,26 @@ class Log:
 @pytest.mark.parametrize("level", [2, 3])
 @pytest.mark.parametrize("seed", range(5))
 def test_a_restored_queue_behaves_like_the_original(level: int, seed: int) -> None:
-    chance, log = random.Random(seed), Log(level)
+    random, log = Random(seed), Log(level)
     for _ in range(12):
-        for _ in range(chance.choice((0, 50, 900))):
-            log.call(SESSIONS[0], "put", chance.random(), chance.randrange(5))
+        for _ in range(random.choice((0, 50, 900))):
+            log.call(SESSIONS[0], "put", random.random(), random.randrange(5))
         deliveries = []
-        for _ in range(chance.choice((3, 40, 700))):
-            session = chance.choice(SESSIONS)
-            lease = chance.choice((None, 5, 50))
+        for _ in range(random.choice((3, 40, 700))):
+            session = random.choice(SESSIONS)
+            lease = random.choice((None, 5, 50))
             deliveries.append((session, log.call(session, "take", lease)[1]))
-        for session, number in chance.sample(deliveries, len(deliveries) // 3):
-            log.call(session, chance.choice(("acknowledge", "release")), number)
-        if chance.random() < 0.4:
+        for session, number in random.sample(deliveries, len(deliveries) // 3):
+            log.call(session, random.choice(("acknowledge", "release")), number)
+        if random.random() < 0.4:
             log.reload()
-        what = chance.random()
-        if what < 0.4:
+        draw = random.random()
+        if draw < 0.4:
             ready = log.queue.query("ready", ())
             assert log.call(SESSIONS[0], "clear") == ready
-        elif what < 0.5:
-            log.call(SESSIONS[0], "session_ended", chance.choice(SESSIONS))
-        log.stamp += chance.choice((1, 10, 60))
+        elif draw < 0.5:
+            log.call(SESSIONS[0], "session_ended", random.choice(SESSIONS))
+        log.stamp += random.choice((1, 10, 60))
         log.call(SESSIONS[0], "tick")
         for query in (("peek", 10**20), ("deliveries",), ("waiters",), ("size",)):
             answers = [each.query(query[0], query[1:]) for each in (log.queue, log.other)]
@@ -99,9 +99,9 @@ def test_taken_items_are_not_cleared_and_return_to_their_place() -> None:
     assert [log.queue.query(each, ()) for each in ("size", "ready", "taken")] == [1_000, 0, 1_000]
     log.call(SESSIONS[0], "put", "new", 1)
     log.call(SESSIONS[0], "session_ended", SESSIONS[1])
-    told = log.queue.query("peek", (2_000,))
-    assert [(item[2], item[0]) for item in told] == sorted((item[2], item[0]) for item in told)
-    assert len(told) == 1_001
+    peeked = log.queue.query("peek", (2_000,))
+    assert [(item[2], item[0]) for item in peeked] == sorted((item[2], item[0]) for item in peeked)
+    assert len(peeked) == 1_001
 
 
 def test_clearing_very_many_items_publishes_no_single_events() -> None:
@@ -125,7 +125,7 @@ def test_a_snapshot_pickles_as_earlier_releases_read_it() -> None:
     log.call(SESSIONS[0], "take", 50)
     log.call(SESSIONS[1], "take")
     log.call(SESSIONS[1], "release", 2)
-    told: dict[str, Any] = {
+    expected: dict[str, Any] = {
         "configured": False,
         "limit": None,
         "last": (2, 3),
@@ -133,15 +133,15 @@ def test_a_snapshot_pickles_as_earlier_releases_read_it() -> None:
         "taken": {1: ((1, 1), 1, 50)},
         "waiting": {},
     }
-    assert pickle.loads(pickle.dumps(log.queue.snapshot())) == told
+    assert pickle.loads(pickle.dumps(log.queue.snapshot())) == expected
     for _ in range(3):
         log.call(SESSIONS[0], "take")
-    told["last"] = (5, 3)
-    told["items"] = {1: ("a", -1, 1, 1), 2: (["b"], -1, 2, 3), 3: (3, -1, 1, 4)}
-    told["taken"] |= {3: ((1, 1), 2, None), 4: ((1, 1), 3, None)}
-    told["waiting"] = {5: ((1, 1), None)}
+    expected["last"] = (5, 3)
+    expected["items"] = {1: ("a", -1, 1, 1), 2: (["b"], -1, 2, 3), 3: (3, -1, 1, 4)}
+    expected["taken"] |= {3: ((1, 1), 2, None), 4: ((1, 1), 3, None)}
+    expected["waiting"] = {5: ((1, 1), None)}
     snapshot = pickle.loads(pickle.dumps(log.queue.snapshot()))
-    assert snapshot == told
+    assert snapshot == expected
     assert list(snapshot["items"]) == [1, 2, 3]
 
 

@@ -105,7 +105,7 @@ def expiry_outlives_a_put(patch: pytest.MonkeyPatch) -> None:
     plant(patch, Map, "_store", "self._due.remove(old[3], key)", "pass")
 
 
-def nobody_is_told_of_a_grant(patch: pytest.MonkeyPatch) -> None:
+def grant_is_not_published(patch: pytest.MonkeyPatch) -> None:
     """A waiting session is served, but no event is published."""
     rule = "context.publish((self._granted, number, waiter.label), number)"
     plant(patch, Grants, "serve", rule, "pass")
@@ -116,7 +116,7 @@ def nobody_is_told_of_a_grant(patch: pytest.MonkeyPatch) -> None:
     [
         (revision_counts_changes, Map),
         (expiry_outlives_a_put, Map),
-        (nobody_is_told_of_a_grant, Lock),
+        (grant_is_not_published, Lock),
     ],
     ids=lambda each: each.__name__,
 )

@@ -31,29 +31,31 @@ class Twins:
         before = self.state, self.machine.snapshot()
         where = CallContext(tuple(session), self.now)
         self.state, result = self.model.step(self.state, method, (where, *arguments))
-        told, events = self._done(session, method, arguments)
+        actual, events = self._done(session, method, arguments)
         if isinstance(result, Refusal):
-            assert isinstance(told, MachineError), f"{told!r}, not {result.error}"
-            assert type(told).__name__ == result.error
+            assert isinstance(actual, MachineError), f"{actual!r}, not {result.error}"
+            assert type(actual).__name__ == result.error
             assert self.state == before[0]
             assert canonical(self.machine.snapshot()) == canonical(before[1])
         else:
-            assert not isinstance(told, Exception), f"{told!r}, not {result!r}"
-            assert canonical(told) == canonical(result), f"{told!r}, not {result!r}"
+            assert not isinstance(actual, Exception), f"{actual!r}, not {result!r}"
+            assert canonical(actual) == canonical(result), f"{actual!r}, not {result!r}"
         self._agree(before[0], method, events)
-        return told
+        return actual
 
     def ask(self, method: str, *arguments: Any) -> Any:
         """Query both and return the answer."""
-        _, right = self.model.step(self.state, method, (CallContext((1, 1), self.now), *arguments))
-        if isinstance(right, Refusal):
+        _, expected = self.model.step(
+            self.state, method, (CallContext((1, 1), self.now), *arguments)
+        )
+        if isinstance(expected, Refusal):
             with pytest.raises(MachineError) as raised:
                 self.machine.query(method, arguments)
-            assert type(raised.value).__name__ == right.error
+            assert type(raised.value).__name__ == expected.error
             return None
-        told = self.machine.query(method, arguments)
-        assert canonical(told) == canonical(right), f"{told!r}, not {right!r}"
-        return told
+        actual = self.machine.query(method, arguments)
+        assert canonical(actual) == canonical(expected), f"{actual!r}, not {expected!r}"
+        return actual
 
     def wait(self, span_ms: int) -> None:
         """Let time pass, and do what is due."""
@@ -94,8 +96,8 @@ class Twins:
     def _agree(self, before: Any, method: str, events: list[Any]) -> None:
         expected_events(self.machine.kind, before, self.state, method, events)
         due = self.model.due(self.state)
-        right = due[0][0] if due else None
-        assert getattr(self.machine, "due", lambda: None)() == right
+        expected = due[0][0] if due else None
+        assert getattr(self.machine, "due", lambda: None)() == expected
 
     def _context(self, session: Position) -> Any:
         self.entry += 1

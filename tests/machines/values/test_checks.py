@@ -80,11 +80,11 @@ if np is not None:
     OTHERS += [np.array([1, 2]), np.datetime64("2026-01-01"), np.timedelta64(5, "s")]
 
 
-@pytest.mark.parametrize(("given", "plain"), [*NUMBERS, *TEXTS, *FLAGS])
-def test_an_equivalent_of_a_plain_value_is_converted(given: Any, plain: Any) -> None:
-    found = native(given)
-    assert type(found) is type(plain)
-    assert found == plain
+@pytest.mark.parametrize(("argument", "plain"), [*NUMBERS, *TEXTS, *FLAGS])
+def test_an_equivalent_of_a_plain_value_is_converted(argument: Any, plain: Any) -> None:
+    result = native(argument)
+    assert type(result) is type(plain)
+    assert result == plain
 
 
 @pytest.mark.parametrize("value", [0, 1 << 99, -1.5, True, None, "", "a", b"b", bytearray(b"c")])
@@ -106,7 +106,7 @@ def test_the_conversion_does_not_import_numpy() -> None:
 
 
 @pytest.mark.parametrize(
-    ("check", "given", "found"),
+    ("check", "argument", "result"),
     [
         (integer, Size.LARGE, 3),
         (number, Index(), 7),
@@ -117,13 +117,13 @@ def test_the_conversion_does_not_import_numpy() -> None:
         (flag, False, False),
     ],
 )
-def test_a_named_argument(check: Any, given: Any, found: Any) -> None:
-    assert check("x", given) == found
-    assert type(check("x", given)) is type(found)
+def test_a_named_argument(check: Any, argument: Any, result: Any) -> None:
+    assert check("x", argument) == result
+    assert type(check("x", argument)) is type(result)
 
 
 @pytest.mark.parametrize(
-    ("check", "wrong", "says"),
+    ("check", "wrong", "message"),
     [
         (integer, True, "x must be a whole number, not True"),
         (integer, 1.0, "x must be a whole number, not 1.0"),
@@ -140,8 +140,8 @@ def test_a_named_argument(check: Any, given: Any, found: Any) -> None:
         (flag, 1, "x must be True or False, not 1"),
     ],
 )
-def test_a_named_argument_of_a_wrong_type(check: Any, wrong: Any, says: str) -> None:
-    with pytest.raises(InvalidArgument, match=f"^{says}$"):
+def test_a_named_argument_of_a_wrong_type(check: Any, wrong: Any, message: str) -> None:
+    with pytest.raises(InvalidArgument, match=f"^{message}$"):
         check("x", wrong)
 
 

@@ -74,22 +74,22 @@ def types(value: Any) -> Any:
     return type(value)
 
 
-@pytest.mark.parametrize(("given", "plain"), PLAIN, ids=repr)
-def test_a_value_becomes_plain_at_every_depth(given: Any, plain: Any) -> None:
-    made, _ = converted(given, "value")
-    assert is_plain(made)
-    assert made == plain
-    assert types(made) == types(plain)
+@pytest.mark.parametrize(("argument", "plain"), PLAIN, ids=repr)
+def test_a_value_becomes_plain_at_every_depth(argument: Any, plain: Any) -> None:
+    result, _ = converted(argument, "value")
+    assert is_plain(result)
+    assert result == plain
+    assert types(result) == types(plain)
 
 
 def test_the_result_is_a_copy_with_the_same_shared_parts() -> None:
     for number in (1, Int(1)):
         inner = [number, bytearray(b"a")]
-        made, _ = converted([inner, inner], "value")
-        assert made[0] is made[1]
+        result, _ = converted([inner, inner], "value")
+        assert result[0] is result[1]
         inner[1].append(1)
         inner.append(2)
-        assert made == [[1, bytearray(b"a")]] * 2
+        assert result == [[1, bytearray(b"a")]] * 2
 
 
 @pytest.mark.parametrize(
@@ -108,7 +108,7 @@ def test_dates_and_decimals_are_detected(value: Any, extended: bool) -> None:
 
 
 @pytest.mark.parametrize(
-    ("value", "says"),
+    ("value", "message"),
     [
         ({"eta": [1, 2, 3, 1j]}, "value['eta'][3] is of type complex, which cannot be stored; use"),
         (object(), "value is of type object, which cannot be stored; use numbers, texts, bytes"),
@@ -125,10 +125,10 @@ def test_dates_and_decimals_are_detected(value: Any, extended: bool) -> None:
         ([time(1, tzinfo=TOKYO.tzinfo)], "value[0] cannot be stored: its time zone Asia/Tokyo"),
     ],
 )
-def test_what_is_no_value_is_named_by_its_place(value: Any, says: str) -> None:
+def test_an_error_names_the_part_that_is_not_plain(value: Any, message: str) -> None:
     with pytest.raises(InvalidArguments) as raised:
         converted(value, "value")
-    assert says in str(raised.value)
+    assert message in str(raised.value)
 
 
 def nested(depth: int, value: Any) -> Any:
@@ -162,7 +162,7 @@ def test_a_value_that_is_too_large_is_refused_at_once(number: Any) -> None:
 
 
 @pytest.mark.parametrize(
-    ("method", "given", "sent", "extended"),
+    ("method", "argument", "sent", "extended"),
     [
         (Map.changes["put"], ("a", Int(1), Size.LARGE), ("a", 1, 3), False),
         (Map.changes["put"], ("a", {"at": TOKYO}), ("a", {"at": TOKYO}), True),
@@ -177,16 +177,16 @@ def test_a_value_that_is_too_large_is_refused_at_once(number: Any) -> None:
     ],
 )
 def test_the_converted_arguments_of_a_call(
-    method: Any, given: Any, sent: Any, extended: bool
+    method: Any, argument: Any, sent: Any, extended: bool
 ) -> None:
-    accepted = method.accept(given)
+    accepted = method.accept(argument)
     assert accepted == (sent, extended)
     assert types(accepted[0]) == types(sent)
     method.check(accepted[0])
 
 
 @pytest.mark.parametrize(
-    ("method", "given", "says"),
+    ("method", "argument", "message"),
     [
         ("put", ("a",), "put(key, value, ttl_ms=None, ephemeral=False) takes 2 to 4 arguments, 1 "),
         ("put", (object(), 1), "put: key must be text, not object"),
@@ -197,18 +197,18 @@ def test_the_converted_arguments_of_a_call(
         ("transaction", ([], [("put", "a", 1j)]), "transaction: then[0][2] is of type complex"),
     ],
 )
-def test_a_call_with_wrong_arguments(method: str, given: Any, says: str) -> None:
+def test_a_call_with_wrong_arguments(method: str, argument: Any, message: str) -> None:
     with pytest.raises(InvalidArguments) as raised:
-        Map.changes[method].accept(given)
-    assert says in str(raised.value)
+        Map.changes[method].accept(argument)
+    assert message in str(raised.value)
 
 
 def test_published_events_are_copied() -> None:
     event = [{"at": 1}]
     for extended in (False, True):
-        made = copy_for_event(event, "the event", extended)
-        assert made == event
-        assert made[0] is not event[0]
+        result = copy_for_event(event, "the event", extended)
+        assert result == event
+        assert result[0] is not event[0]
     large = [0] * (MAX_PARTS + 1)
     assert copy_for_event(large, "the event", True) == large, (
         "the limit of stored values is none here"

@@ -111,16 +111,16 @@ def test_the_text_of_a_decimal_does_not_depend_on_the_context() -> None:
 )
 def test_a_named_time_zone_becomes_the_offset_of_the_moment(moment: datetime, offset: int) -> None:
     assert not is_normalized(moment)
-    made = normalized(moment)
-    assert made == moment
-    assert type(made.tzinfo) is timezone
-    assert made.utcoffset() == timedelta(hours=offset)
+    result = normalized(moment)
+    assert result == moment
+    assert type(result.tzinfo) is timezone
+    assert result.utcoffset() == timedelta(hours=offset)
 
 
 @pytest.mark.parametrize(("fold", "hours"), [(0, 2), (1, 1)])
 def test_the_fold_of_an_ambiguous_hour_is_kept(fold: int, hours: int) -> None:
-    made = normalized(datetime(2026, 10, 25, 2, 30, tzinfo=BERLIN, fold=fold))
-    assert made.utcoffset() == timedelta(hours=hours)
+    result = normalized(datetime(2026, 10, 25, 2, 30, tzinfo=BERLIN, fold=fold))
+    assert result.utcoffset() == timedelta(hours=hours)
 
 
 def test_a_time_whose_offset_depends_on_the_date_is_refused() -> None:
@@ -134,9 +134,9 @@ class Moment(datetime):
     nanosecond = 0
 
     def replace(self, tzinfo: tzinfo | None = None) -> Moment:  # type: ignore[override]
-        made = Moment(*self.timetuple()[:6], self.microsecond, tzinfo)
-        made.nanosecond = self.nanosecond
-        return made
+        result = Moment(*self.timetuple()[:6], self.microsecond, tzinfo)
+        result.nanosecond = self.nanosecond
+        return result
 
     def __eq__(self, other: object) -> bool:
         return super().__eq__(other) and self.nanosecond == getattr(other, "nanosecond", 0)
@@ -161,7 +161,7 @@ class Span(timedelta):
 
 
 @pytest.mark.parametrize(
-    ("given", "plain"),
+    ("instance", "plain"),
     [
         (Moment(2026, 1, 1), datetime(2026, 1, 1)),
         (Day(2026, 1, 1), date(2026, 1, 1)),
@@ -171,10 +171,10 @@ class Span(timedelta):
     ],
     ids=repr,
 )
-def test_an_instance_of_a_subclass(given: Any, plain: Any) -> None:
-    made = normalized(given)
-    assert type(made) is type(plain)
-    assert made == plain
+def test_an_instance_of_a_subclass(instance: Any, plain: Any) -> None:
+    result = normalized(instance)
+    assert type(result) is type(plain)
+    assert result == plain
 
 
 def test_a_decimal_that_cannot_be_compared_is_refused() -> None:

@@ -1,0 +1,53 @@
+"""Calls that go on after their caller has given up, so that it leaves nothing behind."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Coroutine
+from concurrent.futures import Future
+from typing import Any, TypeVar
+
+from paxos_ray.client.event_loop import shared_loop
+from paxos_ray.client.response import Response
+from paxos_ray.handles.standard import StandardCall
+from paxos_ray.retry import Backoff
+from paxos_ray.wire.errors import (
+    NoQuorum,
+    Overloaded,
+)
+
+T = TypeVar("T")
+
+
+running_tasks: set[Future[object]] = set()
+"""The background tasks in progress. The event loop itself does not keep them alive."""
+
+
+def in_background(work: Coroutine[Any, Any, object]) -> None:
+    """Run `work`. Can be called from any thread, and by the garbage collector at any moment. Its
+    errors are ignored: if the island or the session has ended, nothing is left to release."""
+    task = asyncio.run_coroutine_threadsafe(work, shared_loop())
+    running_tasks.add(task)
+    task.add_done_callback(running_tasks.discard)
+
+
+async def await_answer(response: Response[T]) -> T:
+    """The result of the call. Keeps waiting while the island has no majority."""
+    while True:
+        try:
+            return await response
+        except NoQuorum:
+            continue
+
+
+async def call_until_answered(call: StandardCall[Any, T], *arguments: Any) -> T:
+    """Make a call and return its result. Keeps trying while the island cannot accept or answer
+    it."""
+    backoff = Backoff(first_s=0.02, max_s=0.5)
+    while True:
+        try:
+            response = await call.submit(*arguments)
+        except Overloaded:  # also raised for waiting calls while there is no majority
+            await asyncio.sleep(backoff.next_s())
+        else:
+            return await await_answer(response)

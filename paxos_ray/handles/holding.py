@@ -1,0 +1,127 @@
+"""Holds a grant for the length of a `with` block."""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+from types import TracebackType
+from typing import Any, Generic, TypeVar
+
+from paxos_ray.client.live_iterator import limit_of
+from paxos_ray.handles.acquisition import RequestSpec, obtain
+from paxos_ray.handles.background import call_until_answered, in_background
+from paxos_ray.handles.standard import StandardCall
+from paxos_ray.handles.steps import (
+    Steps,
+    answer_to,
+    send,
+    wait,
+    wait_async,
+)
+from paxos_ray.machines.errors import MachineError, NotHeld
+from paxos_ray.machines.values.checks import Duration
+from paxos_ray.released_names import keep_names
+from paxos_ray.wire.errors import (
+    IslandError,
+    OutcomeUnknown,
+    Overloaded,
+)
+
+T = TypeVar("T")
+
+
+class Holding(Generic[T]):
+    """A context manager that holds a lock, permits, a leadership or a queue's item:
+    `with lock.held() as token`, or `async with`.
+
+    It releases the grant at the end. If that was lost in the meantime, because the lease or
+    session ended or it was revoked, it raises `NotHeld` there, unless the block raised an
+    exception. Threads and tasks can share one; each releases its own grant.
+    """
+
+    def __init__(
+        self,
+        spec: RequestSpec[T],
+        timeout_s: Duration | None,
+        on_success: StandardCall[Any, Any] | None = None,
+    ) -> None:
+        self._spec = spec
+        self._timeout_s = limit_of(timeout_s)
+        self._on_success = on_success  # called instead of `give_back` if the block raised nothing
+        self._held: dict[object, list[int]] = {}  # the numbers of the grants, by thread or task
+
+    def __enter__(self) -> T:
+        return self._hold(*wait(obtain(self._spec), self._timeout_s))
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, _: TracebackType | None
+    ) -> None:
+        wait(self._release(error), None)
+
+    async def __aenter__(self) -> T:
+        return self._hold(*await wait_async(obtain(self._spec), self._timeout_s))
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, _: TracebackType | None
+    ) -> None:
+        await wait_async(self._release(error), None)
+
+    def is_over(self, number: int) -> bool:
+        """Whether the block has given back this grant itself."""
+        return False
+
+    def ending(self, number: int, error: BaseException | None) -> tuple[Any, ...]:
+        """The call that ends the grant, and its arguments. `error` is the block's exception."""
+        return (
+            self._on_success if self._on_success and error is None else self._spec.give_back,
+            number,
+        )
+
+    def _hold(self, answer: tuple[Any, ...], payload: Any) -> T:
+        self._held.setdefault(_caller(), []).append(answer[1])
+        return self._spec.value(answer, payload)
+
+    def _release(self, error: BaseException | None) -> Steps[None]:
+        """Release the caller's latest grant. `error` is the block's exception."""
+        caller = _caller()
+        if caller not in self._held:  # another task may leave the block than entered it
+            caller = next(reversed(self._held))
+        number = self._held[caller].pop()
+        if not self._held[caller]:
+            del self._held[caller]
+        # After an error, the block's own call may not have been sent. If it was, ours does nothing.
+        is_over = self.is_over(number) and error is None
+        call, *arguments = self.ending(number, error)
+        if is_over:
+            return
+        try:
+            try:
+                response = yield from send(call, *arguments)
+            except (asyncio.CancelledError, GeneratorExit, KeyboardInterrupt, Overloaded):
+                in_background(call_until_answered(call, *arguments))  # it may not have been sent
+                raise
+            yield from answer_to(response)
+        except (IslandError, MachineError) as failure:
+            if error is not None:
+                return  # the block's own exception is raised instead
+            # If the session has ended, the grant has too, so an unknown outcome does not matter.
+            if isinstance(failure, NotHeld) or (
+                isinstance(failure, OutcomeUnknown) and not self._on_success
+            ):
+                raise NotHeld(
+                    f"{self._spec.handle!r}: {number} was lost before the end of the `with` block: "
+                    f"its lease or session ended, or it was given back or revoked ({failure})"
+                ) from failure
+            raise
+
+
+def _caller() -> object:
+    """The current task, or else the current thread."""
+    try:
+        task = asyncio.current_task()
+    except RuntimeError:  # no event loop runs in this thread
+        task = None
+    return task or threading.get_ident()
+
+
+keep_names(__name__)
