@@ -11,7 +11,6 @@ from pathlib import Path
 import pytest
 from hypothesis import HealthCheck, Phase, settings
 
-from paxos_ray.machines.classes.deployed_object import DeployedObject
 from paxos_ray.machines.pickling import user_modules
 from tests.support.installed import SITE, Installed
 from tests.support.lean_ray import lean_ray
@@ -61,13 +60,6 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
         together = folder if folder.name in TOGETHER else item.path
         item.add_marker(pytest.mark.xdist_group(str(together.relative_to(ROOT))))
     items.sort(key=lambda item: LONG.get(item.path.parent.name, len(LONG)))
-
-
-@pytest.fixture(autouse=True)
-def _hooks(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Undo after each test what a citizen's `Upkeep` sets for the whole process."""
-    for hook in ("load_apart", "in_copy", "clock"):
-        monkeypatch.setattr(DeployedObject, hook, getattr(DeployedObject, hook))
 
 
 @pytest.fixture(scope="session")

@@ -35,39 +35,39 @@ LIMIT_S = 300.0
 
 class ForkResult:
     """The result that the process `pid` writes into the file `result`. When it is complete, the
-    process writes its status into the file `said`. The process is killed if this object is deleted
+    process writes its status into `status_pipe`. The process is killed if this object is deleted
     before."""
 
-    def __init__(self, pid: int, result: int, said: int) -> None:
+    def __init__(self, pid: int, result: int, status_pipe: int) -> None:
         self._pid = pid
         self._result = result
-        self._said = said
+        self._status = status_pipe
 
     def size(self) -> int:
         """Wait for the result, and return its size in bytes."""
-        wait_readable(self._said, timeout_s=LIMIT_S)
+        wait_readable(self._status, timeout_s=LIMIT_S)
         return os.fstat(self._result).st_size
 
     def read(self) -> bytes:
         """Wait for the result, and return it. Raises `CannotSnapshot` if the work has failed."""
-        ready = wait_readable(self._said, timeout_s=LIMIT_S)
-        status = os.read(self._said, 1) if ready else b""
+        ready = wait_readable(self._status, timeout_s=LIMIT_S)
+        status = os.read(self._status, 1) if ready else b""
         # Read directly from the file, while other threads can run: copying it in memory would block
         # them.
         os.lseek(self._result, 0, os.SEEK_SET)
         with open(self._result, "rb", buffering=0, closefd=False) as file:
-            said = file.readall() if status else b"the copy of the process has ended"
+            content = file.readall() if status else b"the copy of the process has ended"
         if status != b"+":
-            raise CannotSnapshot(said.decode("utf-8", "replace"))
-        return said
+            raise CannotSnapshot(content.decode("utf-8", "replace"))
+        return content
 
     def __del__(self) -> None:
-        if not wait_readable(self._said, timeout_s=0):  # the process is still working
+        if not wait_readable(self._status, timeout_s=0):  # the process is still working
             with contextlib.suppress(ProcessLookupError):
                 os.kill(self._pid, signal.SIGKILL)
         with contextlib.suppress(ChildProcessError):  # it is a child of another process
             os.waitpid(self._pid, 0)
-        os.close(self._said)
+        os.close(self._status)
         os.close(self._result)
 
 
@@ -78,7 +78,7 @@ def start_in_fork(work: Callable[[], bytes]) -> Callable[[], bytes]:
     return ForkResult(*fork(work)).read
 
 
-def in_copy(work: Callable[[], bytes]) -> bytes:
+def run_in_fork(work: Callable[[], bytes]) -> bytes:
     """Run `work` in a copy of this process, and return its result. If that is impossible or fails,
     run it in this process."""
     with contextlib.suppress(Exception):
@@ -99,28 +99,28 @@ def fork(work: Callable[[], bytes], *files: int) -> tuple[int, int, int]:
         for file in opened:
             os.close(file)
         raise
-    result, said, says = opened
+    result, status_read, status_write = opened
     if pid == 0:
-        _run(work, result, says, *files)
-    os.close(says)
-    return pid, result, said
+        _run(work, result, status_write, *files)
+    os.close(status_write)
+    return pid, result, status_read
 
 
-def _run(work: Callable[[], bytes], result: int, says: int, *files: int) -> NoReturn:
+def _run(work: Callable[[], bytes], result: int, status_write: int, *files: int) -> NoReturn:
     """Run in the copy. It first closes all other files and connections of the original: otherwise
     they would stay open if the original dies, and its peers would not notice."""
     status = b"-"
     try:
         gc.disable()
-        close_other_files(result, says, *files)
+        close_other_files(result, status_write, *files)
         try:
-            made = work()
+            content = work()
             status = b"+"
         except BaseException as error:  # noqa: BLE001 - it is sent to the original
             why = str(error) if isinstance(error, MachineError) else format_error(error)
-            made = why.encode("utf-8", "replace")
-        with open(result, "wb") as file_of_result:
-            file_of_result.write(made)
-        os.write(says, status)
+            content = why.encode("utf-8", "replace")
+        with open(result, "wb") as file:
+            file.write(content)
+        os.write(status_write, status)
     finally:
         os._exit(0)

@@ -13,13 +13,14 @@ from functools import partial
 from typing import TypeVar
 
 from paxos_ray.citizen.digests import DigestMaker
-from paxos_ray.citizen.fork import in_copy, start_in_fork
-from paxos_ray.citizen.object_process.migration import moving
-from paxos_ray.citizen.object_process.proxy import load_remote
+from paxos_ray.citizen.fork import run_in_fork, start_in_fork
+from paxos_ray.citizen.object_process.migration import prepare_move
+from paxos_ray.citizen.object_process.proxy import start_process
 from paxos_ray.core.position import Position
 from paxos_ray.machines import Replica
 from paxos_ray.machines.classes.call_records import CallRecord
 from paxos_ray.machines.classes.deployed_object import DeployedObject
+from paxos_ray.machines.classes.host import ObjectHost
 from paxos_ray.machines.replica.registry import DEPLOYED
 from paxos_ray.wire.reports import Digests
 
@@ -27,15 +28,21 @@ log = logging.getLogger("paxos_ray")
 
 _T = TypeVar("_T")
 _KEPT_AUDITS = 4
-_LONGEST_MS = 86_400_000
-"""A citizen looks once a day at least whether anything is due: users may ask for any time."""
+_MAX_WAIT_MS = 86_400_000
+"""A citizen checks at least once a day whether anything is due: users may ask for any time."""
 
-_PASS_AGAIN_MS = 1_000
+_PASS_RETRY_MS = 1_000
 
 
 def new_replica() -> Replica:
-    """An empty replica for a citizen."""
-    return Replica()
+    """An empty replica for a citizen, which gives large objects processes of their own."""
+    replica = Replica()
+    _equip(replica.host)
+    return replica
+
+
+def _equip(host: ObjectHost) -> None:
+    host.start_process, host.run_in_fork, host.clock = start_process, run_in_fork, time.thread_time
 
 
 class Maintenance:
@@ -48,86 +55,91 @@ class Maintenance:
         self._audits: dict[Position, Future[Digests | None]] = {}
         self._stamped_at = 0  # when the last entry was applied
         self._passed_at: int | None = None
-        DeployedObject.load_apart, DeployedObject.in_copy, DeployedObject.clock = (
-            load_remote,
-            in_copy,
-            time.thread_time,
-        )
 
     def adopt(self, replica: Replica) -> None:
-        """Use `replica` from now on."""
+        """Maintain `replica` from now on."""
+        _equip(replica.host)
         replica.renew_aside(self.renew)
 
     # -- checkpoints --------------------------------------------------------------------------
 
-    def renew(self, hosted: DeployedObject) -> None:
+    def renew(self, deployed: DeployedObject) -> None:
         """Make a new checkpoint of an object in the background. If the object has grown large, move
         it to a process of its own instead."""
-        if id(hosted) in self._renewing:
+        if id(deployed) in self._renewing:
             return
-        self._renewing.add(id(hosted))
-        if hosted.outgrown:
-            self._work(lambda: moving(hosted, self._lock), partial(self._moved, hosted), "moving")
+        self._renewing.add(id(deployed))
+        if deployed.should_move:
+            self._in_background(
+                lambda: prepare_move(deployed, self._lock),
+                partial(self._on_moved, deployed),
+                "moving",
+            )
         else:
-            done = partial(self._packed, hosted, hosted.journal, hosted.deeds)
-            self._work(lambda: _packing(hosted), done, "checkpoint")
+            journal = deployed.checkpoints.journal
+            done = partial(self._on_checkpoint, deployed, journal, len(journal))
+            self._in_background(lambda: _start_checkpoint(deployed), done, "checkpoint")
 
     def checkpoint(self, replica: Replica, names: tuple[str, ...]) -> None:
-        """Begin new checkpoints of those of these objects that have a journal. If their methods are
+        """Begin new checkpoints of the named objects that have a journal. If their methods are
         not deterministic, a citizen that repeats the journal does not get this copy."""
         kinds = replica.objects()
         for name in names:
-            if kinds.get(name) == DEPLOYED and replica.deployed(name).deeds:
+            if kinds.get(name) == DEPLOYED and replica.deployed(name).checkpoints.journal:
                 self.renew(replica.deployed(name))
 
-    def _moved(self, hosted: DeployedObject, failed: Exception | None) -> None:
+    def _on_moved(self, deployed: DeployedObject, error: Exception | None) -> None:
         """Make the checkpoint that is still missing, if the object was moved."""
-        self._renewing.discard(id(hosted))
-        if failed is not None:
-            log.warning("%r stays in the citizen's process: %s", hosted.name, failed)
-            hosted.stay()
-        elif hosted.elsewhere is not None:
-            self.renew(hosted)
+        self._renewing.discard(id(deployed))
+        if error is not None:
+            log.warning("%r stays in the citizen's process: %s", deployed.name, error)
+            deployed.pin()
+        elif deployed.process is not None:
+            self.renew(deployed)
 
-    def _packed(
-        self, hosted: DeployedObject, journal: list[CallRecord], deeds: int, made: bytes | Exception
+    def _on_checkpoint(
+        self,
+        deployed: DeployedObject,
+        journal: list[CallRecord],
+        length: int,
+        result: bytes | Exception,
     ) -> None:
-        """Use the new checkpoint, which was made when this journal had `deeds` calls. If there is a
-        later one by now, drop it."""
-        self._renewing.discard(id(hosted))
-        if hosted.journal is not journal:
+        """Use the new checkpoint, which was made when this journal had `length` calls. If there is
+        a later one by now, drop it."""
+        self._renewing.discard(id(deployed))
+        if deployed.checkpoints.journal is not journal:
             return
-        if isinstance(made, Exception):
-            log.error("no new checkpoint: %s", made)
-            hosted.postpone()
+        if isinstance(result, Exception):
+            log.error("no new checkpoint: %s", result)
+            deployed.checkpoints.postpone()
             return
-        hosted.renewed(made, deeds)
-        if hosted.outgrown:
-            self.renew(hosted)
+        deployed.checkpoints.write_earlier(result, journal[length:])
+        if deployed.should_move:
+            self.renew(deployed)
 
     # -- digests ------------------------------------------------------------------------------
 
     def digest(self, replica: Replica) -> Future[Digests | None]:
         """Compute digests of the present state. Wait for the result without the lock. It is None if
         they could not be computed."""
-        told: Future[Digests | None] = Future()
+        future: Future[Digests | None] = Future()
         position = replica.applied
 
         def start() -> Callable[[], tuple[DigestMaker, Digests]]:
             maker = DigestMaker(replica)
             return lambda: (maker, maker.make())
 
-        def done(made: tuple[DigestMaker, Digests] | Exception) -> None:
-            if isinstance(made, Exception):
-                log.warning("no digests as of %s: %s", position, made)
-                told.set_result(None)
+        def done(result: tuple[DigestMaker, Digests] | Exception) -> None:
+            if isinstance(result, Exception):
+                log.warning("no digests as of %s: %s", position, result)
+                future.set_result(None)
                 return
-            maker, digests = made
-            maker.keep()
-            told.set_result(digests)
+            maker, digests = result
+            maker.store()
+            future.set_result(digests)
 
-        self._work(start, done, "digests")
-        return told
+        self._in_background(start, done, "digests")
+        return future
 
     def audit(self, replica: Replica, position: Position) -> None:
         """Compute digests of the present state, which is at `position`. `audited` returns them."""
@@ -141,35 +153,35 @@ class Maintenance:
         audit = self._audits.get(position)
         if audit is not None and not audit.done():
             return None
-        made = None if audit is None else audit.result()
-        return Digests({}, 0.0) if made is None and applied >= position else made
+        result = None if audit is None else audit.result()
+        return Digests({}, 0.0) if result is None and applied >= position else result
 
     # -- background work ----------------------------------------------------------------------
 
-    def _work(
+    def _in_background(
         self,
         start: Callable[[], Callable[[], _T]],
         done: Callable[[_T | Exception], None],
-        what: str,
+        name: str,
     ) -> None:
-        """Call `start`, and then what it returns, in a new thread. In the end, call `done` with the
-        result or the error, with the lock held.
+        """Call `start`, and then the function that it returns, in a new thread. In the end, call
+        `done` with the result or the error, with the lock held.
 
         This runs within calls of objects, so it must not raise: the error would become the reply to
         a call that has taken effect."""
 
         def finish() -> None:
-            made: _T | Exception
+            result: _T | Exception
             try:
-                made = work()
+                result = work()
             except Exception as error:  # noqa: BLE001 - `done` must be called after any error
-                made = error
+                result = error
             with self._lock:
-                done(made)
+                done(result)
 
         try:
             work = start()
-            threading.Thread(target=finish, name=what, daemon=True).start()
+            threading.Thread(target=finish, name=name, daemon=True).start()
         except Exception as error:  # noqa: BLE001 - see above
             done(error)
 
@@ -181,15 +193,15 @@ class Maintenance:
         self._passed_at = None
 
     def waits_ms(self, replica: Replica, now: int) -> int | None:
-        """How many ms until something expires by log time; None if nothing is known to. If no other
+        """The ms until something expires by log time; None if nothing will. If no other
         entry is written until then, the leader must write one, so that log time advances."""
         due = replica.due()
         if due is None:
             return None
         waits_ms = due - replica.last_stamp - (now - self._stamped_at)
         if self._passed_at is not None:
-            waits_ms = max(waits_ms, self._passed_at + _PASS_AGAIN_MS - now)
-        return max(0, min(waits_ms, _LONGEST_MS))
+            waits_ms = max(waits_ms, self._passed_at + _PASS_RETRY_MS - now)
+        return max(0, min(waits_ms, _MAX_WAIT_MS))
 
     def is_due(self, replica: Replica, now: int) -> bool:
         """Whether the leader must write an entry now, so that log time advances. The caller then
@@ -200,8 +212,8 @@ class Maintenance:
         return True
 
 
-def _packing(hosted: DeployedObject) -> Callable[[], bytes]:
+def _start_checkpoint(deployed: DeployedObject) -> Callable[[], bytes]:
     """Begin to make a checkpoint of the present state. Returns a function that waits for it."""
-    if hosted.elsewhere is not None:
-        return hosted.elsewhere.aside("checkpoint")
-    return start_in_fork(hosted.pack_state)
+    if deployed.process is not None:
+        return deployed.process.start_checkpoint()
+    return start_in_fork(deployed.pack_state)

@@ -7,9 +7,8 @@ import os
 import ray
 
 from paxos_ray.citizen.clock import TimeoutClock
-from paxos_ray.citizen.maintenance import Maintenance
+from paxos_ray.citizen.maintenance import Maintenance, new_replica
 from paxos_ray.citizen.recorder import RecordingLock
-from paxos_ray.machines import Replica
 from paxos_ray.serving.applied_log import AppliedLog
 from paxos_ray.serving.event_feed import EventFeed
 from paxos_ray.serving.log_tail import LogTail
@@ -45,7 +44,7 @@ class CitizenState:
         self.maintenance = Maintenance(self.lock)
         limits = settings.limits
         tail, event_feed = LogTail(limits.stream_bytes), EventFeed(limits.event_bytes)
-        self.applied_log = AppliedLog(Replica(), tail, event_feed, self.lock.flush)
+        self.applied_log = AppliedLog(new_replica(), tail, event_feed, self.lock.flush)
         """Holds the replica. Installing a snapshot replaces it, so parts must not keep it."""
         self.maintenance.adopt(self.applied_log.replica)
         self.legislator = self.lock.create_legislator(

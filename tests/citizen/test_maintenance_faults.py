@@ -16,8 +16,7 @@ import paxos_ray
 from paxos_ray.citizen.fork import start_in_fork
 from paxos_ray.citizen.maintenance import Maintenance
 from paxos_ray.machines import ERROR, RAISED, RESULT, Replica
-from paxos_ray.machines.classes import checkpoints
-from paxos_ray.machines.classes import deployed_object as hosted_module
+from paxos_ray.machines.classes import checkpoints, undo
 from paxos_ray.machines.errors import CannotSnapshot
 from paxos_ray.machines.pickling.by_value import pack
 from tests.citizen.object_process.test_behavior import Pair
@@ -119,9 +118,9 @@ def test_a_result_whose_files_cannot_be_received_is_an_error(free: int) -> None:
 def test_an_unexpected_error_in_upkeep_changes_no_reply(
     broken: str, moves: bool, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    monkeypatch.setattr(checkpoints, "SMALL", 1_000)
-    monkeypatch.setattr(checkpoints, "APART", 1_000 if moves else 1 << 30)
-    monkeypatch.setattr(hosted_module, "A_WHILE_S", -1.0)  # small objects use a copy, too
+    monkeypatch.setattr(checkpoints, "SMALL_BYTES", 1_000)
+    monkeypatch.setattr(checkpoints, "OWN_PROCESS_BYTES", 1_000 if moves else 1 << 30)
+    monkeypatch.setattr(undo, "LONG_CALL_S", -1.0)  # small objects use a copy, too
     shop, lock = Shop(Chronicle()), threading.Lock()
     upkeep = Maintenance(lock)
     upkeep.adopt(shop.replica)

@@ -115,7 +115,7 @@ def test_an_entry_of_an_earlier_level_replays_as_it_ran(island: Any) -> None:
     shop = Shop(Chronicle())
     shop.chronicle.append(encode_raise(7, ()))
     shop.deploy(Caller)
-    shop.replica.deployed("x")._large = True  # so that undoing a call repeats the journal
+    shop.replica.deployed("x").checkpoints.large = True  # so that an undo repeats the journal
     shop.call("write", "remote")
     shop.chronicle.append(encode_raise(LEVEL, ()))
     with pytest.raises(NestedCall):

@@ -166,7 +166,7 @@ def test_objects_of_classes_are_stored_so_that_another_python_can_read_them(
         file, replica = CitizenFile(path), Replica()
         replica.restore(PieceReader(file.pieces()).next())
         assert replica.python == PYTHON
-        assert replica.deployed("stock").deeds == 0
+        assert replica.deployed("stock").checkpoints.journal == []
         replica.check(file.read().entries)
         file.close()
     island = launch(name, storage=tmp_path)

@@ -16,8 +16,8 @@ def main() -> None:
     shop.deploy(Inventory, "a")
     hosted = shop.replica.deployed("x")
     apart = ProcessProxy("x", hosted.snapshot())
-    apart.rely()
-    hosted.settle(apart)
+    apart.take_over()
+    hosted.move_to(apart)
     while True:
         sys.stdout.write(f"{shop.call('add', 'a')}\n")
         sys.stdout.flush()

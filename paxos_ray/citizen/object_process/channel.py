@@ -11,9 +11,9 @@ from struct import Struct
 from typing import Any
 
 _SIZE = Struct(">Q")
-_PIECE = 1 << 16
-_FILES = 4
-_INT = array.array("i").itemsize
+_CHUNK_BYTES = 1 << 16
+_MAX_FILES = 4
+_INT_BYTES = array.array("i").itemsize
 
 
 class Channel:
@@ -36,28 +36,28 @@ class Channel:
     def receive(self) -> tuple[Any, list[int]]:
         """Wait for the next message. Returns it, and the files that came with it: none if this
         process cannot open them all. Raises `EOFError`, `OSError`."""
-        room = socket.CMSG_SPACE(_FILES * _INT)
-        packed, given, flags, _ = self._connection.recvmsg(_PIECE, room)
-        packed = self._whole(packed, _SIZE.size)
+        ancillary_size = socket.CMSG_SPACE(_MAX_FILES * _INT_BYTES)
+        packed, ancillary, flags, _ = self._connection.recvmsg(_CHUNK_BYTES, ancillary_size)
+        packed = self._complete(packed, _SIZE.size)
         (size,) = _SIZE.unpack_from(packed)
-        packed = self._whole(packed, _SIZE.size + size)
+        packed = self._complete(packed, _SIZE.size + size)
         files = array.array("i")
-        for _, _, data in given:
-            files.frombytes(data[: len(data) // _INT * _INT])
+        for _, _, data in ancillary:
+            files.frombytes(data[: len(data) // _INT_BYTES * _INT_BYTES])
         while files and flags & socket.MSG_CTRUNC:
             os.close(files.pop())
         for file in files:
             os.set_inheritable(file, False)
         return pickle.loads(memoryview(packed)[_SIZE.size :]), list(files)
 
-    def _whole(self, begun: bytes, size: int) -> bytes:
+    def _complete(self, received: bytes, size: int) -> bytes:
         """The first `size` bytes of a message, of which some were received already."""
-        while len(begun) < size:
-            more = self._connection.recv(size - len(begun), socket.MSG_WAITALL)
+        while len(received) < size:
+            more = self._connection.recv(size - len(received), socket.MSG_WAITALL)
             if not more:
                 raise EOFError
-            begun += more
-        return begun
+            received += more
+        return received
 
     def close(self) -> None:
         """Close this end in this process."""

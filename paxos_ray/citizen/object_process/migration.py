@@ -13,7 +13,7 @@ from paxos_ray.citizen.object_process.proxy import ProcessProxy
 from paxos_ray.machines.classes.deployed_object import DeployedObject
 from paxos_ray.machines.paging.deferred_free import release
 
-_STEP = 500
+_PARTS_PER_STEP = 500
 
 _TAKE: dict[type, Callable[[Any], Any]] = {
     dict: dict.popitem,
@@ -26,34 +26,36 @@ _TAKE: dict[type, Callable[[Any], Any]] = {
 """How to take a part out of a large value. Others are taken apart at once."""
 
 
-def moving(hosted: DeployedObject, lock: AbstractContextManager[None]) -> Callable[[], None]:
+def prepare_move(
+    deployed: DeployedObject, lock: AbstractContextManager[None]
+) -> Callable[[], None]:
     """Prepare to move the object. Returns a function that does it, in a thread of its own, and
     raises whatever makes that impossible.
 
     The citizen's `lock` must be held for this call, but not for that function. Meanwhile, calls of
     the object are still answered in this process."""
-    snapshot, journal = hosted.snapshot(), hosted.journal
+    snapshot, journal = deployed.snapshot(), deployed.checkpoints.journal
 
     def move() -> None:
-        apart = ProcessProxy(hosted.name, snapshot)
-        known = _catch_up(apart, journal, len(snapshot["journal"]))
+        proxy = ProcessProxy(deployed.name, snapshot)
+        known = _catch_up(proxy, journal, len(snapshot["journal"]))
         with lock:
-            if hosted.journal is journal and hosted.outgrown:
-                apart.again(journal[known:])
-                apart.rely()
-                release(Useless([hosted.settle(apart)]))
+            if deployed.checkpoints.journal is journal and deployed.should_move:
+                proxy.repeat(journal[known:])
+                proxy.take_over()
+                release(Garbage([deployed.move_to(proxy)]))
 
     return move
 
 
-def _catch_up(apart: ProcessProxy, journal: list[Any], known: int) -> int:
+def _catch_up(proxy: ProcessProxy, journal: list[Any], known: int) -> int:
     """Repeat the later calls in the new process, then those that came meanwhile, and so on, while
     their number still halves each time. `known` is how many calls of the journal the new process
     has at the beginning; returns how many it has at the end. The caller repeats the rest with the
     lock held."""
     left = len(journal) - known
     while left:
-        apart.again(journal[known : known + left])
+        proxy.repeat(journal[known : known + left])
         known += left
         before, left = left, len(journal) - known
         if left > before // 2:
@@ -61,8 +63,8 @@ def _catch_up(apart: ProcessProxy, journal: list[Any], known: int) -> int:
     return known
 
 
-class Useless:
-    """Values that are freed in steps, see `release`: to free all at once would block other threads.
+class Garbage:
+    """Values that are freed in steps, see `release`: freeing all at once would block other threads.
     Values that are still referred to elsewhere stay as they are."""
 
     def __init__(self, parts: list[Any]) -> None:
@@ -71,16 +73,16 @@ class Useless:
     def let_go(self) -> bool:
         """Free some of them. Returns False if none are left."""
         parts = self._parts
-        for _ in range(_STEP):
+        for _ in range(_PARTS_PER_STEP):
             if not parts:
                 return False
-            each = parts.pop()
-            if sys.getrefcount(each) > 2:  # `each` and the argument
+            part = parts.pop()
+            if sys.getrefcount(part) > 2:  # `part` and the argument
                 continue
-            take = _TAKE.get(type(each))
-            if take is not None and len(each) > _STEP:
-                parts.append(each)
-                parts.extend([take(each) for _ in range(_STEP)])
+            take = _TAKE.get(type(part))
+            if take is not None and len(part) > _PARTS_PER_STEP:
+                parts.append(part)
+                parts.extend([take(part) for _ in range(_PARTS_PER_STEP)])
             else:
-                parts.extend(gc.get_referents(each))
+                parts.extend(gc.get_referents(part))
         return True

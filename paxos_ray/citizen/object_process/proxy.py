@@ -32,24 +32,24 @@ from paxos_ray.system import anonymous_file
 
 log = logging.getLogger("paxos_ray")
 
-_ENDING_S = 0.5  # when Ray ends an actor, it ends its child processes first
+_EXIT_GRACE_S = 0.5  # when Ray ends an actor, it ends its child processes first
 _PROGRAM = "from paxos_ray.citizen.object_process import worker; worker.main()"
 _NO_FILES = "the citizen has too many open files: raise its limit (ulimit -n)"
 
-_MORE = 4_096
-"""An encoded reply has fewer extra bytes than this, in addition to its value."""
+_REPLY_OVERHEAD_BYTES = 4_096
+"""An upper bound for the bytes that encoding a reply adds to its value."""
 
 
-class Later(Reply, LongAnswer):
+class ForkedReply(Reply, LongAnswer):
     """A reply that a copy of an object's process is still making. Its value is the `ForkResult`."""
 
     __slots__ = ()
 
-    def encode(self, most: int) -> Generator[None, None, Reply]:
+    def encode(self, max_bytes: int) -> Generator[None, None, Reply]:
         """See `LongAnswer.encode`."""
         yield
-        if self.value.size() > most + _MORE:
-            return too_large(most)
+        if self.value.size() > max_bytes + _REPLY_OVERHEAD_BYTES:
+            return too_large(max_bytes)
         try:
             reply: Reply = pickle.loads(self.value.read())
             return reply
@@ -58,18 +58,18 @@ class Later(Reply, LongAnswer):
 
 
 class ProcessProxy:
-    """An object in a separate process; see `Elsewhere`. The process ends when this handle is
+    """An object in a separate process; see `ObjectProcess`. The process ends when this handle is
     deleted.
 
-    After `rely`, the citizen ends if that process does."""
+    After `take_over`, the citizen ends if that process does."""
 
     def __init__(self, name: str, snapshot: dict[str, Any]) -> None:
         """Start the process, and load the object there from its `snapshot`. Raises `CannotSnapshot`
         if it cannot be loaded, and `OSError` if the process cannot be started."""
         self._lock = threading.Lock()
         self._name = name
-        self._fate = _Fate(name)
-        self._channel = _start(name, self._fate, self)
+        self._on_exit = _ExitHandler(name)
+        self._channel = _start(name, self._on_exit, self)
         with open(anonymous_file(), "wb") as checkpoint:
             checkpoint.write(snapshot["checkpoint"])
             checkpoint.flush()
@@ -80,51 +80,60 @@ class ProcessProxy:
                 snapshot["journal"],
                 snapshot["guarded"],
                 sys.path,
-                files=(checkpoint.fileno(), _turns()),
+                files=(checkpoint.fileno(), _fork_lock_file()),
             )
         if why:
             raise CannotSnapshot(why)
 
-    def rely(self) -> None:
+    def take_over(self) -> None:
         """Note that the object now exists only in this process."""
-        self._fate.relied = True
+        self._on_exit.is_fatal = True
 
     # -- calls --------------------------------------------------------------------------------
 
-    def do(self, deed: CallRecord) -> CallOutcome:
-        """See `Elsewhere`."""
-        outcome: CallOutcome = self._request("do", deed)
+    def run(self, record: CallRecord) -> CallOutcome:
+        """See `ObjectProcess`."""
+        outcome: CallOutcome = self._request("run", record)
+        if not outcome.failed:
+            self.due = outcome.due
         return outcome
 
     def ask(self, method: str, payload: bytes, reading: Reading) -> Reply:
-        """See `Elsewhere`. For a query that takes long, the reply is a `Later`."""
-        asked = "ask", method, payload, tuple(reading.position), reading.stamp
-        said, files = self._exchange(asked)
-        if isinstance(said, Reply):
-            return said
+        """See `ObjectProcess`. For a query that takes long, the reply is a `ForkedReply`."""
+        request = "ask", method, payload, tuple(reading.position), reading.stamp
+        response, files = self._exchange(request)
+        if isinstance(response, Reply):
+            return response
         if not files:
             return Reply(ERROR, describe(OperationFailed(_NO_FILES)))
-        return Later(Status.RESULT, ForkResult(said, *files))
+        return ForkedReply(Status.RESULT, ForkResult(response, *files))
 
-    def again(self, deeds: Sequence[CallRecord]) -> None:
+    def repeat(self, records: Sequence[CallRecord]) -> None:
         """Repeat calls that have succeeded in the citizen's process."""
-        self.due = self._request("again", deeds)
+        self.due = self._request("repeat", records)
 
-    def upgrade(self, successor: tuple[Any, ...], deed: CallRecord) -> tuple[CallOutcome, bytes]:
-        """See `Elsewhere`."""
-        outcome, checkpoint = self._request("upgrade", successor, deed)
+    def upgrade(self, successor: tuple[Any, ...], record: CallRecord) -> tuple[CallOutcome, bytes]:
+        """See `ObjectProcess`."""
+        outcome, checkpoint = self._request("upgrade", successor, record)
         if checkpoint:
             self.due = outcome.due
         return outcome, checkpoint
 
-    def aside(self, what: str) -> Callable[[], bytes]:
-        """See `Elsewhere`. The work is done in a copy of the process."""
-        said, files = self._exchange(("aside", what))
-        if isinstance(said, str):
-            raise CannotSnapshot(f"the process of {self._name!r} cannot be forked: {said}")
+    def start_checkpoint(self) -> Callable[[], bytes]:
+        """See `ObjectProcess`."""
+        return self._start_in_fork("checkpoint")
+
+    def start_digest(self) -> Callable[[], bytes]:
+        """See `ObjectProcess`."""
+        return self._start_in_fork("digest")
+
+    def _start_in_fork(self, request: str) -> Callable[[], bytes]:
+        response, files = self._exchange((request,))
+        if isinstance(response, str):
+            raise CannotSnapshot(f"the process of {self._name!r} cannot be forked: {response}")
         if not files:
             raise CannotSnapshot(_NO_FILES)
-        return ForkResult(said, *files).read
+        return ForkResult(response, *files).read
 
     def _request(self, *message: Any, files: Sequence[int] = ()) -> Any:
         return self._exchange(message, files)[0]
@@ -135,43 +144,43 @@ class ProcessProxy:
                 self._channel.send(message, files)
                 return self._channel.receive()
             except (EOFError, OSError) as error:
-                self._fate.gone()
+                self._on_exit.handle()
                 raise ConnectionError(f"the process of {self._name!r} has ended") from error
 
 
-def load_remote(name: str, snapshot: dict[str, Any]) -> ProcessProxy | None:
-    """See `Hosted.load_apart`. Returns None if the process cannot be started."""
+def start_process(name: str, snapshot: dict[str, Any]) -> ProcessProxy | None:
+    """See `ObjectHost.start_process`. Returns None if the process cannot be started."""
     try:
-        apart = ProcessProxy(name, snapshot)
+        proxy = ProcessProxy(name, snapshot)
     except CannotSnapshot:
         raise
     except Exception as error:  # noqa: BLE001 - the system may lack anything that this needs
         log.warning("%r stays in the citizen's process, though it is large: %s", name, error)
         return None
-    apart.rely()
-    return apart
+    proxy.take_over()
+    return proxy
 
 
-class _Fate:
+class _ExitHandler:
     """Handles the end of an object's process."""
 
     def __init__(self, name: str) -> None:
         self.name = name
-        self.relied = False
+        self.is_fatal = False
 
-    def gone(self) -> None:
-        """The process has ended. If the object is `relied` upon, this process ends, too: a citizen
-        without one of its objects would have a wrong state."""
-        if self.relied:
+    def handle(self) -> None:
+        """The process has ended. If it had the only copy of the object, this process ends, too: a
+        citizen without one of its objects would have a wrong state."""
+        if self.is_fatal:
             log.critical("the process of the object %r has ended: so does this one", self.name)
             os._exit(1)
 
 
-def _start(name: str, fate: _Fate, owner: ProcessProxy) -> Channel:
+def _start(name: str, on_exit: _ExitHandler, owner: ProcessProxy) -> Channel:
     """Start the process, and return the connection to it. It ends when `owner` is deleted."""
     ours, theirs = socket.socketpair()
     try:
-        alive, holds = os.pipe()
+        alive, keep_alive = os.pipe()
     except OSError:
         ours.close()
         theirs.close()
@@ -188,35 +197,35 @@ def _start(name: str, fate: _Fate, owner: ProcessProxy) -> Channel:
         )
     except BaseException:
         ours.close()
-        os.close(holds)
+        os.close(keep_alive)
         raise
     finally:
         theirs.close()
         os.close(alive)
     channel = Channel(ours)
-    weakref.finalize(owner, _let_go, fate, channel, holds)
+    weakref.finalize(owner, _close, on_exit, channel, keep_alive)
     threading.Thread(
-        target=_watch, args=(process, fate), name=f"object {name}", daemon=True
+        target=_wait_for_exit, args=(process, on_exit), name=f"object {name}", daemon=True
     ).start()
     return channel
 
 
-def _let_go(fate: _Fate, channel: Channel, holds: int) -> None:
-    fate.relied = False
+def _close(on_exit: _ExitHandler, channel: Channel, keep_alive: int) -> None:
+    on_exit.is_fatal = False
     channel.close()
-    os.close(holds)
+    os.close(keep_alive)
 
 
-def _watch(process: subprocess.Popen[bytes], fate: _Fate) -> None:
+def _wait_for_exit(process: subprocess.Popen[bytes], on_exit: _ExitHandler) -> None:
     process.wait()
     with contextlib.suppress(ProcessLookupError, PermissionError):  # macOS: only zombies are left
         os.killpg(process.pid, signal.SIGKILL)
-    time.sleep(_ENDING_S)
-    fate.gone()
+    time.sleep(_EXIT_GRACE_S)
+    on_exit.handle()
 
 
 @functools.cache
-def _turns() -> int:
+def _fork_lock_file() -> int:
     """A file that the copies of all objects' processes lock, so that only one of them works at a
     time."""
     return anonymous_file()

@@ -12,103 +12,140 @@ from __future__ import annotations
 import gc
 import os
 import pickle
+from collections.abc import Callable
+from contextlib import suppress
 from typing import Any, NamedTuple
 
-from paxos_ray.machines.classes.call_records import CallRecord
-from paxos_ray.machines.classes.deployed_object import Failure
+from typing_extensions import override
 
-LONG_S = 0.05
+from paxos_ray.core.position import Position
+from paxos_ray.machines.classes.call_records import CallOutcome, CallRecord
+from paxos_ray.machines.classes.checkpoints import ObjectState
+from paxos_ray.machines.classes.recursion import retry_on_recursion_error
+from paxos_ray.machines.classes.results import Refused
+from paxos_ray.machines.classes.undo import FailedAttempt, Undo
+
+INTERVAL_S = 0.05
 """When the calls since the last savepoint have taken longer than this, a new savepoint is made."""
 
-SOON_S = 0.01
+INTERVAL_AFTER_FAILURE_S = 0.01
 """The same limit after a failed call, since further failures are likely."""
 
 
-class Left(NamedTuple):
-    """The calls that a process must make after it continues from a savepoint.
+class Rollback(NamedTuple):
+    """The work of a process that continues from a savepoint.
 
-    - `since`: the successful calls since the savepoint, to be repeated.
-    - `deed`: the call that has failed; None if it was answered already.
-    - `failures`: how that call has failed at each attempt.
+    - `calls`: the successful calls since the savepoint, to be repeated.
+    - `unanswered`: the call that has failed; None if it was answered already.
+    - `attempts`: how that call has failed so far.
     """
 
-    since: list[CallRecord]
-    deed: CallRecord | None
-    failures: tuple[Failure, ...]
+    calls: list[CallRecord]
+    unanswered: CallRecord | None
+    attempts: tuple[FailedAttempt, ...]
 
 
 class Savepoints:
     """The last savepoint of this process, and the calls since then."""
 
     def __init__(self) -> None:
-        self.since: list[CallRecord] = []
-        self._to_last: int | None = None  # the pipe that wakes the savepoint
+        self._calls: list[CallRecord] = []
+        self._wake_pipe: int | None = None  # wakes the savepoint, or ends it by being closed
         self._spent_s = 0.0
         self._limit_s = 0.0
 
-    def did(self, deed: CallRecord, took_s: float) -> None:
+    def add_call(self, record: CallRecord, took_s: float) -> None:
         """Note a successful call, which took `took_s` seconds."""
-        self.since.append(deed)
+        self._calls.append(record)
         self._spent_s += took_s
 
     @property
-    def wanted(self) -> bool:
+    def stale(self) -> bool:
         """Whether a new savepoint should be made."""
-        return self._to_last is None or self._spent_s > self._limit_s
+        return self._wake_pipe is None or self._spent_s > self._limit_s
 
-    def end(self) -> None:
-        """End the last savepoint, as the object that it has was replaced. A new one is `wanted`."""
-        if self._to_last is not None:
-            os.close(self._to_last)
-        self._to_last = None
+    def discard(self) -> None:
+        """End the last savepoint, as the object that it has was replaced."""
+        if self._wake_pipe is not None:
+            os.close(self._wake_pipe)
+        self._wake_pipe = None
 
-    def make(self) -> Left | None:
+    def create(self) -> Rollback | None:
         """Fork. The original sleeps as a savepoint. In the copy, this returns None. After a failed
-        call, the savepoint forks again, and this returns in the new copy what is left to do
-        there."""
+        call, the savepoint forks again, and in the new copy this returns the remaining work."""
         gc.collect()  # only new objects: the others are frozen
         gc.freeze()  # otherwise later collections would copy the shared memory
-        left: Left | None = None
+        rollback: Rollback | None = None
         while True:
-            reading, writing = os.pipe()
+            read_end, write_end = os.pipe()
             try:
                 is_copy = os.fork() == 0
             except OSError:  # too many processes, or too little memory
-                if self._to_last is None:
+                if self._wake_pipe is None:
                     raise
-                os.close(reading)
-                os.close(writing)
+                os.close(read_end)
+                os.close(write_end)
                 self._limit_s = 2 * self._spent_s  # continue with the last savepoint
                 return None
-            if self._to_last is not None:  # closed in both processes, which ends the last savepoint
-                os.close(self._to_last)
+            self.discard()  # in both processes, which ends the last savepoint
             if is_copy:
-                os.close(reading)
-                self._to_last = writing
-                self._spent_s, self._limit_s = 0.0, LONG_S
-                self.since = []
-                return left
-            os.close(writing)
-            self._to_last = None
-            left = _wait(reading)
+                os.close(read_end)
+                self._wake_pipe = write_end
+                self._spent_s, self._limit_s = 0.0, INTERVAL_S
+                self._calls = []
+                return rollback
+            os.close(write_end)
+            rollback = _sleep(read_end)
 
-    def went_back(self, took_s: float) -> None:
+    def resumed(self, calls: list[CallRecord], took_s: float) -> None:
         """Note that the calls since the savepoint were repeated, which took `took_s` seconds."""
-        self._spent_s, self._limit_s = took_s, SOON_S
+        self._calls = calls
+        self._spent_s, self._limit_s = took_s, INTERVAL_AFTER_FAILURE_S
 
-    def go_back(self, left: Left) -> None:
-        """Wake the savepoint, send it what is `left` to do, and end this process."""
-        assert self._to_last is not None
-        with open(self._to_last, "wb") as file:
-            pickle.dump(left, file, protocol=5)
+    def roll_back(self, unanswered: CallRecord | None, attempts: tuple[FailedAttempt, ...]) -> None:
+        """Wake the savepoint with a `Rollback`, and end this process."""
+        assert self._wake_pipe is not None
+        with open(self._wake_pipe, "wb") as file:
+            pickle.dump(Rollback(self._calls, unanswered, attempts), file, protocol=5)
         os._exit(0)
 
 
-def _wait(reading: int) -> Left:
+class SavepointUndo(Undo):
+    """Undoes a call by ending this process. `send` sends the call's outcome before that, so that
+    the caller need not wait."""
+
+    def __init__(
+        self, state: ObjectState, savepoints: Savepoints, send: Callable[[CallOutcome], None]
+    ) -> None:
+        self._state = state
+        self._savepoints = savepoints
+        self._send = send
+
+    @override
+    def commit(self, record: CallRecord, took_s: float) -> None:
+        pass  # `WorkerObject.run` adds the call to the savepoints, with its whole time
+
+    @override
+    def roll_back(self, record: CallRecord, failure: FailedAttempt, position: Position) -> None:
+        is_final = not (
+            self.earlier_attempts or failure.ran_out_of_stack or failure.changed_constant
+        )
+        if is_final:
+            self._send(CallOutcome(failure.reply))
+        self._savepoints.roll_back(None if is_final else record, (*self.earlier_attempts, failure))
+
+    @override
+    def copy_constants(self) -> None:
+        state = self._state
+        with suppress(Refused):
+            state.instance = state.load(retry_on_recursion_error(state.new_checkpoint))
+
+
+def _sleep(read_end: int) -> Rollback:
     """Sleep until the savepoint is woken. If it is no longer needed, the process ends here."""
-    with open(reading, "rb") as file:
+    with open(read_end, "rb") as file:
         try:
-            left: Any = pickle.load(file)
+            rollback: Any = pickle.load(file)
         except (EOFError, pickle.UnpicklingError):
             os._exit(0)
-    return Left(*left)
+    return Rollback(*rollback)

@@ -21,7 +21,7 @@ from functools import partial
 
 from paxos_ray.citizen.fork import fork
 from paxos_ray.citizen.object_process.channel import Channel
-from paxos_ray.citizen.object_process.worker_object import ServedObject
+from paxos_ray.citizen.object_process.worker_object import WorkerObject
 from paxos_ray.core.position import Position
 from paxos_ray.machines.classes.deployed_class import DeployedClass
 from paxos_ray.machines.classes.results import without_digests
@@ -31,10 +31,10 @@ from paxos_ray.machines.errors import format_error
 from paxos_ray.machines.replies import Reply, Status
 from paxos_ray.system import adopt_orphans, use_huge_pages, wait_readable
 
-LONG_S = 0.02
+SLOW_QUERY_S = 0.02
 """If a query took longer than this, the next call of the same method runs in a copy."""
 
-MANY_PAGES = 1 << 24
+HUGE_PAGES_FROM_BYTES = 1 << 24
 """Large pages are used only for objects above this size in bytes. For smaller ones, it is not worth
 copying the memory that this process shares with the first one."""
 
@@ -50,22 +50,23 @@ def main() -> None:
     sys.setrecursionlimit(limit)
     signal.signal(signal.SIGCHLD, signal.SIG_IGN)  # so that ended processes leave no zombies
     adopt_orphans()
-    serving, serves = os.pipe()  # open in each process that can answer calls
+    any_server, server_alive = os.pipe()  # open in each process that can answer calls
     if os.fork() == 0:
         try:
             os.close(alive)
-            os.close(serving)
+            os.close(any_server)
             _Server(Channel(socket.socket(fileno=connection))).serve()
         finally:
             os._exit(1)
     os.close(connection)
-    os.close(serves)
-    wait_readable(alive, serving)
+    os.close(server_alive)
+    wait_readable(alive, any_server)
     os.killpg(0, signal.SIGKILL)
 
 
-class _Later(Reply):
-    """A reply that a copy of the process is making. Its value has the arguments of a `Result`."""
+class _ForkedReply(Reply):
+    """A reply that a copy of the process is making. Its value has the arguments of a
+    `ForkResult`."""
 
     __slots__ = ()
 
@@ -75,121 +76,123 @@ class _Server:
 
     def __init__(self, channel: Channel) -> None:
         self._channel = channel
-        self._copied = False
-        self._long: dict[str, mmap.mmap] = {}
+        self._is_fork = False
+        self._slow_queries: dict[str, mmap.mmap] = {}
         """The methods of queries that took long. A copy sets the shared byte if its query did
         not."""
 
     def serve(self) -> None:
         """Answer requests until the citizen has ended."""
         try:
-            served = self._load()
-            while served is not None:
-                left = served.points.make() if served.points.wanted else None
-                if left is None:
-                    served = self._answer(served)
+            worker = self._load()
+            while worker is not None:
+                rollback = worker.savepoints.create() if worker.savepoints.stale else None
+                if rollback is None:
+                    worker = self._answer(worker)
                 else:
-                    served.resume(left)
+                    worker.resume(rollback)
         except (EOFError, ConnectionError):
             pass
 
-    def _load(self) -> ServedObject | None:
-        request, (checkpoint, self._turns) = self._channel.receive()
+    def _load(self) -> WorkerObject | None:
+        request, (checkpoint, self._fork_lock_file) = self._channel.receive()
         name, fingerprint, packed, journal, guarded, sys.path[:] = request
         try:
-            blueprint = DeployedClass(fingerprint, packed)
-            served = ServedObject(name, blueprint, self._channel.send, self._later)
+            code = DeployedClass(fingerprint, packed, guarded=guarded)
+            worker = WorkerObject(name, code, self._channel.send, self._reply_in_fork)
             with mmap.mmap(checkpoint, 0, prot=mmap.PROT_READ) as mapped:
-                served.load(mapped, journal, guarded)
-                weight = len(mapped)
+                worker.load(mapped, journal)
+                size = len(mapped)
         except BaseException as error:  # noqa: BLE001 - a user's class may raise anything
             self._channel.send((None, format_error(error)))
             return None
         os.close(checkpoint)
-        if weight > MANY_PAGES:
+        if size > HUGE_PAGES_FROM_BYTES:
             use_huge_pages()
-        self._channel.send((served.due(), ""))
-        return served
+        self._channel.send((worker.due(), ""))
+        return worker
 
-    def _answer(self, served: ServedObject) -> ServedObject:
+    def _answer(self, worker: WorkerObject) -> WorkerObject:
         """Answer a request. Returns the object that is to answer the next one."""
-        (verb, *given), _ = self._channel.receive()
-        match verb:
-            case "do":
-                self._channel.send(served.do(given[0]))
+        (request, *args), _ = self._channel.receive()
+        match request:
+            case "run":
+                self._channel.send(worker.run(args[0]))
             case "ask":
-                method, payload, position, stamp = given
+                method, payload, position, stamp = args
                 reading = Reading(Position(*position), stamp)
                 with without_digests():
-                    reply = self._ask(served, method, payload, reading)
-                if isinstance(reply, _Later):
+                    reply = self._ask(worker, method, payload, reading)
+                if isinstance(reply, _ForkedReply):
                     self._hand_over(*reply.value)
                 else:
                     self._channel.send(reply)
-            case "again":
-                served.again(given[0])
-                self._channel.send(served.due())
-            case "aside":
-                self._aside(served, given[0])
+            case "repeat":
+                worker.repeat(args[0])
+                self._channel.send(worker.due())
+            case "checkpoint":
+                self._run_in_fork(worker.last_checkpoint)
+            case "digest":
+                self._run_in_fork(worker.digest_state)
             case "upgrade":
-                successor, deed = given
-                served, answer = served.replaced(Successor(*successor), deed)
-                self._long.clear()
+                successor, record = args
+                worker, answer = worker.upgrade(Successor(*successor), record)
+                self._slow_queries.clear()
                 self._channel.send(answer)
-        return served
+        return worker
 
-    def _ask(self, served: ServedObject, method: str, payload: bytes, reading: Reading) -> Reply:
-        ask = partial(served.ask, method, (payload,), reading)
-        note = self._long.get(method)
-        if note is not None and note[0]:
-            del self._long[method]
-        elif note is not None:
-            return self._later(ask, note)
+    def _ask(self, worker: WorkerObject, method: str, payload: bytes, reading: Reading) -> Reply:
+        ask = partial(worker.ask, method, payload, reading)
+        was_fast = self._slow_queries.get(method)
+        if was_fast is not None and was_fast[0]:
+            del self._slow_queries[method]
+        elif was_fast is not None:
+            return self._reply_in_fork(ask, was_fast)
         began = time.process_time()
         reply = ask()
-        if time.process_time() - began > LONG_S:
-            self._long[method] = mmap.mmap(-1, 1)
+        if time.process_time() - began > SLOW_QUERY_S:
+            self._slow_queries[method] = mmap.mmap(-1, 1)
         return reply
 
-    def _later(self, make: Callable[[], Reply], note: mmap.mmap | None = None) -> Reply:
+    def _reply_in_fork(self, make: Callable[[], Reply], was_fast: mmap.mmap | None = None) -> Reply:
         """Make a reply in a copy of this process. If this is a copy already, or none can be made,
-        it is made here. `note` is set if it takes at most `LONG_S`."""
-        if self._copied:
+        it is made here. `was_fast` is set if it takes at most `SLOW_QUERY_S`."""
+        if self._is_fork:
             return make()
 
         def answer() -> bytes:
             os.nice(_NICE)
             began = time.process_time()
-            self._copied = True
+            self._is_fork = True
             reply = make()
-            if note is not None and time.process_time() - began <= LONG_S:
-                note[0] = 1
+            if was_fast is not None and time.process_time() - began <= SLOW_QUERY_S:
+                was_fast[0] = 1
             return pickle.dumps(reply, protocol=5)
 
         try:
-            return _Later(Status.RESULT, fork(answer))
+            return _ForkedReply(Status.RESULT, fork(answer))
         except Exception:  # noqa: BLE001 - the reply must not depend on it
             return make()
 
-    def _aside(self, served: ServedObject, what: str) -> None:
-        """Let a copy of this process make a checkpoint or a digest, and tell the citizen which one,
-        or why there is none."""
+    def _run_in_fork(self, make: Callable[[], bytes]) -> None:
+        """Let a copy of this process make a checkpoint or a digest, and send the citizen that
+        process, or the reason why there is none."""
 
         def work() -> bytes:
             os.nice(_NICE)
             # One at a time, because each copy needs memory of its own in the end.
-            fcntl.lockf(self._turns, fcntl.LOCK_EX)
-            return served.pack_alone() if what == "checkpoint" else served.state_likeness()
+            fcntl.lockf(self._fork_lock_file, fcntl.LOCK_EX)
+            return make()
 
         try:
-            copy = fork(work, self._turns)
+            copy = fork(work, self._fork_lock_file)
         except Exception as error:  # noqa: BLE001 - the citizen would end with this process
             self._channel.send(str(error))
         else:
             self._hand_over(*copy)
 
     def _hand_over(self, pid: int, *files: int) -> None:
-        """Send the citizen what it needs for the `Result` of a copy."""
+        """Send the citizen the arguments for the `ForkResult` of a copy."""
         self._channel.send(pid, files)
         for file in files:
             os.close(file)

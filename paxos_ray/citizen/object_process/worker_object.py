@@ -4,175 +4,143 @@ from __future__ import annotations
 
 import gc
 from collections.abc import Callable, Sequence
-from contextlib import suppress
 from functools import partial
 from time import process_time
 from typing import Any
 
-from paxos_ray.citizen.object_process.savepoints import Left, Savepoints
+from paxos_ray.citizen.object_process.savepoints import Rollback, Savepoints, SavepointUndo
 from paxos_ray.machines.classes.call_records import CallOutcome, CallRecord, context_of
+from paxos_ray.machines.classes.checkpoints import ObjectState
 from paxos_ray.machines.classes.deployed_class import DeployedClass
-from paxos_ray.machines.classes.deployed_object import DeployedObject, Failure
+from paxos_ray.machines.classes.host import ObjectHost
 from paxos_ray.machines.classes.recursion import on_larger_stack, retry_on_recursion_error
 from paxos_ray.machines.classes.results import Refused, returned
-from paxos_ray.machines.classes.timers import Order
+from paxos_ray.machines.classes.runners import LocalRunner
 from paxos_ray.machines.classes.upgrade import Successor
-from paxos_ray.machines.context import Context, Event
+from paxos_ray.machines.context import Event, Reading
 from paxos_ray.machines.errors import describe
-from paxos_ray.machines.replica.event_buffer import heft_of
-from paxos_ray.machines.replies import ERROR, OK, Reply
+from paxos_ray.machines.replies import ERROR, Reply
+from paxos_ray.machines.values.sizes import heft_of
 
-LONG = 1 << 20
-"""Values above this size in bytes (see `heft_of`) take milliseconds to pickle."""
-
-
-def _returned(value: Any) -> Reply:
-    try:
-        return returned(value)
-    except Refused as refused:
-        return Reply(ERROR, describe(refused.why))
+LARGE_RESULT_BYTES = 1 << 20
+"""Larger values (see `heft_of`) take milliseconds to pickle."""
 
 
-class ServedObject(DeployedObject):
-    """The object, with the same code as in a citizen's process. The citizen keeps its checkpoint
-    and its journal. To undo a failed call, this process returns to a savepoint instead.
+class WorkerObject:
+    """The object, run by the same `LocalRunner` as in a citizen's process, but undone by
+    savepoints. The citizen keeps its checkpoint, its journal and its timers.
 
-    `answer` sends the outcome of a failed call before it is undone, so that the caller need not
-    wait. `later` makes a reply in a copy of the process."""
+    `send` sends the outcome of a call that was undone. `reply_in_fork` makes a reply in a copy of
+    the process."""
 
     def __init__(
         self,
         name: str,
-        blueprint: DeployedClass,
-        answer: Callable[[CallOutcome], None] = lambda _: None,
-        later: Callable[[Callable[[], Reply]], Reply] = lambda make: make(),
+        code: DeployedClass,
+        send: Callable[[CallOutcome], None],
+        reply_in_fork: Callable[[Callable[[], Reply]], Reply],
     ) -> None:
-        super().__init__(name, blueprint)
-        self._later = later
-        self.points = Savepoints()
-        self._large = True
-        self._answer = answer
-        self._deed: CallRecord = ()
-        self._kept = False
-        self._ordered: Sequence[Order] = ()  # for timers, by the last call
-        self._failures: tuple[Failure, ...] = ()
-        """The earlier failures of the present call, in processes that have ended."""
+        self.savepoints = Savepoints()
+        self._send = send
+        self._reply_in_fork = reply_in_fork
+        self._state = ObjectState(name, code)
+        self._undo = SavepointUndo(self._state, self.savepoints, send)
+        self._runner = LocalRunner(self._state, self._undo, ObjectHost())
 
-    # -- requests of the citizen --------------------------------------------------------------
-
-    def load(self, checkpoint: Any, journal: Sequence[CallRecord], guarded: bool) -> None:
+    def load(self, checkpoint: Any, journal: Sequence[CallRecord]) -> None:
         """Load the object from its checkpoint, and repeat the calls in `journal`. Raises the errors
         of the user's class."""
-        if self.blueprint.constants is not None:
-            self.blueprint.constants.guarded = guarded
-
-        def load() -> None:
-            self._object = self._loaded(checkpoint)
-            self._repeat_all(journal)
-
         gc.disable()  # loading creates no garbage
-        retry_on_recursion_error(load)
+        retry_on_recursion_error(partial(self._state.restore, checkpoint, journal))
         gc.enable()
 
-    def do(self, deed: CallRecord) -> CallOutcome:
-        """See `Elsewhere.do`. After a failed call, this may not return: another process
+    def run(self, record: CallRecord) -> CallOutcome:
+        """See `ObjectProcess.run`. After a failed call, this may not return: another process
         continues."""
         began = process_time()
-        self._deed, self._kept = deed, False
         events: list[Event] = []
-        context = context_of(deed, self.name, events)
-        verb, data = deed[:2]
-        if verb == "call":
-            method, payload = data
-            reply = self.call(method, payload, context)
-        else:
-            reply = self._attempt(partial(self._tell, verb, data), context, deed)
-        self._failures = ()
-        if not self._kept:
-            return CallOutcome(reply)
+        outcome = self._runner.run(record, context_of(record, self._state.name, events))
+        self._undo.earlier_attempts = ()
+        if outcome.failed:
+            return outcome
         due, took_s = self.due(), process_time() - began
-        self.points.did(deed, took_s)
-        told = [(each.key, each.value) for each in events]
-        return CallOutcome(reply, told, due, took_s, self._ordered)
+        self.savepoints.add_call(record, took_s)
+        return CallOutcome(outcome.reply, outcome.orders, _plain(events), due, took_s)
 
-    def again(self, deeds: Sequence[CallRecord]) -> None:
+    def ask(self, method: str, payload: bytes, reading: Reading) -> Reply:
+        """See `ObjectProcess.ask`."""
+        return self._runner.ask(method, payload, reading, self._query_reply)
+
+    def due(self) -> int | None:
+        """When the object's hook `tick` is due next."""
+        return self._runner.due()
+
+    def repeat(self, records: Sequence[CallRecord]) -> None:
         """Repeat calls that have succeeded in the citizen's process."""
         began = process_time()
-        on_larger_stack(partial(self._repeat_all, deeds))
-        for deed in deeds:
-            self.points.did(deed, (process_time() - began) / len(deeds))
+        on_larger_stack(partial(self._repeat_all, records))
+        for record in records:
+            self.savepoints.add_call(record, (process_time() - began) / len(records))
 
-    def replaced(
-        self, successor: Successor, deed: CallRecord
-    ) -> tuple[ServedObject, tuple[CallOutcome, bytes]]:
-        """See `Elsewhere.upgrade`. Also returns the object that is to answer from now on."""
-        blueprint = DeployedClass(successor.fingerprint, successor.packed)
-        new = ServedObject(self.name, blueprint, self._answer, self._later)
+    def upgrade(
+        self, successor: Successor, record: CallRecord
+    ) -> tuple[WorkerObject, tuple[CallOutcome, bytes]]:
+        """See `ObjectProcess.upgrade`. Also returns the object that is to answer from now on."""
+        name = self._state.name
+        code = DeployedClass(successor.fingerprint, successor.packed, guarded=True)
+        new = WorkerObject(name, code, self._send, self._reply_in_fork)
         events: list[Event] = []
+        context = context_of(record, name, events)
+        pack_old = partial(retry_on_recursion_error, self._state.pack)
         gc.disable()  # as in `load`
-        reply = new.inherit(self, successor, context_of(deed, self.name, events))
+        outcome, checkpoint = new._runner.inherit(self._state, pack_old, successor, context)
         gc.enable()
-        if reply.status is not OK:
-            return self, (CallOutcome(reply), b"")
-        self.points.end()
-        checkpoint, new._checkpoint = new._checkpoint, b""
-        told = [(each.key, each.value) for each in events]
-        return new, (CallOutcome(reply, told, new.due(), orders=new._ordered), checkpoint)
+        if outcome.failed:
+            return self, (outcome, b"")
+        self.savepoints.discard()
+        return new, (outcome._replace(events=_plain(events), due=new.due()), checkpoint)
 
-    def present_state(self) -> bytes:
-        """See `DeployedObject.present_state`."""
-        return retry_on_recursion_error(self._packed)
-
-    def order(self, orders: Sequence[Order]) -> None:
-        """See `DeployedObject.order`. The citizen has the timers."""
-        self._ordered = orders
-
-    def pack_alone(self) -> bytes:
+    def last_checkpoint(self) -> bytes:
         """Make a checkpoint, in a copy of the process. To save memory, it deletes the object before
         it checks whether the checkpoint can be loaded. Raises `CannotSnapshot`."""
         try:
-            packed = retry_on_recursion_error(self._packed)
-            self._object = None
-            retry_on_recursion_error(lambda: self._check(packed))
+            packed = retry_on_recursion_error(self._state.pack)
+            self._state.instance = None
+            retry_on_recursion_error(lambda: self._state.check_loadable(packed))
         except Refused as refused:
             raise refused.why from None
         return packed
 
-    # -- undoing ------------------------------------------------------------------------------
+    def digest_state(self) -> bytes:
+        """The digest of the state; empty if it cannot be made."""
+        return self._runner.digest_state()
 
-    def resume(self, left: Left) -> None:
-        """Continue from a savepoint: repeat the calls that are `left`."""
+    def resume(self, rollback: Rollback) -> None:
+        """Continue from a savepoint: repeat the calls since, and finish the one that failed."""
         began = process_time()
-        if left.since:
-            on_larger_stack(partial(self._repeat_all, left.since))
-        self.points.since = left.since
-        self.points.went_back(process_time() - began)
-        if left.deed is not None:
-            self._failures, self._past = left.failures, list(left.failures)
-            self._answer(self.do(left.deed))
+        if rollback.calls:
+            on_larger_stack(partial(self._repeat_all, rollback.calls))
+        self.savepoints.resumed(rollback.calls, process_time() - began)
+        if rollback.unanswered is not None:
+            self._undo.earlier_attempts = rollback.attempts
+            self._send(self.run(rollback.unanswered))
 
-    def _answered(self, value: Any) -> Reply:
-        if heft_of(value, LONG) <= LONG:
-            return returned(value)
-        return self._later(lambda: _returned(value))
+    def _query_reply(self, result: Any) -> Reply:
+        if heft_of(result, LARGE_RESULT_BYTES) <= LARGE_RESULT_BYTES:
+            return returned(result)
+        return self._reply_in_fork(lambda: _reply_or_error(result))
 
-    def _prepare(self, context: Context) -> None:
-        """Do nothing: returning to a savepoint is cheaper than a look at the state."""
+    def _repeat_all(self, records: Sequence[CallRecord]) -> None:
+        for record in records:
+            self._state.repeat(record)
 
-    def _undo(self, failure: Failure, context: Context) -> None:
-        answered = not (self._failures or failure.ran_out or failure.constant)
-        if answered:
-            self._answer(CallOutcome(failure.reply))
-        deed = None if answered else self._deed
-        self.points.go_back(Left(self.points.since, deed, (*self._failures, failure)))
 
-    def _part(self) -> None:
-        with suppress(Refused):
-            self._object = self._loaded(retry_on_recursion_error(self._new_checkpoint))
+def _plain(events: list[Event]) -> list[tuple[Any, Any]]:
+    return [(event.key, event.value) for event in events]
 
-    def _note(self, deed: CallRecord, took_s: float) -> None:
-        self._kept = True
 
-    def _repeat_all(self, deeds: Sequence[CallRecord]) -> None:
-        for deed in deeds:
-            self._repeat(deed)
+def _reply_or_error(result: Any) -> Reply:
+    try:
+        return returned(result)
+    except Refused as refused:
+        return Reply(ERROR, describe(refused.why))

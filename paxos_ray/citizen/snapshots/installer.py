@@ -15,6 +15,7 @@ from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager
 from typing import Any
 
+from paxos_ray.citizen.maintenance import new_replica
 from paxos_ray.citizen.snapshots.chunks import SnapshotReader
 from paxos_ray.core import Entry, Position
 from paxos_ray.machines import Replica
@@ -106,7 +107,7 @@ class SnapshotInstaller:
     def _read(self, references: list[Any]) -> tuple[Replica, Sequence[Entry]]:
         copy = self._begin_copy()
         write = None if copy is None else copy.write
-        replica, reader = Replica(), SnapshotReader(references, self._credentials, write)
+        replica, reader = new_replica(), SnapshotReader(references, self._credentials, write)
         references.clear()
         self._reader = reader
         replica.restore(reader.next())

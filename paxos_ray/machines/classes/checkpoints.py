@@ -1,285 +1,304 @@
-"""The state of an object of a user's class: its last checkpoint, the calls since, and its digest.
+"""The state of an object of a user's class, and its checkpoints.
 
-A call is undone with a *checkpoint*, the pickled state, and the *journal*, all calls since.
-Repeating them leads to the same state, as it does on the other citizens. Both together are also the
-object's snapshot. An object whose state cannot be restored is *broken*, and does nothing any more.
+A *checkpoint* is the pickled state, and the *journal* has all calls since. Repeating them leads to
+the same state, as it does on the other citizens. Both together undo a call (see `undo`), and are
+the object's snapshot. An object whose state cannot be restored is *broken*, and refuses all calls.
 
-If the pickled state has at most `SMALL` bytes, each call makes a new checkpoint. A larger object
+If the pickled state has at most `SMALL_BYTES`, each call makes a new checkpoint. A larger object
 has a journal, and gets a new checkpoint when the journal's cost reaches that of the last one, so
-the time per call stays constant. The checkpoint can be made in a forked copy of the process, see
-`on_stale`.
+the time per call stays constant. A citizen makes that one in the background, see `host`.
 
-A still larger object can be served by a process of its own, which runs the same code. Its
-checkpoint and its journal then remain here, and calls wait for the answer of that process.
+A still larger object can run in a process of its own. Its checkpoint and its journal then remain
+here, and calls wait for the answer of that process.
 """
 
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable
-from typing import Any, ClassVar, Self
+from collections import defaultdict
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+from typing import Any
 
 from paxos_ray.core.position import Position
-from paxos_ray.machines.classes.call_records import (
-    CallRecord,
-    ObjectProcess,
-    context_of,
-    method_of,
-    weight_of,
-)
+from paxos_ray.machines.classes.call_records import CallRecord, context_of, method_of, replay_cost
 from paxos_ray.machines.classes.deployed_class import DeployedClass
-from paxos_ray.machines.classes.object_state import Stateful
 from paxos_ray.machines.classes.recursion import retry_on_recursion_error
 from paxos_ray.machines.classes.results import Refused
 from paxos_ray.machines.classes.running_method import RunningMethod
-from paxos_ray.machines.classes.timers import Orders, Timers
+from paxos_ray.machines.classes.timers import TimerOrders
 from paxos_ray.machines.context import within
-from paxos_ray.machines.errors import CannotSnapshot, InvalidSnapshot, format_error
-from paxos_ray.machines.level import LEVEL
+from paxos_ray.machines.errors import CannotSnapshot, InvalidArguments, QueryWrites, format_error
+from paxos_ray.machines.level import LEVEL, Feature
+from paxos_ray.machines.pickling.by_value import Catalogue, pack, unpack
+from paxos_ray.machines.pickling.changed_classes import unpack_arguments
 from paxos_ray.machines.pickling.structural_digest import structural_digest
 
 log = logging.getLogger("paxos_ray")
 
-SMALL = 1 << 16
-"""An object whose pickled state has at most this many bytes is pickled after each call."""
+SMALL_BYTES = 1 << 16
+"""An object whose pickled state has at most this size is pickled after each call."""
 
-APART = 1 << 20
-"""An object whose checkpoint has more bytes than this is better served by a process of its own: see
-`Checkpointed.outgrown`."""
+OWN_PROCESS_BYTES = 1 << 20
+"""An object with a larger checkpoint should run in a process of its own."""
 
-A_SECOND = 1 << 26
+COST_PER_SECOND = 1 << 26
 """The cost of repeating a call, in bytes for each second that it took: about as much is unpickled
 in that time."""
 
 
-class Checkpointed(Stateful):
-    """The state of one object. `Hosted` calls its methods."""
+class Checkpoints:
+    """The latest checkpoint of one object, and the calls since."""
 
-    load_apart: ClassVar[Callable[[str, dict[str, Any]], ObjectProcess | None] | None] = None
-    """Loads an object that another process is to serve, given its name and snapshot. If this is
-    None, or returns None, the object is loaded here."""
+    __slots__ = ("_journal_cost", "journal", "large", "latest")
 
-    def __init__(self, name: str, blueprint: DeployedClass) -> None:
-        super().__init__(name, blueprint)
-        self._checkpoint = b""
+    def __init__(self, large: bool) -> None:
+        self.latest = b""
         self.journal: list[CallRecord] = []
-        """The calls since the checkpoint. Each new checkpoint begins a new list."""
-        self._weight = 0
-        self._large = blueprint.terms.checks_first
-        self.known_likeness: bytes | None = None
-        """The digest, if nothing has changed since it was last made."""
-        self._muted = False  # whether the object's timer is off, see `Hosted.tick`
-        self._broken = False
-        self._stays = False
-        self.elsewhere: ObjectProcess | None = None
-        """The process that serves the object; None if this one does."""
-        self._due: int | None = None  # when another process serves the object
-        self.timers = Timers()
-        """The calls that the object has ordered for later."""
-        self.on_stale: Callable[[Any], None] | None = None
-        """Called when the object should get a new checkpoint, or a process of its own. If None, a
-        call makes the checkpoint itself."""
-
-    @property
-    def apart(self) -> bool:
-        """Whether the digest of its state is made separately: because another process serves it, or
-        because it is large and has changed."""
-        return self.elsewhere is not None or (self._large and self.known_likeness is None)
-
-    @property
-    def deeds(self) -> int:
-        """The length of the journal."""
-        return len(self.journal)
-
-    def _note(self, deed: CallRecord, took_s: float) -> None:
-        """Add the call to the journal."""
-        self.journal.append(deed)
-        self._weight += weight_of(deed) + int(took_s * A_SECOND)
-        if self.stale or (self.outgrown and self.on_stale is not None):
-            renew = self.on_stale or type(self).renew
-            renew(self)
+        """Each new checkpoint begins a new list."""
+        self.large = large
+        """Whether calls are added to the journal, instead of making a checkpoint each."""
+        self._journal_cost = 0
 
     @property
     def stale(self) -> bool:
-        """Whether the object should get a new checkpoint."""
-        return self._weight > max(SMALL, len(self._checkpoint))
+        """Whether a new checkpoint should be made."""
+        return self._journal_cost > SMALL_BYTES and self._journal_cost > len(self.latest)
 
-    def renew(self) -> None:
-        """Make a new checkpoint now."""
+    @property
+    def needs_own_process(self) -> bool:
+        """Whether the object is too large for the citizen's process."""
+        return len(self.latest) > OWN_PROCESS_BYTES
+
+    def append(self, record: CallRecord, took_s: float) -> None:
+        """Add a successful call to the journal."""
+        self.journal.append(record)
+        self._journal_cost += replay_cost(record) + int(took_s * COST_PER_SECOND)
+
+    def write(self, checkpoint: bytes) -> None:
+        """Use a checkpoint of the present state."""
+        self.latest = checkpoint
+        self.journal = []
+        self._journal_cost = 0
+        # Once large, an object stays so. Otherwise it would depend on the time of each citizen's
+        # last checkpoint whether a state that cannot be pickled is noticed at once.
+        self.large = self.large or len(checkpoint) > SMALL_BYTES
+
+    def write_earlier(self, checkpoint: bytes, later_calls: Iterable[CallRecord]) -> None:
+        """Use a checkpoint of the state before `later_calls`."""
+        self.latest = checkpoint
+        self.journal = list(later_calls)
+        self._journal_cost = sum(map(replay_cost, self.journal))
+
+    def renew(self, name: str, pack_state: Callable[[], bytes]) -> None:
+        """Make a checkpoint of the object called `name` now. A failure is logged."""
         try:
-            self._set_checkpoint(self.pack_state())
+            self.write(pack_state())
         except CannotSnapshot as error:
-            log.error("no new checkpoint of %r can be made: %s", self.name, error)
+            log.error("no new checkpoint of %r can be made: %s", name, error)
             self.postpone()
 
     def postpone(self) -> None:
         """Ask for a new checkpoint only after as many calls again."""
-        self._weight = 0
+        self._journal_cost = 0
 
-    def pack_state(self) -> bytes:
-        """A new checkpoint, for `renewed`. It can be made in a forked copy of this process. Raises
-        `CannotSnapshot`."""
+
+class ObjectState:
+    """The instance of a user's class in this process: pickles, restores and compares it."""
+
+    __slots__ = ("broken", "catalogue", "code", "instance", "known_digest", "name")
+
+    def __init__(self, name: str, code: DeployedClass) -> None:
+        self.name = name
+        """The name under which the object is deployed."""
+        self.code = code
+        self.catalogue = Catalogue(code.own_classes)
+        self.instance: Any = None
+        self.broken = False
+        self.known_digest: bytes | None = None
+        """The last `DeployedObject.digest`, if nothing has changed since."""
+
+    # -- pickling -----------------------------------------------------------------------------
+
+    def value_of(self, instance: Any) -> Any:
+        """The value that is pickled: `instance` itself, or the result of its hook `snapshot`."""
+        if "snapshot" not in self.code.hooks:
+            return instance
+        value = instance.snapshot()
+        self.code.restore_constants()
+        return value
+
+    def pack(self) -> bytes:
+        """The pickle of the state. Raises `Refused`; the message names the attribute that cannot be
+        pickled."""
+        value = self.instance
         try:
-            if self.elsewhere is not None:
-                return self.elsewhere.aside("checkpoint")()
-            return retry_on_recursion_error(self._new_checkpoint)
+            value = self.value_of(value)
+            return pack(self.catalogue.with_arrived(value), self.catalogue)
+        except BaseException as error:  # noqa: BLE001 - pickling can raise nearly anything
+            why = f"the state of {self.name!r} could not be pickled: {format_error(error)}"
+            raise Refused(CannotSnapshot(why + self._advice(value))) from None
+
+    def new_checkpoint(self) -> bytes:
+        """As `pack`, after a test that the pickle can be loaded: not every pickle can."""
+        packed = self.pack()
+        self.check_loadable(packed)
+        return packed
+
+    def checkpoint_or_raise(self) -> bytes:
+        """As `new_checkpoint`, outside of a call. Raises `CannotSnapshot`."""
+        try:
+            return retry_on_recursion_error(self.new_checkpoint)
         except Refused as refused:
             raise refused.why from None
 
-    def renewed(self, checkpoint: bytes, deeds: int) -> None:
-        """Use a checkpoint that was made when the journal had `deeds` calls."""
-        self.journal = self.journal[deeds:]
-        self._checkpoint = checkpoint
-        self._weigh()
-
-    def _weigh(self) -> None:
-        self._weight = sum(map(weight_of, self.journal))
-
-    def _set_checkpoint(self, packed: bytes) -> None:
-        self._checkpoint = packed
-        self.journal = []
-        self._weight = 0
-        # Once large, an object stays so. Otherwise it would depend on the time of each citizen's
-        # last checkpoint whether a state that cannot be pickled is noticed at once.
-        self._large = self._large or len(packed) > SMALL
-
-    def state(self) -> Any:
-        """What the checkpoint is a pickle of: the object, or what its `snapshot` returns."""
-        made = self._object if self.elsewhere is None else self._loaded(self.pack_state())
-        return self._state_of(made)
-
-    def _go_back(self) -> None:
-        """Restore the state from the checkpoint and the journal. If that fails, the object is
-        broken."""
+    def check_loadable(self, packed: bytes) -> None:
+        """Raises `Refused` if the object cannot be restored from the pickle."""
         try:
-            retry_on_recursion_error(self._do_again)
-        except BaseException:
-            log.exception("%r is broken: its state could not be restored", self.name)
-            self._broken, self._object, self.known_likeness = True, None, None
+            self.load(packed)
+        except BaseException as error:  # noqa: BLE001 - unpickling can raise nearly anything
+            why = f"the state of {self.name!r} could be pickled, but not unpickled"
+            raise Refused(CannotSnapshot(f"{why}: {format_error(error)}")) from None
 
-    def _do_again(self) -> None:
-        """Load the checkpoint, and repeat the calls of the journal."""
-        self._object = self._loaded(self._checkpoint)
-        for deed in self.journal:
-            self._repeat(deed)
+    def load(self, packed: bytes) -> Any:
+        """A new instance from the result of `pack`. Raises whatever unpickling raises."""
+        with self.catalogue.sharing(False):  # until the pickle says otherwise
+            value = unpack(packed, self.catalogue)
+        return self.instance_of(value)
 
-    def _repeat(self, deed: CallRecord) -> None:
-        """Repeat a call that succeeded before."""
-        verb, data = deed[:2]
-        context = context_of(deed, self.name)
-        context.orders = Orders(self.blueprint)  # which took effect when the call was made
-        with within(context), self._running(method_of(deed), context.level):
-            if verb == "call":
-                method, payload = data
-                positional, named = self.blueprint.arguments(payload, context.level)
-                self.blueprint.functions[method](self._object, *positional, **named)
-            else:
-                self._tell(verb, data)
-        self._mend()
+    def instance_of(self, value: Any) -> Any:
+        """The inverse of `value_of`."""
+        if "join" not in self.code.hooks:
+            return value
+        cls: Any = self.code.cls
+        instance = cls.__new__(cls)
+        instance.join(value)
+        self.code.restore_constants()
+        return instance
 
-    def _running(self, method: str, level: int = LEVEL) -> RunningMethod:
-        return RunningMethod(self.name, f"{self.blueprint.name}.{method}", level)
+    def _advice(self, value: Any) -> str:
+        """Names the attribute that cannot be pickled, and says what to do; empty if none is
+        found."""
+        attributes = getattr(value, "__dict__", None)
+        for name, attribute in attributes.items() if type(attributes) is dict else ():
+            try:
+                pack(attribute, self.catalogue)
+            except BaseException:  # noqa: BLE001 - pickling can raise nearly anything
+                return (
+                    f". The cause is `self.{name}`. Locks are not needed, as calls come one after "
+                    "the other. For other objects define `snapshot` and `join`, which leave them "
+                    "out"
+                )
+        return ""
 
-    def _tell(self, hook: str, told: tuple[Any, ...]) -> None:
+    # -- calls --------------------------------------------------------------------------------
+
+    def arguments(
+        self, payload: bytes, level: int = LEVEL
+    ) -> tuple[tuple[Any, ...], dict[str, Any]]:
+        """The positional and the named arguments of a call at this feature level. Raises
+        `InvalidArguments`."""
+        catalogue = self.catalogue
+        # Callers name the classes of installed packages. If the class was sent with the code of its
+        # package, they mean those that were sent with it.
+        find = catalogue.get_by_name if self.code.includes_package else None
+        before, catalogue.shares = catalogue.shares, level >= Feature.SHARED_CLASSES
+        try:
+            args, kwargs = unpack_arguments(payload, catalogue, find, level)
+        except BaseException as error:  # noqa: BLE001 - unpickling can raise nearly anything
+            raise InvalidArguments(f"the arguments cannot be read: {format_error(error)}") from None
+        finally:  # `Catalogue.sharing` would slow down each call
+            catalogue.shares = before
+        return args, kwargs
+
+    def call_hook(self, hook: str, args: tuple[Any, ...]) -> None:
+        """Call a hook with the arguments in its record."""
         if hook == "session_ended":
-            self._object.session_ended(Position(*told))
+            self.instance.session_ended(Position(*args))
         else:
-            getattr(self._object, hook)(*told)
+            getattr(self.instance, hook)(*args)
 
-    @property
-    def outgrown(self) -> bool:
-        """Whether another process should serve the object, and does not yet.
+    def running(self, method: str, level: int = LEVEL, is_query: bool = False) -> RunningMethod:
+        """A context manager that marks this thread as running the object's `method`."""
+        return RunningMethod(self.name, f"{self.code.name}.{method}", level, is_query)
 
-        Not if its methods can change constants, which they can below feature level 2: only this
-        process would have those changes.
-        """
-        constants = self.blueprint.constants
-        return (
-            type(self).load_apart is not None
-            and len(self._checkpoint) > APART
-            and self.elsewhere is None
-            and not self._stays
-            and not self._broken
-            and (constants is None or constants.guarded)
-        )
+    # -- restoring ----------------------------------------------------------------------------
 
-    def stay(self) -> None:
-        """Serve the object here, however large it is, as no other process can."""
-        self._stays = True
+    def restore(self, checkpoint: bytes, journal: Iterable[CallRecord]) -> None:
+        """Load a checkpoint, and repeat the calls since. Raises whatever the user's code raises."""
+        self.instance = self.load(checkpoint)
+        for record in journal:
+            self.repeat(record)
 
-    def settle(self, elsewhere: ObjectProcess) -> Any:
-        """Let `elsewhere` serve the object from now on, after it has loaded the same state. Returns
-        the old object; freeing that at once could take long."""
-        useless, self._object = self._object, None
-        self.elsewhere, self._due = elsewhere, elsewhere.due
-        return useless
+    def repeat(self, record: CallRecord) -> None:
+        """Repeat a call that succeeded before."""
+        kind, data = record[:2]
+        context = context_of(record, self.name)
+        # These orders are dropped: they took effect when the call was made.
+        context.orders = TimerOrders(self.code, self.catalogue)
+        with within(context), self.running(method_of(record), context.level):
+            if kind == "call":
+                method, payload = data
+                args, kwargs = self.arguments(payload, context.level)
+                self.code.functions[method](self.instance, *args, **kwargs)
+            else:
+                self.call_hook(kind, data)
+        self.restore_constants()
 
-    def likeness(self) -> bytes:
-        """The digest of the state and the class: the same on every citizen, whatever the object's
-        history."""
-        if self.known_likeness is None:
-            state = b"broken" if self._broken else self.state_likeness()
-            self.known_likeness = self.likeness_of()(state)
-        return self.known_likeness
+    def restore_constants(self) -> None:
+        """Undo changes of constants, from feature level 2 on. If a constant is part of the state,
+        the instance is replaced by another with a copy of it, as on a citizen that loads a
+        snapshot."""
+        constants = self.code.constants
+        if constants is None or not constants.guarded or constants.unchanged():
+            return
+        checkpoint = None
+        with suppress(Refused):
+            checkpoint = None if self.instance is None else self.new_checkpoint()
+        constants.restore()
+        if checkpoint is not None:
+            self.instance = self.load(checkpoint)
 
-    def state_likeness(self) -> bytes:
-        """The digest of `state`; empty if it cannot be made."""
-        if self.elsewhere is not None:
-            return self.elsewhere.aside("likeness")()
+    def mark_broken(self) -> None:
+        """Give up the state, as it could not be restored."""
+        self.broken, self.instance, self.known_digest = True, None, None
+        self.code.restore_constants()  # other objects may share them
+
+    # -- comparing ----------------------------------------------------------------------------
+
+    def digest(self) -> bytes:
+        """The digest of the state; empty if it cannot be made."""
         try:
-            return retry_on_recursion_error(lambda: structural_digest(self.state()))
+            return retry_on_recursion_error(lambda: structural_digest(self._value()))
         except Exception:  # noqa: BLE001 - it cannot be pickled either, which was logged before
             return b""
 
-    def likeness_of(self) -> Callable[[bytes], bytes]:
-        """A function that returns the present `structural_digest` for the digest of the state."""
-        fingerprint, muted = self.blueprint.fingerprint, self._muted
-        return lambda state: structural_digest((fingerprint, muted, state))
+    def _value(self) -> Any:
+        return self.value_of(self.instance)
 
-    def assume(self, state: bytes) -> None:
-        """Use `state` as the digest of the state until it changes."""
-        self.known_likeness = self.likeness_of()(state)
+    def query_error(self, method: str, before: bytes) -> QueryWrites | None:
+        """The error for a query that has changed the object; None if `before` is still its
+        state."""
+        if not self._differs_from(before):
+            return None
+        why = f"{self.code.name}.{method} is marked as a query and changes the object"
+        with suppress(Exception):  # compares values of users' classes
+            old, new = vars(self.load(before)), vars(self.instance)
+            changed = [
+                name
+                for name in new
+                if structural_digest(new[name]) != structural_digest(old.get(name))
+            ]
+            why += f", in `self.{changed[0]}`"
+            if isinstance(new[changed[0]], defaultdict):
+                why += ": reading a missing key of a defaultdict adds it"
+        return QueryWrites(why)
 
-    def snapshot(self) -> dict[str, Any]:
-        """See `Machine.snapshot`. Nothing is pickled for it, so it is quick for any size.
-
-        Another Python can only read a snapshot without a journal: call `renew` before."""
-        constants = self.blueprint.constants
-        timers = {"timers": self.timers.snapshot()} if self.timers else {}
-        return {
-            **timers,
-            **self.blueprint.snapshot(),
-            "checkpoint": self._checkpoint,
-            "journal": self.journal.copy(),
-            "large": self._large,
-            "muted": self._muted,
-            "broken": self._broken,
-            "guarded": constants is not None and constants.guarded,
-        }
-
-    @classmethod
-    def restored(cls, name: str, snapshot: Any) -> Self:
-        """The object of a snapshot. Raises `InvalidSnapshot`."""
+    def _differs_from(self, checkpoint: bytes) -> bool:
         try:
-            blueprint = DeployedClass(snapshot["fingerprint"], snapshot["class"])
-            hosted = cls(name, blueprint)
-            hosted._checkpoint = bytes(snapshot["checkpoint"])
-            hosted.journal = list(snapshot["journal"])
-            hosted._large, hosted._muted = bool(snapshot["large"]), bool(snapshot["muted"])
-            hosted._broken = bool(snapshot.get("broken", False))
-            hosted.timers = Timers(snapshot.get("timers", ()))
-            if blueprint.constants is not None:
-                blueprint.constants.guarded = bool(snapshot.get("guarded", False))
-            load = cls.load_apart
-            apart = load(name, snapshot) if load is not None and hosted.outgrown else None
-            if apart is not None:
-                hosted.settle(apart)
-            elif not hosted._broken:
-                retry_on_recursion_error(hosted._do_again)
-        except (MemoryError, KeyboardInterrupt):
-            raise
-        except BaseException as error:
-            why = f"the object {name!r} cannot be restored: {format_error(error)}"
-            raise InvalidSnapshot(why) from error
-        hosted._weigh()
-        return hosted
+            if self.pack() == checkpoint:
+                return False
+            digest = structural_digest(self._value())
+        except Exception:  # noqa: BLE001 - it could be pickled before the query
+            return True
+        return structural_digest(self.value_of(self.load(checkpoint))) != digest

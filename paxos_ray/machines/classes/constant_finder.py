@@ -1,5 +1,5 @@
 """Finds the constants of a class that can change, and how to compare and restore them; see
-`constants`."""
+`constant_guard`."""
 
 from __future__ import annotations
 
@@ -14,18 +14,25 @@ from random import Random
 from types import FunctionType, MemberDescriptorType, ModuleType
 from typing import Any, NamedTuple
 
+from paxos_ray.machines.classes.blind_spots import (
+    hidden_values,
+    is_frozen_dataclass,
+    is_immutable,
+    runs_outside_calls,
+    uses_reflection,
+)
 from paxos_ray.machines.pickling.by_value import counted, pack, unpack
-from paxos_ray.machines.pickling.bytecode import Stores, global_names, nested_code, stores
+from paxos_ray.machines.pickling.bytecode import Assignments, assignments, global_names, nested_code
 from paxos_ray.machines.pickling.structural_digest import ABSENT, cell_content, structural_digest
 from paxos_ray.machines.pickling.user_modules import is_user_module
 
-MOST = 20_000
-"""After each call, at most as many parts are compared as there are in lists with this many numbers,
-in all constants of a class together; a key of a dict counts as ten. That takes up to 25 µs."""
+MAX_COST = 20_000
+"""The highest total `cost` of the constants that are compared in full after each call. An element
+of a list costs one, and a key of a dict ten. That takes up to 25 µs."""
 
 _ATOMS = (type(None), bool, int, float, complex, str, bytes)
 
-Put = Callable[[Any], None]
+Setter = Callable[[Any], None]
 """Sets a variable."""
 
 
@@ -35,38 +42,42 @@ def always() -> bool:
 
 
 def never() -> bool:
-    """For a constant whose every change makes a difference."""
+    """The `is_equal` of a constant in which every change counts."""
     return False
 
 
-class Watched(NamedTuple):
-    """One place where a constant may change. `same` says whether it has the old value, and
-    `restore` sets that again. If the value has changed, `alike` says whether it is equal
-    nevertheless. Comparing takes as long as for `parts` numbers in a list. If that is too much,
-    `roughly` is called instead of `same`."""
+class Constant(NamedTuple):
+    """One place where a constant may change.
+
+    - `is_unchanged` says whether it has the old value, and `restore` sets that again.
+    - `is_equal` says whether a value that has changed is equal to the old one nevertheless.
+    - `cost`: comparing takes as long as for a list with this number of numbers.
+    - `looks_unchanged` is a quicker check, for when that cost is too high.
+    """
 
     name: str
-    same: Callable[[], bool]
+    is_unchanged: Callable[[], bool]
     restore: Callable[[], None]
-    alike: Callable[[], bool] = never
-    parts: int = 1
-    roughly: Callable[[], bool] | None = None
+    is_equal: Callable[[], bool] = never
+    cost: int = 1
+    looks_unchanged: Callable[[], bool] | None = None
 
 
-def survey(cls: type, functions: Iterable[Any] = ()) -> list[Watched]:
-    """All values outside of `self` that methods of the class, and these functions, can change."""
-    looking = _Survey()
-    for each in (cls, *functions):
-        looking.at(each, cls.__qualname__, None)
-    return looking.finish()
+def find_constants(cls: type, functions: Iterable[Any] = ()) -> tuple[list[Constant], bool]:
+    """All values outside of `self` that methods of the class, and these functions, can change; and
+    whether there may be more, see `blind_spots`."""
+    finder = _ConstantFinder()
+    for value in (cls, *functions):
+        finder.visit(value, cls.__qualname__, None)
+    return finder.finish(), finder.has_blind_spots()
 
 
 def unpicklable(cls: type) -> str | None:
     """The name of a value that the class refers to and that cannot be pickled; None if none is
     found."""
-    looking = _Survey()
-    looking.at(cls, cls.__qualname__, None)
-    for value, name in looking.met():
+    finder = _ConstantFinder()
+    finder.visit(cls, cls.__qualname__, None)
+    for value, name in finder.visited_values():
         try:
             pack(value)
         except Exception:  # noqa: BLE001 - pickling can raise nearly anything
@@ -74,17 +85,19 @@ def unpicklable(cls: type) -> str | None:
     return None
 
 
-class _Survey:
+class _ConstantFinder:
     def __init__(self) -> None:
-        self._watched: list[Watched] = []
+        self._constants: list[Constant] = []
         self._seen: dict[int, tuple[Any, str]] = {}  # kept alive, as ids are used again
         self._classes: list[type] = []
         self._modules: dict[str, ModuleType] = {}
         self._functions: list[FunctionType] = []
-        self._stores: list[Stores] = []
+        self._assignments: list[Assignments] = []
+        self._unwatched: list[Any] = []  # values that are not compared, or not restored in place
+        self._special_names: set[str] = set()  # of class attributes that are left out
 
-    def at(self, value: Any, name: str, put: Put | None) -> None:
-        """Examine a value called `name`, and everything that it refers to. `put` replaces it."""
+    def visit(self, value: Any, name: str, setter: Setter | None) -> None:
+        """Examine a value called `name`, and everything that it refers to. `setter` replaces it."""
         if isinstance(value, _ATOMS) or id(value) in self._seen:
             return
         self._seen[id(value)] = value, name
@@ -96,28 +109,41 @@ class _Survey:
             if is_user_module(value.__name__):
                 self._modules[value.__name__] = value
         elif isinstance(value, staticmethod | classmethod):
-            self.at(value.__func__, name, None)
+            self.visit(value.__func__, name, None)
         elif isinstance(value, property):
-            self._all((value.fget, value.fset, value.fdel), name)
+            self._visit_all((value.fget, value.fset, value.fdel), name)
         elif isinstance(value, cached_property | partial | partialmethod):
-            self.at(value.func, name, None)
+            self.visit(value.func, name, None)
+            self._unwatched += (
+                *getattr(value, "args", ()),
+                *getattr(value, "keywords", {}).values(),
+            )
         elif "__wrapped__" in getattr(value, "__dict__", ()):
-            self.at(value.__wrapped__, name, None)
+            self.visit(value.__wrapped__, name, None)
+            self._unwatched.append(value)
             if hasattr(value, "cache_clear"):
-                self._cached(value, name)
+                self._watch_cache(value, name)
         elif isinstance(value, tuple | frozenset):
-            self._all(value, name)
+            self._visit_all(value, name)
         elif not self._container(value, name):
-            self._object(value, name, put)
+            self._object(value, name, setter)
 
-    def met(self) -> list[tuple[Any, str]]:
+    def visited_values(self) -> list[tuple[Any, str]]:
         """All examined values that are not code, with their names."""
         code = (type, ModuleType, *_CODE)
         return [each for each in self._seen.values() if not isinstance(each[0], code)]
 
-    def _all(self, values: Iterable[Any], name: str) -> None:
-        for each in values:
-            self.at(each, name, None)
+    def has_blind_spots(self) -> bool:
+        """Whether a method may change something that is not watched. To be called last."""
+        return (
+            not all(map(is_immutable, self._unwatched))
+            or any(uses_reflection(function, self._special_names) for function in self._functions)
+            or (bool(self._constants) and any(map(runs_outside_calls, self._functions)))
+        )
+
+    def _visit_all(self, values: Iterable[Any], name: str) -> None:
+        for value in values:
+            self.visit(value, name, None)
 
     def _class(self, cls: type) -> None:
         if not is_user_module(cls.__module__):
@@ -125,49 +151,57 @@ class _Survey:
         self._classes.append(cls)
         for name, value in vars(cls).items():
             if _is_data(cls, name) or isinstance(value, _CODE):
-                self.at(value, f"`{cls.__qualname__}.{name}`", partial(setattr, cls, name))
-        self._all((*cls.__bases__, type(cls)), cls.__qualname__)
+                self.visit(value, f"`{cls.__qualname__}.{name}`", partial(setattr, cls, name))
+            elif isinstance(value, list | dict | set):
+                self._special_names.add(name)
+            elif isinstance(value, Enum):
+                self._unwatched += vars(value).values()
+        self._visit_all((*cls.__bases__, type(cls)), cls.__qualname__)
 
     def _function(self, function: FunctionType) -> None:
         if not is_user_module(function.__module__):
+            self._unwatched += hidden_values(function)
             return
         code, variables = function.__code__, cells(function)
         if not is_user_module(function.__globals__.get("__name__")):
             # The function is a wrapper of an installed decorator, which refers to the user's
             # function.
-            self._all(
+            self._visit_all(
                 (each for each in map(cell_content, variables.values()) if callable(each)), ""
             )
+            self._unwatched += hidden_values(function)
             return
         self._functions.append(function)
-        self._stores.append(stores(code))
-        what = f"`{function.__qualname__}`"
-        given, defaults = code.co_varnames[: code.co_argcount], function.__defaults__ or ()
-        named = dict(zip(given[len(given) - len(defaults) :], defaults, strict=True))
+        self._assignments.append(assignments(code))
+        label = f"`{function.__qualname__}`"
+        parameters, defaults = code.co_varnames[: code.co_argcount], function.__defaults__ or ()
+        named = dict(zip(parameters[len(parameters) - len(defaults) :], defaults, strict=True))
         for name, value in (named | (function.__kwdefaults__ or {})).items():
-            self.at(value, f"the default of `{name}` in {what}", None)
+            self.visit(value, f"the default of `{name}` in {label}", None)
         for name, cell in variables.items():
-            put = partial(setattr, cell, _CONTENT)
-            self.at(cell_content(cell), f"`{name}`, a variable around {what},", put)
+            setter = partial(setattr, cell, _CONTENT)
+            self.visit(cell_content(cell), f"`{name}`, a variable around {label},", setter)
         for name in global_names(code):
             if name in function.__globals__:
                 self._global(function.__globals__, name, function.__module__)
-        self._all(vars(function).values(), what)
+        self._visit_all(vars(function).values(), label)
 
-    def _cached(self, function: Any, name: str) -> None:
+    def _watch_cache(self, function: Any, name: str) -> None:
         """Empty the cache of `functools.lru_cache` when a call is undone; or after each call, if
         `self`, which changes, is among the cached arguments."""
         code = getattr(function.__wrapped__, "__code__", None)
         of_self = code is not None and "self" in code.co_varnames[: code.co_argcount]
-        parts = 1 if of_self else MOST + 1
+        cost = 1 if of_self else MAX_COST + 1
 
         def is_empty() -> bool:
             return not function.cache_info().currsize
 
-        self._watched.append(Watched(name, is_empty, function.cache_clear, always, parts, always))
+        self._constants.append(Constant(name, is_empty, function.cache_clear, always, cost, always))
 
-    def _global(self, around: dict[str, Any], name: str, module: str) -> None:
-        self.at(around[name], _global_name(name, module), partial(around.__setitem__, name))
+    def _global(self, namespace: dict[str, Any], name: str, module: str) -> None:
+        self.visit(
+            namespace[name], _global_name(name, module), partial(namespace.__setitem__, name)
+        )
 
     def _container(self, value: Any, name: str) -> bool:
         """Watch a value that is a collection of one of Python's own types, or of a subclass.
@@ -176,13 +210,15 @@ class _Survey:
             self._dict(value, name)
         elif isinstance(value, list | deque | set | bytearray):
             saved = value.copy()
-            parts = len(value)
-            restore = partial(refill, value, saved)
-            same = partial(eq, value, saved)
-            watched = Watched(name, same, restore, never, parts, lambda: len(value) == parts)
-            self._watched.append(watched)
+            cost = len(value)
+            restore = partial(_refill, value, saved)
+            is_unchanged = partial(eq, value, saved)
+            constant = Constant(
+                name, is_unchanged, restore, never, cost, lambda: len(value) == cost
+            )
+            self._constants.append(constant)
             if not isinstance(value, bytearray):
-                self._all(value, name)
+                self._visit_all(value, name)
         else:
             return False
         if is_user_module(type(value).__module__):
@@ -190,59 +226,68 @@ class _Survey:
         return True
 
     def _dict(
-        self, value: dict[Any, Any], name: str, passing: frozenset[str] = frozenset()
+        self, value: dict[Any, Any], name: str, ignored: frozenset[str] = frozenset()
     ) -> None:
-        """`passing` are keys that may come and go without making a difference."""
-        saved = {key: each for key, each in value.items() if key not in passing}
+        """`ignored` are keys that may be added and removed without counting as a change."""
+        saved = {key: item for key, item in value.items() if key not in ignored}
         keys, values = list(saved), list(saved.values())
 
-        def same() -> bool:
-            now = value
-            if passing:
-                now = {key: each for key, each in value.items() if key not in passing}
-            return list(now) == keys and list(now.values()) == values
+        def is_unchanged() -> bool:
+            current = value
+            if ignored:
+                current = {key: item for key, item in value.items() if key not in ignored}
+            return list(current) == keys and list(current.values()) == values
 
-        restore = partial(refill, value, saved)
-        size = None if passing else lambda: len(value) == len(saved)
-        self._watched.append(Watched(name, same, restore, never, 10 * len(keys), size))
-        self._all(values, name)
+        restore = partial(_refill, value, saved)
+        size = None if ignored else lambda: len(value) == len(saved)
+        self._constants.append(Constant(name, is_unchanged, restore, never, 10 * len(keys), size))
+        self._visit_all(values, name)
+        self._unwatched += keys
 
-    def _object(self, value: Any, name: str, put: Put | None) -> None:
+    def _object(self, value: Any, name: str, setter: Setter | None) -> None:
         cls = type(value)
         if isinstance(value, Enum):
-            self.at(cls, name, None)
+            self.visit(cls, name, None)
         elif is_user_module(cls.__module__):
-            self.at(cls, name, None)
+            self.visit(cls, name, None)
             self._attributes(value, name)
-        elif put is not None and cls is count:
+        else:
+            self._installed_object(value, name, setter)
+
+    def _installed_object(self, value: Any, name: str, setter: Setter | None) -> None:
+        self._unwatched.append(value)
+        cls = type(value)
+        if setter is not None and cls is count:
             numbers = counted(value)
-            self._watched.append(_replaced(value, name, put, str, lambda _: count(*numbers)))
-        elif put is not None and (_hashes(cls) is None or isinstance(value, Random)):
+            self._constants.append(_replaced(value, name, setter, str, lambda _: count(*numbers)))
+        elif setter is not None and (_hash_method(cls) is None or isinstance(value, Random)):
             # not loggers or clients, for example: they change as they work
-            self._whole(value, name, put)
+            self._watch_pickle(value, name, setter)
 
     def _attributes(self, value: Any, name: str) -> None:
         cls = type(value)
         # hashed by its content, which therefore stays the same
-        frozen = _hashes(cls) not in (None, object.__hash__)
+        frozen = _hash_method(cls) not in (None, object.__hash__)
+        lazy = [
+            key for key in dir(cls) if isinstance(getattr_static(cls, key, None), cached_property)
+        ]
+        if lazy or (frozen and not is_frozen_dataclass(cls)):
+            self._unwatched.append(value)
         attributes = getattr(value, "__dict__", None)
         if type(attributes) is dict:
-            lazy = (
-                each for each in dir(cls) if isinstance(getattr_static(cls, each), cached_property)
-            )
             if frozen:
-                self._all(attributes.values(), name)
+                self._visit_all(attributes.values(), name)
             else:
                 self._dict(attributes, name, frozenset(lazy))
         for owner in cls.__mro__:
             for slot, member in list(vars(owner).items()):
                 if isinstance(member, MemberDescriptorType) and is_user_module(owner.__module__):
                     read = partial(getattr, value, slot, ABSENT)
-                    self.at(read(), name, partial(object.__setattr__, value, slot))
+                    self.visit(read(), name, partial(object.__setattr__, value, slot))
                     if not frozen:
-                        self._bound(name, read, partial(object.__setattr__, value, slot))
+                        self._watch_binding(name, read, partial(object.__setattr__, value, slot))
 
-    def _whole(self, value: Any, name: str, put: Put) -> None:
+    def _watch_pickle(self, value: Any, name: str, setter: Setter) -> None:
         """Watch an object of an installed class. Its pickles are compared, and it is restored from
         one."""
         try:
@@ -250,98 +295,100 @@ class _Survey:
             unpack(packed)
         except Exception:  # noqa: BLE001 - pickling can raise nearly anything
             return
-        watched = _replaced(value, name, put, pack, unpack)
-        parts = len(packed) // 100 + 100
-        self._watched.append(watched._replace(parts=parts, roughly=always))
+        constant = _replaced(value, name, setter, pack, unpack)
+        cost = len(packed) // 100 + 100
+        self._constants.append(constant._replace(cost=cost, looks_unchanged=always))
 
-    def finish(self) -> list[Watched]:
+    def finish(self) -> list[Constant]:
         """Watch the names that the code assigns to, after all code was examined."""
-        self._look_into_modules()
-        attributes = frozenset[str]().union(*(each.attributes for each in self._stores))
-        of_locals = frozenset[str]().union(*(each.of_locals for each in self._stores))
-        any_name = any(each.any for each in self._stores)
+        self._visit_modules()
+        attributes = frozenset[str]().union(*(each.attributes for each in self._assignments))
+        of_locals = frozenset[str]().union(*(each.of_locals for each in self._assignments))
+        any_name = any(each.by_setattr for each in self._assignments)
         for cls in self._classes:
             names = attributes | {each for each in of_locals if _has_data(cls, each)}
             if any_name:
                 names |= {each for each in vars(cls) if _is_data(cls, each)}
             for name in sorted(names):
-                self._bound_in(cls, name, f"`{cls.__qualname__}.{name}`")
+                self._watch_attribute(cls, name, f"`{cls.__qualname__}.{name}`")
         for module in self._modules.values():
             for name in sorted(attributes):
-                self._bound_in(module, name, _global_name(name, module.__name__))
-        for function, stored in zip(self._functions, self._stores, strict=True):
-            self._bound_around(function, stored)
+                self._watch_attribute(module, name, _global_name(name, module.__name__))
+        for function, assigned in zip(self._functions, self._assignments, strict=True):
+            self._watch_variables(function, assigned)
             for name in sorted(attributes & set(vars(function))):
-                self._bound_in(function, name, f"`{function.__qualname__}.{name}`")
-        return self._watched
+                self._watch_attribute(function, name, f"`{function.__qualname__}.{name}`")
+        return self._constants
 
-    def _look_into_modules(self) -> None:
-        """Examine what functions refer to as `module.name`."""
-        looked: set[tuple[str, str]] = set()
+    def _visit_modules(self) -> None:
+        """Examine the values that functions refer to as `module.name`."""
+        visited: set[tuple[str, str]] = set()
         while True:
-            every = (code for each in self._functions for code in nested_code(each.__code__))
-            names = {name for code in every for name in code.co_names}
+            all_code = (code for each in self._functions for code in nested_code(each.__code__))
+            names = {name for code in all_code for name in code.co_names}
             found = {
                 (module, name)
                 for module, loaded in self._modules.items()
                 for name in names
                 if name in vars(loaded)
             }
-            if found <= looked:
+            if found <= visited:
                 return
-            for module, name in sorted(found - looked):
+            for module, name in sorted(found - visited):
                 self._global(vars(self._modules[module]), name, module)
-            looked |= found
+            visited |= found
 
-    def _bound_around(self, function: FunctionType, stored: Stores) -> None:
-        around = function.__globals__
-        for name in sorted(stored.globals):
-            read = partial(around.get, name, ABSENT)
-            put = partial(put_item, around, name)
-            self._bound(_global_name(name, function.__module__), read, put)
+    def _watch_variables(self, function: FunctionType, assigned: Assignments) -> None:
+        namespace = function.__globals__
+        for name in sorted(assigned.globals):
+            read = partial(namespace.get, name, ABSENT)
+            setter = partial(_set_global, namespace, name)
+            self._watch_binding(_global_name(name, function.__module__), read, setter)
         for name, cell in cells(function).items():
-            if name in stored.around:
-                what = f"`{name}`, a variable around `{function.__qualname__}`,"
-                self._bound(what, partial(cell_content, cell), partial(setattr, cell, _CONTENT))
+            if name in assigned.nonlocals:
+                label = f"`{name}`, a variable around `{function.__qualname__}`,"
+                self._watch_binding(
+                    label, partial(cell_content, cell), partial(setattr, cell, _CONTENT)
+                )
 
-    def _bound_in(self, owner: Any, name: str, label: str) -> None:
+    def _watch_attribute(self, owner: Any, name: str, label: str) -> None:
         read = partial(vars(owner).get, name, ABSENT)
-        self._bound(label, read, partial(put_attribute, owner, name))
+        self._watch_binding(label, read, partial(_set_attribute, owner, name))
 
-    def _bound(self, name: str, read: Callable[[], Any], put: Put) -> None:
+    def _watch_binding(self, name: str, read: Callable[[], Any], setter: Setter) -> None:
         value = read()
 
-        def same() -> bool:
+        def is_unchanged() -> bool:
             return read() is value
 
-        def similar() -> bool:
-            return alike(read(), value)
+        def is_equal() -> bool:
+            return _are_equal(read(), value)
 
-        self._watched.append(Watched(name, same, partial(put, value), similar))
+        self._constants.append(Constant(name, is_unchanged, partial(setter, value), is_equal))
 
 
 def _replaced(
-    value: Any, name: str, put: Put, write: Callable[[Any], Any], read: Callable[[Any], Any]
-) -> Watched:
-    """Watch an object that cannot be changed back, so a new one takes its place: what `read` makes
-    of the result of `write`."""
-    present, written = [value], write(value)
+    value: Any, name: str, setter: Setter, write: Callable[[Any], Any], read: Callable[[Any], Any]
+) -> Constant:
+    """Watch an object that cannot be changed back, so a new one takes its place:
+    `read(write(value))`."""
+    current, saved = [value], write(value)
 
-    def same() -> bool:
-        return bool(write(present[0]) == written)
+    def is_unchanged() -> bool:
+        return bool(write(current[0]) == saved)
 
     def restore() -> None:
-        present[0] = read(written)
-        put(present[0])
+        current[0] = read(saved)
+        setter(current[0])
 
-    return Watched(name, same, restore, lambda: alike(present[0], read(written)))
+    return Constant(name, is_unchanged, restore, lambda: _are_equal(current[0], read(saved)))
 
 
 _CODE = (FunctionType, staticmethod, classmethod, property, cached_property, partialmethod)
 _CONTENT = "cell_contents"
 
 
-def _hashes(cls: type) -> Any:
+def _hash_method(cls: type) -> Any:
     return cls.__hash__
 
 
@@ -373,15 +420,15 @@ def cells(function: FunctionType) -> dict[str, Any]:
     return dict(zip(function.__code__.co_freevars, function.__closure__ or (), strict=True))
 
 
-def put_item(around: dict[str, Any], name: str, value: Any) -> None:
+def _set_global(namespace: dict[str, Any], name: str, value: Any) -> None:
     """Set or delete a global variable."""
     if value is ABSENT:
-        around.pop(name, None)
+        namespace.pop(name, None)
     else:
-        around[name] = value
+        namespace[name] = value
 
 
-def put_attribute(owner: Any, name: str, value: Any) -> None:
+def _set_attribute(owner: Any, name: str, value: Any) -> None:
     """Set or delete an attribute of a class, a module or a function."""
     if value is not ABSENT:
         setattr(owner, name, value)
@@ -389,7 +436,7 @@ def put_attribute(owner: Any, name: str, value: Any) -> None:
         delattr(owner, name)
 
 
-def refill(container: Any, saved: Any) -> None:
+def _refill(container: Any, saved: Any) -> None:
     """Replace the content of a collection by that of a copy."""
     container.clear()
     if isinstance(saved, list | deque | bytearray):
@@ -398,7 +445,7 @@ def refill(container: Any, saved: Any) -> None:
         container.update(saved)
 
 
-def alike(one: Any, other: Any) -> bool:
+def _are_equal(one: Any, other: Any) -> bool:
     """Whether two values are equal in all parts."""
     try:
         return one is other or structural_digest(one) == structural_digest(other)

@@ -17,56 +17,57 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any
 
-from paxos_ray.machines.classes.constant_finder import MOST, survey
+from paxos_ray.machines.classes.constant_finder import MAX_COST, find_constants
 from paxos_ray.machines.classes.results import Refused
 from paxos_ray.machines.errors import ConstantChanged
 
 
-class Constants:
-    """The constants of a class, with their values from when this was made."""
+class ConstantGuard:
+    """The constants of a class, with their values from when the guard was created."""
 
-    __slots__ = ("_checks", "_cls", "_functions", "_watched", "guarded")
+    __slots__ = ("_checks", "_cls", "_constants", "_functions", "guarded", "has_blind_spots")
 
     def __init__(self, cls: type, functions: Iterable[Any] = ()) -> None:
         """`functions` are the functions that will be called."""
         self.guarded = False
         """Whether calls may not change constants, which is so from feature level 2 on."""
         self._cls, self._functions = cls, tuple(functions)
-        self._watched = survey(self._cls, self._functions)
+        self._constants, self.has_blind_spots = find_constants(self._cls, self._functions)
         self._checks: list[Callable[[], bool]] = []
-        left = MOST
-        for each in self._watched:
-            if each.parts <= left or each.roughly is None:
-                left -= each.parts
-                self._checks.append(each.same)
+        budget = MAX_COST
+        for constant in self._constants:
+            if constant.cost <= budget or constant.looks_unchanged is None:
+                budget -= constant.cost
+                self._checks.append(constant.is_unchanged)
             else:
-                self._checks.append(each.roughly)
+                self._checks.append(constant.looks_unchanged)
+                self.has_blind_spots = True
 
     def __bool__(self) -> bool:
-        return bool(self._watched)
+        return bool(self._constants)
 
     def watch(self, work: Callable[[], Any]) -> Any:
-        """Return what `work` returns. If it changes a constant, undo that and raise `Refused`."""
+        """Return the result of `work`. If it changes a constant, undo that and raise `Refused`."""
         try:
-            outcome = work()
+            result = work()
         except BaseException:
-            self.put_back()
+            self.restore()
             raise
-        if not self.same(self._checks):
-            changed = self.changed()
-            if changed is not None:
-                raise Refused(changed)
-        return outcome
+        if not self.unchanged(self._checks):
+            error = self.changed()
+            if error is not None:
+                raise Refused(error)
+        return result
 
     def watch_query(self, work: Callable[[], Any]) -> Any:
         """As `watch`, for queries. They may not change constants at any feature level."""
-        return (self if self.guarded else Constants(self._cls, self._functions)).watch(work)
+        return (self if self.guarded else ConstantGuard(self._cls, self._functions)).watch(work)
 
-    def same(self, checks: Sequence[Callable[[], bool]] | None = None) -> bool:
+    def unchanged(self, checks: Sequence[Callable[[], bool]] | None = None) -> bool:
         """Whether no constant has changed, by these `checks`, or by comparing all in full."""
         try:
-            for same in checks or [each.same for each in self._watched]:
-                if not same():
+            for check in checks or [constant.is_unchanged for constant in self._constants]:
+                if not check():
                     return False
         except Exception:  # noqa: BLE001 - values of users' classes are compared
             return False
@@ -75,7 +76,7 @@ class Constants:
     def changed(self) -> ConstantChanged | None:
         """Undo all changes. Returns the error for the first constant whose value differed, or
         None."""
-        name = self.put_back()
+        name = self.restore()
         if name is None:
             return None
         return ConstantChanged(
@@ -83,18 +84,18 @@ class Constants:
             "new citizens would not have it. Keep in `self` what methods change"
         )
 
-    def put_back(self) -> str | None:
+    def restore(self) -> str | None:
         """Undo all changes. Returns the name of the first constant whose value differed, or
         None."""
-        changed = None
-        for each in self._watched:
+        first_changed = None
+        for constant in self._constants:
             try:
-                if each.same():
+                if constant.is_unchanged():
                     continue
-                alike = each.alike()
+                equal = constant.is_equal()
             except Exception:  # noqa: BLE001 - values of users' classes are compared
-                alike = False
-            each.restore()
-            if not alike and changed is None:
-                changed = each.name
-        return changed
+                equal = False
+            constant.restore()
+            if not equal and first_changed is None:
+                first_changed = constant.name
+        return first_changed

@@ -31,10 +31,10 @@ ARGUMENT_BYTES = 1 << 20
 
 MOST_ARGUMENT_BYTES = 1 << 28
 
-TOLD = frozenset(("arrive", "acclimated", "depart", "government"))
+GOVERNMENT_HOOKS = frozenset(("arrive", "acclimated", "depart", "government"))
 """Hooks that are called when the government changes."""
 
-HOOKS = TOLD | {"bootstrap", "snapshot", "join", "session_ended", "due", "tick"}
+HOOKS = GOVERNMENT_HOOKS | {"bootstrap", "snapshot", "join", "session_ended", "due", "tick"}
 """Methods that only the island calls."""
 
 _MARK = "__paxos_replicated__"

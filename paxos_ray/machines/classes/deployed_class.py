@@ -1,4 +1,4 @@
-"""The class of a deployed object, as a citizen knows it."""
+"""The class of a deployed object, as a citizen loads it and as a program sends it."""
 
 from __future__ import annotations
 
@@ -12,10 +12,10 @@ from typing import Any
 
 from paxos_ray.machines.classes.call_digest import signatures_of
 from paxos_ray.machines.classes.constant_finder import unpicklable
-from paxos_ray.machines.classes.constant_guard import Constants
+from paxos_ray.machines.classes.constant_guard import ConstantGuard
 from paxos_ray.machines.classes.decorators import (
     ARGUMENT_BYTES,
-    TOLD,
+    GOVERNMENT_HOOKS,
     check_class,
     hooks_of,
     methods_of,
@@ -32,10 +32,7 @@ from paxos_ray.machines.errors import (
     WrongKind,
     format_error,
 )
-from paxos_ray.machines.level import LEVEL
 from paxos_ray.machines.pickling.by_value import (
-    SHARED_CLASSES,
-    Catalogue,
     Key,
     Limited,
     key_of,
@@ -44,7 +41,6 @@ from paxos_ray.machines.pickling.by_value import (
     pack_class,
     was_sent,
 )
-from paxos_ray.machines.pickling.changed_classes import unpack_arguments
 from paxos_ray.machines.pickling.fingerprint import fingerprint
 from paxos_ray.machines.pickling.structural_digest import examine_class
 from paxos_ray.machines.pickling.user_modules import including_package_of, is_user_module
@@ -56,17 +52,17 @@ PYTHON = "{}.{}".format(*sys.version_info)
 
 
 class DeployedClass:
-    """A class and what a citizen needs to know of it, made from what `pack_for_deployment`
-    returns."""
+    """A loaded class, with its methods, hooks and constants. It has no state of any object, so
+    several objects can use it: see `class_cache`."""
 
-    def __init__(self, fingerprint: str, packed: bytes) -> None:
-        """Raises `InvalidClass`."""
+    def __init__(self, fingerprint: str, packed: bytes, *, guarded: bool = False) -> None:
+        """Load the result of `pack_for_deployment`. With `guarded`, calls may not change its
+        constants. Raises `InvalidClass`."""
         try:
             cls: Any = retry_on_recursion_error(lambda: load_class(packed))
-        except BaseException as error:  # noqa: BLE001 - what is unpickled may raise anything
-            why = f"the class cannot be read: {format_error(error)}"
-            raise InvalidClass(why) from None
-        self.terms = options_of(cls)
+        except BaseException as error:  # noqa: BLE001 - unpickling can raise nearly anything
+            raise InvalidClass(f"the class cannot be read: {format_error(error)}") from None
+        self.options = options_of(cls)
         check_class(cls)
         self.fingerprint = fingerprint
         self.packed = packed
@@ -79,25 +75,26 @@ class DeployedClass:
             name: getattr(cls, name) for name in self.methods
         }
         self.hooks = hooks_of(cls)
-        self.catalogue = Catalogue()
+        self.own_classes: dict[Key, type] = {}
+        """The class itself, and the user's classes that it refers to."""
         with including_package_of(cls) if was_sent(cls) else nullcontext():
-            for each in examine_class(cls)[1]:
-                self.catalogue.own(each)
-            self.constants = _constants(cls, self.functions)
-            """None if its methods cannot change any constants, as with most classes."""
-        # Callers name the classes of installed packages. If the class was sent with the code of its
-        # package, they mean those that were sent with it.
-        installed = any(not is_user_module(module) for module, _ in self.catalogue.names())
-        self._find = self._sent_as if installed else None
+            for own in examine_class(cls)[1]:
+                self.own_classes.setdefault(key_of(own), own)
+            guard = _guard_of(cls, self.functions)
+        self.includes_package = any(not is_user_module(module) for module, _ in self.own_classes)
+        """Whether it was sent with the code of its package, although that is installed."""
+        self.has_blind_spots = guard is None or guard.has_blind_spots
+        """Whether its methods may be able to change constants unnoticed."""
+        self.constants = guard or None
+        """None if it has no constants that need a guard, as most classes."""
+        if self.constants is not None:
+            self.constants.guarded = guarded
 
-    def _sent_as(self, module: str, name: str) -> type | None:
-        return self.catalogue.get((module, name))
-
-    @property
+    @cached_property
     def listens(self) -> frozenset[str]:
         """The parts of `Listener` and `Alarmed` that the class defines."""
         listens = {"session_ended", "due"} & self.hooks
-        return frozenset(listens | ({"governed"} if TOLD & self.hooks else set()))
+        return frozenset(listens | ({"governed"} if GOVERNMENT_HOOKS & self.hooks else set()))
 
     def check_call(
         self, object: str, method: str, arguments: tuple[Any, ...], query: bool
@@ -118,47 +115,31 @@ class DeployedClass:
         self.check_size(method, len(payload))
         return payload
 
-    def arguments(
-        self, payload: bytes, level: int = LEVEL
-    ) -> tuple[tuple[Any, ...], dict[str, Any]]:
-        """The positional and the named arguments of a call at this feature level. Raises
-        `InvalidArguments`."""
-        catalogue = self.catalogue
-        before, catalogue.shares = catalogue.shares, level >= SHARED_CLASSES
-        try:
-            positional, named = unpack_arguments(payload, catalogue, self._find, level)
-        except BaseException as error:  # noqa: BLE001 - what is unpickled may raise anything
-            what = f"the arguments cannot be read: {format_error(error)}"
-            raise InvalidArguments(what) from None
-        finally:  # `Catalogue.sharing` would slow down each call
-            catalogue.shares = before
-        return positional, named
-
-    def mend_constants(self) -> None:
-        """Undo what a hook has changed in the constants that is not called at a fixed position of
-        the log."""
+    def restore_constants(self) -> None:
+        """Undo changes to constants made by code that runs outside the log, such as the hooks
+        `snapshot`, `join` and `due`."""
         if self.constants is not None and self.constants.guarded:
-            self.constants.put_back()
+            self.constants.restore()
 
-    def check_size(self, method: str, weight: int) -> None:
+    def check_size(self, method: str, size: int) -> None:
         """Raises `TooLarge` if the arguments of a call have more than the allowed number of
         bytes."""
-        check_size(f"{self.name}.{method}", weight, self.terms.argument_bytes)
+        check_size(f"{self.name}.{method}", size, self.options.argument_bytes)
 
     @cached_property
     def about(self) -> dict[str, Any]:
-        """What a caller needs to know, in plain values."""
+        """The description of the class for callers, in plain values."""
         return {
             "class": self.name,
             "fingerprint": self.fingerprint,
             "methods": dict(self.methods),
-            "argument_bytes": self.terms.argument_bytes,
+            "argument_bytes": self.options.argument_bytes,
             "parameters": parameters_of(self.cls),
             "signatures": signatures_of(self.cls),
         }
 
     def snapshot(self) -> dict[str, Any]:
-        """The class in a snapshot, and what is to be known of it where it cannot be loaded."""
+        """The class in a snapshot, with a description for citizens that cannot load it."""
         return {
             "fingerprint": self.fingerprint,
             "class": self.packed,
@@ -169,23 +150,23 @@ class DeployedClass:
         }
 
 
-def check_size(what: str, weight: int, limit: int) -> None:
-    """Raises `TooLarge` if the arguments of `what` have `weight` bytes, and `limit` are allowed."""
-    if weight > limit:
+def check_size(method: str, size: int, limit: int) -> None:
+    """Raises `TooLarge` if the arguments of `method` have more than `limit` bytes."""
+    if size > limit:
         raise TooLarge(
-            f"the arguments of {what} have {weight:,} bytes, the class allows {limit:,} "
+            f"the arguments of {method} have {size:,} bytes, the class allows {limit:,} "
             "(see argument_bytes of paxos_ray.replicated)"
         )
 
 
-def pack_arguments(what: str, args: tuple[Any, ...], kwargs: dict[str, Any], limit: int) -> bytes:
+def pack_arguments(method: str, args: tuple[Any, ...], kwargs: dict[str, Any], limit: int) -> bytes:
     """The pickled arguments of a call. Raises `InvalidArguments`, `TooLarge`."""
     try:
         payload = pack((args, kwargs))
     except Exception as error:
-        why = f"the arguments of {what} cannot be pickled: {format_error(error)}"
+        why = f"the arguments of {method} cannot be pickled: {format_error(error)}"
         raise InvalidArguments(why) from error
-    check_size(what, len(payload), limit)
+    check_size(method, len(payload), limit)
     return payload
 
 
@@ -208,25 +189,25 @@ def fingerprints_of(cls: type) -> tuple[str, str]:
     """The fingerprint of the class, and the one that it has if it is sent with the code of its
     package. They differ only for installed classes."""
     with including_package_of(cls):
-        whole = fingerprint(cls)
-    return fingerprint(cls), whole
+        with_package = fingerprint(cls)
+    return fingerprint(cls), with_package
 
 
 def companions_of(cls: type) -> tuple[tuple[str, str, bytes], ...]:
     """The user's other classes that the module of `cls` names, each as module, name and pickle.
     Instances of them may be in the state of an object, though `cls` does not refer to them."""
     known = examine_class(cls)[1]
-    found = []
-    for each in list(vars(sys.modules.get(cls.__module__, object)).values()):
-        if isinstance(each, type) and each not in known and is_user_module(each.__module__):
+    companions = []
+    for other in list(vars(sys.modules.get(cls.__module__, object)).values()):
+        if isinstance(other, type) and other not in known and is_user_module(other.__module__):
             with suppress(Exception):  # many classes have nothing to do with the object
-                found.append((*key_of(each), pack_class(each, Limited(ARGUMENT_BYTES))))
-    return tuple(found)
+                companions.append((*key_of(other), pack_class(other, Limited(ARGUMENT_BYTES))))
+    return tuple(companions)
 
 
-def _constants(cls: type, functions: dict[str, Callable[..., Any]]) -> Constants | None:
+def _guard_of(cls: type, functions: dict[str, Callable[..., Any]]) -> ConstantGuard | None:
     try:
-        return Constants(cls, functions.values()) or None
+        return ConstantGuard(cls, functions.values())
     except Exception:  # constants that raise when they are compared must not prevent a deployment
         log.exception("changes to the constants of %s will not be noticed", cls.__qualname__)
         return None

@@ -8,19 +8,20 @@ from __future__ import annotations
 from typing import Any, NoReturn
 
 from paxos_ray.core.position import Position
+from paxos_ray.machines.classes.class_cache import ClassCache
 from paxos_ray.machines.classes.decorators import ARGUMENT_BYTES, ClassOptions
 from paxos_ray.machines.classes.deployed_class import PYTHON, DeployedClass
 from paxos_ray.machines.classes.deployed_object import DeployedObject
+from paxos_ray.machines.classes.host import ObjectHost
 from paxos_ray.machines.classes.results import Refused
 from paxos_ray.machines.classes.timers import Timers
 from paxos_ray.machines.context import Context
 from paxos_ray.machines.errors import CannotSnapshot, ClassNeeded
-from paxos_ray.machines.pickling.by_value import Catalogue
 from paxos_ray.machines.pickling.structural_digest import structural_digest
 
 
 class MissingClass(DeployedClass):
-    """What a snapshot says of a class that cannot be loaded."""
+    """The description, from a snapshot, of a class that cannot be loaded."""
 
     def __init__(self, snapshot: dict[str, Any]) -> None:
         self.fingerprint, self.packed = snapshot["fingerprint"], snapshot["class"]
@@ -29,56 +30,56 @@ class MissingClass(DeployedClass):
         self.about = dict(snapshot["about"])
         self.cls, self.name = object, self.about["class"]
         self.methods, self.functions = self.about["methods"], {}
-        self.terms = ClassOptions(ARGUMENT_BYTES, checks_first=False)
-        self.catalogue, self.constants = Catalogue(), None
+        self.options = ClassOptions(ARGUMENT_BYTES, checks_first=False)
+        self.own_classes, self.constants = {}, None
 
 
 class ObjectWithoutClass(DeployedObject):
-    """An object without its class. `missed` are the hooks that would have been called, with their
-    arguments: it is told later."""
+    """An object without its class. It stores the hooks that it misses, with their arguments, for
+    its successor."""
 
-    def __init__(self, name: str, snapshot: dict[str, Any]) -> None:
-        super().__init__(name, MissingClass(snapshot))
+    def __init__(self, name: str, snapshot: dict[str, Any], host: ObjectHost) -> None:
+        super().__init__(name, MissingClass(snapshot), host)
         self._snapshot = snapshot
         self._missed: list[tuple[str, tuple[Any, ...]]] = list(snapshot.get("missed", ()))
         self.timers = Timers(snapshot.get("timers", ()))
         self.was_due: int | None = snapshot.get("due")
         """When it was due next, as of the snapshot."""
 
-    def _checked(self, method: str, arguments: tuple[Any, ...], query: bool) -> NoReturn:
+    def _check_call(self, method: str, arguments: tuple[Any, ...], query: bool) -> NoReturn:
         raise self.needs_class()
 
     def needs_class(self) -> ClassNeeded:
         """The error for all calls."""
-        blueprint = self.blueprint
+        code = self.code
         return ClassNeeded(
-            f"the code of {self.name!r} was compiled by Python {blueprint.python}, and this is "
-            f"Python {PYTHON}. Its state waits until a program deploys {blueprint.name} again: "
-            f"island.deploy({self.name!r}, {blueprint.name})"
+            f"the code of {self.name!r} was compiled by Python {code.python}, and this is "
+            f"Python {PYTHON}. Its state waits until a program deploys {code.name} again: "
+            f"island.deploy({self.name!r}, {code.name})"
         )
 
-    def present_state(self) -> bytes:
-        """See `DeployedObject.present_state`."""
+    def packed_for_upgrade(self) -> bytes:
+        """See `DeployedObject.packed_for_upgrade`."""
         calls = len(self._snapshot["journal"])
         if calls:
             raise Refused(
                 CannotSnapshot(
                     f"the snapshot of {self.name!r} has {calls} calls after the state, which only "
-                    f"Python {self.blueprint.python} can repeat: restore it there once"
+                    f"Python {self.code.python} can repeat: restore it there once"
                 )
             )
         return bytes(self._snapshot["checkpoint"])
 
-    def tell_missed(self, successor: DeployedObject, context: Context) -> None:
-        """See `DeployedObject.tell_missed`."""
-        for hook, told in self._missed:
+    def deliver_missed_hooks(self, successor: DeployedObject, context: Context) -> None:
+        """See `DeployedObject.deliver_missed_hooks`."""
+        for hook, args in self._missed:
             if hook != "session_ended":
-                successor.governed(hook, told, context)
+                successor.governed(hook, args, context)
             elif hook in successor.hooks:
-                successor.session_ended(Position(*told), context)
+                successor.session_ended(Position(*args), context)
 
-    def _hook(self, hook: str, told: tuple[Any, ...], context: Context) -> bool:
-        self._missed.append((hook, told))
+    def _call_hook(self, hook: str, args: tuple[Any, ...], context: Context) -> bool:
+        self._missed.append((hook, args))
         return True
 
     def due(self) -> int | None:
@@ -86,23 +87,23 @@ class ObjectWithoutClass(DeployedObject):
         return None
 
     @property
-    def apart(self) -> bool:
-        """See `Checkpointed.apart`."""
+    def has_slow_digest(self) -> bool:
+        """See `DeployedObject.has_slow_digest`."""
         return False
 
-    def likeness(self) -> bytes:
-        """See `Checkpointed.structural_digest`. The state itself cannot be compared without its
+    def digest(self) -> bytes:
+        """See `DeployedObject.structural_digest`. The state itself cannot be compared without its
         classes."""
-        return structural_digest((self.blueprint.fingerprint, "waits", self._missed))
+        return structural_digest((self.code.fingerprint, "waits", self._missed))
 
     def snapshot(self) -> dict[str, Any]:
         """See `Machine.snapshot`."""
         return {**self._snapshot, "missed": self._missed.copy()}
 
 
-def restored(name: str, snapshot: Any) -> DeployedObject:
+def restored(name: str, snapshot: Any, classes: ClassCache, host: ObjectHost) -> DeployedObject:
     """The object of a snapshot, which waits if its code cannot run here. Raises
     `InvalidSnapshot`."""
     if type(snapshot) is dict and snapshot.get("python", PYTHON) != PYTHON:
-        return ObjectWithoutClass(name, snapshot)
-    return DeployedObject.restored(name, snapshot)
+        return ObjectWithoutClass(name, snapshot, host)
+    return DeployedObject.restored(name, snapshot, classes, host)

@@ -8,10 +8,7 @@ from __future__ import annotations
 from threading import get_ident
 
 from paxos_ray.machines.errors import NestedCall
-from paxos_ray.machines.level import LEVEL
-
-NO_NESTED_CALLS = 8
-"""The feature level from which handles raise in a method. Older entries replay as they ran."""
+from paxos_ray.machines.level import LEVEL, Feature
 
 running: dict[int, RunningMethod] = {}
 """The method that each thread is running, by the thread's id."""
@@ -51,7 +48,7 @@ def refuse_nested_call(island: str) -> None:
     caller = running.get(get_ident()) if running else None
     if caller is None or (caller.is_query and own_island and island not in own_island):
         return
-    if caller.level >= NO_NESTED_CALLS:
+    if caller.level >= Feature.NO_NESTED_CALLS:
         # This text is part of the replicated state if a method catches the error and stores it.
         raise NestedCall(
             f"{caller.method} of {caller.object!r} used a handle of an island. A replicated method "

@@ -1,8 +1,8 @@
 """Hands the state and the timers of an object over to another class.
 
 A state is pickled apart from code: its instances refer to their classes by name, and the code of
-classes that the object's class does not refer to is beside it. So another class can take the state
-over, also one that another Python has compiled.
+classes that the object's class does not refer to is stored beside it. So another class can take the
+state over, even if the old one was compiled by another Python.
 """
 
 from __future__ import annotations
@@ -12,36 +12,32 @@ from contextlib import contextmanager
 from inspect import signature
 from typing import Any
 
+from paxos_ray.machines.classes.checkpoints import ObjectState
 from paxos_ray.machines.classes.deployed_class import PYTHON, DeployedClass
 from paxos_ray.machines.classes.results import Refused
-from paxos_ray.machines.classes.timers import Order, Timers
+from paxos_ray.machines.classes.timers import TimerOrder, Timers
 from paxos_ray.machines.errors import ClassNeeded, InvalidClass, format_error
-from paxos_ray.machines.pickling.by_value import (
-    SHARED_CLASSES,
-    Classes,
-    Key,
-    makes_code,
-    pack,
-    unpack,
-)
-from paxos_ray.machines.pickling.changed_classes import BY_NAME, ByName, Mismatch
+from paxos_ray.machines.level import Feature
+from paxos_ray.machines.pickling.by_value import Classes, Key, makes_code, pack, unpack
+from paxos_ray.machines.pickling.changed_classes import ByName, Mismatch
 from paxos_ray.machines.pickling.layouts import layouts_in
 from paxos_ray.machines.pickling.user_modules import is_user_module
 
 _REPLACE = "give the new version of the class another name, and let migrate replace the instances"
 
 
-class Transfer:
-    """Loads one pickle of the class `old` for the class `new`. Instances of the former become
-    instances of the latter, and those of other classes get the newest code of these: that of `new`
-    or of `others`. `level` is the island's feature level."""
+class StateMigration:
+    """Loads one pickle of the object `old` for the object `new`. Instances of the old class become
+    instances of the new one. Other classes get their newest code: from the new class, or from
+    `others`. `level` is the island's feature level."""
 
-    def __init__(self, new: DeployedClass, old: DeployedClass, others: Classes, level: int) -> None:
-        self._new, self._old, self._by_name = new, old, level >= BY_NAME
-        self._shares = level >= SHARED_CLASSES
+    def __init__(self, new: ObjectState, old: ObjectState, others: Classes, level: int) -> None:
+        self._new, self._old, self._by_name = new.code, old.code, level >= Feature.FIELDS_BY_NAME
+        self._catalogue, self._old_catalogue = new.catalogue, old.catalogue
+        self._shares = level >= Feature.SHARED_CLASSES
         self._sent = {(module, name): packed for module, name, packed in others}
         self._names = dict.fromkeys((*new.catalogue.names(), *self._sent))
-        self._old_layouts = layouts_in(old.packed) if self._by_name else {}
+        self._old_layouts = layouts_in(old.code.packed) if self._by_name else {}
         self._loader = ByName(new.catalogue, self._find, self._old_layouts.get)
         self._moves: dict[Key, Key] = {}  # from old names to new ones
         self._orphans: dict[type, Key] = {}  # old classes that the new program seems to lack
@@ -51,7 +47,7 @@ class Transfer:
         raises."""
         if not self._by_name:
             with self._loading():
-                return unpack(packed, self._new.catalogue, self._find)
+                return unpack(packed, self._catalogue, self._find)
         try:
             with self._loading():
                 state = self._loader.load(packed)
@@ -76,7 +72,7 @@ class Transfer:
                 return tuple, ()  # it may be impossible to pickle
             return None
 
-        pack(state_of(), self._new.catalogue, inspect)
+        pack(state_of(), self._catalogue, inspect)
         if problems:
             raise self._refused(min(problems))
 
@@ -93,7 +89,7 @@ class Transfer:
 
     @contextmanager
     def _loading(self) -> Iterator[None]:
-        catalogue = self._new.catalogue
+        catalogue = self._catalogue
         catalogue.heir = self._successor if self._by_name else self._successor_below_level_8
         try:
             with catalogue.sharing(self._shares):
@@ -107,14 +103,14 @@ class Transfer:
             return self._new.cls
         if (match := self._match(key)) is not None:
             return self._new_class(match)
-        catalogue, old = self._new.catalogue, self._old_class(key)
+        catalogue, old = self._catalogue, self._old_class(key)
         if self._shares and packed:
             # It is loaded again, so that it refers to the same classes as after a snapshot.
-            for each in layouts_in(packed):
-                if each == self._old.key or self._match(each) is not None:
-                    successor = catalogue.find(each, b"")
-                    if catalogue.get(each) is None:
-                        catalogue.former[each] = successor
+            for referenced in layouts_in(packed):
+                if referenced == self._old.key or self._match(referenced) is not None:
+                    successor = catalogue.find(referenced, b"")
+                    if catalogue.get(referenced) is None:
+                        catalogue.former[referenced] = successor
             old = None
         cls = old or catalogue.get(key) or catalogue.load(packed)
         # A class that has only come with calls may be one that this program does not import.
@@ -125,10 +121,10 @@ class Transfer:
     def _successor_below_level_8(self, key: Key, _: bytes) -> type | None:
         if key == self._old.key:
             return self._new.cls
-        catalogue = self._new.catalogue
-        if (found := _alike(key, catalogue.names())) is not None:
+        catalogue = self._catalogue
+        if (found := _same_name(key, catalogue.names())) is not None:
             return catalogue.get(found)
-        if (found := _alike(key, self._sent)) is not None:
+        if (found := _same_name(key, self._sent)) is not None:
             return catalogue.load(self._sent[found])
         return self._old_class(key)
 
@@ -136,20 +132,23 @@ class Transfer:
         """The name in the new program of the old class `key`; None if that is not certain."""
         if key in self._names:
             return key
-        found = self._namesakes(key)
-        if len(found) > 1 or key not in self._old_layouts:
-            found = [each for each in found if self._has_moved(key[0], each[0])]
-        if len(found) != 1:
+        candidates = self._namesakes(key)
+        if len(candidates) > 1 or key not in self._old_layouts:
+            candidates = [name for name in candidates if self._has_moved(key[0], name[0])]
+        if len(candidates) != 1:
             return None
-        self._moves[key] = found[0]
-        if len(same := sorted(old for old, new in self._moves.items() if new == found[0])) > 1:
-            first, second, new = map(".".join, (*same[:2], found[0]))
+        self._moves[key] = candidates[0]
+        if (
+            len(sources := sorted(old for old, new in self._moves.items() if new == candidates[0]))
+            > 1
+        ):
+            first, second, new = map(".".join, (*sources[:2], candidates[0]))
             raise Mismatch(f"both {first} and {second} would become {new}")
-        return found[0]
+        return candidates[0]
 
     def _namesakes(self, key: Key) -> list[Key]:
         """The classes of the same name that the new program has and the old one did not."""
-        return [each for each in self._names if each[1] == key[1] and each not in self._old_layouts]
+        return [name for name in self._names if name[1] == key[1] and name not in self._old_layouts]
 
     def _has_moved(self, old: str, new: str) -> bool:
         """Whether the module `old` is now called `new`: it is or was the main program, has moved
@@ -162,7 +161,7 @@ class Transfer:
         )
 
     def _new_class(self, key: Key) -> type:
-        catalogue = self._new.catalogue
+        catalogue = self._catalogue
         if key in self._sent and key not in catalogue.names():
             return catalogue.load(self._sent[key])
         return catalogue.get(key) or self._new.cls
@@ -170,7 +169,7 @@ class Transfer:
     def _old_class(self, key: Key) -> type | None:
         """The old class itself; None if its code is in the pickle. Raises `Refused`."""
         if self._old.python == PYTHON:
-            return self._old.catalogue.get(key)
+            return self._old_catalogue.get(key)
         raise Refused(
             ClassNeeded(
                 f"the state contains instances of {'.'.join(key)}, whose code was compiled by "
@@ -180,7 +179,7 @@ class Transfer:
 
     def _keep_former_names(self) -> None:
         """Let programs that still have the old names send instances of the new classes."""
-        catalogue = self._new.catalogue
+        catalogue = self._catalogue
         for key in self._names:
             catalogue.former.pop(key, None)
         aliases = [key for key, packed in self._sent.items() if key not in layouts_in(packed)]
@@ -198,8 +197,8 @@ class Transfer:
                 )
             )
         key = module, name
-        known = key == old.key or key in self._sent or new.catalogue.get(key) is not None
-        return new.catalogue.find(key, b"") if known else None
+        known = key == old.key or key in self._sent or self._catalogue.get(key) is not None
+        return self._catalogue.find(key, b"") if known else None
 
     def _orphaned(self, key: Key) -> str:
         return (
@@ -212,42 +211,46 @@ class Transfer:
         return Refused(InvalidClass(f"{self._new.name} cannot take over the state: {why}"))
 
 
-def _alike(key: Key, names: Iterable[Key]) -> Key | None:
+def _same_name(key: Key, names: Iterable[Key]) -> Key | None:
     """The name in `names` of the class that was called `key`. A file's module is `__main__` if it
     is the main program, and has another name if it is imported."""
     module, name = key
-    alike = [each for each in names if each[1] == name and "__main__" in (module, each[0])]
-    return key if key in names else next(iter(alike), None)
+    candidates = [other for other in names if other[1] == name and "__main__" in (module, other[0])]
+    return key if key in names else next(iter(candidates), None)
 
 
-def transfer_timers(
-    object: str, timers: Timers, new: DeployedClass, old: DeployedClass, others: Classes, level: int
-) -> list[Order]:
-    """The timers of the object called `object`, for its new class. Raises `InvalidClass`."""
-    orders: list[Order] = []
+def migrate_timers(
+    timers: Timers, new: ObjectState, old: ObjectState, others: Classes, level: int
+) -> list[TimerOrder]:
+    """The timers of an object, for its new class. Raises `InvalidClass`."""
+    orders: list[TimerOrder] = []
     for name, timer in timers:
-        what = f"the timer {name!r} of {object!r}"
-        if new.methods.get(timer.method) is not False:
+        label = f"the timer {name!r} of {new.name!r}"
+        if new.code.methods.get(timer.method) is not False:
             raise InvalidClass(
-                f"{new.name} has no method {timer.method!r}, which {what} will call: "
+                f"{new.code.name} has no method {timer.method!r}, which {label} will call: "
                 "keep it until there is no such timer"
             )
         try:
-            arguments = Transfer(new, old, others, level).load_arguments(timer.payload)
+            arguments = StateMigration(new, old, others, level).load_arguments(timer.payload)
             payload = pack(arguments, new.catalogue)
         except BaseException as error:
-            why = f"the arguments of {what} cannot be taken over: {format_error(error)}"
+            why = f"the arguments of {label} cannot be taken over: {format_error(error)}"
             raise InvalidClass(why) from error
-        if level >= BY_NAME and (why := _unfit(new, old, timer.method, arguments[0])):
+        if level >= Feature.FIELDS_BY_NAME and (
+            why := _signature_mismatch(new.code, old.code, timer.method, arguments[0])
+        ):
             raise InvalidClass(
-                f"{new.name}.{timer.method} cannot take the arguments of {what}: {why}. Until "
-                "there is no such timer, only add parameters at the end, with defaults"
+                f"{new.code.name}.{timer.method} cannot take the arguments of {label}: {why}. "
+                "Until there is no such timer, only add parameters at the end, with defaults"
             )
         orders.append((name, tuple(timer._replace(payload=payload))))
     return orders
 
 
-def _unfit(new: DeployedClass, old: DeployedClass, method: str, args: tuple[Any, ...]) -> str:
+def _signature_mismatch(
+    new: DeployedClass, old: DeployedClass, method: str, args: tuple[Any, ...]
+) -> str:
     """Says why the new version of a method cannot be called with `args`; empty if it can."""
     try:
         signature(new.functions[method]).bind(None, *args)

@@ -2,6 +2,8 @@
 
 They are part of the replicated state, and each one is called at one position of the log, on all
 citizens alike. The time is the log's, which stands still while the island does.
+
+`replica.scheduling` knows which object is due next, and `DeployedObject.tick` fires its timer.
 """
 
 from __future__ import annotations
@@ -14,8 +16,8 @@ from paxos_ray.machines.classes.decorators import unknown_method
 from paxos_ray.machines.classes.deployed_class import DeployedClass
 from paxos_ray.machines.errors import InvalidArguments, UnknownMethod, format_error
 from paxos_ray.machines.paging.paged_map import Pages
-from paxos_ray.machines.pickling.by_value import pack
-from paxos_ray.machines.replica.event_buffer import heft_of
+from paxos_ray.machines.pickling.by_value import Catalogue, pack
+from paxos_ray.machines.values.sizes import heft_of
 
 
 class Timer(NamedTuple):
@@ -28,57 +30,56 @@ class Timer(NamedTuple):
     payload: bytes
 
 
-Order = tuple[str, tuple[Any, ...] | None]
+TimerOrder = tuple[str, tuple[Any, ...] | None]
 """The name of a timer, and the fields of the new one; None to cancel it. Plain values, since an
 object may be served by another process."""
 
 
-class Orders:
-    """What one call orders. It takes effect when the call has succeeded.
+class TimerOrders:
+    """The timers that one call sets and cancels. They take effect when the call has succeeded.
 
     No answer here depends on the timers that exist: a call may be repeated later, to restore the
     object's state, and must then do the same as before."""
 
-    __slots__ = ("_blueprint", "made")
+    __slots__ = ("_catalogue", "_code", "orders")
 
-    def __init__(self, blueprint: DeployedClass) -> None:
-        self._blueprint = blueprint
-        self.made: list[Order] = []
+    def __init__(self, code: DeployedClass, catalogue: Catalogue) -> None:
+        self._code = code
+        self._catalogue = catalogue
+        self.orders: list[TimerOrder] = []
 
     def add(
         self, name: str, stamp: int, every: int | None, method: object, arguments: tuple[Any, ...]
     ) -> None:
         """Set the timer `name`, in place of an earlier one. Raises `UnknownMethod`,
         `InvalidArguments` and `TooLarge`."""
-        blueprint = self._blueprint
+        code = self._code
         method = getattr(method, "__name__", method)
         if type(method) is not str:
             raise InvalidArguments(f"a timer takes a method of the object, not {method!r}")
-        if method not in blueprint.methods:
-            raise unknown_method(blueprint.name, blueprint.methods, method)
-        if blueprint.methods[method]:
+        if method not in code.methods:
+            raise unknown_method(code.name, code.methods, method)
+        if code.methods[method]:
             raise UnknownMethod(
-                f"{blueprint.name}.{method} is a query: a timer calls methods that may change the "
-                "object"
+                f"{code.name}.{method} is a query: a timer calls methods that may change the object"
             )
         try:
-            signature(blueprint.functions[method]).bind(None, *arguments)
+            signature(code.functions[method]).bind(None, *arguments)
         except TypeError as error:
-            raise InvalidArguments(f"a timer for {blueprint.name}.{method}: {error}") from None
+            raise InvalidArguments(f"a timer for {code.name}.{method}: {error}") from None
         # The size of the pickle depends on which values are shared, which citizens may differ in.
-        blueprint.check_size(method, heft_of(arguments, blueprint.terms.argument_bytes))
+        code.check_size(method, heft_of(arguments, code.options.argument_bytes))
         try:
-            payload = pack((arguments, {}), blueprint.catalogue)
+            payload = pack((arguments, {}), self._catalogue)
         except Exception as error:  # noqa: BLE001 - pickling can raise nearly anything
             raise InvalidArguments(
-                f"the arguments of {blueprint.name}.{method} cannot be pickled: "
-                f"{format_error(error)}"
+                f"the arguments of {code.name}.{method} cannot be pickled: {format_error(error)}"
             ) from None
-        self.made.append((name, (stamp, every, method, payload)))
+        self.orders.append((name, (stamp, every, method, payload)))
 
     def cancel(self, name: str) -> None:
         """Cancel the timer `name`, if there is one."""
-        self.made.append((name, None))
+        self.orders.append((name, None))
 
 
 class Timers:
@@ -87,7 +88,8 @@ class Timers:
     __slots__ = ("_due", "_named")
 
     def __init__(self, snapshot: Iterable[Any] = ()) -> None:
-        """With those of a `snapshot`. Raises `TypeError` and `ValueError` if it is malformed."""
+        """Restore the timers of a `snapshot`. Raises `TypeError` and `ValueError` if it is
+        malformed."""
         self._named: dict[str, tuple[int, Timer]] = {}
         # In the order of calling: of those that are due at the same stamp, the first one that was
         # set comes first.
@@ -102,7 +104,7 @@ class Timers:
         """The names and timers, in the order of setting."""
         return iter([(name, timer) for name, (_, timer) in self._named.items()])
 
-    def follow(self, orders: Iterable[Order]) -> None:
+    def follow(self, orders: Iterable[TimerOrder]) -> None:
         """Carry out the orders of a call."""
         for name, fields in orders:
             self._drop(name)
@@ -114,8 +116,8 @@ class Timers:
         return self._due.first()[0][0] if self._due else None
 
     def take(self, stamp: int) -> tuple[str, Timer]:
-        """The first timer, which is being called at `stamp`. It is gone, unless it is a regular
-        one. That keeps its rhythm, and leaves out the times that have passed already."""
+        """Remove and return the first timer, which fires at `stamp`. A periodic one is set again:
+        it keeps its rhythm, and skips the times that have passed already."""
         name = self._due.first()[1]
         timer = self._named[name][1]
         self._drop(name)
@@ -128,7 +130,7 @@ class Timers:
         """All timers, in plain values."""
         return [(name, tuple(timer)) for name, timer in self]
 
-    def likeness(self) -> list[tuple[Any, ...]]:
+    def deterministic_part(self) -> list[tuple[Any, ...]]:
         """The part that is the same on every citizen. Equal arguments may have different
         pickles."""
         return [(name, *timer[:3]) for name, timer in self]

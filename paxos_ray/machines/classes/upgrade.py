@@ -1,12 +1,12 @@
-"""What a program sends to give an object another class, and how that is compared with the present
-one. `transfer` hands the state over."""
+"""The request that gives an object another class, and the comparison with its present class.
+`state_migration` hands the state over."""
 
 from __future__ import annotations
 
 import sys
 from contextlib import nullcontext, suppress
 from io import BytesIO
-from typing import Any, Final, Literal, NamedTuple
+from typing import Any, Literal, NamedTuple
 
 from paxos_ray.machines.classes.deployed_class import (
     PYTHON,
@@ -16,6 +16,7 @@ from paxos_ray.machines.classes.deployed_class import (
 )
 from paxos_ray.machines.errors import AlreadyDeployed, InvalidArguments, InvalidClass, format_error
 from paxos_ray.machines.pickling.by_value import (
+    Catalogue,
     Classes,
     Key,
     key_of,
@@ -29,15 +30,12 @@ from paxos_ray.machines.pickling.layouts import layouts_in
 from paxos_ray.machines.pickling.structural_digest import differences, examine_class
 from paxos_ray.machines.pickling.user_modules import including_package_of
 
-UPGRADES: Final = 4
-"""From this feature level on (see `level`), an object can get another class."""
-
 Comparison = Literal["same", "moved", "different"]
 """How a class relates to the deployed one. `moved` is the same code in other modules."""
 
 
 class Successor(NamedTuple):
-    """What a program sends to upgrade an object: the new class, as from `pack_for_deployment`; a
+    """The request to upgrade an object: the new class, as from `pack_for_deployment`; a
     pickled function that adapts the state, or nothing; and further classes of the program."""
 
     fingerprint: str
@@ -46,12 +44,12 @@ class Successor(NamedTuple):
     others: Classes = ()
 
     @classmethod
-    def checked(cls, given: tuple[Any, ...]) -> Successor:
+    def checked(cls, arguments: tuple[Any, ...]) -> Successor:
         """The successor in the arguments of a call. Raises `InvalidArguments`."""
-        match given:
+        match arguments:
             case str(), bytes(), bytes(), tuple(others):
-                if all(_is_a_class(each) for each in others):
-                    return cls(*given)
+                if all(_is_a_class(other) for other in others):
+                    return cls(*arguments)
         raise InvalidArguments("the registry's upgrade takes other arguments")
 
 
@@ -60,7 +58,7 @@ def _is_a_class(sent: Any) -> bool:
 
 
 def successor_of(cls: type, migrate: object = None) -> Successor:
-    """What to send to upgrade an object to the class `cls`: with the code of its package, even if
+    """The request to upgrade an object to the class `cls`. It has the code of its package, even if
     that is installed, as the nodes may not have the same version of it. Raises `InvalidClass` and
     `InvalidArguments`."""
     try:
@@ -72,45 +70,47 @@ def successor_of(cls: type, migrate: object = None) -> Successor:
 
 def _successor_of(cls: type, migrate: object) -> Successor:
     fingerprint, packed = pack_for_deployment(cls)
-    change = b""
+    packed_migrate = b""
     if migrate is not None:
         if not callable(migrate):
             raise InvalidArguments(f"migrate must be a function, not {migrate!r}")
         try:
-            change = pack_function(migrate)
+            packed_migrate = pack_function(migrate)
         except Exception as error:
             raise InvalidArguments(f"migrate cannot be pickled: {format_error(error)}") from error
     companions = companions_of(cls)
-    return Successor(fingerprint, packed, change, companions + _aliases(cls, companions))
+    return Successor(fingerprint, packed, packed_migrate, companions + _aliases(cls, companions))
 
 
 def _aliases(cls: type, companions: Classes) -> Classes:
     """The other names that classes have in their modules. After `Item = Article`, instances of a
     former class `Item` are those of `Article`, as with pickle."""
-    packed = {(module, name): each for module, name, each in companions}
-    named = list(vars(sys.modules.get(cls.__module__, object)).values())
-    classes = [each for each in named if isinstance(each, type) and key_of(each) in packed]
-    found = []
-    for each in dict.fromkeys(examine_class(cls)[1][1:] + classes):
-        for name, value in list(vars(sys.modules.get(each.__module__, object)).items()):
-            if value is each and name != each.__name__:
-                found.append((each.__module__, name, pack_class(each, BytesIO())))
-    return tuple(found)
+    packed = {(module, name): other for module, name, other in companions}
+    values = list(vars(sys.modules.get(cls.__module__, object)).values())
+    classes = [other for other in values if isinstance(other, type) and key_of(other) in packed]
+    aliases = []
+    for other in dict.fromkeys(examine_class(cls)[1][1:] + classes):
+        for name, value in list(vars(sys.modules.get(other.__module__, object)).items()):
+            if value is other and name != other.__name__:
+                aliases.append((other.__module__, name, pack_class(other, BytesIO())))
+    return tuple(aliases)
 
 
 def other_code(name: str, present: DeployedClass, packed: bytes) -> AlreadyDeployed:
     """The error for deploying a class under the name of an object with another one."""
-    changed = "it is not the class that was deployed"
+    difference = "it is not the class that was deployed"
     with suppress(Exception):  # whatever is wrong with the new class, all releases reply alike
-        changed = differences(present.cls, load_class(packed))
+        difference = differences(present.cls, load_class(packed))
     return AlreadyDeployed(
-        f"{name!r} has other code: {changed}. To put the new code under its state, call "
+        f"{name!r} has other code: {difference}. To put the new code under its state, call "
         f"island.upgrade({name!r}, …)"
     )
 
 
-def compare(present: DeployedClass, fingerprint: str, packed: bytes) -> Comparison:
-    """Compare a class with the deployed one.
+def compare(
+    present: DeployedClass, catalogue: Catalogue, fingerprint: str, packed: bytes
+) -> Comparison:
+    """Compare a class with the `present` one of an object that has this `catalogue`.
 
     The stored fingerprint alone cannot show a difference: release 0.3 gave some classes another one
     in each process. So both classes are loaded here, and compared anew. This is for queries only,
@@ -123,7 +123,7 @@ def compare(present: DeployedClass, fingerprint: str, packed: bytes) -> Comparis
                 return "different"
         except Exception:  # noqa: BLE001 - an upgrade says why the class cannot be loaded
             return "different"
-    known = present.catalogue.former.keys()
+    known = catalogue.former.keys()
     return "same" if known >= moved_classes(present, packed) else "moved"
 
 
@@ -137,7 +137,7 @@ def moved_classes(present: DeployedClass, packed: bytes) -> set[Key]:
     """The classes in a pickle that the deployed class knows in other modules."""
     try:
         old, new = layouts_in(present.packed).keys(), layouts_in(packed).keys()
-    except Exception:  # noqa: BLE001 - what is no pickle of a class has not moved
+    except Exception:  # noqa: BLE001 - a malformed pickle has no classes that could have moved
         return set()
     gone = {name for _, name in old - new}
     return {key for key in new - old if key[1] in gone}

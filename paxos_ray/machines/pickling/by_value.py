@@ -17,14 +17,14 @@ import itertools
 import pickle
 import sys
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from contextvars import ContextVar
 from importlib import import_module
 from io import BytesIO
 from operator import getitem
 from types import CodeType
-from typing import Any, Final
+from typing import Any
 from weakref import WeakKeyDictionary
 
 import cloudpickle
@@ -43,10 +43,6 @@ Classes = tuple[tuple[str, str, bytes], ...]
 """Classes, each as module, name and pickle."""
 
 
-SHARED_CLASSES: Final = 9
-"""From this feature level on (see `level`), a class that arrives adds the classes that it refers to
-to the catalogue. Below it, it has its own copies of those that have not arrived before."""
-
 _REMEMBERED = 64
 
 
@@ -60,13 +56,14 @@ class Catalogue:
 
     __slots__ = ("_classes", "_loaded", "_own", "_shared", "former", "heir", "shares")
 
-    def __init__(self) -> None:
-        self._classes: dict[Key, type] = {}  # the object's own are first
-        self._own: dict[Key, type] = {}
+    def __init__(self, own: Mapping[Key, type]) -> None:
+        """`own` has the object's own classes. It is not changed, so objects can share it."""
+        self._own = own
+        self._classes = dict(own)  # the object's own are first
         # so that each call need not load its classes again; by pickle and `shares`
         self._loaded: dict[tuple[bytes, bool], tuple[type, ClassLoader]] = {}
         self.shares = False
-        """Whether classes arrive as from the feature level `SHARED_CLASSES` on."""
+        """Whether classes arrive as from `Feature.SHARED_CLASSES` on."""
         # the classes that have arrived while it `shares`; True if they came within another one
         self._shared: dict[Key, bool] = {}
         self.former: dict[Key, type] = {}
@@ -74,14 +71,13 @@ class Catalogue:
         self.heir: Callable[[Key, bytes], type | None] | None = None
         """Finds a class instead of `get` while the object takes over the state of another."""
 
-    def own(self, cls: type) -> None:
-        """Add a class that the object's own class refers to. To be called before `find`."""
-        self._own.setdefault(key_of(cls), cls)
-        self._classes.setdefault(key_of(cls), cls)
-
     def get(self, key: Key) -> type | None:
         """The class of this name, or None."""
         return self._classes.get(key) or self.former.get(key)
+
+    def get_by_name(self, module: str, name: str) -> type | None:
+        """As `get`, in the form of a `Find`."""
+        return self.get((module, name))
 
     def find(self, key: Key, packed: bytes) -> type:
         """The class of this name; the packed one if there is none."""

@@ -1,4 +1,4 @@
-"""Finds what a function's code refers to and assigns to, apart from its own variables."""
+"""Finds the names that a function's code uses and assigns to, apart from its own variables."""
 
 from __future__ import annotations
 
@@ -12,17 +12,18 @@ _GLOBAL = frozenset(("LOAD_GLOBAL", "STORE_GLOBAL", "DELETE_GLOBAL", "LOAD_NAME"
 _SETTERS = frozenset(("setattr", "delattr"))
 
 
-class Stores(NamedTuple):
-    """Names that code assigns to or deletes: `globals`, variables of functions `around` it, and
-    attributes. Those in `attributes` may be of a class or a module; those in `of_locals` are of a
-    local variable, which may refer to one. Attributes of `self` are in neither. `any` says that the
-    code uses `setattr` or `delattr`, which can change any attribute."""
+class Assignments(NamedTuple):
+    """Names that code assigns to or deletes: `globals`, variables of enclosing functions
+    (`nonlocals`), and attributes. Those in `attributes` may be of a class or a module; those in
+    `of_locals` are of a local variable, which may refer to one. Attributes of `self` are in
+    neither. `by_setattr` says that the code uses `setattr` or `delattr`, which can change any
+    attribute."""
 
     globals: frozenset[str]
-    around: frozenset[str]
+    nonlocals: frozenset[str]
     attributes: frozenset[str]
     of_locals: frozenset[str]
-    any: bool
+    by_setattr: bool
 
 
 def nested_code(code: CodeType) -> Iterator[CodeType]:
@@ -41,43 +42,49 @@ def global_names(code: CodeType) -> tuple[str, ...]:
 
 
 @lru_cache(maxsize=4096)
-def stores(code: CodeType) -> Stores:
-    """What this code and its inner functions assign to."""
-    globals, around, attributes, of_locals = set[str](), set[str](), set[str](), set[str]()
+def assignments(code: CodeType) -> Assignments:
+    """The names that this code and its inner functions assign to."""
+    globals, nonlocals, attributes, of_locals = set[str](), set[str](), set[str](), set[str]()
     for inner in nested_code(code):
         instructions = list(dis.get_instructions(inner))
-        for place, each in enumerate(instructions):
-            if each.opname in ("STORE_GLOBAL", "DELETE_GLOBAL"):
-                globals.add(each.argval)
-            elif each.opname in ("STORE_DEREF", "DELETE_DEREF") and each.argval in code.co_freevars:
-                around.add(each.argval)
-            elif each.opname in ("STORE_ATTR", "DELETE_ATTR"):
-                owner = _owner(instructions, place)
+        for index, instruction in enumerate(instructions):
+            if instruction.opname in ("STORE_GLOBAL", "DELETE_GLOBAL"):
+                globals.add(instruction.argval)
+            elif (
+                instruction.opname in ("STORE_DEREF", "DELETE_DEREF")
+                and instruction.argval in code.co_freevars
+            ):
+                nonlocals.add(instruction.argval)
+            elif instruction.opname in ("STORE_ATTR", "DELETE_ATTR"):
+                owner = _owner(instructions, index)
                 if owner is None or owner in inner.co_varnames[:1] or "__class__" in inner.co_names:
                     if owner != "self" or "__class__" in inner.co_names:
-                        attributes.add(each.argval)
+                        attributes.add(instruction.argval)
                 else:
-                    of_locals.add(each.argval)
-    names = frozenset(globals), frozenset(around), frozenset(attributes), frozenset(of_locals)
-    return Stores(*names, any(not _SETTERS.isdisjoint(each.co_names) for each in nested_code(code)))
+                    of_locals.add(instruction.argval)
+    names = frozenset(globals), frozenset(nonlocals), frozenset(attributes), frozenset(of_locals)
+    return Assignments(
+        *names,
+        any(not _SETTERS.isdisjoint(instruction.co_names) for instruction in nested_code(code)),
+    )
 
 
-def _owner(instructions: list[dis.Instruction], place: int) -> str | None:
+def _owner(instructions: list[dis.Instruction], index: int) -> str | None:
     """The local variable at the beginning of an assignment's target, such as `item` in
     `item.tags.first`; None if it begins with something else, or cannot be found."""
-    load = instructions[place - 1]  # right for a plain assignment to an attribute of a variable
-    begins = _begin(instructions[place])
-    if not load.opname.startswith("LOAD_FAST") and begins is not None:
+    load = instructions[index - 1]  # right for a plain assignment to an attribute of a variable
+    start = _source_start(instructions[index])
+    if not load.opname.startswith("LOAD_FAST") and start is not None:
         loads = (each for each in instructions if each.opname.startswith("LOAD_"))
-        load = next((each for each in loads if _begin(each) == begins), load)
+        load = next((each for each in loads if _source_start(each) == start), load)
     if not load.opname.startswith("LOAD_FAST"):
         return None
     loaded = load.argval  # one instruction may load both the value and the variable
     return str(loaded[-1] if isinstance(loaded, tuple) else loaded)
 
 
-def _begin(instruction: dis.Instruction) -> tuple[int, int] | None:
-    at = instruction.positions
-    if at is None or at.lineno is None or at.col_offset is None:
+def _source_start(instruction: dis.Instruction) -> tuple[int, int] | None:
+    span = instruction.positions
+    if span is None or span.lineno is None or span.col_offset is None:
         return None
-    return at.lineno, at.col_offset
+    return span.lineno, span.col_offset

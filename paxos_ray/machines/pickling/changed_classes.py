@@ -16,15 +16,12 @@ from enum import Flag
 from functools import reduce
 from io import BytesIO
 from operator import or_
-from typing import Any, Final
+from typing import Any
 
+from paxos_ray.machines.level import Feature
 from paxos_ray.machines.pickling.by_value import Catalogue, Find, Key, resolve, unpack, using
 from paxos_ray.machines.pickling.layouts import Layout, layout_of, layouts_in
 from paxos_ray.machines.values.scalar_types import ATOMS
-
-BY_NAME: Final = 8
-"""The feature level from which upgrades and the arguments of calls match fields by name, and
-upgrades match moved classes and check the arguments of timers."""
 
 _FACTORIES = (list, dict, set, frozenset, tuple, deque, OrderedDict, bytearray, str, int, float)
 """Default factories that give the same value on every citizen. Others, such as `uuid4`, may not."""
@@ -161,7 +158,7 @@ class ByName:
 def unpack_arguments(payload: bytes, catalogue: Catalogue, find: Find | None, level: int) -> Any:
     """The arguments of a call, whose caller may have other versions of their classes. Raises
     `Mismatch`, and whatever unpickling raises."""
-    if level < BY_NAME or (find is None and b"resolve" not in payload):
+    if level < Feature.FIELDS_BY_NAME or (find is None and b"resolve" not in payload):
         return unpack(payload, catalogue, find)
     return ByName(catalogue, find).load_complete(payload)
 

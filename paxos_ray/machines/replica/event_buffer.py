@@ -9,13 +9,12 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Collection, Sequence
-from itertools import chain
-from math import inf
 from typing import Any, NamedTuple
 
 from paxos_ray.core.log import NOTHING
 from paxos_ray.core.position import Position
 from paxos_ray.machines.context import MISSED, Event
+from paxos_ray.machines.values.sizes import heft_of
 
 HELD, GONE, AHEAD, ABSENT = "held", "gone", "ahead", "absent"
 """What a ring says of a position: it has all events after it; some of them were dropped; the log is
@@ -24,16 +23,8 @@ not applied up to it here; or there is no state here yet."""
 OBJECTS = 1_000
 """For how many objects it is remembered up to where their events were dropped."""
 
-A_VALUE = 56
-"""About how many bytes a value takes beside its content."""
-
 AN_EVENT = 256
 """About how many bytes an event takes beside its key and value."""
-
-
-_FLAT = frozenset((int, bool, float, type(None)))
-_LONG = frozenset((str, bytes, bytearray))
-_NESTED = frozenset((tuple, list, set, frozenset))
 
 
 class Prefix:
@@ -237,26 +228,6 @@ class EventRing:
 def event_size(key: Any, event: Any) -> int:
     """About how many bytes an event takes."""
     return AN_EVENT + heft_of(key) + heft_of(event)
-
-
-def heft_of(value: Any, most: float = inf) -> int:
-    """About how many bytes a plain value takes. Counting stops above `most`, and the result is then
-    some number above it."""
-    kind = type(value)
-    if kind in _FLAT:
-        return A_VALUE
-    if kind in _LONG:
-        return A_VALUE + len(value)
-    weight = A_VALUE
-    if kind is dict:
-        value = chain.from_iterable(value.items())
-    elif kind not in _NESTED:
-        return weight
-    for each in value:
-        weight += heft_of(each, most - weight)
-        if weight > most:
-            break
-    return weight
 
 
 def matches(keys: Keys, key: Any) -> bool:

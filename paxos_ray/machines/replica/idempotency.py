@@ -28,9 +28,6 @@ from paxos_ray.machines.standard.base import MAX_ENDED_PER_ENTRY, natural
 from paxos_ray.machines.values.digest import canonical
 from paxos_ray.machines.values.paged_snapshot import Fields, Frozen, thaw
 
-IDEMPOTENCY_KEYS: Final = 9
-"""From this feature level on (see `level`), calls can have idempotency keys."""
-
 KEYED: Final = "idempotent.call"
 """The method of an operation with a key. No object has a method of this name."""
 

@@ -17,7 +17,6 @@ from typing import Any
 from paxos_ray.machines.errors import TooLarge, describe
 from paxos_ray.machines.operations import Operation
 from paxos_ray.machines.paging.paged_map import Pages
-from paxos_ray.machines.replica.event_buffer import heft_of
 from paxos_ray.machines.replica.long_queries import (
     LIMITS,
     PEEK,
@@ -31,6 +30,7 @@ from paxos_ray.machines.replies import ERROR, OK, RESULT, Reply
 from paxos_ray.machines.standard.map import Map, prefix_end, read_range
 from paxos_ray.machines.standard.queue import Queue
 from paxos_ray.machines.standard.queue_items import Item, public_item
+from paxos_ray.machines.values.sizes import heft_of
 
 _BY_PARTS = (
     "ask for fewer entries with `limit`, and use the cursor that comes with them for the next "

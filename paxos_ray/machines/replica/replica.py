@@ -13,11 +13,11 @@ from paxos_ray.core.position import Position
 from paxos_ray.core.renamed import formerly_promise
 from paxos_ray.machines.classes.deployed_class import PYTHON
 from paxos_ray.machines.classes.deployed_object import DeployedObject
+from paxos_ray.machines.classes.host import ObjectHost
 from paxos_ray.machines.classes.recorded_failures import Failures
-from paxos_ray.machines.classes.upgrade import UPGRADES
-from paxos_ray.machines.context import TIMERS, ClockSetting, Context, Event, Reading
+from paxos_ray.machines.context import ClockSetting, Context, Event, Reading
 from paxos_ray.machines.errors import ClassNeeded, InvalidSnapshot, Malformed, describe
-from paxos_ray.machines.level import FIRST, LEVEL, WALL_CLOCK
+from paxos_ray.machines.level import FIRST, LEVEL, Feature
 from paxos_ray.machines.machine import Change
 from paxos_ray.machines.operations import (
     Batch,
@@ -32,9 +32,9 @@ from paxos_ray.machines.operations import (
     decode,
     may_deploy,
 )
-from paxos_ray.machines.replica.hook_contexts import HookContexts
 from paxos_ray.machines.replica.idempotency import without_key
 from paxos_ray.machines.replica.registry import DEPLOYED, ObjectRegistry
+from paxos_ray.machines.replica.scheduling import HookContexts
 from paxos_ray.machines.replica.sessions import Sessions
 from paxos_ray.machines.replies import ERROR, EXPIRED, Reply
 from paxos_ray.machines.standard.base import natural, runs_code
@@ -51,14 +51,14 @@ M = TypeVar("M")
 
 @formerly_promise
 class Applied(NamedTuple):
-    """What an entry did.
+    """The outcome of one entry.
 
     `position` is the entry's. If the entry opened a session, it is also the session's name, and
     there are no replies. A batch has one reply for each operation, in order; only a batch without
     operations, of a session that is not open, has one `EXPIRED`. A malformed body has one `ERROR`.
     The last `fresh` operations were applied by this entry; those before them were applied earlier,
-    or never. `events` are what objects published meanwhile, in order. With `audit`, every citizen
-    is asked for a digest as of this entry.
+    or never. `events` are those that objects published meanwhile, in order. With `audit`, every
+    citizen is asked for a digest as of this entry.
     """
 
     position: Position
@@ -85,7 +85,7 @@ class Replica:
     )
 
     def __init__(self) -> None:
-        self._objects = ObjectRegistry()
+        self._objects = ObjectRegistry(ObjectHost())
         self._sessions = Sessions()
         self._citizens: tuple[str, ...] = ()  # those of the last government
         self._acclimated: tuple[str, ...] = ()
@@ -122,19 +122,19 @@ class Replica:
             decoded = error
         if type(decoded) is SetClock:  # first, so that timers that are due get the new time
             self.clock = (decoded.offset_ms, decoded.seed)
-        telling: HookContexts | None = None
-        if ended or self._objects.alarmed:
-            telling = self._telling(events)
+        contexts: HookContexts | None = None
+        if ended or self._objects.has_alarms:
+            contexts = self._hook_contexts(events)
             for session in ended:
-                self._objects.session_ended(session, telling)
-            self._objects.tick(stamp, telling)
+                self._objects.session_ended(session, contexts)
+            self._objects.tick(stamp, contexts)
         if decoded is None:
             if isinstance(body, Government):
-                self._govern(body, self._telling(events, step=1))
+                self._govern(body, self._hook_contexts(events, step=1))
             return Applied(position, [], 0, events) if events else None
         if isinstance(decoded, Batch):
-            made = (position, *self._batch(decoded, events), events, False)
-            return tuple.__new__(Applied, made)  # half the time of `Applied(…)`
+            fields = (position, *self._batch(decoded, events), events, False)
+            return tuple.__new__(Applied, fields)  # half the time of `Applied(…)`
         if isinstance(decoded, Malformed):  # it is in the log, so all citizens reply alike
             return Applied(position, [Reply(ERROR, describe(decoded))], 0, events)
         if isinstance(decoded, Open):
@@ -145,22 +145,22 @@ class Replica:
         if isinstance(decoded, Close):
             if self._sessions.close(decoded.session):
                 # Below that level, two hooks of the same entry can get the same ids.
-                if telling is None or self.level < TIMERS:
-                    telling = self._telling(events)
-                self._objects.session_ended(decoded.session, telling)
+                if contexts is None or self.level < Feature.TIMERS:
+                    contexts = self._hook_contexts(events)
+                self._objects.session_ended(decoded.session, contexts)
         elif isinstance(decoded, Runs):
             self.python = decoded.python
         elif isinstance(decoded, Raise) and set(self._citizens) <= set(decoded.citizens):
-            self._raise(decoded.level)
+            self._raise_level(decoded.level)
         return Applied(position, [], 0, events)
 
-    def _telling(self, events: list[Event], step: int = -1) -> HookContexts:
+    def _hook_contexts(self, events: list[Event], step: int = -1) -> HookContexts:
         return HookContexts(self.applied, self.last_stamp, events, self.level, self.clock, step)
 
     def needs_clock(self, body: object = None) -> bool:
         """Whether a user's method may run in the next entry, which has this body, and read the wall
         clock. An island without deployed objects needs no `SetClock`."""
-        return self.level >= WALL_CLOCK and (self._objects.has_deployed or may_deploy(body))
+        return self.level >= Feature.WALL_CLOCK and (self._objects.has_deployed or may_deploy(body))
 
     @property
     def failures(self) -> Failures:
@@ -171,7 +171,7 @@ class Replica:
     def must_say_python(self) -> bool:
         """Whether the next write to a stored island must come after an entry that says which Python
         runs here."""
-        return self.level >= UPGRADES and self.python != PYTHON
+        return self.level >= Feature.UPGRADES and self.python != PYTHON
 
     def check(self, entries: Sequence[Entry]) -> None:
         """Raises `ClassNeeded` if only another Python can apply all these entries. Those up to the
@@ -180,7 +180,7 @@ class Replica:
         for entry in entries:
             if entry.position > self.applied and python not in ("", PYTHON):
                 if self._objects.missed_by(entry.stamp):
-                    raise ClassNeeded(_needed(python))
+                    raise ClassNeeded(_python_needed(python))
             if entry.position > self.applied and type(entry.body) is bytes:
                 with suppress(Malformed):
                     decoded = decode(entry.body)
@@ -193,7 +193,7 @@ class Replica:
         """Make new checkpoints of all deployed objects, so that another Python can read the next
         snapshot."""
         for name, kind in self.objects().items():
-            if kind == DEPLOYED and self.deployed(name).deeds:
+            if kind == DEPLOYED and self.deployed(name).checkpoints.journal:
                 self.deployed(name).renew()
 
     def query(self, object: str, method: str, arguments: tuple[Any, ...] = ()) -> Any:
@@ -217,14 +217,14 @@ class Replica:
 
     @property
     def sessions(self) -> int:
-        """How many sessions are open."""
+        """The number of open sessions."""
         return len(self._sessions)
 
     def due(self) -> int | None:
-        """The least stamp (ms of log time) at which an entry would cause more than it says: an
-        alarm, or the end of a session that an object wants to hear of. None if there is none."""
+        """The least stamp (ms of log time) at which any entry would trigger something: an alarm, or
+        the end of a session that an object listens to. None if there is none."""
         alarm = self._objects.due()
-        if not self._objects.mind_sessions:
+        if not self._objects.has_session_listeners:
             return alarm
         deadline = self._sessions.deadline()
         if deadline is None:
@@ -235,10 +235,15 @@ class Replica:
         """The deployed object called `name`. Raises `UnknownObject`."""
         return self._objects.deployed(name)
 
+    @property
+    def host(self) -> ObjectHost:
+        """The services for its deployed objects. A citizen fills them in."""
+        return self._objects.host
+
     def renew_aside(self, on_stale: Callable[[DeployedObject], None]) -> None:
         """From now on call `on_stale` for each deployed object that should get a new checkpoint, at
         each of its calls until it has one, instead of making it within the call."""
-        self._objects.set_on_stale(on_stale)
+        self.host.on_stale = on_stale
 
     def snapshot(self) -> object:
         """A copy of the whole state, made quickly: large mappings are `Frozen` copies in it. It can
@@ -263,7 +268,7 @@ class Replica:
     def restore(self, snapshot: Any) -> None:
         """Take the state of `snapshot`, or raise `InvalidSnapshot` and change nothing."""
         restored = Replica()
-        restored._objects.on_stale = self._objects.on_stale
+        restored._objects.host = self.host
         try:
             restored.level = natural(snapshot.get("level", FIRST))
             if snapshot["version"] != _VERSIONS.get(restored.level, _VERSION):
@@ -271,7 +276,7 @@ class Replica:
                     f"the snapshot has the unknown version {snapshot['version']!r}"
                 )
             if not FIRST <= restored.level <= LEVEL:
-                raise InvalidSnapshot(_too_high(restored.level))
+                raise InvalidSnapshot(_level_too_high(restored.level))
             government, number = snapshot["applied"]
             restored.applied = Position(natural(government), natural(number))
             restored.last_stamp = natural(snapshot["last_stamp"])
@@ -310,10 +315,14 @@ class Replica:
 
     def digesting(self) -> Generator[None, None, dict[str, str]]:
         """As `digests`, in short steps, of the present state: the replica can change meanwhile, and
-        another thread can do the steps. Objects that are `apart` are left out."""
+        another thread can do the steps. Objects with a slow digest are left out."""
         kinds = self._objects.kinds()
-        here = [n for n in kinds if kinds[n] != DEPLOYED or not self._objects.deployed(n).apart]
-        return self._digesting(here)
+        names = [
+            name
+            for name in kinds
+            if kinds[name] != DEPLOYED or not self._objects.deployed(name).has_slow_digest
+        ]
+        return self._digesting(names)
 
     def _digesting(self, names: Sequence[str]) -> Generator[None, None, dict[str, str]]:
         rest = {
@@ -325,27 +334,27 @@ class Replica:
         # citizens of release 0.1.0 leave it out, and their digests are compared with these
         if self.level > FIRST:
             rest["level"] = self.level
-        if self.level >= UPGRADES:
+        if self.level >= Feature.UPGRADES:
             rest["python"] = self.python
-        if self.level >= TIMERS:
+        if self.level >= Feature.TIMERS:
             rest["timers"] = self._objects.timers()
         if self.clock is not None:
             rest["clock"] = self.clock
         if self._objects.keys:
             rest["keys"] = self._objects.keys.snapshot()[0]
         kinds = self._objects.kinds()
-        parts = {name: (kinds[name], self._objects.likeness(name)) for name in names}
+        parts = {name: (kinds[name], self._objects.deterministic_part(name)) for name in names}
         return _digests({"": rest, **parts}, self.level)
 
-    def _raise(self, level: int) -> None:
+    def _raise_level(self, level: int) -> None:
         """Raise the feature level. It is never lowered."""
         if level > LEVEL:
             # The entry names all citizens, unless one has joined since. That one must end rather
             # than differ from the others.
-            raise RuntimeError(_too_high(level))
+            raise RuntimeError(_level_too_high(level))
         self.level = max(self.level, level)
 
-    def _govern(self, government: Government, telling: HookContexts) -> None:
+    def _govern(self, government: Government, contexts: HookContexts) -> None:
         before, acclimated = self._citizens, self._acclimated
         self._citizens = tuple(sorted(government.citizens))
         self._acclimated = tuple(sorted(government.acclimated))
@@ -356,7 +365,7 @@ class Replica:
             acclimated=tuple(id for id in self._acclimated if id not in acclimated),
             departed=tuple(id for id in before if id not in self._citizens),
         )
-        self._objects.governed(change, telling)
+        self._objects.governed(change, contexts)
 
     def _batch(self, batch: Batch, events: list[Event]) -> tuple[list[Reply], int]:
         """The replies, and how many of the last operations were applied now."""
@@ -382,10 +391,10 @@ class Replica:
 def _check_code(operations: Sequence[Operation], python: str) -> None:
     """Raises `ClassNeeded` if that Python was needed for the results of these operations."""
     if python not in ("", PYTHON) and any(map(runs_code, map(without_key, operations))):
-        raise ClassNeeded(_needed(python))
+        raise ClassNeeded(_python_needed(python))
 
 
-def _needed(python: str) -> str:
+def _python_needed(python: str) -> str:
     return (
         f"the log has calls of deployed objects that only Python {python} can repeat, and this is "
         f"Python {PYTHON}. Start the island there once, and shut it down"
@@ -399,7 +408,7 @@ def _digests(parts: dict[str, Any], level: int) -> Generator[None, None, dict[st
     return digests
 
 
-def _too_high(level: int) -> str:
+def _level_too_high(level: int) -> str:
     return f"feature level {level} needs a newer paxos_ray: this one knows levels up to {LEVEL}"
 
 

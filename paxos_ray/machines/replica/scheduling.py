@@ -1,8 +1,18 @@
-"""When each object has something to do next."""
+"""Calls that no client makes: when each object is due, and the contexts of timers and hooks.
+
+Before each entry, `ObjectRegistry.tick` takes the objects that are due from `Alarms`, and calls
+their `tick` with a context from `HookContexts`. That fires timers and ends leases.
+"""
 
 from __future__ import annotations
 
+from functools import partial
 from heapq import heapify, heappop, heappush
+
+from paxos_ray.core.position import Position
+from paxos_ray.machines.context import ClockSetting, Context, Event
+from paxos_ray.machines.level import Feature
+from paxos_ray.machines.standard.base import MAX_ENDED_PER_ENTRY
 
 
 class Alarms:
@@ -12,7 +22,7 @@ class Alarms:
 
     def __init__(self) -> None:
         self.due: dict[str, int | None] = {}
-        """Of each object that can be due: when it is next, or None."""
+        """The next stamp of each object that can be due, or None."""
         self._heap: list[tuple[int, str]] = []  # entries that differ from `due` are out of date
 
     def __bool__(self) -> bool:
@@ -25,7 +35,9 @@ class Alarms:
             if due is not None:
                 heappush(self._heap, (due, name))
                 if len(self._heap) > 64 + 2 * len(self.due):
-                    self._heap = [(at, each) for each, at in self.due.items() if at is not None]
+                    self._heap = [
+                        (stamp, other) for other, stamp in self.due.items() if stamp is not None
+                    ]
                     heapify(self._heap)
 
     def next(self) -> int | None:
@@ -42,3 +54,41 @@ class Alarms:
         name = heappop(self._heap)[1]
         self.due[name] = None
         return name
+
+
+class HookContexts:
+    """The contexts, at one entry, of calls that no client has made. Their indices are -1, -2, …;
+    for the hooks of a government, whose entry has no operations, `step` is 1, and they are 1, 2,
+    …."""
+
+    __slots__ = ("_context", "_index", "_step", "level", "work_done")
+
+    def __init__(
+        self,
+        position: Position,
+        stamp: int,
+        events: list[Event],
+        level: int,
+        clock: ClockSetting | None,
+        step: int = -1,
+    ) -> None:
+        self._step = step
+        self.level = level
+        self.work_done = 0  # contexts that were used, and other work of the same cost
+        self._context = partial(Context, position, stamp, events=events, level=level, clock=clock)
+        self._index = 0
+
+    @property
+    def is_exhausted(self) -> bool:
+        """Whether this entry has had its share of work, so that the rest waits for the next."""
+        return self.level >= Feature.PAGED_STATE and self.work_done >= MAX_ENDED_PER_ENTRY
+
+    def skip(self, count: int) -> None:
+        """Leave out `count` indices."""
+        self._index += self._step * count
+
+    def context(self, name: str) -> Context:
+        """The next context, for the object called `name`."""
+        self._index += self._step
+        self.work_done += 1
+        return self._context(index=self._index, object=name)

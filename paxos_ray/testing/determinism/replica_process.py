@@ -90,7 +90,7 @@ class Copy:
         if NAME not in self._replica.objects():
             return None
         hosted = self._replica.deployed(NAME)
-        return hosted if hosted.blueprint.terms.checks_first else None
+        return hosted if hosted.code.options.checks_first else None
 
     def _kept(self) -> MachineError | None:
         """The error if the state cannot be pickled, or if a constant has changed. On Ray that is
@@ -99,7 +99,7 @@ class Copy:
             if NAME in self._replica.objects():
                 hosted = self._replica.deployed(NAME)
                 hosted.pack_state()
-                constants = hosted.blueprint.constants
+                constants = hosted.code.constants
                 return None if constants is None else constants.changed()
         except MachineError as error:
             return error

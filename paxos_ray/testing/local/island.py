@@ -15,7 +15,7 @@ from typing import Self
 from paxos_ray.client.client import Client
 from paxos_ray.core.government import Government
 from paxos_ray.handles.island_objects import IslandObjects
-from paxos_ray.machines.classes.deployed_object import unreported_errors
+from paxos_ray.machines.classes.results import unreported_errors
 from paxos_ray.machines.values.checks import Duration, milliseconds, text
 from paxos_ray.testing.errors import UnheardError
 from paxos_ray.testing.local.link import LocalLink

@@ -18,8 +18,8 @@ from typing import Any
 import pytest
 
 import paxos_ray
-from paxos_ray.citizen.maintenance import Maintenance
-from paxos_ray.citizen.object_process.migration import Useless
+from paxos_ray.citizen.maintenance import Maintenance, new_replica
+from paxos_ray.citizen.object_process.migration import Garbage
 from paxos_ray.citizen.object_process.proxy import ProcessProxy
 from paxos_ray.machines import (
     ERROR,
@@ -32,8 +32,7 @@ from paxos_ray.machines import (
     encode_pass,
     encode_raise,
 )
-from paxos_ray.machines.classes import checkpoints
-from paxos_ray.machines.classes import deployed_object as hosted_module
+from paxos_ray.machines.classes import checkpoints, undo
 from paxos_ray.machines.classes.results import without_digests
 from paxos_ray.machines.classes.upgrade import successor_of
 from paxos_ray.machines.errors import CannotSnapshot
@@ -59,13 +58,13 @@ class Pair:
         for call in (*prepare, ("fill", 500)):
             if hasattr(cls, call[0]):
                 self.shop.call(*call)
-        self.shop.replica.deployed("x")._large = True
+        self.shop.replica.deployed("x").checkpoints.large = True
         self.here, self.there = self.shop.twin(), self.shop.twin()
         hosted = self.there.deployed("x")
         self.apart = ProcessProxy("x", hosted.snapshot())
-        self.apart.rely()
-        hosted.settle(self.apart)
-        assert hosted.elsewhere is self.apart
+        self.apart.take_over()
+        hosted.move_to(self.apart)
+        assert hosted.process is self.apart
 
     def call(self, *calls: tuple[Any, ...]) -> list[int]:
         """Make these calls in one log entry, and return their statuses."""
@@ -216,7 +215,7 @@ def test_an_upgrade_has_the_same_result_in_both_processes() -> None:
         successor = successor_of(second.Stall, migrate)
         pair.shop.send(("", "upgrade", ("x", about["fingerprint"], *successor)))
         assert pair.compare() == [status]
-        assert pair.there.deployed("x").elsewhere is pair.apart
+        assert pair.there.deployed("x").process is pair.apart
         assert pair.call(("add", "a", 2), ("quote",), ("add", "a", 1)) == [RESULT, RAISED, RESULT]
     assert pair.here.due() == 700
     pair.agree()
@@ -356,8 +355,8 @@ def _children(pid: int) -> set[int]:
 @pytest.fixture
 def growing(monkeypatch: pytest.MonkeyPatch) -> None:
     """Objects move to a separate process when they exceed 10,000 bytes."""
-    monkeypatch.setattr(checkpoints, "APART", 10_000)
-    monkeypatch.setattr(checkpoints, "SMALL", 1_000)
+    monkeypatch.setattr(checkpoints, "OWN_PROCESS_BYTES", 10_000)
+    monkeypatch.setattr(checkpoints, "SMALL_BYTES", 1_000)
 
 
 @pytest.mark.parametrize("level", [2, 3])
@@ -370,11 +369,11 @@ def test_an_object_that_grows_is_moved_while_it_is_called(level: int) -> None:
     shop.chronicle.append(encode_raise(level, ()))
     shop.deploy(Inventory, "a", each=1)
     shop.deploy(Inventory, name="large")
-    shop.replica.deployed("large")._large = True
+    shop.replica.deployed("large").checkpoints.large = True
     with lock:
         shop.call("fill", 2_000)
     deadline, calls = time.monotonic() + LIMIT_S, 0
-    while shop.replica.deployed("x").elsewhere is None:
+    while shop.replica.deployed("x").process is None:
         assert time.monotonic() < deadline
         with lock:
             shop.send(*(("x", "tag", (pack((("a", f"{calls} {n}"), {})),)) for n in range(9)))
@@ -393,9 +392,11 @@ def test_an_object_that_grows_is_moved_while_it_is_called(level: int) -> None:
         time.sleep(0.01)
     assert audited.parts == expected
     assert (digests := whole.result(LIMIT_S)) and digests.parts == expected
-    loaded = Replica()
+    plain, loaded = Replica(), new_replica()
+    plain.restore(snapshot)
+    assert plain.deployed("x").process is None
     loaded.restore(snapshot)
-    assert loaded.deployed("x").elsewhere is not None
+    assert loaded.deployed("x").process is not None
     assert loaded.digests() == expected
 
 
@@ -404,8 +405,8 @@ def test_a_long_call_is_undone_if_the_state_cannot_be_pickled_afterwards(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     shop = Shop(Chronicle())
-    Maintenance(threading.Lock())
-    monkeypatch.setattr(hosted_module, "A_WHILE_S", -1.0)
+    Maintenance(threading.Lock()).adopt(shop.replica)
+    monkeypatch.setattr(undo, "LONG_CALL_S", -1.0)
     shop.deploy(Inventory, "a", each=1)
     before = shop.replica.digests()["x"]
     for method in ("lock", "remember"):
@@ -420,7 +421,9 @@ def test_a_checkpoint_that_a_later_one_has_overtaken_is_dropped(
 ) -> None:
     shop, keeping = Shop(Chronicle()), Maintenance(threading.Lock())
     begun: list[Any] = []
-    monkeypatch.setattr(keeping, "_work", lambda start, done, _: begun.append((start(), done)))
+    monkeypatch.setattr(
+        keeping, "_in_background", lambda start, done, _: begun.append((start(), done))
+    )
     shop.deploy(Inventory, "a", each=1)
     shop.call("fill", 20_000)
     assert shop.call("add", "a") == 2
@@ -441,7 +444,7 @@ def test_unused_objects_are_freed_in_steps_and_shared_ones_are_kept() -> None:
     shared = {"kept": [Part()]}
     parts = [Part(shared, [n]) for n in range(3_000)]
     gone = [weakref.ref(part) for part in parts]
-    useless = Useless([{"list": parts, "set": {1, 2}, "shared": shared, "deep": Part({1: parts})}])
+    useless = Garbage([{"list": parts, "set": {1, 2}, "shared": shared, "deep": Part({1: parts})}])
     del parts
     steps = 0
     while useless.let_go():
@@ -469,11 +472,12 @@ def test_a_citizen_continues_if_it_cannot_open_files_or_start_threads(
     assert "no new checkpoint" in caplog.text
     assert hosted.snapshot()["checkpoint"] is checkpoint
     assert pair.call(("add", "a")) == [RESULT]
+    keeping.adopt(pair.here)
     growing = pair.here.deployed("x")
-    monkeypatch.setattr(checkpoints, "APART", 0)
-    assert growing.outgrown
+    monkeypatch.setattr(checkpoints, "OWN_PROCESS_BYTES", 0)
+    assert growing.should_move
     with monkeypatch.context() as patched:
         patched.setattr(threading.Thread, "start", no_thread)
         keeping.renew(growing)
-    assert not growing.outgrown
+    assert not growing.should_move
     assert pair.call(("add", "a")) == [RESULT]

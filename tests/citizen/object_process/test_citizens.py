@@ -49,7 +49,7 @@ def call(method: str, *arguments: Any) -> Operation:
 def test_an_island_keeps_working_while_its_object_moves_to_separate_processes(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(checkpoints, "APART", 10_000)
+    monkeypatch.setattr(checkpoints, "OWN_PROCESS_BYTES", 10_000)
 
     async def play() -> None:
         stage = FakeCluster()
@@ -60,7 +60,7 @@ def test_an_island_keeps_working_while_its_object_moves_to_separate_processes(
         await client.send([call("fill", 5_000)])
         deadline, calls = time.monotonic() + LIMIT_S, 0
         while not all(
-            "x" in replica.objects() and replica.deployed("x").elsewhere  # one may be late
+            "x" in replica.objects() and replica.deployed("x").process  # one may be late
             for replica in replicas(stage)
         ):
             assert time.monotonic() < deadline
@@ -73,9 +73,9 @@ def test_an_island_keeps_working_while_its_object_moves_to_separate_processes(
         assert [reply.status for reply in replies] == [RAISED] * 5 + [RESULT]
         await fake_cluster.longest_write(router, 5.0)
         *_, newcomer = replicas(stage)
-        assert newcomer.deployed("x").elsewhere is not None
+        assert newcomer.deployed("x").process is not None
         assert newcomer.ask("x", "left", (pack((("a",), {})),)).status is RESULT
-        assert len({replica.deployed("x").likeness() for replica in replicas(stage)}) == 1
+        assert len({replica.deployed("x").digest() for replica in replicas(stage)}) == 1
         stage.close()
 
     with fake_cluster.simulated_loop(monkeypatch) as loop:

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from paxos_ray.machines import LEVEL, InvalidArguments, InvalidClass, encode_pass, encode_raise
-from paxos_ray.machines.pickling.changed_classes import BY_NAME
+from paxos_ray.machines.level import Feature
 from tests.machines.classes.test_deployed_object import Shop
 from tests.machines.classes.test_missing_class import move, wake
 from tests.machines.classes.test_upgrade import agree, upgrade
@@ -95,7 +95,7 @@ def test_fields_are_removed_moved_and_added(shop: Shop, kind: str, python: str) 
 
 def test_below_the_feature_level_fields_go_over_by_position(chronicle: Any) -> None:
     """Logs of release 0.3 are replayed as they were applied."""
-    chronicle.append(encode_raise(BY_NAME - 1, ()))
+    chronicle.append(encode_raise(Feature.FIELDS_BY_NAME - 1, ()))
     shop = Shop(chronicle)
     old = store(shop, FROZEN)
     upgrade(shop, version(FROZEN, WITHOUT).Store)

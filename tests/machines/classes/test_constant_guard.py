@@ -10,8 +10,8 @@ import pytest
 import paxos_ray
 from paxos_ray.machines import Replica, encode_pass, encode_raise
 from paxos_ray.machines.classes import checkpoints
-from paxos_ray.machines.classes.constant_finder import MOST
-from paxos_ray.machines.classes.constant_guard import Constants
+from paxos_ray.machines.classes.constant_finder import MAX_COST
+from paxos_ray.machines.classes.constant_guard import ConstantGuard
 from paxos_ray.machines.classes.deployed_class import DeployedClass, pack_for_deployment
 from paxos_ray.machines.errors import ConstantChanged
 from tests.machines import users
@@ -149,7 +149,7 @@ def test_below_level_2_constants_may_be_changed(old: Shop) -> None:
 def test_a_journal_is_replayed_without_checks_of_constants(
     old: Shop, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(checkpoints, "SMALL", 100)
+    monkeypatch.setattr(checkpoints, "SMALL_BYTES", 100)
     old.deploy(Careless)
     old.call("note")
     snapshot = pickle.dumps(old.replica.snapshot())
@@ -164,7 +164,7 @@ def test_a_journal_is_replayed_without_checks_of_constants(
 class Priced:
     """Has a large table."""
 
-    prices = {f"article {n}": n for n in range(2 * MOST)}  # noqa: RUF012
+    prices = {f"article {n}": n for n in range(2 * MAX_COST)}  # noqa: RUF012
 
     def sell(self, article: str) -> int:
         return self.prices[article]
@@ -204,7 +204,7 @@ class Begins:
 def test_a_constant_in_the_state_becomes_a_copy_on_all_citizens(
     shop: Shop, small: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(checkpoints, "SMALL", small)
+    monkeypatch.setattr(checkpoints, "SMALL_BYTES", small)
     shop.deploy(Begins)
     newcomer = shop.twin()
     for made, kept in ((1, [1]), (2, [1, 2])):
@@ -275,5 +275,5 @@ def test_two_objects_of_one_class_do_not_affect_each_other(shop: Shop) -> None:
     "cls", [users.Diary, users.Cellar, users.Careful, users.Silence], ids=lambda cls: cls.__name__
 )
 def test_a_usual_class_has_no_constants_to_check(cls: type) -> None:
-    assert not Constants(cls)
+    assert not ConstantGuard(cls)
     assert DeployedClass(*pack_for_deployment(cls)).constants is None

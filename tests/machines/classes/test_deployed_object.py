@@ -38,8 +38,8 @@ from paxos_ray.machines import (
     value_of,
 )
 from paxos_ray.machines.classes import checkpoints
+from paxos_ray.machines.classes.checkpoints import ObjectState
 from paxos_ray.machines.classes.deployed_class import pack_for_deployment
-from paxos_ray.machines.classes.deployed_object import DeployedObject
 from paxos_ray.machines.pickling.by_value import pack
 from tests.machines.users import (
     Careful,
@@ -156,7 +156,7 @@ def test_an_exception_is_raised_at_the_caller_and_undone(shop: Shop) -> None:
     assert isinstance(told.value.__cause__, RemoteTraceback)
     trace = str(told.value.__cause__)
     assert "in reserve" in trace
-    assert "hosted.py" not in trace
+    assert "runners.py" not in trace
     assert shop.replica.digests()["x"] == before
     assert shop.ask("left", "a") == 1
     with pytest.raises(KeyError):
@@ -245,7 +245,7 @@ def test_an_object_that_cannot_be_undone_is_broken_and_harms_no_other(
 
     reserve = ("x", "reserve", (pack((("a", 2), {})),))
     with monkeypatch.context() as patched:
-        patched.setattr(DeployedObject, "_loaded", loaded)
+        patched.setattr(ObjectState, "load", loaded)
         replies = shop.send(("sold", "increment", (1,)), reserve, ("sold", "increment", (1,)))
     assert [reply.status for reply in replies] == [OK, RAISED, OK]
     assert "'x' is broken" in caplog.text
@@ -267,7 +267,7 @@ def test_a_large_state_that_cannot_be_pickled_is_logged(
     shop.deploy(Inventory, "a", each=1)
     shop.call("fill", 20_000)
     shop.call("lock")
-    hosted = shop.replica._objects._hosted["x"]
+    hosted = shop.replica.deployed("x")
     with pytest.raises(CannotSnapshot):
         hosted.pack_state()
     hosted.renew()
@@ -402,8 +402,8 @@ def test_replaying_the_journal_leads_to_the_same_state(
 ) -> None:
     """Random calls, some of which raise and are undone, and snapshots at any time."""
     if large:
-        monkeypatch.setattr(checkpoints, "SMALL", 100)
-        monkeypatch.setattr("paxos_ray.machines.classes.call_records.A_DEED", 30)
+        monkeypatch.setattr(checkpoints, "SMALL_BYTES", 100)
+        monkeypatch.setattr("paxos_ray.machines.classes.call_records.RECORD_COST_BYTES", 30)
     chance = random.Random(4)
     shop.deploy(Inventory, "a", "b", each=2)
     twins = [shop.twin()]
@@ -420,7 +420,7 @@ def test_replaying_the_journal_leads_to_the_same_state(
             twin.apply(entry)
     assert {twin.digest() for twin in twins} == {shop.replica.digest()}
     assert shop.chronicle.replay(Replica()).digest() == shop.replica.digest()
-    assert shop.replica._objects._hosted["x"]._large is large
+    assert shop.replica.deployed("x").checkpoints.large is large
 
 
 def test_calls_that_fail_together_and_change_nothing_load_the_state_once(
@@ -429,13 +429,13 @@ def test_calls_that_fail_together_and_change_nothing_load_the_state_once(
     shop.deploy(Inventory, "a", each=1)
     shop.call("fill", 20_000)
     loaded: list[int] = []
-    load = DeployedObject._loaded
+    load = ObjectState.load
 
     def count(hosted: Any, checkpoint: bytes) -> Any:
         loaded.append(1)
         return load(hosted, checkpoint)
 
-    monkeypatch.setattr(DeployedObject, "_loaded", count)
+    monkeypatch.setattr(ObjectState, "load", count)
     before = shop.replica.digests()["x"]
     fails, changes = (
         ("x", method, (pack((given, {})),))
@@ -453,8 +453,8 @@ def test_calls_that_fail_together_and_change_nothing_load_the_state_once(
 def test_a_checkpoint_can_be_made_in_the_background(
     shop: Shop, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(checkpoints, "SMALL", 100)
-    monkeypatch.setattr("paxos_ray.machines.classes.call_records.A_DEED", 30)
+    monkeypatch.setattr(checkpoints, "SMALL_BYTES", 100)
+    monkeypatch.setattr("paxos_ray.machines.classes.call_records.RECORD_COST_BYTES", 30)
     stale: list[Any] = []
     shop.replica.renew_aside(stale.append)
     shop.deploy(Inventory, *"abcdefgh")
@@ -462,13 +462,13 @@ def test_a_checkpoint_can_be_made_in_the_background(
     while not stale:
         shop.call("add", "a")
     (hosted,) = stale
-    made, deeds = hosted.pack_state(), hosted.deeds
+    made, deeds = hosted.pack_state(), len(hosted.checkpoints.journal)
     shop.call("add", "b")
     with pytest.raises(OutOfStock):
         shop.call("reserve", "c", 100)
     before = shop.replica.digest()
-    hosted.renewed(made, deeds)
-    assert (hosted.stale, hosted.deeds) == (False, 1)
+    hosted.checkpoints.write_earlier(made, hosted.checkpoints.journal[deeds:])
+    assert (hosted.checkpoints.stale, len(hosted.checkpoints.journal)) == (False, 1)
     assert shop.replica.digest() == before
     shop.twin()
     with pytest.raises(OutOfStock):
@@ -477,7 +477,7 @@ def test_a_checkpoint_can_be_made_in_the_background(
     other = Replica()
     other.renew_aside(stale.append)
     other.restore(shop.replica.snapshot())
-    assert other._objects._hosted["x"].on_stale == stale.append
+    assert other.host.on_stale == stale.append
 
 
 def test_a_class_that_checks_first_is_not_undone(shop: Shop) -> None:

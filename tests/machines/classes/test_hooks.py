@@ -176,7 +176,7 @@ def test_a_tick_that_raises_is_undone_and_not_repeated(
 def test_an_object_that_is_always_due_does_not_stop_the_log(
     shop: Shop, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(objects_module, "TICKS", 3)
+    monkeypatch.setattr(objects_module, "MAX_TICKS", 3)
     shop.deploy(Diary)
     shop.call("set_alarm", -1_000_000, every=1)
     shop.chronicle.append(encode_pass())

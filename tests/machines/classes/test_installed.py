@@ -50,7 +50,7 @@ def test_all_replicas_run_the_code_that_an_upgrade_sent(install: Install, chroni
     shop, first = Shop(chronicle), install(FIRST)
     assert user_modules.is_user_module("stalls") is False
     shop.deploy(first.Stall)
-    assert b"stalls" in shop.replica.deployed("x").blueprint.packed[:60], "sent by its name"
+    assert b"stalls" in shop.replica.deployed("x").code.packed[:60], "sent by its name"
     assert shop.call("add", "a", 2) == 2
     shop.call("place", first.Order(1))
 

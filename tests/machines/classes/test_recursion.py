@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import sys
+import threading
 from collections.abc import Callable
 from typing import Any
 
@@ -11,7 +12,11 @@ import pytest
 from paxos_ray.core.position import Position
 from paxos_ray.machines import RAISED, RESULT, Reply
 from paxos_ray.machines.classes.deployed_class import pack_for_deployment
-from paxos_ray.machines.classes.recursion import on_larger_stack, ran_out, retry_on_recursion_error
+from paxos_ray.machines.classes.recursion import (
+    on_larger_stack,
+    ran_out_of_stack,
+    retry_on_recursion_error,
+)
 from paxos_ray.machines.pickling.by_value import pack
 from tests.machines.users import Descent, Plunge
 
@@ -81,7 +86,7 @@ def test_a_journal_is_replayed_with_less_stack(chronicles: Any) -> None:
     snapshot = chronicle.replica.snapshot()
     deeper(lambda: other.restore(snapshot), FRAMES)
     assert other.digests() == chronicle.replica.digests()
-    assert other.deployed("x").deeds == 4
+    assert len(other.deployed("x").checkpoints.journal) == 4
     assert chronicle.replica.deployed("x").state().depths == [1, limit - 40, limit + 50, 2]
 
 
@@ -98,10 +103,10 @@ def test_exceptions_caused_by_a_full_stack_are_recognized() -> None:
     for work in (endless, hidden):
         with pytest.raises((RecursionError, ValueError)) as told:
             work()
-        assert ran_out(told.value)
+        assert ran_out_of_stack(told.value)
     one, other = ValueError(), KeyError()
     one.__context__, other.__cause__ = other, one
-    assert not ran_out(one)
+    assert not ran_out_of_stack(one)
 
 
 def test_only_a_call_that_runs_out_of_stack_is_repeated() -> None:
@@ -118,4 +123,26 @@ def test_only_a_call_that_runs_out_of_stack_is_repeated() -> None:
     assert on_larger_stack(sys.getrecursionlimit) > limit
     with pytest.raises(KeyError):
         on_larger_stack(lambda: {}["k"])
+    assert sys.getrecursionlimit() == limit
+
+
+def test_overlapping_calls_of_two_threads_restore_the_limit() -> None:
+    """The first call ends while the second one still needs its room."""
+    limit = sys.getrecursionlimit()
+    larger = on_larger_stack(sys.getrecursionlimit)
+    started, may_end = threading.Event(), threading.Event()
+
+    def first() -> None:
+        started.set()
+        may_end.wait(60)
+
+    def second() -> int:
+        may_end.set()
+        thread.join()
+        return sys.getrecursionlimit()
+
+    thread = threading.Thread(target=on_larger_stack, args=(first,))
+    thread.start()
+    assert started.wait(60)
+    assert on_larger_stack(second) == larger
     assert sys.getrecursionlimit() == limit

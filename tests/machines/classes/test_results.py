@@ -19,8 +19,9 @@ from paxos_ray.machines import (
 )
 from paxos_ray.machines.classes import results
 from paxos_ray.machines.classes.deployed_class import pack_for_deployment
-from paxos_ray.machines.classes.results import BOUNDED
+from paxos_ray.machines.level import Feature
 from paxos_ray.machines.pickling.by_value import pack
+from paxos_ray.machines.values import sizes
 
 SESSION = Position(1, 1)
 
@@ -65,8 +66,8 @@ class Island:
 
 
 def test_a_call_with_too_large_a_result_is_undone(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(results, "ANSWER_BYTES", 1_000)
-    island = Island(BOUNDED)
+    monkeypatch.setattr(sizes, "ANSWER_BYTES", 1_000)
+    island = Island(Feature.BOUNDED_ANSWERS)
     assert island.fill(10) == [0] * 10
     with pytest.raises(TooLarge, match="undone"):
         island.fill(100)
@@ -74,12 +75,12 @@ def test_a_call_with_too_large_a_result_is_undone(monkeypatch: pytest.MonkeyPatc
 
 
 def test_a_transaction_with_too_large_a_result_is_undone(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(results, "ANSWER_BYTES", 1_000)
-    for level in (BOUNDED, BOUNDED - 1):
+    monkeypatch.setattr(sizes, "ANSWER_BYTES", 1_000)
+    for level in (Feature.BOUNDED_ANSWERS, Feature.BOUNDED_ANSWERS - 1):
         island = Island(level)
         island.call("m", "map.put", "key", "x" * 100)
         calls = [("put", "other", 1), *[("get", "key")] * 20]
-        if level < BOUNDED:
+        if level < Feature.BOUNDED_ANSWERS:
             assert len(island.call("m", "map.transaction", [], calls)[1]) == 21
             continue
         with pytest.raises(TooLarge, match="undone"):
@@ -90,12 +91,12 @@ def test_a_transaction_with_too_large_a_result_is_undone(monkeypatch: pytest.Mon
 def test_citizens_of_earlier_releases_have_no_such_limit(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(results, "ANSWER_BYTES", 1_000)
-    assert Island(BOUNDED - 1).fill(100) == [0] * 100
+    monkeypatch.setattr(sizes, "ANSWER_BYTES", 1_000)
+    assert Island(Feature.BOUNDED_ANSWERS - 1).fill(100) == [0] * 100
 
 
 def test_the_answer_of_a_query_has_a_digest_only_if_it_is_compared() -> None:
-    island = Island(BOUNDED)
+    island = Island(Feature.BOUNDED_ANSWERS)
     query: Any = ("box", "look", (pack(((3,), {})),))
     compared = island.replica.ask(*query)
     with results.without_digests():

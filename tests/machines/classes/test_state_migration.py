@@ -11,8 +11,8 @@ import pytest
 
 from paxos_ray.machines import LEVEL, InvalidClass, encode_pass, encode_raise
 from paxos_ray.machines.classes.deployed_class import pack_for_deployment
+from paxos_ray.machines.level import Feature
 from paxos_ray.machines.pickling.by_value import Catalogue, unpack
-from paxos_ray.machines.pickling.changed_classes import BY_NAME
 from tests.machines.classes.test_deployed_object import Shop
 from tests.machines.classes.test_missing_class import move, wake
 from tests.machines.classes.test_upgrade import agree, upgrade
@@ -71,7 +71,7 @@ def shop(chronicle: Any) -> Shop:
 @pytest.fixture
 def below(chronicle: Any) -> Shop:
     """A shop at the feature level of release 0.3, whose logs must replay as before."""
-    chronicle.append(encode_raise(BY_NAME - 1, ()))
+    chronicle.append(encode_raise(Feature.FIELDS_BY_NAME - 1, ()))
     return Shop(chronicle)
 
 
@@ -171,7 +171,7 @@ def test_stored_former_names_are_read() -> None:
     stored = (
         b"cpaxos_ray.machines.travel\nadd_former_names\n(((Vorders\nVState\ntcbuiltins\nint\ndtR."
     )
-    catalogue = Catalogue()
+    catalogue = Catalogue({})
     unpack(stored, catalogue)
     assert catalogue.get(("orders", "State")) is int
     assert pickle.loads(stored) is None

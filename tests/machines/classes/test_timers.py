@@ -21,8 +21,8 @@ from paxos_ray.machines import (
     encode_pass,
     encode_raise,
 )
-from paxos_ray.machines.classes.checkpoints import SMALL
-from paxos_ray.machines.context import TIMERS
+from paxos_ray.machines.classes.checkpoints import SMALL_BYTES
+from paxos_ray.machines.level import Feature
 from tests.machines.classes.test_deployed_object import Shop
 from tests.machines.classes.test_upgrade import upgrade
 from tests.machines.programs import program
@@ -129,12 +129,12 @@ def test_wrong_orders_are_refused_at_once(shop: Shop, ms: Any, method: Any, erro
 def test_a_query_and_an_older_island_have_no_timers(shop: Shop) -> None:
     with pytest.raises(NoContext):
         shop.ask("peep")
-    shop.replica.level = TIMERS - 1
+    shop.replica.level = Feature.TIMERS - 1
     with pytest.raises(NoContext, match="newer paxos_ray"):
         shop.call("set", 1)
 
 
-@pytest.mark.parametrize("size", [1, 2 * SMALL])
+@pytest.mark.parametrize("size", [1, 2 * SMALL_BYTES])
 def test_snapshots_have_the_timers(shop: Shop, size: int) -> None:
     """A large object is restored from a journal, in which the orders are repeated."""
     shop.call("grow", size)
@@ -153,7 +153,7 @@ def test_snapshots_have_the_timers(shop: Shop, size: int) -> None:
 
 
 def test_a_failed_call_of_a_large_object_leaves_its_timers(shop: Shop) -> None:
-    shop.call("grow", 2 * SMALL)
+    shop.call("grow", 2 * SMALL_BYTES)
     shop.call("set", 10, "tea")
     with pytest.raises(ValueError, match="as announced"):
         shop.call("fail", 5)
@@ -191,7 +191,7 @@ def test_a_class_without_the_method_of_a_timer_is_refused(shop: Shop) -> None:
 def test_many_timers_at_once_are_called_before_several_entries(
     shop: Shop, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("paxos_ray.machines.replica.registry.TICKS", 3)
+    monkeypatch.setattr("paxos_ray.machines.replica.registry.MAX_TICKS", 3)
     for at in range(5):
         shop.call("set", 10, at)
     passes(shop, 10)
@@ -227,7 +227,7 @@ class Mail:
         return self.told
 
 
-@pytest.mark.parametrize("size", [1, 2 * SMALL])
+@pytest.mark.parametrize("size", [1, 2 * SMALL_BYTES])
 def test_what_is_shared_in_memory_does_not_matter(shop: Shop, size: int) -> None:
     shop.deploy(Mail, size, name="mail")
     shop.call("write", name="mail")

@@ -24,7 +24,8 @@ from paxos_ray.machines import (
     value_of,
 )
 from paxos_ray.machines.classes.deployed_class import pack_for_deployment
-from paxos_ray.machines.classes.upgrade import UPGRADES, successor_of
+from paxos_ray.machines.classes.upgrade import successor_of
+from paxos_ray.machines.level import Feature
 from tests.machines.classes.test_deployed_object import Shop
 from tests.machines.programs import FIRST, SECOND, program
 
@@ -175,7 +176,7 @@ def test_of_two_upgrades_at_once_the_second_is_refused_unless_it_is_the_same(sho
 
 
 def test_below_the_feature_level_there_are_no_upgrades(chronicle: Any) -> None:
-    chronicle.append(encode_raise(UPGRADES - 1, ()))
+    chronicle.append(encode_raise(Feature.UPGRADES - 1, ()))
     shop = Shop(chronicle)
     shop.deploy(program(FIRST).Stall)
     with pytest.raises(UnknownMethod, match="'upgrade'"):

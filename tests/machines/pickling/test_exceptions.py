@@ -261,8 +261,8 @@ class Shop:
         return Item("rope")
 
 def deploy():
-    from paxos_ray.machines.classes.deployed_class import blueprint_of
-    return blueprint_of(Shop)
+    from paxos_ray.machines.classes.deployed_class import pack_for_deployment
+    return pack_for_deployment(Shop)
 
 def call(replies):
     from paxos_ray.machines import value_of
@@ -287,10 +287,10 @@ sys.stdout.buffer.write(pickle.dumps(getattr(shop, given[0])(*given[1:])))
 
 CITIZEN = """
 import pickle, sys
-from paxos_ray.machines.classes.deployed_class import Blueprint
+from paxos_ray.machines.classes.deployed_class import DeployedClass
 from paxos_ray.machines.classes.results import raised, returned
 given = pickle.loads(sys.stdin.buffer.read())
-shop = Blueprint(*given).cls()
+shop = DeployedClass(*given).cls()
 replies = []
 for method in (shop.sell, shop.close, shop.show):
     try:

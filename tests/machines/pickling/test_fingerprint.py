@@ -118,19 +118,22 @@ CLASSES["deferred model"] = uses(Early, lambda cls: cls())
 
 REPORT = """
 import pickle, sys
-from paxos_ray.machines.classes.deployed_class import blueprint_of
+try:
+    from paxos_ray.machines.classes.deployed_class import pack_for_deployment
+except ImportError:  # an earlier release
+    from paxos_ray.machines.blueprint import blueprint_of as pack_for_deployment
 found = {}
 for name, cls in CLASSES.items():
-    before = blueprint_of(cls)
+    before = pack_for_deployment(cls)
     cls().run()
-    found[name] = before, blueprint_of(cls)
+    found[name] = before, pack_for_deployment(cls)
 pickle.dump(found, sys.stdout.buffer)
 """
 
-Blueprints = dict[str, tuple[tuple[str, bytes], ...]]
+PackedClasses = dict[str, tuple[tuple[str, bytes], ...]]
 
 
-def blueprints(source: str, package: Path, seed: int, folder: Path) -> Blueprints:
+def packed_classes(source: str, package: Path, seed: int, folder: Path) -> PackedClasses:
     """The fingerprint and the pickle of each class in a new process, before and after its use."""
     done = subprocess.run(
         [sys.executable, "-c", source + REPORT],
@@ -140,26 +143,26 @@ def blueprints(source: str, package: Path, seed: int, folder: Path) -> Blueprint
         check=False,
     )
     assert done.returncode == 0, done.stderr.decode()
-    found: Blueprints = pickle.loads(done.stdout)
+    found: PackedClasses = pickle.loads(done.stdout)
     return found
 
 
 @pytest.fixture(scope="module")
-def present(tmp_path_factory: pytest.TempPathFactory) -> Blueprints:
-    return blueprints(LIBRARY + DEFERRED, ROOT, 1, tmp_path_factory.mktemp("program"))
+def present(tmp_path_factory: pytest.TempPathFactory) -> PackedClasses:
+    return packed_classes(LIBRARY + DEFERRED, ROOT, 1, tmp_path_factory.mktemp("program"))
 
 
-def test_each_process_has_the_same_fingerprints(present: Blueprints, tmp_path: Path) -> None:
-    other = blueprints(LIBRARY + DEFERRED, ROOT, 2, tmp_path)
+def test_each_process_has_the_same_fingerprints(present: PackedClasses, tmp_path: Path) -> None:
+    other = packed_classes(LIBRARY + DEFERRED, ROOT, 2, tmp_path)
     unstable = [name for name in other if len({f for f, _ in present[name] + other[name]}) > 1]
     assert unstable == []
 
 
 def test_objects_of_the_last_release_are_recognised(
-    present: Blueprints, tmp_path: Path, chronicle: Any
+    present: PackedClasses, tmp_path: Path, chronicle: Any
 ) -> None:
     chronicle.append(encode_raise(LEVEL, ()))
-    shop, released = Shop(chronicle), blueprints(LIBRARY, RELEASED, 3, tmp_path)
+    shop, released = Shop(chronicle), packed_classes(LIBRARY, RELEASED, 3, tmp_path)
     assert released["model"][0][0] != present["model"][0][0]
     assert released["standard library"][0][0] == present["standard library"][0][0]
     for name, (_, deployed) in released.items():

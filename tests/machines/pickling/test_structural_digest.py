@@ -213,20 +213,21 @@ class Shop:
 
 TELL = """
 import json, sys
-from paxos_ray.machines.classes.deployed_class import blueprint_of
+from paxos_ray.machines.classes.deployed_class import pack_for_deployment
 from paxos_ray.machines.pickling.fingerprint import fingerprint
-from paxos_ray.machines.pickling.structural_digest import likeness
+from paxos_ray.machines.pickling.structural_digest import structural_digest
 import cloudpickle, pickle
-made, packed = blueprint_of(Shop)
-print(json.dumps([made, fingerprint(Shop), likeness({"b": {"c", "d", "e"}, "a": Item("x")}).hex()]))
+made, packed = pack_for_deployment(Shop)
+print(json.dumps([made, fingerprint(Shop),
+    structural_digest({"b": {"c", "d", "e"}, "a": Item("x")}).hex()]))
 open(sys.argv[1], "wb").write(packed)
 """
 
 LOAD = """
 import json, pickle, sys
-from paxos_ray.machines.pickling.structural_digest import examine
+from paxos_ray.machines.pickling.structural_digest import examine_class
 shop = pickle.loads(open(sys.argv[1], "rb").read())
-made, classes = examine(shop)
+made, classes = examine_class(shop)
 print(json.dumps([made, [each.__qualname__ for each in classes], shop().add("a") != []]))
 """
 

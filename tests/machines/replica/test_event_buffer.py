@@ -13,7 +13,6 @@ from paxos_ray.core.position import Position
 from paxos_ray.machines.context import MISSED, Event
 from paxos_ray.machines.replica import event_buffer as rings
 from paxos_ray.machines.replica.event_buffer import (
-    A_VALUE,
     ABSENT,
     AHEAD,
     AN_EVENT,
@@ -23,9 +22,9 @@ from paxos_ray.machines.replica.event_buffer import (
     FoundEvents,
     Prefix,
     event_size,
-    heft_of,
     matches,
 )
+from paxos_ray.machines.values.sizes import VALUE_BYTES, heft_of
 
 ONE = event_size("k", 0)
 
@@ -199,17 +198,17 @@ def test_all_events_since_the_earliest_are_kept(
 
 
 def test_weights() -> None:
-    assert heft_of(None) == heft_of(7) == A_VALUE
-    assert heft_of("abc") == heft_of(b"abc") == A_VALUE + 3
-    assert heft_of(("abc", [1])) == 4 * A_VALUE + 3
-    assert heft_of({"a": 1}) == 3 * A_VALUE + 1
-    assert event_size("k", 0) == AN_EVENT + 2 * A_VALUE + 1
+    assert heft_of(None) == heft_of(7) == VALUE_BYTES
+    assert heft_of("abc") == heft_of(b"abc") == VALUE_BYTES + 3
+    assert heft_of(("abc", [1])) == 4 * VALUE_BYTES + 3
+    assert heft_of({"a": 1}) == 3 * VALUE_BYTES + 1
+    assert event_size("k", 0) == AN_EVENT + 2 * VALUE_BYTES + 1
 
 
 def test_weighing_stops_at_the_limit() -> None:
-    assert heft_of([0] * 1_000, 10 * A_VALUE) < 12 * A_VALUE
-    assert heft_of({key: [0] * 1_000 for key in range(99)}, 10 * A_VALUE) < 14 * A_VALUE
-    assert heft_of([[[0] * 9] * 9] * 9, 1 << 20) == (1 + 9 + 81 + 729) * A_VALUE
+    assert heft_of([0] * 1_000, 10 * VALUE_BYTES) < 12 * VALUE_BYTES
+    assert heft_of({key: [0] * 1_000 for key in range(99)}, 10 * VALUE_BYTES) < 14 * VALUE_BYTES
+    assert heft_of([[[0] * 9] * 9] * 9, 1 << 20) == (1 + 9 + 81 + 729) * VALUE_BYTES
 
 
 def test_keys_are_compared_as_in_python() -> None:

@@ -24,11 +24,12 @@ from paxos_ray.machines.errors import (
     InvalidSnapshot,
     TooManyKeys,
 )
+from paxos_ray.machines.level import Feature
 from paxos_ray.machines.operations import encode_runs
 from paxos_ray.machines.pickling.by_value import pack
 from paxos_ray.machines.pickling.result_size import CLASS_BYTES, result_size
 from paxos_ray.machines.replica import idempotency
-from paxos_ray.machines.replica.idempotency import IDEMPOTENCY_KEYS, KEY_BYTES, KEYED, with_key
+from paxos_ray.machines.replica.idempotency import KEY_BYTES, KEYED, with_key
 from paxos_ray.machines.standard.base import MAX_ENDED_PER_ENTRY
 from tests.machines.classes.test_deployed_object import Shop
 from tests.machines.conftest import Chronicle
@@ -178,10 +179,10 @@ def test_the_size_of_a_result_counts_what_is_inside_objects() -> None:
 
 def test_an_object_in_its_own_process_stores_the_same_keys(shop: Shop) -> None:
     shop.deploy(Texts)
-    shop.replica.deployed("x")._large = True
+    shop.replica.deployed("x").checkpoints.large = True
     other = shop.twin()
     apart = ProcessProxy("x", other.deployed("x").snapshot())
-    other.deployed("x").settle(apart)
+    other.deployed("x").move_to(apart)
     call = with_key(("x", "both", (pack(((), {})),)), "a", 100, b"")
     shop.send(call, call)
     assert shop.chronicle.replay(other).digest() == shop.replica.digest()
@@ -197,7 +198,7 @@ def test_only_the_same_python_repeats_a_call_with_a_key(shop: Shop) -> None:
 
 def test_below_its_level_a_call_with_a_key_fails_as_in_earlier_releases() -> None:
     shop = Shop(Chronicle())
-    shop.chronicle.append(encode_raise(IDEMPOTENCY_KEYS - 1, ()))
+    shop.chronicle.append(encode_raise(Feature.IDEMPOTENCY_KEYS - 1, ()))
     shop.send(("c", "increment", (1,)))
     existing, new = shop.send(increment("a"), increment("a", name="d"))
     assert existing == (ERROR, ("WrongKind", "'c' is a counter, not a idempotent"))

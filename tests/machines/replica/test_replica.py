@@ -418,6 +418,6 @@ def test_digests_in_steps_leave_out_objects_marked_apart(
     chronicle.batch(session, 1, [deploy, increment("a")])
     whole = chronicle.replica.digests()
     assert run_steps(chronicle.replica.digesting()) == whole
-    monkeypatch.setattr(DeployedObject, "apart", True, raising=False)
+    monkeypatch.setattr(DeployedObject, "has_slow_digest", True)
     assert run_steps(chronicle.replica.digesting()) == {name: whole[name] for name in ("", "a")}
     assert chronicle.replica.digests() == whole

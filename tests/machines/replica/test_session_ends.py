@@ -18,8 +18,8 @@ from paxos_ray.machines import (
     encode_pass,
     encode_raise,
 )
+from paxos_ray.machines.level import Feature
 from paxos_ray.machines.standard.base import MAX_ENDED_PER_ENTRY, Standard
-from paxos_ray.machines.values.paged_snapshot import PAGED
 
 KINDS = ("barrier", "counter", "election", "lock", "map", "queue", "semaphore", "sequence")
 ASKS: dict[str, list[tuple[str, tuple[Any, ...]]]] = {
@@ -94,7 +94,7 @@ MANY = 2_500
 
 @pytest.fixture
 def level_3(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("paxos_ray.machines.replica.replica.LEVEL", PAGED)
+    monkeypatch.setattr("paxos_ray.machines.replica.replica.LEVEL", Feature.PAGED_STATE)
 
 
 def drained(chronicle: Any, reload: bool = False) -> tuple[list[int], list[Any]]:
@@ -132,7 +132,7 @@ def test_a_mass_expiry_continues_before_the_next_entries(
     chronicles: Any, sessions: int, lease_ms: int | None
 ) -> None:
     ends = []
-    for level, reload in ((2, False), (PAGED, False), (PAGED, True)):
+    for level, reload in ((2, False), (Feature.PAGED_STATE, False), (Feature.PAGED_STATE, True)):
         chronicle = chronicles()
         many_taken(chronicle, level, sessions, lease_ms)
         chronicle.stamp += 700 if lease_ms else 1_001

@@ -10,6 +10,8 @@ import pytest
 from paxos_ray.machines import STANDARD
 from paxos_ray.machines.classes import checkpoints
 from paxos_ray.machines.classes.deployed_object import DeployedObject
+from paxos_ray.machines.classes.runners import LocalRunner
+from paxos_ray.machines.classes.undo import ReplayUndo
 from paxos_ray.machines.context import Context
 from paxos_ray.machines.replica.registry import ObjectRegistry
 from paxos_ray.machines.replica.sessions import Sessions
@@ -278,9 +280,9 @@ BUGS = {
     "raised_and_not_undone": Bug(
         3,
         "What a method did before it raised stays.",
-        DeployedObject,
-        "_tried",
-        "self._undo(failure, context)",
+        LocalRunner,
+        "_try",
+        "self._undo.roll_back(record, failure, context.position)",
         "pass",
     ),
     "journal_lost_in_a_snapshot": Bug(
@@ -288,7 +290,7 @@ BUGS = {
         "A newcomer is given the last checkpoint, and not what was done since.",
         DeployedObject,
         "snapshot",
-        "self.journal.copy()",
+        "self.checkpoints.journal.copy()",
         "[]",
     ),
     "done_again_elsewhere": Bug(
@@ -310,10 +312,10 @@ BUGS = {
     "hook_not_in_the_journal": Bug(
         8,
         "What the island had an object do is not done again.",
-        DeployedObject,
-        "_hook",
-        "call_record(hook, told, context)",
-        "None",
+        ReplayUndo,
+        "commit",
+        "self._hash_before = None",
+        "if record[0] != 'call': return",
     ),
     "chance_the_same_for_all_of_an_entry": Bug(
         3, "Two calls of a batch get the same id.", Context, "fresh_id", "{drawn.index}", "0"
@@ -339,7 +341,7 @@ BUGS = {
         "An object that was retired is found again.",
         ObjectRegistry,
         "_retire",
-        "self._hosted.pop(name, None)",
+        "self._deployed.pop(name, None)",
         "pass",
     ),
     "upgraded_whatever_the_class_is": Bug(
@@ -354,16 +356,16 @@ BUGS = {
         88,
         "What was done since the last checkpoint is lost by an upgrade.",
         DeployedObject,
-        "present_state",
-        "not self.journal",
+        "packed_for_upgrade",
+        "not self.checkpoints.journal",
         "True",
     ),
     "failed_upgrade_stays": Bug(
         83,
         "An upgrade replaces the object although its migration has failed.",
         DeployedObject,
-        "upgraded",
-        "reply.status is not OK",
+        "_begin",
+        "outcome.failed",
         "False",
     ),
     "any_class_is_the_same": Bug(
@@ -371,7 +373,7 @@ BUGS = {
         "Nobody looks which class is deployed already.",
         ObjectRegistry,
         "_deploy",
-        "there.blueprint.fingerprint == fingerprint",
+        "existing.code.fingerprint == fingerprint",
         "True",
     ),
 }
