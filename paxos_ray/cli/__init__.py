@@ -8,28 +8,29 @@ import sys
 from collections.abc import Sequence
 from typing import NoReturn
 
-from paxos_ray.cli.startup import INTERRUPTED, ending_at_once
+from paxos_ray.cli.exit_codes import Exit
+from paxos_ray.cli.signals import exit_on_interrupt
 
 __all__ = ["main"]
 
 
 def main(arguments: Sequence[str] | None = None) -> NoReturn:
     """Run the program with `arguments`, by default those of the process, and exit."""
-    own = arguments is None
-    with ending_at_once():
+    is_program = arguments is None
+    with exit_on_interrupt():
         try:
             import paxos_ray.system  # noqa: F401
         except ImportError as error:  # on Windows
             raise SystemExit(f"Error: {error}") from None
         from paxos_ray.cli import app
-    if own:
+    if is_program:
         _prepare_streams()
     try:
         app.main(arguments)
     except KeyboardInterrupt:  # outside of a command
-        raise SystemExit(INTERRUPTED) from None
+        raise SystemExit(Exit.INTERRUPTED) from None
     finally:
-        if own and signal.getsignal(signal.SIGINT) is signal.default_int_handler:
+        if is_program and signal.getsignal(signal.SIGINT) is signal.default_int_handler:
             # Only the interpreter's shutdown is left. Ctrl-C would print a traceback there.
             signal.signal(signal.SIGINT, signal.SIG_DFL)
 

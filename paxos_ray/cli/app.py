@@ -29,11 +29,11 @@ from paxos_ray.cli.commands import (
     top,
     ui,
 )
-from paxos_ray.cli.demo import command
+from paxos_ray.cli.demo import command as demo
 from paxos_ray.cli.exit_codes import CommandError, Exit, exit_codes
 from paxos_ray.cli.options import TakesNumbers
 from paxos_ray.cli.output.render import say
-from paxos_ray.cli.signals import orderly
+from paxos_ray.cli.signals import clean_exit
 
 TRACEBACK = "PAXOS_RAY_TRACEBACK"
 """The environment variable that adds a traceback to unexpected errors and those of methods."""
@@ -52,7 +52,7 @@ def _print_version(wanted: bool) -> None:
 
 
 @app.callback()
-def _common(
+def _global_options(
     secret_file: secret.SecretFile = None,
     version: Annotated[
         bool,
@@ -61,10 +61,10 @@ def _common(
         ),
     ] = False,
 ) -> None:
-    secret.take(secret_file)
+    secret.load(secret_file)
 
 
-registration.add(app, command.demo, wrong="a count or a citizen's state is wrong")
+registration.add(app, demo.demo, wrong="a count or a citizen's state is wrong")
 registration.add(app, islands.launch)
 registration.add(app, islands.scale, cls=TakesNumbers)
 registration.add(app, islands.autoscale, cls=TakesNumbers)
@@ -83,7 +83,7 @@ registration.add(
     replay.replay_records,
     "replay",
     on_ray=False,
-    wrong="a citizen did not do the same as in its record",
+    wrong="the replay differs from the recording",
     refused="a record is cut off, damaged or of another version",
 )
 registration.add(
@@ -91,14 +91,14 @@ registration.add(
     swarm.swarm,
     on_ray=False,
     wrong="a schedule failed",
-    refused="--record has records already",
+    refused="the directory of --record already has records",
 )
 registration.add(
     app,
     explore.explore,
     on_ray=False,
     wrong="an invariant is violated",
-    timeout="the limit ended the search first",
+    timeout="the search stopped at --limit",
 )
 registration.add(app, chaos.chaos, wrong="a check failed, or a fault never took place")
 registration.add(app, data.objects)
@@ -119,7 +119,7 @@ def main(arguments: Sequence[str] | None = None) -> NoReturn:
     """Run the program with `arguments`, by default those of the process, and exit."""
     output = sys.stdout
     try:
-        with orderly():  # each command does so itself, but not the pages of help
+        with clean_exit():  # for the help pages; each command has its own
             code = app(args=arguments)
     except SystemExit:
         if sys.stdout is not output:  # typer found the pipe closed while it printed a help page
@@ -127,14 +127,18 @@ def main(arguments: Sequence[str] | None = None) -> NoReturn:
         raise
     except CommandError as error:
         _print_traceback(error.__cause__)
-        code = _say(str(error), error.code)
+        code = _report_error(str(error), error.code)
     except Exception as error:  # noqa: BLE001 - users get a message, not a traceback
         expected = isinstance(error, paxos_ray.PaxosError)
-        code = _say(_located(str(error)), _code(error)) if expected else _unexpected(error)
+        code = (
+            _report_error(_with_address(str(error)), _exit_code(error))
+            if expected
+            else _unexpected(error)
+        )
     raise SystemExit(code)
 
 
-def _code(error: Exception) -> Exit:
+def _exit_code(error: Exception) -> Exit:
     if isinstance(error, paxos_ray.TimedOut):
         return Exit.TIMEOUT
     if isinstance(error, paxos_ray.NoCluster | paxos_ray.RayNotInitialised):
@@ -142,10 +146,10 @@ def _code(error: Exception) -> Exit:
     return Exit.REFUSED
 
 
-def _located(message: str) -> str:
+def _with_address(message: str) -> str:
     """The message, with the address of the Ray cluster."""
-    where = cluster.last_used
-    return message if where is None else f"{message} (Ray cluster at {where})"
+    address = cluster.last_used
+    return message if address is None else f"{message} (Ray cluster at {address})"
 
 
 def _print_traceback(error: BaseException | None) -> None:
@@ -155,14 +159,14 @@ def _print_traceback(error: BaseException | None) -> None:
 
 def _unexpected(error: Exception) -> Exit:
     _print_traceback(error)
-    what = str(error).strip().partition("\n")[0]
-    return _say(
-        f"unexpected {type(error).__name__}: {what or 'no message'}. Set {TRACEBACK}=1 to see the "
-        "traceback.",
+    summary = str(error).strip().partition("\n")[0]
+    return _report_error(
+        f"unexpected {type(error).__name__}: {summary or 'no message'}. Set {TRACEBACK}=1 to see "
+        "the traceback.",
         Exit.BROKEN,
     )
 
 
-def _say(message: str, code: Exit) -> Exit:
+def _report_error(message: str, code: Exit) -> Exit:
     say(f"paxos-ray: {message}", style="red")
     return code

@@ -1,7 +1,7 @@
 """Chooses the Ray cluster that a command uses, and connects to it.
 
-It is the cluster named by `--address`, else by the environment variable `RAY_ADDRESS`, else the one
-that runs on this machine. Ray prints messages on standard output, which is for results here. So
+That is the cluster named by `--address`, else by the environment variable `RAY_ADDRESS`, else the
+one that runs on this machine. Ray prints messages on standard output, which is for results here. So
 they are redirected while the process is connected.
 """
 
@@ -18,13 +18,12 @@ import paxos_ray
 from paxos_ray.cli import local_clusters
 from paxos_ray.cli.exit_codes import CommandError, Exit
 from paxos_ray.cli.output.render import err, only_results, say
-from paxos_ray.cli.signals import heed_sigterm
-from paxos_ray.cli.startup import ending_at_once
+from paxos_ray.cli.signals import exit_on_interrupt, handle_sigterm
 
 if TYPE_CHECKING:
     from paxos_ray import Cluster
 
-OWN = "local"
+LOCAL = "local"
 """The address that means a new local Ray cluster, as it does for `ray.init`."""
 
 last_used: str | None = None
@@ -36,11 +35,11 @@ def running(address: str | None) -> Iterator[Cluster]:
     """A context that is connected to a running cluster: `address`, else `$RAY_ADDRESS`, else the
     one on this machine.
 
-    Within it, what Ray prints goes to standard error: see `only_results`. Raises `NoCluster`, and
+    Within it, Ray's output goes to standard error: see `only_results`. Raises `NoCluster`, and
     `CommandError` if several clusters run on this machine and none is named.
     """
     chosen = choose(address)
-    with ending_at_once():
+    with exit_on_interrupt():
         connect = paxos_ray.connected
     with connect(chosen) as cluster, only_results(sys.stderr):
         _use(cluster)
@@ -53,9 +52,9 @@ def running(address: str | None) -> Iterator[Cluster]:
 def embedded() -> Iterator[Cluster]:
     """A context with a new local Ray cluster, which ends with it. Raises `NoCluster`.
 
-    Within it, what Ray prints is discarded: see `only_results`.
+    Within it, Ray's output is discarded: see `only_results`.
     """
-    with ending_at_once():
+    with exit_on_interrupt():
         start = paxos_ray.embedded
     with start() as cluster, only_results(io.StringIO()):
         _use(cluster)
@@ -67,34 +66,34 @@ def choose(address: str | None) -> str | None:
 
     Call it before Ray is imported: Ray decides at its import whether it sends a token.
     """
-    if address == OWN:
+    if address == LOCAL:
         raise CommandError(
-            f"--address {OWN} starts a new Ray cluster, which only launch and demo can do; pass "
+            f"--address {LOCAL} starts a new Ray cluster, which only launch and demo can do; pass "
             "the address of a running cluster",
             Exit.USAGE,
         )
     return address if _is_connected() else _choose(address)
 
 
-def is_there(address: str | None) -> bool:
+def is_available(address: str | None) -> bool:
     """Whether to use a running cluster: one is named, or one runs on this machine."""
-    if address == OWN:
+    if address == LOCAL:
         return False
-    return _named(address) != "auto" or bool(local_clusters.clusters())
+    return _effective_address(address) != "auto" or bool(local_clusters.clusters())
 
 
-def asked_for(address: str | None) -> bool:
+def is_named(address: str | None) -> bool:
     """Whether the user has named a running cluster, by `--address` or `$RAY_ADDRESS`."""
-    return address != OWN and bool(address or os.environ.get("RAY_ADDRESS"))
+    return address != LOCAL and bool(address or os.environ.get("RAY_ADDRESS"))
 
 
 def _use(cluster: Cluster) -> None:
     global last_used
     last_used = cluster.address
-    heed_sigterm()
+    handle_sigterm()
 
 
-def _named(address: str | None) -> str:
+def _effective_address(address: str | None) -> str:
     """The address that `ray.init` would use: without one, that of the environment variable."""
     if address is None or address == "auto":
         return os.environ.get("RAY_ADDRESS") or "auto"
@@ -102,19 +101,21 @@ def _named(address: str | None) -> str:
 
 
 def _choose(address: str | None) -> str:
-    named, here = _named(address), local_clusters.clusters()
+    named, running_here = _effective_address(address), local_clusters.clusters()
     if named == "auto":
-        if len(here) > 1:
+        if len(running_here) > 1:
             raise CommandError(
-                f"{len(here)} Ray clusters run on this machine: choose one by --address or the "
-                f"variable RAY_ADDRESS, of {', '.join(here)}",
+                f"{len(running_here)} Ray clusters run on this machine: choose one with "
+                f"--address or RAY_ADDRESS: {', '.join(running_here)}",
                 Exit.NO_CLUSTER,
             )
-        named = next(iter(here), named)
+        named = next(iter(running_here), named)
     host, _, port = named.rpartition(":")
     if host in ("localhost", "127.0.0.1"):
-        named = next((each for each in here if each.endswith(f":{port}")), named)
-    if here.get(named):
+        named = next(
+            (candidate for candidate in running_here if candidate.endswith(f":{port}")), named
+        )
+    if running_here.get(named):
         # Ray sends a token to the cluster on this machine by itself only if no address is given.
         os.environ.setdefault("RAY_AUTH_MODE", "token")
     return named

@@ -8,9 +8,9 @@ import unicodedata
 from pathlib import Path
 from typing import NamedTuple
 
-_MARKS = (
+_BOMS = (
     (codecs.BOM_UTF8, "utf-8-sig"),
-    (codecs.BOM_UTF32_LE, "utf-32"),  # begins as UTF-16's does
+    (codecs.BOM_UTF32_LE, "utf-32"),  # before UTF-16, whose mark is a prefix of this one
     (codecs.BOM_UTF32_BE, "utf-32"),
     (codecs.BOM_UTF16_LE, "utf-16"),
     (codecs.BOM_UTF16_BE, "utf-16"),
@@ -21,16 +21,16 @@ _MAC = ("mac_roman", "mac_cyrillic", "mac_greek", "mac_latin2", "mac_turkish")
 
 
 class Decoded(NamedTuple):
-    """The text of a file. If its encoding was guessed, `doubt` says so."""
+    """The text of a file. If its encoding was guessed, `warning` says so."""
 
     text: str
-    doubt: str | None = None
+    warning: str | None = None
 
 
-def marked(content: bytes) -> str | None:
+def decode_with_bom(content: bytes) -> str | None:
     """The decoded text, if `content` begins with a byte-order mark; else None."""
-    for mark, encoding in _MARKS:
-        if content.startswith(mark):
+    for bom, encoding in _BOMS:
+        if content.startswith(bom):
             try:
                 return content.decode(encoding)
             except UnicodeDecodeError:
@@ -51,7 +51,7 @@ def read_text(file: Path, encoding: str | None = None) -> Decoded:
 
 
 def _decode(content: bytes) -> Decoded:
-    text = marked(content)
+    text = decode_with_bom(content)
     if text is not None:
         return Decoded(text)
     if b"\0" in content:  # every second byte of English in UTF-16
@@ -59,20 +59,21 @@ def _decode(content: bytes) -> Decoded:
         if guessed is not None:
             return guessed
     text = content.decode("utf-8", "replace")
-    wrong = text.count("\ufffd") - content.count("\ufffd".encode())
-    if wrong == 0:
+    invalid = text.count("\ufffd") - content.count("\ufffd".encode())
+    if invalid == 0:
         return Decoded(text)
-    if len(text) - len(text.encode("ascii", "ignore")) > 2 * wrong:
-        return Decoded(text, "has some bytes that are not UTF-8, which are left out")
+    if len(text) - len(text.encode("ascii", "ignore")) > 2 * invalid:
+        return Decoded(text, "has some bytes that are not UTF-8, which are skipped")
     # Old Macs end lines by a carriage return alone, and have encodings of their own.
-    usual = _MAC if b"\r" in content and b"\n" not in content else _WINDOWS
-    first = usual[0]
-    unclear = Decoded(content.decode(first, "replace"), _taken(first))
-    return _guess(content, usual) or unclear
+    candidates = _MAC if b"\r" in content and b"\n" not in content else _WINDOWS
+    first = candidates[0]
+    fallback = Decoded(content.decode(first, "replace"), _guess_warning(first))
+    return _guess(content, candidates) or fallback
 
 
 def _guess(content: bytes, encodings: tuple[str, ...]) -> Decoded | None:
-    """The likeliest text, if any is likely; of equal ones that of the first encoding."""
+    """The most likely decoding, or None if none is plausible. In a tie, the earlier encoding
+    wins."""
     from charset_normalizer import from_bytes  # takes a while to import
 
     best = min(
@@ -84,8 +85,8 @@ def _guess(content: bytes, encodings: tuple[str, ...]) -> Decoded | None:
         ),
         default=None,
     )
-    return None if best is None else Decoded(str(best), _taken(best.encoding))
+    return None if best is None else Decoded(str(best), _guess_warning(best.encoding))
 
 
-def _taken(encoding: str) -> str:
+def _guess_warning(encoding: str) -> str:
     return f"is not marked as Unicode and is read as {encoding}"

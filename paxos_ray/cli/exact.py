@@ -19,15 +19,15 @@ from uuid import UUID
 LARGE_BITS = 14_000
 """Integers with more bits are written in hexadecimal, because Python limits decimal ones."""
 
-_DEEPEST = 100
+_MAX_DEPTH = 100
 """Values are written down to this depth, because a value may contain itself."""
 
 
-def is_json(value: Any, depth: int = _DEEPEST) -> bool:
-    """Whether JSON has all types in the value, so that it needs no exact form."""
+def is_json(value: Any, depth: int = _MAX_DEPTH) -> bool:
+    """Whether plain JSON can represent the value, so that it needs no exact form."""
     kind = type(value)
     if kind is list:
-        return depth > 0 and all(is_json(each, depth - 1) for each in value)
+        return depth > 0 and all(is_json(item, depth - 1) for item in value)
     if kind is dict:
         inner = value.values()
         return is_json(list(inner), depth) and all(type(key) is str for key in value)
@@ -36,7 +36,7 @@ def is_json(value: Any, depth: int = _DEEPEST) -> bool:
     return kind in (str, bool, type(None)) or (kind is float and isfinite(value))
 
 
-def encode(value: Any, depth: int = _DEEPEST) -> Any:
+def encode(value: Any, depth: int = _MAX_DEPTH) -> Any:
     """The exact form. `decode` turns it into an equal value of the same types.
 
     A value of any other type becomes `{"other": "its repr"}`, which cannot be read back.
@@ -49,15 +49,15 @@ def encode(value: Any, depth: int = _DEEPEST) -> Any:
         return value
     if not depth or kind not in (list, tuple, dict, set, frozenset):
         return {"other": repr(value)}
-    inner = [encode(each, depth - 1) for each in value]
+    inner = [encode(item, depth - 1) for item in value]
     if kind is list:
         return inner
     if kind is dict:
-        values = [encode(each, depth - 1) for each in value.values()]
+        values = [encode(item, depth - 1) for item in value.values()]
         if all(type(key) is str for key in value):
             return {"map": dict(zip(inner, values, strict=True))}
         return {"dict": [inner, values]}
-    if kind is not tuple:  # sets have no order, so they are sorted to be written always the same
+    if kind is not tuple:  # sets are sorted, so that equal ones give equal output
         inner.sort(key=json.dumps)
     return {kind.__name__: inner}
 
@@ -65,7 +65,7 @@ def encode(value: Any, depth: int = _DEEPEST) -> Any:
 def decode(read: Any) -> Any:
     """The value of an exact form. Raises `ValueError` if `encode` cannot have written it."""
     if isinstance(read, list):
-        return [decode(each) for each in read]
+        return [decode(item) for item in read]
     if not isinstance(read, dict):
         return read
     try:
@@ -112,7 +112,7 @@ _READ: dict[str, Callable[[Any], Any]] = {
     "tuple": lambda read: tuple(decode(read)),
     "set": lambda read: set(decode(read)),
     "frozenset": lambda read: frozenset(decode(read)),
-    "map": lambda read: {key: decode(each) for key, each in read.items()},
+    "map": lambda read: {key: decode(item) for key, item in read.items()},
     "dict": lambda read: dict(zip(*decode(read), strict=True)),
     "other": str,
     **{name: read for name, _, read in _ATOMS.values()},

@@ -6,15 +6,15 @@ from enum import IntEnum
 
 
 class Exit(IntEnum):
-    """The exit codes, with what they mean. 2 is that of typer for wrong usage."""
+    """The exit codes and their meanings. typer exits with 2 for wrong usage, too."""
 
     meaning: str
 
     def __new__(cls, code: int, meaning: str) -> Exit:
         """A code with its meaning."""
-        made = int.__new__(cls, code)
-        made._value_, made.meaning = code, meaning
-        return made
+        member = int.__new__(cls, code)
+        member._value_, member.meaning = code, meaning
+        return member
 
     OK = 0, "done"
     WRONG = 1, "a check failed"
@@ -24,7 +24,7 @@ class Exit(IntEnum):
     TIMEOUT = 5, "timed out"
     BROKEN = 6, "failed, e.g. output could not be written"
     INTERRUPTED = 130, "interrupted by Ctrl-C"
-    UNREAD = 141, "the reader of the output is gone"
+    UNREAD = 141, "the output pipe was closed"
     TERMINATED = 143, "ended by SIGTERM"
 
 
@@ -38,9 +38,9 @@ def exit_codes(*, on_ray: bool = True, **own: str) -> str:
     `on_ray` says whether the command uses a Ray cluster. `own` describes codes that have a special
     meaning for this command, by their names in lower case: `wrong="a count is wrong"`.
     """
-    says = {Exit[name.upper()]: meaning for name, meaning in own.items()}
-    codes = sorted({*_ALWAYS, *says, *(_ON_RAY if on_ray else ())})
-    lines = [f"  {code:<3}  {says.get(code, code.meaning)}" for code in codes]
+    meanings = {Exit[name.upper()]: meaning for name, meaning in own.items()}
+    codes = sorted({*_ALWAYS, *meanings, *(_ON_RAY if on_ray else ())})
+    lines = [f"  {code:<3}  {meanings.get(code, code.meaning)}" for code in codes]
     return "\b\n" + "\n".join(["Exit codes:", *lines])  # \b keeps the line breaks
 
 

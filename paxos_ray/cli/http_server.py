@@ -1,4 +1,4 @@
-"""Serves one page, and what it asks for as JSON, to browsers on this machine that know a token."""
+"""Serves one page and its JSON endpoints to browsers on this machine that know a token."""
 
 from __future__ import annotations
 
@@ -15,28 +15,28 @@ from urllib.parse import parse_qsl, urlsplit
 
 HOST = "127.0.0.1"
 
-Answers = Mapping[str, Callable[..., Any]]
-"""What the page can ask for, by name. Each function gets the values of the query as texts, and
-returns what JSON can say. It raises `LookupError` or `ValueError` for wrong ones."""
+Endpoints = Mapping[str, Callable[..., Any]]
+"""The JSON endpoints, by path. Each function gets the query's parameters as strings, and returns a
+value that JSON can represent. It raises `LookupError` or `ValueError` for invalid parameters."""
 
 _LOOPBACK = re.compile(r"(127\.0\.0\.1|localhost|\[::1\])(:\d+)?", re.IGNORECASE)
-"""The accepted `Host` headers. Any port is, because a tunnel has its own. No other name is, because
-a website could make its name resolve to this machine (DNS rebinding)."""
+"""The accepted `Host` headers. Any port is allowed, because a tunnel has its own. Other names are
+not, because a website could make its name resolve to this machine (DNS rebinding)."""
 
 _POLICY = (
     "default-src 'none'; style-src 'unsafe-inline'; script-src 'unsafe-inline'; connect-src 'self'"
 )
 
 
-class Page(ThreadingHTTPServer):
+class PageServer(ThreadingHTTPServer):
     """The server. `serve_forever` answers until Ctrl-C. Raises `OSError` if the port is in use."""
 
     daemon_threads = True
 
-    def __init__(self, answers: Answers, port: int = 0) -> None:
-        """`port` 0: any free one."""
+    def __init__(self, endpoints: Endpoints, port: int = 0) -> None:
+        """With `port` 0, any free port is used."""
         self.token = secrets.token_urlsafe(16)
-        self.answers = answers
+        self.endpoints = endpoints
         super().__init__((HOST, port), _Handler)
 
     @property
@@ -46,39 +46,41 @@ class Page(ThreadingHTTPServer):
 
 
 class _Handler(BaseHTTPRequestHandler):
-    server: Page
+    server: PageServer
 
     def do_GET(self) -> None:
         """Answer a request."""
-        asked = urlsplit(self.path)
-        query = dict(parse_qsl(asked.query))
-        knows = hmac.compare_digest(query.pop("token", "").encode(), self.server.token.encode())
+        url = urlsplit(self.path)
+        query = dict(parse_qsl(url.query))
+        has_token = hmac.compare_digest(query.pop("token", "").encode(), self.server.token.encode())
         if not _LOOPBACK.fullmatch(self.headers.get("Host", "")):
-            why = "open this page at 127.0.0.1 or localhost, from another machine through a tunnel"
-            self._tell(HTTPStatus.FORBIDDEN, {"error": why})
-        elif not knows:
-            why = "use the whole address that paxos-ray ui has printed, with its token"
-            self._tell(HTTPStatus.FORBIDDEN, {"error": why})
-        elif asked.path == "/":
+            reason = (
+                "open this page at 127.0.0.1 or localhost, from another machine through a tunnel"
+            )
+            self._send_json(HTTPStatus.FORBIDDEN, {"error": reason})
+        elif not has_token:
+            reason = "use the whole address that paxos-ray ui has printed, with its token"
+            self._send_json(HTTPStatus.FORBIDDEN, {"error": reason})
+        elif url.path == "/":
             page = (files("paxos_ray.cli") / "page.html").read_bytes()
             self._send(HTTPStatus.OK, "text/html; charset=utf-8", page)
-        elif (answer := self.server.answers.get(asked.path[1:])) is None:
-            self._tell(HTTPStatus.NOT_FOUND, {"error": f"there is no {asked.path}"})
+        elif (endpoint := self.server.endpoints.get(url.path[1:])) is None:
+            self._send_json(HTTPStatus.NOT_FOUND, {"error": f"there is no {url.path}"})
         else:
-            self._answer(answer, query)
+            self._call(endpoint, query)
 
-    def _answer(self, answer: Callable[..., Any], query: dict[str, str]) -> None:
+    def _call(self, endpoint: Callable[..., Any], query: dict[str, str]) -> None:
         try:
-            told = answer(**query)
+            body = endpoint(**query)
         except (LookupError, TypeError, ValueError) as error:
-            self._tell(HTTPStatus.BAD_REQUEST, {"error": f"{type(error).__name__}: {error}"})
+            self._send_json(HTTPStatus.BAD_REQUEST, {"error": f"{type(error).__name__}: {error}"})
         except Exception as error:  # noqa: BLE001 - the page shows it, whatever it is
-            self._tell(HTTPStatus.INTERNAL_SERVER_ERROR, {"error": str(error)})
+            self._send_json(HTTPStatus.INTERNAL_SERVER_ERROR, {"error": str(error)})
         else:
-            self._tell(HTTPStatus.OK, told)
+            self._send_json(HTTPStatus.OK, body)
 
-    def _tell(self, status: HTTPStatus, told: Any) -> None:
-        self._send(status, "application/json", json.dumps(told).encode())
+    def _send_json(self, status: HTTPStatus, body: Any) -> None:
+        self._send(status, "application/json", json.dumps(body).encode())
 
     def _send(self, status: HTTPStatus, kind: str, content: bytes) -> None:
         self.send_response(status)

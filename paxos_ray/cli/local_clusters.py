@@ -13,7 +13,7 @@ _RAYLET = re.compile(r"(?:(?:/(?:(?! -).)*|\S*)/)?raylet -.*?-gcs-address=(\S+)"
 
 def clusters() -> dict[str, bool]:
     """The Ray clusters with a node on this machine: a dict from the address to whether the cluster
-    needs a token. That is False if this user may not read it.
+    needs a token. That is False if this user may not read the environment of its process.
 
     Each node runs a process `raylet`, with the address of its cluster on the command line. Nodes in
     other network namespaces (containers) cannot be reached at that address, and are left out.

@@ -10,46 +10,46 @@ from typing import Annotated, Any, Literal
 
 import typer
 from typer.core import TyperCommand
+from typing_extensions import override
 
 import paxos_ray
 
-_INTEGER = re.compile(
-    r"[-+]?\d+(_\d+)*"
-)  # `1,000` is refused, because it means 1 in some countries
+# `1,000` is refused, because it means 1 in some countries.
+_INTEGER = re.compile(r"[-+]?\d+(_\d+)*")
 _NEGATIVE = re.compile(r"-\.?\d")
-_VALUES = ("value", "arguments")  # the arguments of commands that are values, and no names
-_WHICH = (
+_VALUES = ("value", "arguments")  # the arguments that are values rather than names
+_ADDRESS_HELP = (
     "The Ray cluster: HOST:PORT, ray://HOST:PORT or auto. By default the one in the variable "
     "RAY_ADDRESS, else the one that runs on this machine."
 )
 
 
 def path(kind: Literal["file", "directory", "any"], exists: bool = False) -> Callable[[Any], Path]:
-    """A parser for a path, which it reads as the API does. If something is there, it must be of
-    this `kind`. With `exists`, it must be there and be readable."""
+    """A parser that interprets a path as the API does. If the path exists, it must be of this
+    `kind`. With `exists`, it must exist and be readable."""
 
     def parse(text: str | Path) -> Path:
         from paxos_ray.simulation import local_path  # most commands need no simulator
 
         try:
-            found = local_path(text, "it")
+            resolved = local_path(text, "it")
         except paxos_ray.InvalidArgument as error:
             raise typer.BadParameter(f"{error}.") from None
-        if exists and not os.access(found, os.R_OK):
-            problem = "is not readable" if os.path.exists(found) else "does not exist"
-        elif kind == "file" and os.path.isdir(found):
+        if exists and not os.access(resolved, os.R_OK):
+            problem = "is not readable" if os.path.exists(resolved) else "does not exist"
+        elif kind == "file" and os.path.isdir(resolved):
             problem = "is a directory"
-        elif kind == "directory" and os.path.isfile(found):
+        elif kind == "directory" and os.path.isfile(resolved):
             problem = "is a file"
         else:
-            return found
-        raise typer.BadParameter(f"{str(found)!r} {problem}.")
+            return resolved
+        raise typer.BadParameter(f"{str(resolved)!r} {problem}.")
 
     parse.__name__ = "path"  # which help pages show
     return parse
 
 
-Address = Annotated[str | None, typer.Option(metavar="ADDRESS", help=_WHICH)]
+Address = Annotated[str | None, typer.Option(metavar="ADDRESS", help=_ADDRESS_HELP)]
 Record = Annotated[
     Path | None,
     typer.Option(
@@ -58,9 +58,9 @@ Record = Annotated[
         help="Record the input and output of each citizen below this directory, on its node.",
     ),
 ]
-Json = Annotated[bool, typer.Option("--json", help="Print one JSON object, for programs.")]
+Json = Annotated[bool, typer.Option("--json", help="Print the result as one JSON object.")]
 Timeout = Annotated[
-    float, typer.Option(min=0.1, metavar="SECONDS", help="How long to wait, at most.")
+    float, typer.Option(min=0.1, metavar="SECONDS", help="The maximum time to wait.")
 ]
 IslandName = Annotated[str, typer.Argument(metavar="ISLAND", help="The name of the island.")]
 
@@ -74,26 +74,26 @@ class TakesNumbers(TyperCommand):
     """A command that accepts numbers and values such as `-5`. Other words with a dash must be
     options."""
 
+    @override
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
-        """See `click.Command`."""
         ctx.ignore_unknown_options = True
         typed = args[: args.index("--")] if "--" in args else list(args)
         rest: list[str] = super().parse_args(ctx, args)
         for parameter in self.params:
             if parameter.param_type_name == "argument":
-                given = ctx.params.get(parameter.name)
-                for each in given if isinstance(given, list | tuple) else (given,):
-                    if _is_option(parameter.name, each) and each in typed:
-                        hint = "Put names and texts that begin with a dash after `--`."
-                        ctx.fail(f"No such option: {each}. {hint}")
+                value = ctx.params.get(parameter.name)
+                for word in value if isinstance(value, list | tuple) else (value,):
+                    if _is_option(parameter.name, word) and word in typed:
+                        hint = "Put names and values that begin with a dash after `--`."
+                        ctx.fail(f"No such option: {word}. {hint}")
         return rest
 
 
-def _is_option(argument: str, given: object) -> bool:
-    """Whether the user must have meant an option by what was taken for this argument."""
-    if not isinstance(given, str) or not given.startswith("-"):
+def _is_option(argument: str, value: object) -> bool:
+    """Whether `value`, which was parsed as this argument, must be a mistyped option."""
+    if not isinstance(value, str) or not value.startswith("-"):
         return False
-    return argument not in _VALUES or _NEGATIVE.match(given) is None
+    return argument not in _VALUES or _NEGATIVE.match(value) is None
 
 
 def integer(least: int | None = None) -> Callable[[str | int], int]:
@@ -104,7 +104,9 @@ def integer(least: int | None = None) -> Callable[[str | int], int]:
         if isinstance(text, str) and text.startswith("--"):
             raise typer.BadParameter(f"{text!r} is neither an integer nor an option.")
         if isinstance(text, str) and not _INTEGER.fullmatch(text):
-            raise typer.BadParameter(f"{text!r} is no integer: use digits only, for example 1000.")
+            raise typer.BadParameter(
+                f"{text!r} is not an integer: use digits only, for example 1000."
+            )
         number = int(text)
         if least is not None and number < least:
             raise typer.BadParameter(f"{number} is too small: it must be at least {least}.")

@@ -10,7 +10,7 @@ import typer
 
 import paxos_ray
 from paxos_ray.cli import options
-from paxos_ray.cli.encodings import marked
+from paxos_ray.cli.encodings import decode_with_bom
 
 T = TypeVar("T")
 
@@ -24,47 +24,47 @@ SecretFile = Annotated[
     ),
 ]
 
-_given: list[bytes] = []
+_candidates: list[bytes] = []
 
 
-def take(file: Path | None) -> None:
+def load(file: Path | None) -> None:
     """Use the content of `file` as the secret from now on, without a line break at its end."""
-    global _given
-    _given = [] if file is None else meanings(file.read_bytes())
+    global _candidates
+    _candidates = [] if file is None else candidates(file.read_bytes())
 
 
-def meanings(content: bytes) -> list[bytes]:
-    """The secrets that a file can mean, the most likely first.
+def candidates(content: bytes) -> list[bytes]:
+    """The possible secrets in the content of a file, the most likely first.
 
     An editor may have added a byte-order mark, which is not part of the secret. But earlier
-    releases took it for a part, so an island may have been launched with it: that is the second.
+    releases included it, so an island may have been launched with it: that is the second candidate.
     """
     whole = _without_line_break(content)
-    text = marked(content)
+    text = decode_with_bom(content)
     if text is None:
         return [whole]
     return [_without_line_break(text.encode("utf-8", "surrogatepass")), whole]
 
 
-def given() -> bytes | None:
+def current() -> bytes | None:
     """The secret from the file; None if there is no file."""
-    return _given[0] if _given else None
+    return _candidates[0] if _candidates else None
 
 
 def attach(name: str) -> paxos_ray.Island:
-    """The island `name`, attached to with the secret."""
-    return fitting(lambda secret: paxos_ray.attach(name, secret=secret))
+    """Attach to the island `name` with the secret."""
+    return try_candidates(lambda secret: paxos_ray.attach(name, secret=secret))
 
 
-def fitting(call: Callable[[bytes | None], T]) -> T:
+def try_candidates(call: Callable[[bytes | None], T]) -> T:
     """Call `call` with each possible secret until the island accepts one, and return its result.
-    From then on, `given` returns that secret."""
-    while len(_given) > 1:
+    From then on, `current` returns that secret."""
+    while len(_candidates) > 1:
         try:
-            return call(_given[0])
+            return call(_candidates[0])
         except (paxos_ray.WrongSecret, paxos_ray.InvalidArgument):
-            del _given[0]
-    return call(given())
+            del _candidates[0]
+    return call(current())
 
 
 def _without_line_break(content: bytes) -> bytes:

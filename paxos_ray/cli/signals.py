@@ -1,4 +1,7 @@
-"""Ends a command cleanly on SIGTERM, on output errors, and when its output pipe is closed."""
+"""Ends a command cleanly: on Ctrl-C, on SIGTERM, on output errors, and when its pipe is closed.
+
+This module is imported before Ctrl-C is handled, so it must import nothing that takes long.
+"""
 
 from __future__ import annotations
 
@@ -10,40 +13,53 @@ import sys
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
-from pathlib import Path
 from types import FrameType
 from typing import NoReturn
 
 from paxos_ray.cli.exit_codes import CommandError, Exit
 
-_LOOK_MS = 200
+_POLL_INTERVAL_MS = 200
 
 
 @contextmanager
-def orderly() -> Iterator[None]:
+def exit_on_interrupt() -> Iterator[None]:
+    """A context in which Ctrl-C ends the process at once. For imports, where a `KeyboardInterrupt`
+    would show as a traceback, or be turned into another error."""
+    if signal.getsignal(signal.SIGINT) is not signal.default_int_handler:
+        yield  # the signal is ignored, as in the background, or has another handler
+        return
+    signal.signal(signal.SIGINT, lambda _number, _frame: os._exit(Exit.INTERRUPTED))
+    try:
+        yield
+    finally:
+        signal.signal(signal.SIGINT, signal.default_int_handler)
+
+
+@contextmanager
+def clean_exit() -> Iterator[None]:
     """A context that SIGTERM ends as Ctrl-C would, with all cleanup, and with the exit code 143.
 
     If output cannot be written, the command exits with 6. If the reader has closed the pipe, it
     exits with 141 and without a message.
     """
     before = signal.getsignal(signal.SIGTERM)
-    heed_sigterm()
+    handle_sigterm()
     try:
         try:
             yield
         finally:
             _flush()  # so that errors are noticed here, and not at the exit
-    except SystemExit as ended:
-        if ended.code == signal.SIGTERM:  # Ray exits so if SIGTERM comes while it connects
+    except SystemExit as exit:
+        if exit.code == signal.SIGTERM:  # Ray's exit code for a SIGTERM while it connects
             raise SystemExit(Exit.TERMINATED) from None
         raise
     except OSError as error:
         if error.errno is None:  # an error of an island that is an `OSError`, too
             raise
-        place = " (standard output)" if _drop_unwritten() else ""
+        stream = " (standard output)" if _drop_unwritten() else ""
         if error.errno != errno.EPIPE:
             raise CommandError(
-                f"a file could not be written: {error}{place}", Exit.BROKEN
+                f"a file could not be written: {error}{stream}", Exit.BROKEN
             ) from None
         raise SystemExit(Exit.UNREAD) from None
     finally:
@@ -56,8 +72,8 @@ def _flush() -> None:
 
 
 def _drop_unwritten() -> bool:
-    """Forget what standard output does not take. Otherwise Python would try to write it again at
-    its exit, and change the exit code. Returns whether there was anything."""
+    """Discard buffered output that cannot be written. Otherwise Python would try to write it again
+    at its exit, and change the exit code. Returns whether there was any."""
     try:
         _flush()
     except OSError:
@@ -66,26 +82,17 @@ def _drop_unwritten() -> bool:
     return False
 
 
-def export(path: Path, text: str) -> None:
-    """Write a file with results, and create its directory if necessary. Raises `CommandError`."""
-    try:
-        path.parent.mkdir(parents=True, exist_ok=True)
-        path.write_text(text, "utf-8")
-    except OSError as error:
-        raise CommandError(f"{path} could not be written: {error.strerror}", Exit.BROKEN) from None
-
-
-def heed_sigterm() -> None:
+def handle_sigterm() -> None:
     """Exit cleanly on SIGTERM. Call it again after Ray has started, which sets its own handler."""
-    signal.signal(signal.SIGTERM, _terminated)
+    signal.signal(signal.SIGTERM, _on_sigterm)
 
 
-def _terminated(number: int, frame: FrameType | None) -> NoReturn:
+def _on_sigterm(number: int, frame: FrameType | None) -> NoReturn:
     raise SystemExit(128 + number)
 
 
 @contextmanager
-def while_read() -> Iterator[None]:
+def until_pipe_closes() -> Iterator[None]:
     """A context that raises `BrokenPipeError` as soon as the reader of standard output is gone.
 
     For commands that wait for something to print: otherwise they would notice only when they print
@@ -97,25 +104,25 @@ def while_read() -> Iterator[None]:
         yield
         return
     done = threading.Event()
-    before = signal.signal(signal.SIGPIPE, _unread)
-    watch = threading.Thread(target=_watch, args=(output, done), name="reader", daemon=True)
-    watch.start()
+    before = signal.signal(signal.SIGPIPE, _on_sigpipe)
+    watcher = threading.Thread(target=_watch_pipe, args=(output, done), name="reader", daemon=True)
+    watcher.start()
     try:
         yield
     finally:
         done.set()
-        watch.join()
+        watcher.join()
         signal.signal(signal.SIGPIPE, before)
 
 
-def _watch(output: int, done: threading.Event) -> None:
+def _watch_pipe(output: int, done: threading.Event) -> None:
     poll = select.poll()
     poll.register(output, 0)  # errors are always reported
     while not done.is_set():
-        if poll.poll(_LOOK_MS):
+        if poll.poll(_POLL_INTERVAL_MS):
             signal.pthread_kill(threading.main_thread().ident or 0, signal.SIGPIPE)
             return
 
 
-def _unread(number: int, frame: FrameType | None) -> NoReturn:
-    raise BrokenPipeError(errno.EPIPE, "the reader of the output is gone")
+def _on_sigpipe(number: int, frame: FrameType | None) -> NoReturn:
+    raise BrokenPipeError(errno.EPIPE, "the output pipe was closed")

@@ -11,7 +11,7 @@ import pytest
 from paxos_ray.cli import main
 
 
-class Ran(NamedTuple):
+class RunResult(NamedTuple):
     """The exit code and the output of a run."""
 
     code: int
@@ -25,13 +25,13 @@ FROM_RAY = re.compile(r"^\x1b\[\d+m\(raylet[^)]*\)\x1b\[0m .*\n", re.MULTILINE)
 
 
 @pytest.fixture
-def program(capsys: pytest.CaptureFixture[str]) -> Callable[..., Ran]:
+def program(capsys: pytest.CaptureFixture[str]) -> Callable[..., RunResult]:
     """A function that runs `paxos-ray` with the given arguments."""
 
-    def run(*arguments: object) -> Ran:
+    def run(*arguments: object) -> RunResult:
         with pytest.raises(SystemExit) as exit:
             main([str(argument) for argument in arguments])
         out, err = capsys.readouterr()
-        return Ran(int(exit.value.code or 0), FROM_RAY.sub("", out), FROM_RAY.sub("", err))
+        return RunResult(int(exit.value.code or 0), FROM_RAY.sub("", out), FROM_RAY.sub("", err))
 
     return run

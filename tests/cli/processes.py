@@ -11,7 +11,7 @@ from typing import NamedTuple
 from tests.support.soon import until
 
 
-class Ended(NamedTuple):
+class EndedProcess(NamedTuple):
     """The exit code and the output of a process, and the ids of its child processes."""
 
     code: int
@@ -19,21 +19,21 @@ class Ended(NamedTuple):
     children: list[int]
 
 
-def end(number: signal.Signals, children: int, *arguments: str) -> Ended:
+def run_and_signal(number: signal.Signals, children: int, *arguments: str) -> EndedProcess:
     """Run `paxos-ray` with `arguments`. Send it the signal `number` once it has `children` child
     processes."""
     command = [sys.executable, "-m", "paxos_ray.cli", *arguments]
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as ran:
         listed = Path(f"/proc/{ran.pid}/task/{ran.pid}/children")
         until(lambda: len(listed.read_text().split()) == children)
-        begun = [int(child) for child in listed.read_text().split()]
+        child_pids = [int(child) for child in listed.read_text().split()]
         ran.send_signal(number)
         assert ran.stdout is not None
-        told = ran.stdout.read()
-        return Ended(ran.wait(60), told, begun)
+        output = ran.stdout.read()
+        return EndedProcess(ran.wait(60), output, child_pids)
 
 
-def runs(pid: int) -> bool:
+def is_running(pid: int) -> bool:
     """Whether the process is running. A zombie has ended."""
     try:
         state = Path(f"/proc/{pid}/stat").read_text().rpartition(") ")[2][0]

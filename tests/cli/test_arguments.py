@@ -72,13 +72,13 @@ def test_wrong_usage_exits_with_2(program: Any, arguments: list[str]) -> None:
         (islands.shutdown, Island.shutdown),
         (recovery.recover, paxos_ray.recover),
     ],
-    ids=lambda each: each.__qualname__,
+    ids=lambda function: function.__qualname__,
 )
 def test_a_command_has_the_same_timeout_as_the_function_it_calls(
     command: Callable[..., None], called: Callable[..., Any]
 ) -> None:
-    waits = inspect.signature(command).parameters["timeout"].default
-    assert waits == inspect.signature(called).parameters["timeout_s"].default
+    default = inspect.signature(command).parameters["timeout"].default
+    assert default == inspect.signature(called).parameters["timeout_s"].default
 
 
 @pytest.mark.parametrize("command", ["status", "shutdown"])
@@ -109,8 +109,8 @@ def test_text_without_a_word_is_wrong_usage(program: Any, tmp_path: Path) -> Non
 def test_the_options_for_lines_are_passed_on(
     program: Any, command: list[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    given: list[dict[str, Any]] = []
-    monkeypatch.setattr(islands, "run", lambda name, citizens, options, *_: given.append(options))
+    passed: list[dict[str, Any]] = []
+    monkeypatch.setattr(islands, "run", lambda name, citizens, options, *_: passed.append(options))
     program(*command, "--ports", "20000-20100")
     program(*command, "--no-lines")
-    assert [(o["lines"], o.get("ports")) for o in given] == [(True, (20000, 20100)), (False, None)]
+    assert [(o["lines"], o.get("ports")) for o in passed] == [(True, (20000, 20100)), (False, None)]

@@ -22,9 +22,9 @@ def unconnected(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.fixture
 def free_port() -> int:
-    with socket.socket() as found:
-        found.bind(("127.0.0.1", 0))
-        return int(found.getsockname()[1])
+    with socket.socket() as probe:
+        probe.bind(("127.0.0.1", 0))
+        return int(probe.getsockname()[1])
 
 
 @pytest.mark.usefixtures("unconnected")
@@ -62,9 +62,9 @@ def test_every_command_exits_with_3_without_a_cluster(
 def test_the_cluster_can_be_given_by_the_environment(
     monkeypatch: pytest.MonkeyPatch, free_port: int
 ) -> None:
-    assert not cluster.asked_for(None)
+    assert not cluster.is_named(None)
     monkeypatch.setenv("RAY_ADDRESS", f"127.0.0.1:{free_port}")
-    assert cluster.asked_for(None)
+    assert cluster.is_named(None)
     with pytest.raises(NoCluster, match=str(free_port)), cluster.running(None):
         pass
 
@@ -117,7 +117,7 @@ def test_the_given_cluster_is_chosen_with_its_authentication_mode(
 
 
 @pytest.mark.parametrize(
-    ("here", "address", "there"),
+    ("local", "address", "available"),
     [
         ({}, None, False),
         ({"10.0.0.1:6379": False}, None, True),
@@ -126,11 +126,11 @@ def test_the_given_cluster_is_chosen_with_its_authentication_mode(
     ],
 )
 def test_launch_uses_the_cluster_that_all_commands_use(
-    monkeypatch: pytest.MonkeyPatch, here: dict[str, bool], address: str | None, there: bool
+    monkeypatch: pytest.MonkeyPatch, local: dict[str, bool], address: str | None, available: bool
 ) -> None:
     monkeypatch.delenv("RAY_ADDRESS", raising=False)
-    monkeypatch.setattr("paxos_ray.cli.local_clusters.clusters", lambda: here)
-    assert cluster.is_there(address) == there
+    monkeypatch.setattr("paxos_ray.cli.local_clusters.clusters", lambda: local)
+    assert cluster.is_available(address) == available
 
 
 def test_only_launch_and_demo_can_start_a_local_ray(program: Any) -> None:

@@ -22,16 +22,18 @@ SHOWN = "memory://ann:***@host/shop"
 def test_the_url_of_a_backup_or_archive(
     cluster: str, program: Any, name: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    island, there = launch(name, 1), ("--address", cluster)
-    made = island.backup(URL)
-    assert made.url == URL
+    island, where = launch(name, 1), ("--address", cluster)
+    backup = island.backup(URL)
+    assert backup.url == URL
     with pytest.warns(NotStored) as warned:
         launch(name, 1, archive=URL, get_if_exists=True)
     status = replace(island.status(), archive=ArchiveStatus(URL))
     monkeypatch.setattr(Island, "status", lambda *_, **__: status)
-    texts = [repr(made), repr(status), str(warned[0].message), json.dumps([*notes(status)])]
-    commands = [("backup", name, URL, *there), ("archive", URL), ("status", name, *there)]
-    commands += [(*each, "--json") for each in commands] + [("shutdown", name, "--yes", *there)]
+    texts = [repr(backup), repr(status), str(warned[0].message), json.dumps([*notes(status)])]
+    commands = [("backup", name, URL, *where), ("archive", URL), ("status", name, *where)]
+    commands += [(*arguments, "--json") for arguments in commands] + [
+        ("shutdown", name, "--yes", *where)
+    ]
     for command in commands:
         ran = program(*command)
         texts.append(ran.out + ran.err)

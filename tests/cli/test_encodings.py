@@ -20,7 +20,7 @@ Where is the naïve façade, and where are the señores?
 RUSSIAN = """Все люди рождаются свободными и равными в своем достоинстве и правах.
 Они наделены разумом и совестью и должны поступать в духе братства.
 """
-WANTED = Counter(words(TEXT))
+EXPECTED = Counter(words(TEXT))
 
 
 @pytest.mark.parametrize(
@@ -43,21 +43,21 @@ def test_the_same_words_in_every_encoding(
     file = tmp_path / "text"
     file.write_bytes(TEXT.replace("\n", line_end).encode(encoding))
     read = read_text(file)
-    assert Counter(words(read.text)) == WANTED
-    assert (read.doubt is not None) == guessed, "what is guessed must be said"
+    assert Counter(words(read.text)) == EXPECTED
+    assert (read.warning is not None) == guessed, "a guess must be reported"
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "mac_roman"])
 def test_a_text_of_an_old_mac(tmp_path: Path, encoding: str) -> None:
     file = tmp_path / "text"
     file.write_bytes(TEXT.replace("\n", "\r").encode(encoding))
-    assert Counter(words(read_text(file).text)) == WANTED
+    assert Counter(words(read_text(file).text)) == EXPECTED
 
 
 def test_decomposed_accents(tmp_path: Path) -> None:
     file = tmp_path / "text"
     file.write_text(unicodedata.normalize("NFD", TEXT), "utf-8")
-    assert Counter(words(read_text(file).text)) == WANTED
+    assert Counter(words(read_text(file).text)) == EXPECTED
 
 
 @pytest.mark.parametrize("encoding", ["cp1251", "koi8-r"])
@@ -71,10 +71,10 @@ def test_invalid_bytes_are_reported_and_affect_no_other_words(tmp_path: Path) ->
     file = tmp_path / "text"
     file.write_bytes(TEXT.encode() + b"a stray \xff byte\n")
     read = read_text(file)
-    assert Counter(words(read.text)) == WANTED + Counter(["a", "stray", "byte"])
-    assert "not UTF-8" in (read.doubt or "")
+    assert Counter(words(read.text)) == EXPECTED + Counter(["a", "stray", "byte"])
+    assert "not UTF-8" in (read.warning or "")
     file.write_bytes(TEXT.encode() + b"a nul\0 here\n")
-    assert Counter(words(read_text(file).text)) == WANTED + Counter(["a", "nul", "here"])
+    assert Counter(words(read_text(file).text)) == EXPECTED + Counter(["a", "nul", "here"])
 
 
 def test_a_given_encoding_is_used(tmp_path: Path) -> None:
@@ -97,18 +97,18 @@ def test_the_demo_reports_a_guessed_encoding(
     file = tmp_path / "text"
     file.write_bytes(TEXT.encode("latin-1"))
     (read,) = command._read([file], None)
-    assert Counter(words(read)) == WANTED
+    assert Counter(words(read)) == EXPECTED
     assert f"{file} is not marked as Unicode and is read as cp1252" in capsys.readouterr().err
 
 
 @pytest.mark.parametrize(
-    ("encoding", "says"), [("utf-9", "unknown encoding 'utf-9'"), ("ascii", "is not in ascii")]
+    ("encoding", "message"), [("utf-9", "unknown encoding 'utf-9'"), ("ascii", "is not in ascii")]
 )
 def test_a_wrong_encoding_is_wrong_usage(
-    program: Any, tmp_path: Path, encoding: str, says: str
+    program: Any, tmp_path: Path, encoding: str, message: str
 ) -> None:
     file = tmp_path / "text"
     file.write_bytes(TEXT.encode())
     ran = program("demo", file, "--encoding", encoding)
     assert (ran.code, ran.out) == (2, "")
-    assert says in ran.err
+    assert message in ran.err

@@ -16,7 +16,7 @@ ON_RAY += ["objects", "call", "lock", "map", "map get", "map put", "map delete",
 ON_RAY += ["map watch", "queue", "queue put", "queue take", "queue size"]
 ON_RAY += ["queue dead", "queue revive", "queue drop"]
 ON_RAY += ["storage", "storage ls", "storage check", "storage erase"]
-ALONE = ["archive", "replay", "swarm", "explore"]
+WITHOUT_RAY = ["archive", "replay", "swarm", "explore"]
 FAILING = {"demo", "replay", "swarm", "explore", "chaos", "storage check"}
 
 
@@ -27,7 +27,7 @@ def codes(page: str) -> list[int]:
 
 
 @pytest.mark.parametrize("columns", [80, 60])
-@pytest.mark.parametrize("command", ["", *ON_RAY, *ALONE])
+@pytest.mark.parametrize("command", ["", *ON_RAY, *WITHOUT_RAY])
 def test_each_page_fits_the_terminal(
     program: Any, monkeypatch: pytest.MonkeyPatch, command: str, columns: int
 ) -> None:
@@ -40,7 +40,7 @@ def test_each_page_fits_the_terminal(
     assert program(*command.split(), "-h") == ran
 
 
-@pytest.mark.parametrize("command", [*ON_RAY, *ALONE])
+@pytest.mark.parametrize("command", [*ON_RAY, *WITHOUT_RAY])
 def test_each_page_lists_the_exit_codes_of_the_command(program: Any, command: str) -> None:
     listed = codes(program(*command.split(), "--help").out)
     assert {0, 2, 6, 130, 141, 143} <= set(listed)
@@ -52,7 +52,7 @@ def test_each_page_lists_the_exit_codes_of_the_command(program: Any, command: st
 def test_all_commands_are_listed(program: Any) -> None:
     page = program("--help").out
     listed = re.findall(r"^  (\w+)  ", page.partition("Commands:")[2], re.MULTILINE)
-    assert set(listed) == {command for command in (*ON_RAY, *ALONE) if " " not in command}
+    assert set(listed) == {command for command in (*ON_RAY, *WITHOUT_RAY) if " " not in command}
 
 
 def test_the_version(program: Any) -> None:

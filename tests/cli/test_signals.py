@@ -78,8 +78,8 @@ class Ray:
             os._exit(0)
 
 sys.meta_path.insert(0, Ray())
-from paxos_ray.cli import machine, main
-machine.clusters = lambda: {{"127.0.0.1:1": True}}
+from paxos_ray.cli import local_clusters, main
+local_clusters.clusters = lambda: {{"127.0.0.1:1": True}}
 main({arguments!r})
 """
 
@@ -129,8 +129,8 @@ def test_output_that_is_closed() -> None:
 def test_a_full_disk_is_reported(arguments: str) -> None:
     with open("/dev/full", "w") as full:
         with start(*arguments.split(), stdout=full, stderr=subprocess.PIPE) as ran:
-            told = ran.communicate(timeout=120)[1]
-            assert "a file could not be written: [Errno 28] No space left on device" in told
+            errors = ran.communicate(timeout=120)[1]
+            assert "a file could not be written: [Errno 28] No space left on device" in errors
         assert ran.returncode == 6
 
 
@@ -161,8 +161,8 @@ def test_shutdown_asks_on_a_terminal(cluster: str, name: str) -> None:
     paxos_ray.launch(name, 3, progress=False)
     for answer, code in (("n", 4), ("", 4), ("y", 0)):
         assert name in paxos_ray.islands()
-        said = answered("shutdown", name, "--address", cluster, answer=answer, code=code)
-        assert f"End the island {name} on the Ray cluster at {cluster}?" in said
+        output = answered("shutdown", name, "--address", cluster, answer=answer, code=code)
+        assert f"End the island {name} on the Ray cluster at {cluster}?" in output
     assert name not in paxos_ray.islands()
 
 
@@ -170,12 +170,12 @@ def answered(*arguments: str, answer: str, code: int) -> str:
     """Run the program on a terminal, and answer its question. Returns the output, and checks the
     exit code."""
     user, terminal = pty.openpty()
-    said = ""
+    output = ""
     with start(*arguments, stdin=terminal, stdout=terminal, stderr=terminal) as ran:
         os.close(terminal)
-        while "[y/N]" not in said:
-            said += os.read(user, 1_000).decode()
+        while "[y/N]" not in output:
+            output += os.read(user, 1_000).decode()
         os.write(user, f"{answer}\n".encode())
         assert ran.wait(60) == code
     os.close(user)
-    return " ".join(said.split())
+    return " ".join(output.split())

@@ -152,11 +152,11 @@ def reports() -> dict[str, dict[str, Any]]:
     government = Government(
         promise=founded, majority=("a",), arrived={"a": founded}, citizens={"a": citizen}
     )
-    shown = word_count.Findings(
+    shown = word_count.DemoFindings(
         expected=Counter(the=3),
         counted={"the": 2},
         digests={"a": "d"},
-        occasions=[word_count.Occasion("launched", 1.5, government)],
+        milestones=[word_count.Milestone("launched", 1.5, government)],
         seconds=1.5,
     )
     event = chaos_runs.Event(1, "kill", "process 1, killed", 0.5, 1.5, 2.5)

@@ -19,7 +19,7 @@ def backup(
         str,
         typer.Argument(
             metavar="TARGET",
-            help="The path or the URL of the file, or of a folder for it, which ends with a slash.",
+            help="The path or URL of the file. If it ends with a slash, it names a folder for it.",
         ),
     ],
     address: Address = None,
@@ -29,43 +29,45 @@ def backup(
     """Write the whole state of an island to a file, while it runs.
 
     The file is on this machine, or at a URL such as s3://bucket/shop.backup. `restore` launches an
-    island with it.
+    island from it.
     """
     with cluster.running(address):
-        made = secret.attach(name).backup(target, timeout_s=timeout)
-    url = paxos_ray.redact_url(made.url)
+        written = secret.attach(name).backup(target, timeout_s=timeout)
+    url = paxos_ray.redact_url(written.url)
     if as_json:
-        print_json({**fields_json(made), "url": url, "written_at": made.written_at.isoformat()})
+        print_json(
+            {**fields_json(written), "url": url, "written_at": written.written_at.isoformat()}
+        )
     else:
-        say(f"The island {name} was written to {url}: {made.size:,} bytes.")
+        say(f"The island {name} was written to {url}: {written.size:,} bytes.")
 
 
 def archive(
     url: Annotated[str, typer.Argument(metavar="URL", help="The URL or the path of the archive.")],
     as_json: Json = False,
 ) -> None:
-    """Show which moments `restore` can bring back from an archive.
+    """Show the points in time that can be restored from an archive.
 
-    Each row is a time without a gap. This needs no Ray cluster.
+    Each row is a period without gaps. This needs no Ray cluster.
     """
-    found = paxos_ray.archived(url)
+    spans = paxos_ray.archived(url)
     url = paxos_ray.redact_url(url)
     if as_json:
-        spans = [
+        spans_json = [
             {
                 **fields_json(span, "island", "republic", "first", "last"),
                 "since": span.since.isoformat(),
                 "until": span.until.isoformat(),
             }
-            for span in found
+            for span in spans
         ]
-        print_json({"url": url, "spans": spans})
+        print_json({"url": url, "spans": spans_json})
         return
-    shown = table("island", "since", "until", "first", "last")
-    for span in found:
+    rows = table("island", "since", "until", "first", "last")
+    for span in spans:
         times = [f"{t.astimezone():%Y-%m-%d %H:%M:%S}" for t in (span.since, span.until)]
-        shown.add_row(*map(cell, (span.island, *times, str(span.first), str(span.last))))
-    print_table(f"archive {url}", shown, [] if found else ["there is no archive"])
+        rows.add_row(*map(cell, (span.island, *times, str(span.first), str(span.last))))
+    print_table(f"archive {url}", rows, [] if spans else ["there is no archive"])
 
 
 def restore(
@@ -88,8 +90,8 @@ def restore(
         str | None,
         typer.Option(
             metavar="MOMENT",
-            help="The moment of an archive to bring back: a time such as '2026-01-31 15:00', or a "
-            "position of the log such as 5/17. By default the last one.",
+            help="The point to restore from an archive: a time such as '2026-01-31 15:00', or a "
+            "position of the log such as 5/17. By default the latest.",
         ),
     ] = None,
     archive: islands.Archive = None,
@@ -103,15 +105,15 @@ def restore(
         bool,
         typer.Option(
             "--accept-loss",
-            help="Go on even if calls in the log of an archive fail that did not before, as when a "
-            "module has changed.",
+            help="Continue even if archived calls that once succeeded fail now, for example "
+            "because a module has changed.",
         ),
     ] = False,
 ) -> None:
-    """Launch an island with the state in a backup, or in an archive.
+    """Launch an island from a backup or an archive.
 
-    The command does the same as `launch`, which describes it. An island of this name must not run
-    already. Open only backups that you trust: they can run code.
+    Otherwise this works like `launch`; see its help. No island of this name may be running. Open
+    only backups that you trust: they can run code.
     """
     options = {
         "from_backup": source,

@@ -1,4 +1,4 @@
-"""`paxos-ray chaos`: injects faults into a running island, and checks what its clients see."""
+"""`paxos-ray chaos`: injects faults into a running island, and checks the results."""
 
 from __future__ import annotations
 
@@ -13,6 +13,7 @@ import typer
 from paxos_ray.cli import cluster, options, secret
 from paxos_ray.cli.exit_codes import CommandError, Exit
 from paxos_ray.cli.options import Address, IslandName, Json, number
+from paxos_ray.cli.output.files import write_file
 from paxos_ray.cli.output.render import (
     cell,
     fields_json,
@@ -22,60 +23,62 @@ from paxos_ray.cli.output.render import (
     say,
     table,
 )
-from paxos_ray.cli.signals import export
 
 if TYPE_CHECKING:
     from paxos_ray.chaos import Event, Findings
 
 _SEEDS = 1 << 32
-_ALONE = "kill,freeze,coordinator,scale"
+_DEFAULT_FAULTS = "kill,freeze,coordinator,scale"
 """The faults that need no preparation of the cluster."""
+
+Minutes = Annotated[float, typer.Option(min=0.05, metavar="MINUTES", help="How long to run.")]
+Faults = Annotated[
+    str,
+    typer.Option(
+        metavar="KINDS",
+        help="The faults to inject, separated by commas, or all: kill, freeze, partition, oneway, "
+        "coordinator, node, rpc, scale. partition, oneway and node need --driver. rpc needs a "
+        "cluster that was started with RAY_testing_rpc_failure in its environment.",
+    ),
+]
+Seed = Annotated[
+    int | None, number("The same seed gives the same faults. By default it is random.", least=0)
+]
+DriverCommand = Annotated[
+    str | None,
+    typer.Option(
+        metavar="COMMAND", help="The program that breaks the network and kills nodes: see above."
+    ),
+]
+Majority = Annotated[bool, typer.Option(help="Also freeze or partition a majority, temporarily.")]
+Clients = Annotated[int, number("The number of client processes.")]
+Rate = Annotated[
+    float, typer.Option(min=1, metavar="RATE", help="The calls per second of all clients together.")
+]
+HtmlFile = Annotated[
+    Path | None,
+    typer.Option(
+        metavar="FILE",
+        parser=options.path("file"),
+        help="Also write the results to this file, as a web page.",
+    ),
+]
+ScheduleOnly = Annotated[
+    bool, typer.Option("--schedule", help="Only print the planned faults. Run nothing.")
+]
 
 
 def chaos(
     name: IslandName,
-    minutes: Annotated[
-        float, typer.Option(min=0.05, metavar="MINUTES", help="How long to run.")
-    ] = 3.0,
-    faults: Annotated[
-        str,
-        typer.Option(
-            metavar="KINDS",
-            help="The faults to inject, separated by commas, or all: kill, freeze, partition, "
-            "oneway, coordinator, node, rpc, scale. partition, oneway and node need --driver. rpc "
-            "needs a cluster that was started with RAY_testing_rpc_failure in its environment.",
-        ),
-    ] = _ALONE,
-    seed: Annotated[
-        int | None,
-        number("The same seed gives the same faults. By default it is random.", least=0),
-    ] = None,
-    driver: Annotated[
-        str | None,
-        typer.Option(
-            metavar="COMMAND",
-            help="The program that breaks the network and kills nodes: see above.",
-        ),
-    ] = None,
-    majority: Annotated[
-        bool, typer.Option(help="Also freeze or cut off a majority, for a while.")
-    ] = False,
-    clients: Annotated[int, number("The number of client processes.")] = 4,
-    rate: Annotated[
-        float,
-        typer.Option(min=1, metavar="RATE", help="The calls per second of all clients together."),
-    ] = 200.0,
-    html: Annotated[
-        Path | None,
-        typer.Option(
-            metavar="FILE",
-            parser=options.path("file"),
-            help="Also write the results to this file, as a web page.",
-        ),
-    ] = None,
-    schedule: Annotated[
-        bool, typer.Option("--schedule", help="Only print the planned faults. Run nothing.")
-    ] = False,
+    minutes: Minutes = 3.0,
+    faults: Faults = _DEFAULT_FAULTS,
+    seed: Seed = None,
+    driver: DriverCommand = None,
+    majority: Majority = False,
+    clients: Clients = 4,
+    rate: Rate = 200.0,
+    html: HtmlFile = None,
+    schedule: ScheduleOnly = False,
     address: Address = None,
     as_json: Json = False,
 ) -> None:
@@ -114,13 +117,13 @@ def chaos(
     )
     say(f"To repeat these faults, use --seed {chosen}.")
     with _writable(html), cluster.running(address):
-        findings = Chaos(secret.attach(name), plan, lambda what: say(what, "dim")).run()
+        findings = Chaos(secret.attach(name), plan, lambda message: say(message, "dim")).run()
     if as_json:
         print_json(findings_json(findings))
     else:
         show(findings)
     if html is not None:  # last, so that a full disk does not cost the results
-        export(html, page(findings))
+        write_file(html, page(findings))
     if not findings.good:
         raise typer.Exit(Exit.WRONG)
 
@@ -128,7 +131,7 @@ def chaos(
 @contextmanager
 def _writable(file: Path | None) -> Iterator[None]:
     """A context for a run whose results go to this file. It fails at once if the file cannot be
-    written. If the run is broken off, it says that there are no results, and leaves the file as
+    written. If the run is interrupted, it says that there are no results, and leaves the file as
     it was."""
     is_new = file is not None and not file.exists()
     try:
@@ -142,7 +145,7 @@ def _writable(file: Path | None) -> Iterator[None]:
         if file is not None and is_new:
             file.unlink(missing_ok=True)
         if isinstance(error, KeyboardInterrupt | SystemExit):
-            say("The run was broken off, so there are no results.")
+            say("The run was interrupted, so there are no results.")
         raise
 
 
@@ -150,11 +153,11 @@ def _print_schedule(seed: int, kinds: tuple[str, ...], majority: bool, seconds: 
     from paxos_ray.chaos import rounds
 
     try:
-        for each in rounds(seed, kinds, majority):
-            seconds -= each.calm_s + each.lasts_s
+        for planned in rounds(seed, kinds, majority):
+            seconds -= planned.calm_s + planned.lasts_s
             if seconds < 0:
                 break
-            print_line(str(each))
+            print_line(str(planned))
     except ValueError as error:
         raise CommandError(str(error), Exit.USAGE) from None
 
@@ -206,9 +209,9 @@ def show(findings: Findings) -> None:
         rows.add_row(*event.times, event.kind, cell(str(event)))
     print_table("Faults", rows)
     pauses = table("fault", "count", "median", "worst", right=(1, 2, 3))
-    for kind, each in findings.pauses.items():
-        median, worst = f"{each.median_ms:,.0f} ms", f"{each.worst_ms:,.0f} ms"
-        pauses.add_row(kind, str(each.times), median, worst)
+    for kind, summary in findings.pauses.items():
+        median, worst = f"{summary.median_ms:,.0f} ms", f"{summary.worst_ms:,.0f} ms"
+        pauses.add_row(kind, str(summary.times), median, worst)
     usual = f"The median of all calls is {findings.usual_ms:,.1f} ms."
     print_table("Pauses of clients", pauses, [usual])
     checks = table("", "check", "based on")

@@ -30,8 +30,8 @@ def increment(
 ) -> None:
     """Increment a counter exactly once, and print its new value."""
     with cluster.running(address):
-        counted = secret.attach(name).counter(counter).increment(n, timeout_s=timeout)
-    _print(name, counter, counted, as_json)
+        result = secret.attach(name).counter(counter).increment(n, timeout_s=timeout)
+    _print(name, counter, result, as_json)
 
 
 def value(
@@ -44,7 +44,7 @@ def value(
         bool,
         typer.Option(
             "--eventual",
-            help="Read from any citizen. The value may be old. This needs no majority.",
+            help="Read from any citizen. The value may be stale. This needs no majority.",
         ),
     ] = False,
 ) -> None:
@@ -54,11 +54,11 @@ def value(
         value = secret.attach(name).counter(counter).value.options(consistency=consistency)
         # In programs, an unknown counter is 0. Here the user may have mistyped its name.
         response: Any = value.remote()
-        counted = response.if_unknown(None).result(timeout_s=timeout)
-    if counted is None:
-        what = f"island {name!r} has no counter {counter!r}: it was never incremented"
-        raise CommandError(what, Exit.REFUSED)
-    _print(name, counter, counted, as_json)
+        result = response.if_unknown(None).result(timeout_s=timeout)
+    if result is None:
+        message = f"island {name!r} has no counter {counter!r}: it was never incremented"
+        raise CommandError(message, Exit.REFUSED)
+    _print(name, counter, result, as_json)
 
 
 registration.add(app, increment, cls=TakesNumbers)

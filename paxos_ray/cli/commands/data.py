@@ -14,7 +14,7 @@ from paxos_ray.cli.exact import decode, encode, is_json
 from paxos_ray.cli.exit_codes import CommandError, Exit, exit_codes
 from paxos_ray.cli.options import Address, IslandName, Json, TakesNumbers, Timeout, number
 from paxos_ray.cli.output.render import cell, print_json, print_table, print_text, table, to_json
-from paxos_ray.cli.signals import while_read
+from paxos_ray.cli.signals import until_pipe_closes
 
 if TYPE_CHECKING:
     from paxos_ray import Change, Island
@@ -51,31 +51,33 @@ Exact = Annotated[
 # -- values ----------------------------------------------------------------------------------
 
 
-def _read(text: str, exact: bool) -> Any:
-    """The value that the user has typed."""
+def _parse_value(text: str, exact: bool) -> Any:
+    """Parse a value that the user has typed."""
     if not exact:
         return text
     try:
         return decode(json.loads(text))
     except ValueError as error:
-        raise typer.BadParameter(f"{text!r} is not a value as --exact needs it: {error}") from None
+        raise typer.BadParameter(
+            f"{text!r} is not a value in the format of --exact: {error}"
+        ) from None
 
 
-def _read_argument(text: str, exact: bool) -> Any:
-    """One of several values. With `exact`, text that begins with a letter needs no quotes, unless
-    it looks like a constant of JSON or Python."""
+def _parse_argument(text: str, exact: bool) -> Any:
+    """Parse one argument of a method. With `exact`, text that begins with a letter needs no quotes,
+    unless it looks like a constant of JSON or Python."""
     is_word = text[:1].isalpha() and text.strip().lower() not in _CONSTANTS
-    return _read(text, exact and not is_word)
+    return _parse_value(text, exact and not is_word)
 
 
-def _shown(value: Any) -> str:
+def _value_text(value: Any) -> str:
     """The value for people: text as it is, all else as JSON if possible."""
     if isinstance(value, str):
         return value
     return to_json(value) if is_json(value) else repr(value)
 
 
-def _told(value: Any) -> dict[str, Any]:
+def _value_json(value: Any) -> dict[str, Any]:
     """The value for programs. If JSON lacks a type in it, `value` is text, and `exact` has the
     value in a form that --exact reads."""
     if is_json(value):
@@ -101,9 +103,11 @@ def get(
         raise CommandError(f"map {map!r} of island {name!r} has no key {key!r}", Exit.REFUSED)
     value, version, *_ = entry
     if as_json:
-        print_json({"island": name, "map": map, "key": key, "version": version, **_told(value)})
+        print_json(
+            {"island": name, "map": map, "key": key, "version": version, **_value_json(value)}
+        )
     else:
-        print_text(_shown(value))
+        print_text(_value_text(value))
 
 
 def put(
@@ -121,9 +125,9 @@ def put(
     as_json: Json = False,
 ) -> None:
     """Set the value of a key, and print its new version."""
-    meant, ttl_ms = _read(value, exact), None if ttl is None else round(1000 * ttl)
+    parsed, ttl_ms = _parse_value(value, exact), None if ttl is None else round(1000 * ttl)
     with cluster.running(address):
-        version = secret.attach(name).map(map).put(key, meant, ttl_ms, timeout_s=timeout)
+        version = secret.attach(name).map(map).put(key, parsed, ttl_ms, timeout_s=timeout)
     _print(as_json, version, island=name, map=map, key=key, version=version)
 
 
@@ -154,14 +158,14 @@ def ls(
     address: Address = None,
     timeout: Timeout = 30.0,
     as_json: Annotated[
-        bool, typer.Option("--json", help="Print one JSON object per key, each on a line.")
+        bool, typer.Option("--json", help="Print one line of JSON per key.")
     ] = False,
 ) -> None:
     """List the keys of a map with their values, in the order of the keys."""
     with cluster.running(address):
         for key, value, version in secret.attach(name).map(map).scan(prefix, timeout_s=timeout):
-            row = {"key": key, "version": version, **_told(value)}
-            print_text(to_json(row) if as_json else f"{key}\t{_shown(value)}")
+            row = {"key": key, "version": version, **_value_json(value)}
+            print_text(to_json(row) if as_json else f"{key}\t{_value_text(value)}")
 
 
 def watch(
@@ -170,37 +174,37 @@ def watch(
     prefix: Annotated[
         str, typer.Argument(metavar="PREFIX", help="Only keys that begin with this.")
     ] = "",
-    count: Annotated[int | None, number("End after this many changes.")] = None,
+    count: Annotated[int | None, number("Exit after this many changes.")] = None,
     timeout: Annotated[
         float | None,
         typer.Option(min=0.1, metavar="SECONDS", help="Give up if nothing changes for this long."),
     ] = None,
     address: Address = None,
     as_json: Annotated[
-        bool, typer.Option("--json", help="Print one JSON object per change, each on a line.")
+        bool, typer.Option("--json", help="Print one line of JSON per change.")
     ] = False,
 ) -> None:
     """Print the changes of a map as they happen.
 
     The command runs until Ctrl-C. Each line has the position of the change in the log, the key, and
-    what happened.
+    the event.
     """
-    with while_read(), cluster.running(address):
+    with until_pipe_closes(), cluster.running(address):
         found = secret.attach(name).map(map)
         with found.watch(prefix=prefix, timeout_s=timeout) as changes:
-            for seen, change in enumerate(changes, 1):
-                print_text(_change(change, as_json))
-                if seen == count:
+            for printed, change in enumerate(changes, 1):
+                print_text(_change_line(change, as_json))
+                if printed == count:
                     return
 
 
-def _change(change: Change, as_json: bool) -> str:
-    what, *rest = change.event
-    values = rest[:1] if what == "put" else []
+def _change_line(change: Change, as_json: bool) -> str:
+    event, *rest = change.event
+    values = rest[:1] if event == "put" else []
     if as_json:
-        told = {"position": str(change.position), "key": change.key, "event": what}
-        return to_json({**told, **(_told(values[0]) if values else {})})
-    return "\t".join([str(change.position), change.key, what, *map(_shown, values)])
+        fields = {"position": str(change.position), "key": change.key, "event": event}
+        return to_json({**fields, **(_value_json(values[0]) if values else {})})
+    return "\t".join([str(change.position), change.key, event, *map(_value_text, values)])
 
 
 # -- queues ----------------------------------------------------------------------------------
@@ -211,7 +215,7 @@ def put_item(
     queue: QueueName,
     value: Value,
     priority: Annotated[
-        int, typer.Option(metavar="NUMBER", help="Items with a lower one are taken first.")
+        int, typer.Option(metavar="NUMBER", help="Items with a lower number are taken first.")
     ] = 0,
     exact: Exact = False,
     address: Address = None,
@@ -219,11 +223,14 @@ def put_item(
     as_json: Json = False,
     idempotency_key: IdempotencyKey = None,
 ) -> None:
-    """Put an item into a queue, and print its id. Waits for room."""
-    meant = _read(value, exact)
+    """Put an item into a queue, and print its id.
+
+    If the queue is full, the command waits.
+    """
+    parsed = _parse_value(value, exact)
     with cluster.running(address):
         put = secret.attach(name).queue(queue).put.options(idempotency_key=idempotency_key)
-        id = put(meant, priority, timeout_s=timeout)
+        id = put(parsed, priority, timeout_s=timeout)
     _print(as_json, id, island=name, queue=queue, id=id)
 
 
@@ -234,18 +241,18 @@ def take(
     timeout: Timeout = 30.0,
     as_json: Json = False,
 ) -> None:
-    """Take an item from a queue, and print it. Waits for one.
+    """Take an item from a queue, and print it.
 
-    The item is removed when it was printed.
+    If the queue is empty, the command waits. The item is removed after it has been printed.
     """
     with cluster.running(address):
         found = secret.attach(name).queue(queue)
         taken = found.take(timeout_s=timeout)
         if as_json:
-            about = {"id": taken.id, "priority": taken.priority, "attempts": taken.attempts}
-            print_json({"island": name, "queue": queue, **about, **_told(taken.value)})
+            details = {"id": taken.id, "priority": taken.priority, "attempts": taken.attempts}
+            print_json({"island": name, "queue": queue, **details, **_value_json(taken.value)})
         else:
-            print_text(_shown(taken.value))
+            print_text(_value_text(taken.value))
         found.acknowledge(taken.delivery, timeout_s=timeout)
 
 
@@ -268,20 +275,22 @@ def dead(
     address: Address = None,
     timeout: Timeout = 30.0,
     as_json: Annotated[
-        bool, typer.Option("--json", help="Print one JSON object per item, each on a line.")
+        bool, typer.Option("--json", help="Print one line of JSON per item.")
     ] = False,
 ) -> None:
-    """List the items of a queue that have failed for good: the id, the attempts and the value of
-    each, and the reason if there is one."""
+    """List the dead items of a queue, which have failed permanently.
+
+    Each line has the id, the number of attempts, the value, and the reason if there is one.
+    """
     with cluster.running(address):
         found = secret.attach(name).queue(queue).dead(timeout_s=timeout)
     for id, value, priority, attempts, reason in found:
-        row = {"id": id, "priority": priority, "attempts": attempts, **_told(value)}
+        row = {"id": id, "priority": priority, "attempts": attempts, **_value_json(value)}
         if as_json:
             print_text(to_json({**row, "reason": reason if is_json(reason) else repr(reason)}))
             continue
-        why = "" if reason is None else f"\t{_shown(reason)}"
-        print_text(f"{id}\t{attempts}\t{_shown(value)}{why}")
+        why = "" if reason is None else f"\t{_value_text(reason)}"
+        print_text(f"{id}\t{attempts}\t{_value_text(value)}{why}")
 
 
 def revive(
@@ -329,28 +338,28 @@ def call(
     as_json: Json = False,
     idempotency_key: IdempotencyKey = None,
 ) -> None:
-    """Call a method of an object, and print what it returns.
+    """Call a method of an object, and print the result.
 
     The object can be of any kind: a counter, a lock, or one of your own classes. With --exact, text
     that begins with a letter needs no quotes: `paxos-ray call shop stock add rope 2 --exact`.
     """
-    given = [_read_argument(argument, exact) for argument in arguments or ()]
+    values = [_parse_argument(argument, exact) for argument in arguments or ()]
     with cluster.running(address):
-        asked = _method(secret.attach(name), object, method)
-        asked = asked.options(idempotency_key=idempotency_key)
+        bound = _method(secret.attach(name), object, method)
+        bound = bound.options(idempotency_key=idempotency_key)
         try:
-            value = asked.remote(*given).result(timeout_s=timeout)
+            value = bound.remote(*values).result(timeout_s=timeout)
         except Exception as error:
             if not isinstance(error.__cause__, paxos_ray.RemoteTraceback):
                 raise
             message = f"{object}.{method} raised {type(error).__name__}: {error}".removesuffix(": ")
-            if isinstance(error, TypeError) and given and not exact:
+            if isinstance(error, TypeError) and values and not exact:
                 message += ". Its arguments were text: pass --exact for numbers and other values"
             raise CommandError(message, Exit.REFUSED) from error
     if as_json:
-        print_json({"island": name, "object": object, "method": method, **_told(value)})
+        print_json({"island": name, "object": object, "method": method, **_value_json(value)})
     elif value is not None:
-        print_text(_shown(value))
+        print_text(_value_text(value))
 
 
 def _method(island: Island, object: str, method: str) -> Any:
@@ -375,10 +384,10 @@ def objects(
     if as_json:
         print_json({"island": name, "objects": found})
         return
-    shown = table("object", "kind")
+    rows = table("object", "kind")
     for object, kind in sorted(found.items()):
-        shown.add_row(cell(object), cell(kind))
-    print_table(f"{name}: {len(found)} objects", shown)
+        rows.add_row(cell(object), cell(kind))
+    print_table(f"{name}: {len(found)} objects", rows)
 
 
 def _print(as_json: bool, plain: object, **fields: Any) -> None:

@@ -11,7 +11,7 @@ from rich.progress import SpinnerColumn, TextColumn, TimeElapsedColumn
 
 from paxos_ray.cli.exit_codes import Exit
 from paxos_ray.cli.options import Json, number
-from paxos_ray.cli.output.render import Minutes, Progress, fields_json, print_json
+from paxos_ray.cli.output.render import Progress, ProgressLog, fields_json, print_json
 from paxos_ray.simulation import Bounds, Exploration
 from paxos_ray.simulation import explore as search
 from paxos_ray.system import peak_memory_bytes
@@ -32,9 +32,9 @@ def explore(
         ),
     ] = "emigrate",
     elections: Annotated[
-        int, number("How many elections begin because a death is reported.", 0, 100)
+        int, number("How many elections are started by a reported crash.", 0, 100)
     ] = 1,
-    crashes: Annotated[int, number("How many citizens die.", 0, 100)] = 1,
+    crashes: Annotated[int, number("How many citizens crash.", 0, 100)] = 1,
     faults: Annotated[int, number("How many messages are lost, late or repeated.", 0, 100)] = 0,
     alarms: Annotated[
         int, number("How many timers expire. Without them, no time passes.", 0, 100)
@@ -43,7 +43,7 @@ def explore(
     jobs: Annotated[int | None, number("Has no effect: the search uses one process.")] = None,
     plain: Annotated[
         bool,
-        typer.Option("--plain", help="Also search deaths that no other citizen can notice yet."),
+        typer.Option("--plain", help="Also search crashes that no other citizen can notice yet."),
     ] = False,
     as_json: Json = False,
 ) -> None:
@@ -67,34 +67,34 @@ def explore(
         )
     except ValueError as error:
         raise typer.BadParameter(str(error)) from None
-    began, minutes, seen = time.monotonic(), Minutes(), Exploration(bounds, not plain)
+    began, progress_log, latest = time.monotonic(), ProgressLog(), Exploration(bounds, not plain)
     columns = (SpinnerColumn(), TextColumn("{task.description}"), TimeElapsedColumn())
     progress = Progress(*columns, shown=sys.stderr.isatty())
     task = progress.add_task("0 states", total=None)
 
     def report(exploration: Exploration) -> None:
-        nonlocal seen
-        seen = exploration
+        nonlocal latest
+        latest = exploration
         rate = exploration.states / max(time.monotonic() - began, 1e-3)
         line = (
             f"{exploration.states:,} states, {rate:,.0f} a second, depth {exploration.depth}, "
             f"frontier {exploration.frontier:,}"
         )
         progress.update(task, description=line)
-        minutes.tell(line)
+        progress_log.print_if_due(line)
 
     try:
         with progress:
             search(bounds, limit, not plain, report, jobs or 1)
     finally:  # also after Ctrl-C
-        told = _json(seen, time.monotonic() - began)
+        summary = _json(latest, time.monotonic() - began)
         if as_json:
-            print_json(told)
+            print_json(summary)
         else:
-            _tell(seen, told)
-    if seen.finding is not None:
+            _show(latest, summary)
+    if latest.finding is not None:
         raise typer.Exit(Exit.WRONG)
-    raise typer.Exit(Exit.OK if seen.complete else Exit.TIMEOUT)
+    raise typer.Exit(Exit.OK if latest.complete else Exit.TIMEOUT)
 
 
 def _json(exploration: Exploration, seconds: float) -> dict[str, Any]:
@@ -110,7 +110,7 @@ def _json(exploration: Exploration, seconds: float) -> dict[str, Any]:
     }
 
 
-def _tell(exploration: Exploration, told: dict[str, Any]) -> None:
+def _show(exploration: Exploration, summary: dict[str, Any]) -> None:
     finding = exploration.finding
     if finding is not None:
         for number, line in enumerate(finding.path, 1):
@@ -122,6 +122,6 @@ def _tell(exploration: Exploration, told: dict[str, Any]) -> None:
     typer.echo(
         f"{exploration.states:,} states, {exploration.transitions:,} transitions, depth "
         f"{exploration.depth}, {exploration.quiet:,} quiet, {exploration.postures:,} local "
-        f"states of a citizen; {told['seconds']:,} s, {told['states_per_s']:,} states/s, "
-        f"{told['peak_mib']:,} MiB: {end}"
+        f"states of a citizen; {summary['seconds']:,} s, {summary['states_per_s']:,} states/s, "
+        f"{summary['peak_mib']:,} MiB: {end}"
     )

@@ -23,7 +23,7 @@ from paxos_ray.cli.prompts import can_ask, confirm
 if TYPE_CHECKING:
     from paxos_ray import Cluster, IslandStatus
 
-_SOON_S = 10.0
+_STATUS_TIMEOUT_S = 10.0
 
 
 def _population(metavar: str, help: str) -> Any:
@@ -41,8 +41,8 @@ StorageSync = Annotated[
     bool,
     typer.Option(
         "--storage-sync/--no-storage-sync",
-        help="Acknowledge a write when it is on the disks. Otherwise the island survives the "
-        "end of its processes, but perhaps not a loss of power.",
+        help="Acknowledge a write only when it is on the disks. Otherwise the island survives a "
+        "crash of its processes, but perhaps not a power failure.",
     ),
 ]
 StorageShared = Annotated[
@@ -53,20 +53,20 @@ Archive = Annotated[
     str | None,
     typer.Option(
         metavar="URL",
-        help="Write the log and the state to this folder all the time, so that `restore` can bring "
-        "back any moment. A URL, or a path that all nodes share.",
+        help="Continuously write the log and the state to this folder, so that any point in time "
+        "can be restored. A URL, or a path that all nodes share.",
     ),
 ]
 Keep = Annotated[
     float,
-    typer.Option(min=0.001, metavar="DAYS", help="How long each moment stays in the archive."),
+    typer.Option(min=0.001, metavar="DAYS", help="The retention period of the archive."),
 ]
 Lines = Annotated[
     bool,
     typer.Option(
         "--lines/--no-lines",
-        help="Use direct connections between the processes. Without them, all calls go by Ray, "
-        "and take several times as long.",
+        help="Use direct connections between the processes. Without them, all calls go through "
+        "Ray, and take several times as long.",
     ),
 ]
 Ports = Annotated[
@@ -81,8 +81,8 @@ def line_options(lines: bool, ports: str | None) -> dict[str, Any]:
         return {"lines": lines}
     found = re.fullmatch(r"(\d{1,5}) *[-–:] *(\d{1,5})", ports.strip())
     if found is None or not 1 <= int(found[1]) <= int(found[2]) <= 65_535:
-        why = f"{ports!r} is no range of ports, such as 20000-20100"
-        raise typer.BadParameter(why, param_hint="--ports")
+        message = f"{ports!r} is not a range of ports such as 20000-20100"
+        raise typer.BadParameter(message, param_hint="--ports")
     return {"lines": lines, "ports": (int(found[1]), int(found[2]))}
 
 
@@ -100,7 +100,7 @@ def launch(
         typer.Option(
             metavar="DIR",
             help="Store the island in this directory, on the disks of its nodes. If it is stored "
-            "there already, it goes on where it was, with the number of citizens given now.",
+            "there already, it resumes from that state, with the number of citizens given now.",
         ),
     ] = None,
     storage_sync: StorageSync = True,
@@ -142,27 +142,27 @@ def run(
     name: str, citizens: int, options: dict[str, Any], address: str | None, as_json: bool
 ) -> None:
     """Launch the island, with these `options` of `paxos_ray.launch`, and show it. Without a running
-    cluster, start one, and stay until the user ends it."""
+    cluster, start one, and keep running until the user ends it."""
     if not name or "/" in name:
         raise CommandError(
             f"the name of an island must not be empty or have a slash: {name!r}", Exit.REFUSED
         )
-    own = not cluster.is_there(address)
-    with cluster.embedded() if own else cluster.running(address) as there:
+    is_embedded = not cluster.is_available(address)
+    with cluster.embedded() if is_embedded else cluster.running(address) as ray_cluster:
         with warnings.catch_warnings(record=True) as warned:
-            for each in (paxos_ray.FewCitizens, paxos_ray.SharedDisk, paxos_ray.NotStored):
-                warnings.simplefilter("always", each)
-            with advice.when_late(lambda: advice.launching(name, address)):
-                island = paxos_ray.launch(name, citizens, secret=secret.given(), **options)
-        for warning in dict.fromkeys(str(each.message) for each in warned):
+            for category in (paxos_ray.FewCitizens, paxos_ray.SharedDisk, paxos_ray.NotStored):
+                warnings.simplefilter("always", category)
+            with advice.on_timeout(lambda: advice.launching(name, address)):
+                island = paxos_ray.launch(name, citizens, secret=secret.current(), **options)
+        for warning in dict.fromkeys(str(caught.message) for caught in warned):
             say(f"paxos-ray: {warning}", style="yellow")
         launched = island.status()
         _show(launched, as_json)
-        if own:
-            _stay(launched, there)
+        if is_embedded:
+            _run_until_interrupted(launched, ray_cluster)
             return
-    end = advice.to_type("shutdown", name, address=address)
-    say(f"The island {name} is running on the Ray cluster at {there.address}. {end} ends it.")
+    end = advice.quoted_command("shutdown", name, address=address)
+    say(f"The island {name} is running on the Ray cluster at {ray_cluster.address}. {end} ends it.")
 
 
 def scale(
@@ -178,7 +178,7 @@ def scale(
     """
     with cluster.running(address):
         island = secret.attach(name)
-        with advice.when_late(lambda: advice.scaling(island, citizens, address)):
+        with advice.on_timeout(lambda: advice.scaling(island, citizens, address)):
             island.scale(citizens, timeout_s=timeout)
         scaled = island.status()
     _show(scaled, as_json)
@@ -186,8 +186,8 @@ def scale(
 
 def autoscale(
     name: IslandName,
-    minimum: Annotated[int, _population("MINIMUM", "The fewest citizens.")],
-    maximum: Annotated[int, _population("MAXIMUM", "The most citizens.")],
+    minimum: Annotated[int, _population("MINIMUM", "The minimum number of citizens.")],
+    maximum: Annotated[int, _population("MAXIMUM", "The maximum number of citizens.")],
     reads_per_citizen: Annotated[
         float,
         typer.Option(
@@ -208,8 +208,8 @@ def autoscale(
         island = secret.attach(name)
         rules = paxos_ray.Autoscale(minimum, maximum, reads_per_citizen)
         island.autoscale(rules, timeout_s=timeout)
-        shown = island.status()
-    _show(shown, as_json)
+        current = island.status()
+    _show(current, as_json)
 
 
 def renew(
@@ -222,7 +222,7 @@ def renew(
     """
     with cluster.running(address):
         island = secret.attach(name)
-        with advice.when_late(lambda: advice.renewing(name, address)):
+        with advice.on_timeout(lambda: advice.renewing(name, address)):
             island.renew(timeout_s=timeout)
         renewed = island.status()
     _show(renewed, as_json)
@@ -244,14 +244,14 @@ def status(
 ) -> None:
     """Show an island's government and citizens, or list all islands."""
     if name is None:
-        with cluster.running(address) as there:
+        with cluster.running(address) as ray_cluster:
             names = paxos_ray.islands()
         if as_json:
             print_json({"islands": names})
         elif names:
             print_line("\n".join(names))
         else:
-            say(f"There is no island on the Ray cluster at {there.address}.")
+            say(f"There is no island on the Ray cluster at {ray_cluster.address}.")
         return
     with cluster.running(address):
         found = secret.attach(name).status(digests=digests, timeout_s=timeout)
@@ -271,59 +271,63 @@ def shutdown(
     address: Address = None,
     timeout: Timeout = 30.0,
 ) -> None:
-    """End an island. Its state is lost, unless the island is stored.
+    """Shut an island down. Its state is lost, unless the island is stored.
 
     On a terminal, the command asks for confirmation first. A stored island stays on the disks of
     its nodes: `paxos-ray launch` starts it again, and `paxos-ray storage erase` deletes it.
     """
-    with cluster.running(address) as there:
+    with cluster.running(address) as ray_cluster:
         island = secret.attach(name)
-        left = _left(island)
+        remains = _remaining_state(island)
         if not yes and can_ask():
-            question = f"End the island {name} on the Ray cluster at {there.address}?"
-            confirm(f"{question} {left or 'Its state will be lost.'}")
+            question = f"End the island {name} on the Ray cluster at {ray_cluster.address}?"
+            confirm(f"{question} {remains or 'Its state will be lost.'}")
         island.shutdown(timeout, archive=archive)
-    say(f"The island {name} has ended. {left}".strip())
+    say(f"The island {name} has ended. {remains}".strip())
 
 
-def _left(island: paxos_ray.Island) -> str:
-    """What is left of the island after its end; `""`: nothing."""
+def _remaining_state(island: paxos_ray.Island) -> str:
+    """A sentence about where the state remains after the shutdown, or `""` if it is lost."""
     try:
-        return _stored(island.status(timeout_s=_SOON_S))
+        return _where_stored(island.status(timeout_s=_STATUS_TIMEOUT_S))
     except paxos_ray.TimedOut:
         return "If it is stored, it stays stored."
 
 
-def _stored(status: IslandStatus) -> str:
-    """Where an island stays stored; `""` if it is not."""
+def _where_stored(status: IslandStatus) -> str:
+    """A sentence about where the island is stored or archived, or `""` if it is neither."""
     if status.storage is not None:
         archive = () if status.archive is None else ("--archive", status.archive.url)
-        again = advice.to_type("launch", status.name, "--storage", status.storage, *archive)
-        return f"It stays stored in {status.storage} on its nodes: {again} starts it again."
+        restart = advice.quoted_command(
+            "launch", status.name, "--storage", status.storage, *archive
+        )
+        return f"It stays stored in {status.storage} on its nodes: {restart} starts it again."
     if status.archive is not None:
         url = paxos_ray.redact_url(status.archive.url)
-        again = advice.to_type("restore", status.name, url, "--archive", url)
-        return f"It stays in the archive {url}: {again} launches it again."
+        restart = advice.quoted_command("restore", status.name, url, "--archive", url)
+        return f"It stays in the archive {url}: {restart} launches it again."
     return ""
 
 
-def _show(shown: IslandStatus, as_json: bool) -> None:
+def _show(current: IslandStatus, as_json: bool) -> None:
     if as_json:
-        print_json(status_json(shown))
+        print_json(status_json(current))
     else:
-        show_status(shown)
+        show_status(current)
 
 
-def _stay(launched: IslandStatus, own: Cluster) -> None:
+def _run_until_interrupted(launched: IslandStatus, ray_cluster: Cluster) -> None:
     """Tell the user how to use the island, and wait for Ctrl-C or SIGTERM."""
     ended, name = Event(), launched.name
     for number in (signal.SIGINT, signal.SIGTERM):
         signal.signal(number, lambda _number, _frame: ended.set())
     alone = len(local_clusters.clusters()) < 2
-    look = advice.to_type("status", name, address=None if alone else own.address)
+    status_command = advice.quoted_command(
+        "status", name, address=None if alone else ray_cluster.address
+    )
     say(
-        f"The island {name} is running on a new Ray cluster at {own.address}. Both end with this "
-        f"command, by Ctrl-C. Until then, use the island from another terminal: {look}"
+        f"The island {name} is running on a new Ray cluster at {ray_cluster.address}. Ctrl-C ends "
+        f"both. Until then, use the island from another terminal: {status_command}"
     )
     ended.wait()
-    say(f"Ending the island {name}. {_stored(launched)}".strip())
+    say(f"Ending the island {name}. {_where_stored(launched)}".strip())

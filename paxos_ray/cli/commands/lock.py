@@ -20,10 +20,10 @@ import paxos_ray
 from paxos_ray.cli import cluster, secret
 from paxos_ray.cli.commands.lock_supervisor import (
     STOP_SIGNALS,
-    Deadline,
+    CommandEnded,
     Descendants,
-    Ended,
     Renewed,
+    SignalTimes,
     Stop,
 )
 from paxos_ray.cli.exit_codes import CommandError, Exit
@@ -34,14 +34,15 @@ if TYPE_CHECKING:
     from paxos_ray import Island, Lock
 
 LOST_GRACE_S = 1.0
-"""The most time between SIGTERM and SIGKILL once the lock is lost: another process may hold it."""
+"""The maximum time between SIGTERM and SIGKILL once the lock is lost: another process may hold
+it."""
 
 RENEWALS = 8
 """How often the lock is renewed in the lifetime of a session."""
 
 TERMINATE_AFTER, KILL_AFTER = 0.8, 0.9
-"""Without a renewal, the command is ended after these parts of a session's lifetime. After all of
-it, the island may grant the lock to another process."""
+"""Without a renewal, the command is ended after these fractions of a session's lifetime. After the
+whole lifetime, the island may grant the lock to another process."""
 
 _SETTINGS_TIMEOUT_S = 30.0
 _RELEASE_TIMEOUT_S = 10.0
@@ -84,7 +85,7 @@ def lock(
     """
     with cluster.running(address):
         island = secret.attach(name)
-        run = Run(island.lock(lock), session_s(island), grace)
+        run = LockedRun(island.lock(lock), session_s(island), grace)
         code = run.run(command, timeout)
     raise typer.Exit(code)
 
@@ -95,7 +96,7 @@ def session_s(island: Island) -> float:
     return float(progress.settings.session_ms / 1_000)
 
 
-class Run:
+class LockedRun:
     """One run of a command under a lock. This process holds the lock, and a supervisor runs the
     command."""
 
@@ -131,7 +132,7 @@ class Run:
             )
         return ended.code if ended.code >= 0 else 128 - ended.code
 
-    def _supervise(self, command: list[str], token: int) -> Ended:
+    def _supervise(self, command: list[str], token: int) -> CommandEnded:
         """Start the supervisor, and wait until the command and its children have ended."""
         descriptor, root = self._far_end.fileno(), Path(paxos_ray.__file__).parents[1]
         arguments = map(str, (root, descriptor, self._grace_s, self._shared_group))
@@ -149,9 +150,9 @@ class Run:
             except (EOFError, OSError):
                 if descendants is not None:
                     descendants.kill()
-                why = f"the supervisor of {command[0]} has died, so the command was killed"
-                raise CommandError(why, Exit.BROKEN) from None
-        if isinstance(message, Ended):
+                reason = f"the supervisor of {command[0]} has died, so the command was killed"
+                raise CommandError(reason, Exit.BROKEN) from None
+        if isinstance(message, CommandEnded):
             return message
         raise CommandError(f"{command[0]} cannot be run: {message.strerror}", Exit.REFUSED)
 
@@ -165,8 +166,10 @@ class Run:
             from_keyboard = self._shared_group and number in (signal.SIGINT, signal.SIGQUIT)
             self._stop(self._grace_s / 2 if from_keyboard else 0.0, self._grace_s)
 
-        heeded = [each for each in STOP_SIGNALS if signal.getsignal(each) is not signal.SIG_IGN]
-        before = {number: signal.signal(number, stop) for number in heeded}
+        handled = [
+            number for number in STOP_SIGNALS if signal.getsignal(number) is not signal.SIG_IGN
+        ]
+        before = {number: signal.signal(number, stop) for number in handled}
         try:
             yield
         finally:
@@ -200,7 +203,7 @@ class Run:
                 time.sleep(_RETRY_DELAY_S)
             else:
                 times = (began + part * self._session_s for part in (TERMINATE_AFTER, KILL_AFTER))
-                self._send(Renewed(Deadline(*times)))
+                self._send(Renewed(SignalTimes(*times)))
                 self._in_doubt.wait(self._session_s / RENEWALS)
 
     def _watch(self, token: int) -> None:
@@ -213,9 +216,9 @@ class Run:
             self._in_doubt.set()
             self._finished.wait(_WATCH_DELAY_S)
 
-    def _lose(self, why: str) -> None:
+    def _lose(self, reason: str) -> None:
         if not self._finished.is_set():  # otherwise this process has released the lock itself
-            self._loss = why
+            self._loss = reason
             self._stop(0.0, min(self._grace_s, LOST_GRACE_S))
 
     def _release(self, token: int) -> None:
@@ -228,10 +231,11 @@ class Run:
 
     def _stop(self, terminate_in_s: float, kill_in_s: float) -> None:
         now = time.monotonic()
-        self._send(Stop(Deadline(now + terminate_in_s, now + kill_in_s)))
+        self._send(Stop(SignalTimes(now + terminate_in_s, now + kill_in_s)))
 
     def _send(self, message: Renewed | Stop) -> None:
-        """For any thread, and for signal handlers: a small message is written in one piece."""
+        """Send a message to the supervisor. Safe in any thread and in signal handlers, because a
+        small message is written atomically."""
         with suppress(OSError):  # the supervisor has ended
             self._connection.send(message)
 

@@ -29,30 +29,30 @@ LINGER_S = 1.0
 """How long children can outlive the command before they get SIGTERM: a `tee` needs a moment."""
 
 
-class Deadline(NamedTuple):
+class SignalTimes(NamedTuple):
     """When the processes get SIGTERM, and when SIGKILL."""
 
     terminate_at: float = math.inf
     kill_at: float = math.inf
 
-    def earliest(self, other: Deadline) -> Deadline:
+    def earliest(self, other: SignalTimes) -> SignalTimes:
         """The earlier of each time."""
-        return Deadline(*map(min, self, other))
+        return SignalTimes(*map(min, self, other))
 
 
 class Renewed(NamedTuple):
     """To the supervisor: the deadline without a further renewal. The first starts the command."""
 
-    deadline: Deadline
+    deadline: SignalTimes
 
 
 class Stop(NamedTuple):
     """To the supervisor: end the command by this deadline."""
 
-    deadline: Deadline
+    deadline: SignalTimes
 
 
-class Ended(NamedTuple):
+class CommandEnded(NamedTuple):
     """From the supervisor: all processes have ended.
 
     `code` is the command's exit code, or minus the number of a signal. `expired` says that the lock
@@ -76,7 +76,8 @@ class Descendants:
         self._orphans_group = shared_group if is_job and not system.LINUX else None
 
     def find(self) -> dict[int, system.Process]:
-        """Those that have not ended. A process that was found once is found until it ends."""
+        """The processes that have not ended. A process that was found once is found until it
+        ends."""
         table = _processes()
         found = {
             pid
@@ -103,23 +104,23 @@ class Supervisor:
 
     def __init__(self, connection: Connection, grace_s: float) -> None:
         self._connection, self._grace_s = connection, grace_s
-        self._lease, self._stop = Deadline(), Deadline()
+        self._lease, self._stop = SignalTimes(), SignalTimes()
         self._code: int | None = None
         self._expired = self._orphaned = False
         self._spare_daemons = True
 
     def run(self, command: list[str], shared_group: int) -> None:
-        """Run the command, and send `Descendants` and then `Ended`; or the `OSError` if it cannot
-        be started."""
+        """Run the command, and send `Descendants` and then `CommandEnded`; or the `OSError` if it
+        cannot be started."""
         for number in STOP_SIGNALS:
             if signal.getsignal(number) is not signal.SIG_IGN:  # the command inherits that
                 signal.signal(number, lambda *_: self._stop_now())
         signal.signal(signal.SIGCHLD, signal.SIG_DFL)
         system.adopt_orphans()
-        while self._lease == self._stop == Deadline():
+        while self._lease == self._stop == SignalTimes():
             self._receive()
-        if self._stop != Deadline():
-            self._report(Ended(-signal.SIGTERM, self._expired, 0))
+        if self._stop != SignalTimes():
+            self._report(CommandEnded(-signal.SIGTERM, self._expired, 0))
             return
         try:
             process = subprocess.Popen(command, process_group=shared_group)
@@ -130,7 +131,7 @@ class Supervisor:
         descendants = Descendants(os.getpid(), process.pid, shared_group, is_job)
         self._report(descendants)
         scan_at = math.inf if system.LINUX else 0.0
-        while self._code is None and self._stop == Deadline():
+        while self._code is None and self._stop == SignalTimes():
             if time.monotonic() >= scan_at:
                 descendants.find()
                 scan_at = time.monotonic() + SCAN_INTERVAL_S
@@ -138,7 +139,7 @@ class Supervisor:
             self._reap(process)
         self._report(self._end(process, descendants))
 
-    def _end(self, process: subprocess.Popen[bytes], descendants: Descendants) -> Ended:
+    def _end(self, process: subprocess.Popen[bytes], descendants: Descendants) -> CommandEnded:
         """Signal the processes when their time has come, and wait until none is left."""
         terminated, leftovers, empty_scans = False, 0, 0
         while empty_scans < 2:  # one scan can miss a process whose parent is just ending
@@ -153,15 +154,15 @@ class Supervisor:
             if now >= deadline.kill_at:
                 _send(left, signal.SIGKILL)
             elif not terminated and now >= deadline.terminate_at:
-                # Only once: what a script starts in order to clean up must be able to run.
+                # Only once, so that a script can start processes to clean up.
                 _send(left, signal.SIGTERM)
                 _send(left, signal.SIGCONT)
                 terminated, leftovers = True, len(left) if spare else 0
         assert self._code is not None
-        return Ended(self._code, self._expired, leftovers)
+        return CommandEnded(self._code, self._expired, leftovers)
 
     def _receive(self) -> None:
-        """Wait a moment for messages, take them in, and check the lease."""
+        """Wait briefly for messages, process them, and check the lease."""
         timeout_s = POLL_INTERVAL_S
         if self._orphaned:
             time.sleep(timeout_s)
@@ -186,17 +187,17 @@ class Supervisor:
                 if child[0] == process.pid:
                     self._code = process.returncode = os.waitstatus_to_exitcode(child[1])
                     then = time.monotonic() + LINGER_S
-                    self._stop = self._stop.earliest(Deadline(then, then + self._grace_s))
+                    self._stop = self._stop.earliest(SignalTimes(then, then + self._grace_s))
                     self._spare_daemons &= self._code >= 0
 
     def _stop_now(self) -> None:
         now = time.monotonic()
-        self._stop_by(Deadline(now, now + self._grace_s))
+        self._stop_by(SignalTimes(now, now + self._grace_s))
 
-    def _stop_by(self, deadline: Deadline) -> None:
+    def _stop_by(self, deadline: SignalTimes) -> None:
         self._stop, self._spare_daemons = self._stop.earliest(deadline), False
 
-    def _report(self, message: Descendants | Ended | OSError) -> None:
+    def _report(self, message: Descendants | CommandEnded | OSError) -> None:
         with suppress(OSError):  # `paxos-ray` is gone
             self._connection.send(message)
 
@@ -211,12 +212,12 @@ def _processes() -> dict[int, system.Process]:
 
 def _send(pids: list[int], number: int) -> None:
     for pid in pids:
-        with suppress(ProcessLookupError, PermissionError):  # another user's is waited for
+        with suppress(ProcessLookupError, PermissionError):  # another user's: wait for it
             os.kill(pid, number)
 
 
 def main() -> None:
-    """The arguments are the descriptor of the connection, `grace_s`, `shared_group`, and the
-    command."""
+    """Run the supervisor. Its arguments are the descriptor of the connection, `grace_s`,
+    `shared_group`, and the command."""
     descriptor, grace_s, shared_group, *command = sys.argv[1:]
     Supervisor(Connection(int(descriptor)), float(grace_s)).run(command, int(shared_group))

@@ -13,7 +13,7 @@ from paxos_ray.cli import cluster, secret
 from paxos_ray.cli.exact import encode, is_json
 from paxos_ray.cli.options import Address, IslandName, number
 from paxos_ray.cli.output.render import government_json, print_text, results, to_json
-from paxos_ray.cli.signals import while_read
+from paxos_ray.cli.signals import until_pipe_closes
 
 if TYPE_CHECKING:
     from paxos_ray import Government, Island, LogEntry, LogOperation
@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 _POSITION = re.compile(r"(\d+)/(\d+)")
 _CONTROL = re.compile(r"[\x00-\x1f\x7f-\x9f]")
 EARLIEST = Position(0, 0)
-_LONG = 200  # a terminal shows this many characters of a value
+_MAX_VALUE_CHARS = 200  # a terminal shows this many characters of a value
 
 
 def log(
@@ -30,11 +30,11 @@ def log(
         str | None,
         typer.Option(
             metavar="POSITION",
-            help="Begin after this position, for example 7/12, or with the earliest entry that the "
-            "island still has: earliest. By default only new entries are printed.",
+            help="Begin after this position, for example 7/12. With `earliest`, begin with the "
+            "oldest entry that the island still has. By default only new entries are printed.",
         ),
     ] = None,
-    count: Annotated[int | None, number("End after this many entries.")] = None,
+    count: Annotated[int | None, number("Exit after this many entries.")] = None,
     timeout: Annotated[
         float | None,
         typer.Option(
@@ -43,7 +43,7 @@ def log(
     ] = None,
     address: Address = None,
     as_json: Annotated[
-        bool, typer.Option("--json", help="Print one JSON object per entry, each on a line.")
+        bool, typer.Option("--json", help="Print one line of JSON per entry.")
     ] = False,
 ) -> None:
     """Print the entries of an island's log as they are committed.
@@ -53,7 +53,7 @@ def log(
     """
     begin = None if since is None else _position(since)
     short = results().isatty()
-    with while_read(), cluster.running(address):
+    with until_pipe_closes(), cluster.running(address):
         island = secret.attach(name)
         if begin == EARLIEST:
             begin = _earliest(island)
@@ -69,42 +69,42 @@ def _position(text: str) -> Position:
     """The position that `text` names; `EARLIEST` for "earliest"."""
     if text == "earliest":
         return EARLIEST
-    found = _POSITION.fullmatch(text)
-    if found is None:
-        what = f"{text!r} is no position: write it like 7/12, or write earliest."
-        raise typer.BadParameter(what, param_hint="--since")
-    return Position(int(found[1]), int(found[2]))
+    match = _POSITION.fullmatch(text)
+    if match is None:
+        message = f"{text!r} is not a position: use a form such as 7/12, or `earliest`."
+        raise typer.BadParameter(message, param_hint="--since")
+    return Position(int(match[1]), int(match[2]))
 
 
 def _earliest(island: Island) -> Position | None:
     """The earliest position after which a citizen can start a stream; None if none answers."""
-    told = (citizen.stream_from for citizen in island.status().citizens)
-    return min((since for since in told if since is not None), default=None)
+    starts = (citizen.stream_from for citizen in island.status().citizens)
+    return min((since for since in starts if since is not None), default=None)
 
 
 def _as_json(entry: LogEntry) -> Iterator[str]:
-    told: dict[str, Any] = {"promise": str(entry.position), "stamp_ms": entry.stamp_ms}
+    fields: dict[str, Any] = {"promise": str(entry.position), "stamp_ms": entry.stamp_ms}
     if entry.government is not None:
-        told["government"] = government_json(entry.government)
+        fields["government"] = government_json(entry.government)
     if entry.session is not None:
-        told["session"] = str(entry.session)
-        told["operations"] = [_operation_json(operation) for operation in entry.operations]
+        fields["session"] = str(entry.session)
+        fields["operations"] = [_operation_json(operation) for operation in entry.operations]
     if entry.raw is not None:
-        told["raw"] = repr(entry.raw)
-        told["exact"] = {"raw": encode(entry.raw)}
-    yield to_json(told)
+        fields["raw"] = repr(entry.raw)
+        fields["exact"] = {"raw": encode(entry.raw)}
+    yield to_json(fields)
 
 
 def _operation_json(operation: LogOperation) -> dict[str, Any]:
     """An operation as a JSON object. If it has values that JSON lacks, they are text, and `exact`
     has them in the exact form."""
-    told = operation.jsonable()
+    fields = operation.jsonable()
     values: dict[str, Any] = {"arguments": list(operation.arguments)}
     if operation.error is None:
         values["value"] = operation.value
     if not is_json(values):
-        told["exact"] = {name: encode(value) for name, value in values.items()}
-    return told
+        fields["exact"] = {name: encode(value) for name, value in values.items()}
+    return fields
 
 
 def _as_text(entry: LogEntry, short: bool) -> Iterator[str]:
@@ -138,10 +138,14 @@ def _government(government: Government) -> str:
 
 def _short(value: Any) -> str:
     text = repr(value)
-    return text if len(text) <= _LONG else f"{text[:_LONG]}… ({len(text)} characters)"
+    return (
+        text
+        if len(text) <= _MAX_VALUE_CHARS
+        else f"{text[:_MAX_VALUE_CHARS]}… ({len(text)} characters)"
+    )
 
 
 def _on_one_line(text: str) -> str:
     """The text with escaped control characters: names and messages may have line breaks or terminal
     escape sequences."""
-    return _CONTROL.sub(lambda found: repr(found[0])[1:-1], text)
+    return _CONTROL.sub(lambda match: repr(match[0])[1:-1], text)

@@ -32,16 +32,16 @@ if TYPE_CHECKING:
 def recover(
     name: IslandName,
     dry_run: Annotated[
-        bool, typer.Option("--dry-run", help="Only show what is left, and what may be lost.")
+        bool, typer.Option("--dry-run", help="Only show the survivors and the possible loss.")
     ] = False,
     yes: Annotated[
-        bool, typer.Option("--yes", "-y", help="Accept the possible loss without being asked.")
+        bool, typer.Option("--yes", "-y", help="Accept the possible loss without confirmation.")
     ] = False,
     abandon_silent: Annotated[
         bool,
         typer.Option(
             "--abandon-silent",
-            help="Give up citizens that do not answer, though Ray does not know them to be dead.",
+            help="Give up on citizens that do not answer, even if Ray does not report them dead.",
         ),
     ] = False,
     storage: Annotated[
@@ -55,40 +55,40 @@ def recover(
     timeout: Timeout = 120.0,
     as_json: Json = False,
 ) -> None:
-    """Recover an island that has lost its majority for good.
+    """Recover an island that has permanently lost its majority.
 
     The command launches the island again, under the same name, with the state of the most advanced
     survivor. Data that no survivor has is lost. A file of a stored island counts as a survivor. The
-    command shows first what may be lost, and asks you to accept that. It refuses to run while a
+    command first shows the possible loss, and asks you to accept it. It refuses to run while a
     majority is alive and answers, because then nothing is lost.
     """
     with cluster.running(address):
-        found = secret.fitting(
+        prospect = secret.try_candidates(
             lambda key: paxos_ray.prospect(
                 name, abandon_silent=abandon_silent, secret=key, storage=storage
             )
         )
         if not dry_run:
-            if found.refused is None and not yes:
-                _ask(found)
-            with advice.when_late(lambda: advice.recovering(name, secret.given(), address)):
-                found = paxos_ray.recover(
+            if prospect.refused is None and not yes:
+                _confirm(prospect)
+            with advice.on_timeout(lambda: advice.recovering(name, secret.current(), address)):
+                prospect = paxos_ray.recover(
                     name,
                     accept_loss=True,
                     abandon_silent=abandon_silent,
-                    secret=secret.given(),
+                    secret=secret.current(),
                     storage=storage,
                     timeout_s=timeout,
                 )
             say(f"The island {name} has been recovered.")
     if as_json:
-        print_json({**_json(found), "recovered": not dry_run})
+        print_json({**_json(prospect), "recovered": not dry_run})
     else:
-        _show(found, out)
+        _show(prospect, out)
 
 
-def _ask(found: Prospect) -> None:
-    _show(found, err)
+def _confirm(prospect: Prospect) -> None:
+    _show(prospect, err)
     if not can_ask():
         raise CommandError(
             "nothing was changed: to accept the possible loss, pass --yes", Exit.REFUSED
@@ -96,33 +96,33 @@ def _ask(found: Prospect) -> None:
     confirm("Recover the island from these citizens?")
 
 
-def _show(found: Prospect, console: Console) -> None:
+def _show(prospect: Prospect, console: Console) -> None:
     rows = table("citizen", "seat", "is", "committed up to", "accepted up to", "state up to")
-    for there in found.survivors:
-        positions = (there.committed, there.registered or "", there.applied or "")
-        what = "alive, most advanced" if there.id == found.heir else "alive"
-        rows.add_row(*map(cell, (there.id, there.seat, what, *map(str, positions))))
-    for missing in found.missing:
+    for survivor in prospect.survivors:
+        positions = (survivor.committed, survivor.registered or "", survivor.applied or "")
+        condition = "alive, most advanced" if survivor.id == prospect.heir else "alive"
+        rows.add_row(*map(cell, (survivor.id, survivor.seat, condition, *map(str, positions))))
+    for missing in prospect.missing:
         rows.add_row(*map(cell, (missing.id, missing.seat, missing.how, "", "", "")))
-    title = f"{found.name}: citizens of government {found.government.position}"
-    print_table(title, rows, _lines(found), console)
+    title = f"{prospect.name}: citizens of government {prospect.government.position}"
+    print_table(title, rows, _notes(prospect), console)
 
 
-def _lines(found: Prospect) -> list[str]:
-    if found.refused is not None:
-        return [f"Cannot be recovered: {found.refused}."]
-    lines = [f"The recovered island continues after position {found.goes_on_after}."]
-    if found.decided is not None:
-        lines.append(f"Committed by the recovery: {found.decided}.")
-    lines += [f"May be lost: {loss}." for loss in found.losses]
-    return lines if found.losses else [*lines, "No acknowledged data is lost."]
+def _notes(prospect: Prospect) -> list[str]:
+    if prospect.refused is not None:
+        return [f"Cannot be recovered: {prospect.refused}."]
+    lines = [f"The recovered island continues after position {prospect.goes_on_after}."]
+    if prospect.decided is not None:
+        lines.append(f"Committed by the recovery: {prospect.decided}.")
+    lines += [f"May be lost: {loss}." for loss in prospect.losses]
+    return lines if prospect.losses else [*lines, "No acknowledged data is lost."]
 
 
-def _json(found: Prospect) -> dict[str, Any]:
+def _json(prospect: Prospect) -> dict[str, Any]:
     return {
-        "island": found.name,
-        "government": str(found.government.position),
-        "survivors": [fields_json(there) for there in found.survivors],
-        "missing": [fields_json(gone) for gone in found.missing],
-        **fields_json(found, "heir", "goes_on_after", "registered", "losses", "refused"),
+        "island": prospect.name,
+        "government": str(prospect.government.position),
+        "survivors": [fields_json(survivor) for survivor in prospect.survivors],
+        "missing": [fields_json(citizen) for citizen in prospect.missing],
+        **fields_json(prospect, "heir", "goes_on_after", "registered", "losses", "refused"),
     }

@@ -10,7 +10,7 @@ import typer
 from typer.core import TyperCommand
 
 from paxos_ray.cli.exit_codes import exit_codes
-from paxos_ray.cli.signals import orderly
+from paxos_ray.cli.signals import clean_exit
 
 
 def new_app(name: str, help: str, epilog: str) -> typer.Typer:
@@ -40,4 +40,4 @@ def add(
     first, _, _ = inspect.cleandoc(command.__doc__ or "").partition("\n\n")
     summary = " ".join(first.split())  # given explicitly, since typer would shorten it
     epilog = exit_codes(on_ray=on_ray, **exits)
-    app.command(name, epilog=epilog, short_help=summary, cls=cls)(orderly()(command))
+    app.command(name, epilog=epilog, short_help=summary, cls=cls)(clean_exit()(command))

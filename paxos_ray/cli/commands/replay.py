@@ -30,12 +30,12 @@ from paxos_ray.cli.output.render import (
 )
 from paxos_ray.simulation import Difference, RecordError, Replayed, Torn, records, replay
 
-_WIDTH = 600  # how many characters of a long line are shown
+_WIDTH = 600  # the number of characters shown of a long line
 _LEAD = 200  # how many of them come before the difference
 
 
 @dataclass(frozen=True, slots=True)
-class Finding:
+class ReplayResult:
     """The result for one file: a replay, or why the file was refused."""
 
     file: str
@@ -50,7 +50,7 @@ class Finding:
 
     @property
     def identical(self) -> bool:
-        """Whether the replay has given the recorded outputs."""
+        """Whether the replay matches the recording."""
         return self.refused is None and self.difference is None
 
 
@@ -91,44 +91,46 @@ def replay_records(
             "", total=sum(file.stat().st_size for file in files if file.exists())
         )
         passed = partial(progress.advance, bar)
-        findings = [_replayed(file, place, up_to_torn, passed) for file in files]
+        results = [_replay_file(file, place, up_to_torn, passed) for file in files]
     if as_json:
-        identical = all(finding.identical for finding in findings)
-        print_json({"identical": identical, "records": [*map(_finding_json, findings)]})
+        identical = all(result.identical for result in results)
+        print_json({"identical": identical, "records": [*map(_result_json, results)]})
     else:
-        _show(findings)
-    if any(finding.difference is not None for finding in findings):
+        _show(results)
+    if any(result.difference is not None for result in results):
         raise typer.Exit(Exit.WRONG)
-    if any(finding.refused is not None for finding in findings):
+    if any(result.refused is not None for result in results):
         raise typer.Exit(Exit.REFUSED)
 
 
-def _replayed(file: Path, place: Path, up_to_torn: bool, passed: Callable[[int], None]) -> Finding:
+def _replay_file(
+    file: Path, place: Path, up_to_torn: bool, passed: Callable[[int], None]
+) -> ReplayResult:
     name = str(file.relative_to(place)) if file != place else file.name
     try:
-        return Finding(name, replay(file.absolute(), up_to_torn=up_to_torn, passed=passed))
+        return ReplayResult(name, replay(file.absolute(), up_to_torn=up_to_torn, passed=passed))
     except RecordError as error:
-        some = isinstance(error, Torn) and error.line > 1
-        hint = "; --up-to-torn replays the lines before it" if some else ""
-        return Finding(name, None, f"{error}{hint}", error.line)
+        has_valid_lines = isinstance(error, Torn) and error.line > 1
+        hint = "; --up-to-torn replays the lines before it" if has_valid_lines else ""
+        return ReplayResult(name, None, f"{error}{hint}", error.line)
     except OSError as error:
-        return Finding(name, None, f"{file}: {error.strerror}")
+        return ReplayResult(name, None, f"{file}: {error.strerror}")
 
 
 # -- JSON ------------------------------------------------------------------------------------
 
 
-def _finding_json(finding: Finding) -> dict[str, Any]:
+def _result_json(result: ReplayResult) -> dict[str, Any]:
     """The result for one record as a JSON object. Values that do not apply are null."""
-    replayed, difference = finding.replayed, finding.difference
+    replayed, difference = result.replayed, result.difference
     return {
-        "file": finding.file,
+        "file": result.file,
         "citizen": replayed and replayed.citizen,
         "inputs": replayed and replayed.inputs,
         "entries": replayed and replayed.entries,
         "governments": replayed and replayed.governments,
         "torn_line": replayed and replayed.torn,
-        "refused": finding.refused and {"why": finding.refused, "line": finding.line},
+        "refused": result.refused and {"why": result.refused, "line": result.line},
         "difference": difference
         and {
             **fields_json(difference, "line", "parts", "recorded", "came"),
@@ -140,33 +142,33 @@ def _finding_json(finding: Finding) -> dict[str, Any]:
 # -- text ------------------------------------------------------------------------------------
 
 
-def _show(findings: list[Finding]) -> None:
+def _show(results: list[ReplayResult]) -> None:
     rows = table("record", "citizen", "inputs", "entries", "governments", "", right=(2, 3, 4))
-    for finding in findings:
-        replayed = finding.replayed
+    for result in results:
+        replayed = result.replayed
         if replayed is None:
-            rows.add_row(cell(finding.file), "", "", "", "", "REFUSED", style="red")
+            rows.add_row(cell(result.file), "", "", "", "", "REFUSED", style="red")
             continue
         counts = (replayed.inputs, replayed.entries, replayed.governments)
         verdict = "identical"
         if replayed.difference is not None:
             verdict = f"DIFFERS in line {replayed.difference.line}"
-        who = (cell(finding.file), cell(replayed.citizen))
-        rows.add_row(*who, *(f"{each:,}" for each in counts), verdict)
+        names = (cell(result.file), cell(replayed.citizen))
+        rows.add_row(*names, *(f"{value:,}" for value in counts), verdict)
     print_table("Replay", rows)
-    for finding in findings:
-        if finding.refused is not None:
-            say(f"paxos-ray: {finding.refused}", "red")
-        elif finding.difference is not None:
-            _show_difference(finding.file, finding.difference)
-        elif finding.replayed is not None and finding.replayed.torn is not None:
+    for result in results:
+        if result.refused is not None:
+            say(f"paxos-ray: {result.refused}", "red")
+        elif result.difference is not None:
+            _show_difference(result.file, result.difference)
+        elif result.replayed is not None and result.replayed.torn is not None:
             print_line(
-                f"{finding.file}: line {finding.replayed.torn}, the last, is cut off and skipped"
+                f"{result.file}: line {result.replayed.torn}, the last, is cut off and skipped"
             )
-    if all(finding.identical for finding in findings):
-        total = sum(finding.replayed.inputs for finding in findings if finding.replayed)
-        many = f"{len(findings)} citizens" if len(findings) > 1 else "one citizen"
-        print_line(f"All {total:,} inputs of {many} gave the recorded outputs.", "green")
+    if all(result.identical for result in results):
+        total = sum(result.replayed.inputs for result in results if result.replayed)
+        citizens = f"{len(results)} citizens" if len(results) > 1 else "one citizen"
+        print_line(f"All {total:,} inputs of {citizens} gave the recorded outputs.", "green")
 
 
 def _show_difference(file: str, difference: Difference) -> None:
@@ -176,8 +178,10 @@ def _show_difference(file: str, difference: Difference) -> None:
     for number, text in difference.before:
         print_line(f"{number:>8}  {_short(text)}", "dim")
     outputs = ("gives", "raises", "state")
-    asked = {name: each for name, each in difference.recorded.items() if name not in outputs}
-    print_line(f"{difference.line:>8}  {_short(json.dumps(asked))}")
+    input_fields = {
+        name: value for name, value in difference.recorded.items() if name not in outputs
+    }
+    print_line(f"{difference.line:>8}  {_short(json.dumps(input_fields))}")
     for part in difference.parts:
         _show_part(part, difference)
     if not difference.parts:
@@ -188,19 +192,19 @@ def _show_part(part: str, difference: Difference) -> None:
     """Print where this part first differs, and the text around it in the record and in the
     replay."""
     lines = (difference.recorded, difference.came)
-    recorded, came = (json.dumps(line[part]) if part in line else "nothing" for line in lines)
+    recorded, replayed = (json.dumps(line[part]) if part in line else "nothing" for line in lines)
     if all(part in line for line in lines):
         if path := _path(*(line[part] for line in lines)):
             print_line(f"          {part} differs first at {'/'.join(path)}", "red")
-    same = sum(1 for _ in takewhile(bool, map(eq, recorded, came)))
-    for word, text in (("recorded", recorded), ("replayed", came)):
+    same = sum(1 for _ in takewhile(bool, map(eq, recorded, replayed)))
+    for word, text in (("recorded", recorded), ("replayed", replayed)):
         print_line(f"          {part}, {word}: {_short(text, max(0, same - _LEAD))}", "red")
 
 
 def _path(one: Any, other: Any) -> list[str]:
     """The path of keys and indexes to the first difference between two values."""
     if type(one) is type(other) is list:
-        one, other = (dict(enumerate(each)) for each in (one, other))
+        one, other = (dict(enumerate(value)) for value in (one, other))
     if type(one) is type(other) is dict:
         for key in {**one, **other}:
             if key not in one or key not in other:

@@ -1,4 +1,4 @@
-"""`paxos-ray storage ls`, `check` and `erase`: what islands have stored on the disks of nodes."""
+"""`paxos-ray storage ls`, `check` and `erase`: the files of stored islands on the nodes."""
 
 from __future__ import annotations
 
@@ -47,43 +47,41 @@ def ls(
 ) -> None:
     """List the stored islands with their files.
 
-    The command looks on all nodes of the Ray cluster. If none is running, it looks on this machine.
+    The command searches all nodes of the Ray cluster. If none is running, it searches this machine.
     """
-    with _nodes(address):
-        found = paxos_ray.stored_islands(storage, name)
-    _print(storage, name, found, as_json)
+    with _cluster_to_search(address):
+        islands = paxos_ray.stored_islands(storage, name)
+    _print(storage, name, islands, as_json)
 
 
 def check(
     storage: Storage, name: MaybeName = None, address: Address = None, as_json: Json = False
 ) -> None:
-    """Read the files and large values of stored islands whole, and show what is wrong with them.
+    """Verify all files and large values of stored islands, and report any damage.
 
-    Islands that are running are left out. Meanwhile, the others cannot be launched.
+    Running islands are skipped. The others cannot be launched during the check.
     """
-    with _nodes(address):
-        found = paxos_ray.stored_islands(storage, name, check=True)
-    _print(storage, name, found, as_json)
-    if any(island.problem or any(file.problem for file in island.files) for island in found):
+    with _cluster_to_search(address):
+        islands = paxos_ray.stored_islands(storage, name, check=True)
+    _print(storage, name, islands, as_json)
+    if any(island.problem or any(file.problem for file in island.files) for island in islands):
         raise typer.Exit(Exit.WRONG)
 
 
 def erase(
     name: IslandName,
     storage: Storage,
-    yes: Annotated[
-        bool, typer.Option("--yes", "-y", help="Delete the island without being asked.")
-    ] = False,
+    yes: Annotated[bool, typer.Option("--yes", "-y", help="Do not ask for confirmation.")] = False,
     address: Address = None,
     as_json: Json = False,
 ) -> None:
-    """Delete what is stored of an island. Its state is lost.
+    """Delete the files of a stored island. Its state is lost.
 
     The island must not be running.
     """
-    with _nodes(address):
+    with _cluster_to_search(address):
         for island in () if yes else paxos_ray.stored_islands(storage, name):
-            _ask(storage, island)
+            _confirm_erase(storage, island)
         erased = paxos_ray.erase(name, storage)
     say(f"The island {name} was deleted from {storage}: {_amount([erased])}.")
     if erased.missing:
@@ -100,12 +98,12 @@ registration.add(app, check, wrong="a file is damaged, or an island cannot start
 registration.add(app, erase)
 
 
-def _nodes(address: str | None) -> AbstractContextManager[Cluster]:
-    """The cluster to look on; one on this machine alone if none is running."""
-    return cluster.running(address) if cluster.is_there(address) else cluster.embedded()
+def _cluster_to_search(address: str | None) -> AbstractContextManager[Cluster]:
+    """The running cluster, or a new one on this machine if there is none."""
+    return cluster.running(address) if cluster.is_available(address) else cluster.embedded()
 
 
-def _ask(storage: str, island: StoredIsland) -> None:
+def _confirm_erase(storage: str, island: StoredIsland) -> None:
     if island.running:
         return  # `erase` refuses
     if not can_ask():
@@ -114,14 +112,16 @@ def _ask(storage: str, island: StoredIsland) -> None:
     confirm(f"Delete the island {island.name}? Its state will be lost.")
 
 
-def _print(storage: str, name: str | None, found: list[StoredIsland], as_json: bool) -> None:
-    if not found and name is not None:
+def _print(storage: str, name: str | None, islands: list[StoredIsland], as_json: bool) -> None:
+    if not islands and name is not None:
         raise CommandError(f"no island {name!r} is stored in {storage}", Exit.REFUSED)
     if as_json:
-        islands = [_json(island) for island in found]
-        print_json({"storage": str(options.path("any")(storage).absolute()), "islands": islands})
-    elif found:
-        _show(storage, found, out)
+        islands_json = [_json(island) for island in islands]
+        print_json(
+            {"storage": str(options.path("any")(storage).absolute()), "islands": islands_json}
+        )
+    elif islands:
+        _show(storage, islands, out)
     else:
         say(f"No island is stored in {storage}.")
 
@@ -134,25 +134,25 @@ def _json(island: StoredIsland) -> dict[str, Any]:
     }
 
 
-def _show(storage: str, found: list[StoredIsland], console: Console) -> None:
+def _show(storage: str, islands: list[StoredIsland], console: Console) -> None:
     columns = ("island", "citizen", "seat", "node", "bytes", "committed up to", "checkpoint")
     rows = table(*columns, right=(4,))
-    for island in found:
+    for island in islands:
         for file in island.files:
-            place = (island.name, file.citizen, file.seat or "", file.address)
-            held = (f"{file.size:,}", str(file.top or ""), str(file.checkpoint or ""))
-            rows.add_row(*map(cell, (*place, *held)))
-    print_table(f"{storage}: {_amount(found)}", rows, _notes(found), console)
+            location = (island.name, file.citizen, file.seat or "", file.address)
+            contents = (f"{file.size:,}", str(file.top or ""), str(file.checkpoint or ""))
+            rows.add_row(*map(cell, (*location, *contents)))
+    print_table(f"{storage}: {_amount(islands)}", rows, _notes(islands), console)
 
 
-def _amount(found: Iterable[StoredIsland]) -> str:
-    files = [file for island in found for file in island.files]
-    many = "1 file" if len(files) == 1 else f"{len(files)} files"
-    return f"{many}, {sum(file.size for file in files):,} bytes"
+def _amount(islands: Iterable[StoredIsland]) -> str:
+    files = [file for island in islands for file in island.files]
+    count = "1 file" if len(files) == 1 else f"{len(files)} files"
+    return f"{count}, {sum(file.size for file in files):,} bytes"
 
 
-def _notes(found: Iterable[StoredIsland]) -> Iterator[str]:
-    for island in found:
+def _notes(islands: Iterable[StoredIsland]) -> Iterator[str]:
+    for island in islands:
         if island.running:
             yield f"{island.name} is running: its files were not read"
         if island.problem is not None:

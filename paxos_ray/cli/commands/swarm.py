@@ -17,8 +17,8 @@ from rich.progress import TextColumn, TimeRemainingColumn
 from paxos_ray.cli import options
 from paxos_ray.cli.exit_codes import CommandError, Exit
 from paxos_ray.cli.options import Json, number
-from paxos_ray.cli.output.render import Minutes, Progress, fields_json, print_json
-from paxos_ray.cli.signals import export
+from paxos_ray.cli.output.files import write_file
+from paxos_ray.cli.output.render import Progress, ProgressLog, fields_json, print_json
 from paxos_ray.simulation import (
     PATIENCE,
     NotFailing,
@@ -34,8 +34,8 @@ from paxos_ray.simulation import (
 )
 from paxos_ray.system import usable_cores
 
-_NOT_AGAIN = "it did not fail when it was run again, so it depends on more than the seed"
-_NOT_SHOWN = (
+_NOT_REPRODUCED = "it did not fail when it was run again, so it depends on more than the seed"
+_NOT_IN_SCENARIO = (
     "the inputs and outputs of the citizens alone do not show the failure: a scenario has neither "
     "clients nor a coordinator"
 )
@@ -103,23 +103,23 @@ def swarm(
     output, and everything else on standard error.
     """
     try:
-        chosen = parse_seeds(seeds)
+        chosen_seeds = parse_seeds(seeds)
     except ValueError as error:
         raise typer.BadParameter(str(error), param_hint="--seeds") from None
     if record is not None:
         _check_writable(record, "--record")
-        _check_unrecorded(record, chosen)
+        _check_unrecorded(record, chosen_seeds)
     if shrinks:
         _check_writable(scenarios, "--scenarios")
-    run = _Run(chosen, workload, partial(typer.echo, err=as_json))
+    run = _SwarmRun(chosen_seeds, workload, partial(typer.echo, err=as_json))
     note = run.say if trace else None
     try:
         try:
-            summaries = run_schedules(chosen, jobs or usable_cores(), record, workload, note)
+            summaries = run_schedules(chosen_seeds, jobs or usable_cores(), record, workload, note)
             run.run(summaries, most, bar=not trace)
         finally:  # also after Ctrl-C
             if not as_json:
-                run.sum_up()
+                run.print_totals()
         if shrinks:
             run.shrink(scenarios)
     except WorkerDied as error:
@@ -133,23 +133,25 @@ def swarm(
 def _check_writable(directory: Path, option: str) -> None:
     """Fail now, and not after the run, if nothing can be written in the directory."""
     try:
-        there = next(each for each in (directory, *directory.absolute().parents) if each.exists())
-        with TemporaryFile(dir=there):
+        existing = next(
+            path for path in (directory, *directory.absolute().parents) if path.exists()
+        )
+        with TemporaryFile(dir=existing):
             pass
     except OSError as error:
-        why = f"{directory} cannot be written: {error.strerror}"
-        raise typer.BadParameter(why, param_hint=option) from None
+        message = f"{directory} cannot be written: {error.strerror}"
+        raise typer.BadParameter(message, param_hint=option) from None
 
 
 def _check_unrecorded(directory: Path, seeds: range) -> None:
     """Raise `RecordExists` if one of these seeds was recorded there before. Otherwise the run would
     fail only when it comes to that seed."""
-    for each in sorted(directory.iterdir()) if directory.is_dir() else ():
-        if each.name.isdecimal() and int(each.name) in seeds and each.is_dir() and records(each):
-            raise RecordExists(f"there are records in {each} already")
+    for path in sorted(directory.iterdir()) if directory.is_dir() else ():
+        if path.name.isdecimal() and int(path.name) in seeds and path.is_dir() and records(path):
+            raise RecordExists(f"there are records in {path} already")
 
 
-class _Run:
+class _SwarmRun:
     """One run of the command, with its results so far. `say` prints a line."""
 
     def __init__(self, seeds: range, workload: Workload, say: Callable[[str], None]) -> None:
@@ -157,11 +159,11 @@ class _Run:
         self.tally = Tally()
         self.say = say
         self._workload = workload
-        self._shrunk: dict[int, dict[str, Any]] = {}  # what shrinking has found out, by seed
+        self._shrunk: dict[int, dict[str, Any]] = {}  # the results of shrinking, by seed
 
     def run(self, summaries: Generator[Summary, None, None], most: int, bar: bool) -> None:
         """Run the schedules until `most` have failed, with a progress bar if `bar` is set."""
-        tally, seeds, minutes = self.tally, self.seeds, Minutes()
+        tally, seeds, progress_log = self.tally, self.seeds, ProgressLog()
         rest = (TimeRemainingColumn(), TextColumn("{task.fields[failed]}", style="red"))
         shown = bar and sys.stderr.isatty()
         with closing(summaries), Progress.counting(*rest, shown=shown) as progress:
@@ -169,36 +171,38 @@ class _Run:
             for summary in summaries:
                 tally.add(summary)
                 if summary.failure is not None:
-                    self._tell(summary)
+                    self._print_failure(summary)
                 failed = f"{len(tally.failures)} failed" if tally.failures else ""
                 progress.update(task, advance=1, failed=failed)
-                minutes.tell(f"{tally.schedules:,} of {len(seeds):,} schedules {failed}".rstrip())
+                progress_log.print_if_due(
+                    f"{tally.schedules:,} of {len(seeds):,} schedules {failed}".rstrip()
+                )
                 if len(tally.failures) >= most:
                     break
 
-    def _tell(self, failure: Summary) -> None:
-        """Print what failed, and the command that repeats it."""
+    def _print_failure(self, failure: Summary) -> None:
+        """Print the failure, and the commands that reproduce it."""
         self.say(f"seed {failure.seed}, at {failure.elapsed_ms} ms: {failure.failure}")
         self.say(f"    {failure.detail}")
-        chosen = "" if self._workload is Workload.SEED else f" --workload {self._workload}"
-        again = f"paxos-ray swarm --seeds {failure.seed}{chosen}"
-        self.say(f"    {again} --trace")
-        self.say(f"    {again} --record records; paxos-ray ui records/{failure.seed}")
+        option = "" if self._workload is Workload.SEED else f" --workload {self._workload}"
+        repeat = f"paxos-ray swarm --seeds {failure.seed}{option}"
+        self.say(f"    {repeat} --trace")
+        self.say(f"    {repeat} --record records; paxos-ray ui records/{failure.seed}")
 
-    def sum_up(self) -> None:
+    def print_totals(self) -> None:
         """Print the totals of all schedules so far."""
-        tally, of = self.tally, len(self.seeds)
-        many = f"{tally.schedules}" if tally.schedules == of else f"{tally.schedules} of {of}"
+        tally, total = self.tally, len(self.seeds)
+        done = f"{tally.schedules}" if tally.schedules == total else f"{tally.schedules} of {total}"
         self.say(
-            f"{many} schedules, {len(tally.failures)} failed: {tally.messages} messages, "
+            f"{done} schedules, {len(tally.failures)} failed: {tally.messages} messages, "
             f"{tally.acknowledged} writes acknowledged, {tally.confirmed} reads confirmed, "
             f"at rest after at most {tally.rested_pings} pings"
         )
         if tally.undecided:
             self.say(f"{tally.undecided} histories of clients were too large to check")
-        for what, counts in (("deeds", tally.deeds), ("changes", tally.changes)):
-            told = ", ".join(f"{count} {name}" for name, count in sorted(counts.items()))
-            self.say(f"{what}: {told}")
+        for label, counts in (("events", tally.deeds), ("changes", tally.changes)):
+            listed = ", ".join(f"{count} {name}" for name, count in sorted(counts.items()))
+            self.say(f"{label}: {listed}")
 
     def shrink(self, directory: Path) -> None:
         """Write each failure as a scenario, or say why there is none."""
@@ -211,19 +215,19 @@ class _Run:
 
     def _shrink(self, seed: int, directory: Path, progress: Callable[[int], None]) -> str:
         """Shrink one failure, and return a line about the result."""
-        found = self._shrunk[seed] = {}
+        result = self._shrunk[seed] = {}
         try:
             shrunk = shrink(seed, progress=progress, workload=self._workload)
         except NotFailing:
-            found["no_scenario"] = _NOT_AGAIN
-            return f"seed {seed}: no scenario, since {_NOT_AGAIN}"
-        found |= fields_json(shrunk, "needed", "without")
+            result["no_scenario"] = _NOT_REPRODUCED
+            return f"seed {seed}: no scenario, since {_NOT_REPRODUCED}"
+        result |= fields_json(shrunk, "needed", "without")
         if shrunk.scenario is None:
-            found["no_scenario"] = _NOT_SHOWN
-            return f"seed {seed}: no scenario, since {_NOT_SHOWN}\n    {_faults(shrunk)}"
+            result["no_scenario"] = _NOT_IN_SCENARIO
+            return f"seed {seed}: no scenario, since {_NOT_IN_SCENARIO}\n    {_faults(shrunk)}"
         path = directory / f"seed_{seed}.txt"
-        export(path, shrunk.scenario)
-        found["scenario"] = str(path)
+        write_file(path, shrunk.scenario)
+        result["scenario"] = str(path)
         return f"seed {seed}: {shrunk.steps:,} of {shrunk.steps_before:,} steps are left: {path}"
 
     def json(self) -> dict[str, Any]:
@@ -235,7 +239,7 @@ class _Run:
             **fields_json(tally, "undecided", "rested_pings"),
             "deeds": dict(sorted(tally.deeds.items())),
             "changes": dict(sorted(tally.changes.items())),
-            "failures": [self._failure_json(each) for each in tally.failures],
+            "failures": [self._failure_json(failure) for failure in tally.failures],
         }
 
     def _failure_json(self, failure: Summary) -> dict[str, Any]:

@@ -1,8 +1,9 @@
-"""`paxos-ray top`: an island as it is, again and again."""
+"""`paxos-ray top`: a live view of an island."""
 
 from __future__ import annotations
 
 import time
+from contextlib import nullcontext
 from typing import TYPE_CHECKING, Annotated
 
 import typer
@@ -14,62 +15,60 @@ from paxos_ray.cli import cluster, secret
 from paxos_ray.cli.options import Address, IslandName, number
 from paxos_ray.cli.output.render import cell, out, print_table, table
 from paxos_ray.cli.output.status_table import COLUMNS, cells_of, notes
-from paxos_ray.cli.signals import while_read
+from paxos_ray.cli.signals import until_pipe_closes
 
 if TYPE_CHECKING:
     from rich.table import Table
 
     from paxos_ray import CitizenStatus, IslandStatus
 
-_LIMIT_S = 10.0
+_STATUS_TIMEOUT_S = 10.0
 
 
 def top(
     name: IslandName,
     interval: Annotated[
-        float, typer.Option(min=0.1, metavar="SECONDS", help="The time between two looks.")
+        float, typer.Option(min=0.1, metavar="SECONDS", help="The refresh interval.")
     ] = 1.0,
-    count: Annotated[int | None, number("End after this many looks.")] = None,
+    count: Annotated[int | None, number("Exit after this many refreshes.")] = None,
     address: Address = None,
 ) -> None:
-    """Show an island again and again: who leads, how much is written and read, and who is behind.
+    """Show a live view of an island: its leader, its write and read rates, and each citizen's lag.
 
-    The command runs until Ctrl-C. If the output is no terminal, each look is printed below the last
-    one.
+    The command runs until Ctrl-C. If the output is not a terminal, each refresh is printed below
+    the previous one.
     """
-    with while_read(), cluster.running(address):
+    with until_pipe_closes(), cluster.running(address):
         island, last = secret.attach(name), None
-        screen = None
-        if out.is_terminal:
-            screen = Live(console=out, screen=True, auto_refresh=False)
-        try:
-            if screen is not None:
-                screen.start()
+        live = Live(console=out, screen=True, auto_refresh=False) if out.is_terminal else None
+        with live or nullcontext() as screen:
             while count is None or count > 0:
                 began = time.monotonic()
-                look = Look(island.status(timeout_s=_LIMIT_S), time.monotonic(), last)
+                status = island.status(timeout_s=_STATUS_TIMEOUT_S)
+                sample = StatusSample(status, time.monotonic(), last)
                 if screen is None:
-                    look.show()
+                    sample.show()
                 else:
-                    screen.update(Group(Text(look.title, "bold"), look.citizens(), *look.notes()))
+                    screen.update(
+                        Group(Text(sample.title, "bold"), sample.citizens(), *sample.notes())
+                    )
                     screen.refresh()
-                last, count = look, None if count is None else count - 1
+                last, count = sample, None if count is None else count - 1
                 if count != 0:
                     time.sleep(max(0.0, began + interval - time.monotonic()))
-        finally:
-            if screen is not None:
-                screen.stop()
 
 
-class Look:
-    """The status of an island at the time `at`, in seconds, and how it differs from the last
-    one."""
+class StatusSample:
+    """The status of an island at the time `at`, in seconds, with the rates since the previous
+    sample."""
 
-    def __init__(self, status: IslandStatus, at: float, last: Look | None) -> None:
+    def __init__(self, status: IslandStatus, at: float, last: StatusSample | None) -> None:
         self.status = status
         self.at = at
-        self._before = {} if last is None else {each.id: each for each in last.status.citizens}
-        self._past_s = 0.0 if last is None else at - last.at
+        self._before = (
+            {} if last is None else {citizen.id: citizen for citizen in last.status.citizens}
+        )
+        self._elapsed_s = 0.0 if last is None else at - last.at
 
     @property
     def title(self) -> str:
@@ -77,7 +76,7 @@ class Look:
         status, leader = self.status, self.status.leader
         if leader is None or status.government is None:
             return f"{status.name}: there is no leader"
-        reads = sum(self._reads(each) or 0 for each in status.citizens)
+        reads = sum(self._reads(citizen) or 0 for citizen in status.citizens)
         parts = [
             f"{status.name}: {leader.id} leads government {status.government.position}",
             f"{self._entries(leader):,.0f} entries/s",
@@ -88,7 +87,7 @@ class Look:
 
     def citizens(self) -> Table:
         """A row for each citizen."""
-        shown = table(*COLUMNS, "behind", "reads/s", "log bytes", right=(5, 6, 7))
+        rows = table(*COLUMNS, "behind", "reads/s", "log bytes", right=(5, 6, 7))
         leader = self.status.leader
         for citizen in self.status.citizens:
             top = None if leader is None else leader.top
@@ -100,27 +99,27 @@ class Look:
                 f"{citizen.log_weight or 0:,}",
             ]
             style = "" if citizen.alive else "red"
-            shown.add_row(*(cell(text, style) for text in row))
-        return shown
+            rows.add_row(*(cell(text, style) for text in row))
+        return rows
 
     def notes(self) -> list[Text]:
-        """What else there is to know, a line each."""
+        """The notes below the table, one line each."""
         return [Text(note) for note in notes(self.status)]
 
     def show(self) -> None:
-        """Print it."""
+        """Print the title, the table and the notes."""
         print_table(self.title, self.citizens(), [*notes(self.status), ""])
 
     def _entries(self, leader: CitizenStatus) -> float:
-        """The entries a second that the log has got since the last look."""
+        """The entries committed per second since the previous sample."""
         before = self._before.get(leader.id)
-        if before is None or before.top is None or self._past_s <= 0:
+        if before is None or before.top is None or self._elapsed_s <= 0:
             return 0.0
-        return before.top.entries_to(leader.top) / self._past_s
+        return before.top.entries_to(leader.top) / self._elapsed_s
 
     def _reads(self, citizen: CitizenStatus) -> float | None:
-        """The reads a second that it has answered without the leader since the last look."""
+        """The reads per second that a citizen has answered locally since the previous sample."""
         before = self._before.get(citizen.id)
-        if before is None or before.reads is None or citizen.reads is None or self._past_s <= 0:
+        if before is None or before.reads is None or citizen.reads is None or self._elapsed_s <= 0:
             return None
-        return max(0, citizen.reads - before.reads) / self._past_s
+        return max(0, citizen.reads - before.reads) / self._elapsed_s

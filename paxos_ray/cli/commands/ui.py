@@ -1,4 +1,4 @@
-"""`paxos-ray ui`: a page that shows an island as it is, or a recorded run step by step."""
+"""`paxos-ray ui`: a web page with a live view of an island, or a recorded run step by step."""
 
 from __future__ import annotations
 
@@ -13,9 +13,9 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from paxos_ray.cli import cluster, options, secret
-from paxos_ray.cli.commands.top import Look
+from paxos_ray.cli.commands.top import StatusSample
 from paxos_ray.cli.exit_codes import CommandError, Exit
-from paxos_ray.cli.http_server import Answers, Page
+from paxos_ray.cli.http_server import Endpoints, PageServer
 from paxos_ray.cli.options import Address
 from paxos_ray.cli.output.render import print_line, say
 from paxos_ray.simulation import RecordError, diagram, records, replay
@@ -23,12 +23,12 @@ from paxos_ray.simulation import RecordError, diagram, records, replay
 if TYPE_CHECKING:
     from paxos_ray import Island
 
-_LIMIT_S = 10.0
-_OBJECTS = 100
-"""So many objects of an island are shown with their size."""
+_TIMEOUT_S = 10.0
+_MAX_OBJECTS = 100
+"""The number of objects that the page lists with their size."""
 
 _SIZES = {"map": "count", "queue": "size", "counter": "value", "list": "size", "set": "size"}
-"""The query that says how large an object is, by its kind."""
+"""The query that returns the size of an object, by its kind."""
 
 
 def ui(
@@ -36,31 +36,32 @@ def ui(
         list[str],
         typer.Argument(
             metavar="ISLAND|DIR...",
-            help="An island, or directories with the records of one run each, side by side.",
+            help="An island, or directories of records. Each directory is one run; several are "
+            "shown side by side.",
         ),
     ],
     port: Annotated[
-        int, typer.Option(min=0, max=65535, metavar="PORT", help="By default any free one.")
+        int, typer.Option(min=0, max=65535, metavar="PORT", help="By default any free port.")
     ] = 0,
     address: Address = None,
 ) -> None:
     """Serve a page that shows an island, or a recorded run as a diagram.
 
-    The page shows who leads, who follows and who sends what to whom. Step through a recorded run,
-    play it, search a position of the log, and click on a message to read it.
+    The page shows the leader, the followers and the messages between them. Step through a recorded
+    run, play it, search for a position of the log, and click on a message to read it.
 
     The page is served to browsers on this machine only, and its address has a token. From another
     machine, forward any port to it, for example with ssh -L. The command runs until Ctrl-C.
     """
     paths = [_path(place) for place in places]
     if all(path.exists() for path in paths):
-        _serve(recorded(paths), port)
-    elif len(places) > 1 or "/" in places[0]:  # which no name of an island has
+        _serve(replay_endpoints(paths), port)
+    elif len(places) > 1 or "/" in places[0]:  # the name of an island has no slash
         missing = next(str(path) for path in paths if not path.exists())
         raise CommandError(f"there is no directory {missing}", Exit.REFUSED)
     else:
         with cluster.running(address):
-            _serve(living(secret.attach(places[0])), port)
+            _serve(island_endpoints(secret.attach(places[0])), port)
 
 
 def _path(place: str) -> Path:
@@ -68,9 +69,9 @@ def _path(place: str) -> Path:
     return options.path("any")(place) if "/" in place or place == "~" else Path(place)
 
 
-def _serve(answers: Answers, port: int) -> None:
+def _serve(endpoints: Endpoints, port: int) -> None:
     try:
-        page = Page(answers, port)
+        page = PageServer(endpoints, port)
     except OSError as error:
         raise CommandError(f"port {port} cannot be used: {error.strerror}", Exit.REFUSED) from None
     with page:
@@ -82,15 +83,15 @@ def _serve(answers: Answers, port: int) -> None:
 # -- recorded runs ---------------------------------------------------------------------------
 
 
-def recorded(places: Sequence[Path]) -> Answers:
-    """The answers for runs whose records are in these directories. Raises `CommandError`."""
+def replay_endpoints(places: Sequence[Path]) -> Endpoints:
+    """The endpoints for runs whose records are in these directories. Raises `CommandError`."""
     runs = []
     for place in places:
-        found = records(place)
-        if not found:
+        files = records(place)
+        if not files:
             raise CommandError(f"there is no record in {place}", Exit.REFUSED)
         try:
-            runs.append((str(place), found, diagram(found, place if place.is_dir() else None)))
+            runs.append((str(place), files, diagram(files, place if place.is_dir() else None)))
         except RecordError as error:
             raise CommandError(str(error), Exit.REFUSED) from None
 
@@ -98,8 +99,8 @@ def recorded(places: Sequence[Path]) -> Answers:
         return {"title": f"paxos_ray: {', '.join(map(str, places))}", "runs": len(runs)}
 
     def run(run: str) -> dict[str, Any]:
-        name, _, made = runs[int(run)]
-        return {"name": name, **made.jsonable()}
+        name, _, drawing = runs[int(run)]
+        return {"name": name, **drawing.jsonable()}
 
     def line(run: str, track: str, line: str) -> Any:
         with runs[int(run)][1][int(track)].open("rb") as file:
@@ -107,39 +108,39 @@ def recorded(places: Sequence[Path]) -> Answers:
 
     @cache
     def check(run: str) -> list[dict[str, Any]]:
-        _, found, made = runs[int(run)]
-        told = []
-        for path, track in zip(found, made.tracks, strict=True):
+        _, files, drawing = runs[int(run)]
+        results = []
+        for path, track in zip(files, drawing.tracks, strict=True):
             difference = replay(path, up_to_torn=True).difference
-            told.append({"file": track.file, "line": difference and difference.line})
-        return told
+            results.append({"file": track.file, "line": difference and difference.line})
+        return results
 
     return {"about": about, "run": run, "line": line, "check": check}
 
 
-# -- a living island -------------------------------------------------------------------------
+# -- a running island ------------------------------------------------------------------------
 
 
-def living(island: Island) -> Answers:
-    """The answers for a running island."""
-    last: list[Look] = []
+def island_endpoints(island: Island) -> Endpoints:
+    """The endpoints for a running island."""
+    last: list[StatusSample] = []
 
     def about() -> dict[str, Any]:
         return {"title": f"paxos_ray: {island.name}", "runs": 0}
 
     def now() -> dict[str, Any]:
-        look = Look(
-            island.status(timeout_s=_LIMIT_S), time.monotonic(), last.pop() if last else None
+        sample = StatusSample(
+            island.status(timeout_s=_TIMEOUT_S), time.monotonic(), last.pop() if last else None
         )
-        last[:] = [look]
-        shown = look.citizens()
+        last[:] = [sample]
+        rows = sample.citizens()
         return {
-            "title": look.title,
-            "columns": [str(column.header) for column in shown.columns],
+            "title": sample.title,
+            "columns": [str(column.header) for column in rows.columns],
             "citizens": [
-                list(map(str, row)) for row in zip(*(c.cells for c in shown.columns), strict=True)
+                list(map(str, row)) for row in zip(*(c.cells for c in rows.columns), strict=True)
             ],
-            "notes": [str(note) for note in look.notes()],
+            "notes": [str(note) for note in sample.notes()],
             "objects": _objects(island),
         }
 
@@ -148,11 +149,11 @@ def living(island: Island) -> Answers:
 
 def _objects(island: Island) -> list[list[str]]:
     """Name, kind and size of the first objects; the size is empty if it is not known."""
-    shown = []
-    for name, kind in islice(island.objects().items(), _OBJECTS):
+    rows = []
+    for name, kind in islice(island.objects().items(), _MAX_OBJECTS):
         size = ""
         if kind in _SIZES:
             query = getattr(getattr(island, kind)(name), _SIZES[kind])
-            size = f"{query.options(consistency='eventual')(timeout_s=_LIMIT_S):,}"
-        shown.append([name, kind, size])
-    return shown
+            size = f"{query.options(consistency='eventual')(timeout_s=_TIMEOUT_S):,}"
+        rows.append([name, kind, size])
+    return rows

@@ -12,8 +12,8 @@ import typer
 
 import paxos_ray
 from paxos_ray.cli import cluster, options, secret
-from paxos_ray.cli.demo.text import chunks, own_text
-from paxos_ray.cli.demo.word_count import CITIZENS, Demonstration, Findings, Occasion
+from paxos_ray.cli.demo.text import chunks, sample_text
+from paxos_ray.cli.demo.word_count import CITIZENS, DemoFindings, Milestone, WordCount
 from paxos_ray.cli.encodings import read_text
 from paxos_ray.cli.exit_codes import CommandError, Exit
 from paxos_ray.cli.options import Address, Json, Record, number
@@ -72,20 +72,20 @@ def demo(
 
     Without --address and RAY_ADDRESS, the command starts a Ray cluster of its own.
     """
-    texts = _read(files, encoding) if files else own_text(increments)
+    texts = _read(files, encoding) if files else sample_text(increments)
     size = max(1, min(_CHUNK_WORDS, increments // 20))
     try:
-        cut = chunks(texts, increments, size)
+        text_chunks = chunks(texts, increments, size)
     except ValueError as error:
         raise CommandError(str(error), Exit.USAGE) from None
-    where: AbstractContextManager[Cluster]
-    where = cluster.running(address) if cluster.asked_for(address) else cluster.embedded()
-    name, key, shown = f"demo-{secrets.token_hex(3)}", secret.given(), err.is_terminal
-    with where as found, ExitStack() as stack:
+    connection: AbstractContextManager[Cluster]
+    connection = cluster.running(address) if cluster.is_named(address) else cluster.embedded()
+    name, key, shown = f"demo-{secrets.token_hex(3)}", secret.current(), err.is_terminal
+    with connection as ray_cluster, ExitStack() as stack:
         island = paxos_ray.launch(name, CITIZENS, record=record, secret=key, progress=shown)
         stack.callback(island.shutdown)
         progress = stack.enter_context(Progress.counting(shown=shown))
-        findings = Demonstration(island, cut, max(2, int(2 * found.cpus)), progress).run()
+        findings = WordCount(island, text_chunks, max(2, int(2 * ray_cluster.cpus)), progress).run()
     if as_json:
         print_json(findings_json(findings))
     else:
@@ -99,7 +99,7 @@ def _read(files: list[Path], encoding: str | None) -> list[str]:
     texts = []
     for file in files:
         try:
-            text, doubt = read_text(file, encoding)
+            text, warning = read_text(file, encoding)
         except LookupError:
             raise typer.BadParameter(
                 f"unknown encoding {encoding!r}.", param_hint="--encoding"
@@ -108,13 +108,13 @@ def _read(files: list[Path], encoding: str | None) -> list[str]:
             raise CommandError(f"{file} is not in {encoding}: {error}", Exit.USAGE) from None
         except OSError as error:
             raise CommandError(f"{file}: {error.strerror}", Exit.USAGE) from None
-        if doubt is not None:
-            say(f"{file} {doubt}. If that is wrong, pass --encoding.")
+        if warning is not None:
+            say(f"{file} {warning}. If that is wrong, pass --encoding.")
         texts.append(text)
     return texts
 
 
-def findings_json(findings: Findings) -> dict[str, Any]:
+def findings_json(findings: DemoFindings) -> dict[str, Any]:
     """The findings as a JSON object. `wrong` has each word whose count is not exact."""
     top = [word for word, _ in findings.expected.most_common(_TOP)]
     return {
@@ -131,21 +131,21 @@ def findings_json(findings: Findings) -> dict[str, Any]:
         "usual_ms": round(findings.usual_ms, 2),
         "governments": [
             {"when": when, "at_s": round(at_s, 3), **government_json(government)}
-            for when, at_s, government in findings.occasions
+            for when, at_s, government in findings.milestones
         ],
         "digests": findings.digests,
         "reflects": findings.reflects,
     }
 
 
-def _pair(findings: Findings, word: str) -> dict[str, int | None]:
+def _pair(findings: DemoFindings, word: str) -> dict[str, int | None]:
     return {"expected": findings.expected[word], "counted": findings.counted.get(word)}
 
 
-def show(findings: Findings) -> None:
+def show(findings: DemoFindings) -> None:
     """Print the findings as tables, and whether all counts are exact."""
     print_table("Words", _counts(findings))
-    print_table("Governments", _governments(findings.occasions))
+    print_table("Governments", _governments(findings.milestones))
     states = table("citizen", "log applied up to", "digest of the state")
     for citizen, digest in findings.digests.items():
         states.add_row(citizen, findings.reflects, beginning(digest or "none", 32))
@@ -168,15 +168,15 @@ def show(findings: Findings) -> None:
         )
 
 
-def _governments(occasions: list[Occasion]) -> Table:
+def _governments(milestones: list[Milestone]) -> Table:
     rows = table("when", "at", "government", "majority", "minority", "constituents")
-    for when, at_s, government in occasions:
+    for when, at_s, government in milestones:
         seats = (government.majority, government.minority, government.constituents)
         rows.add_row(when, f"{at_s:.1f} s", str(government.position), *map(" ".join, seats))
     return rows
 
 
-def _counts(findings: Findings) -> Table:
+def _counts(findings: DemoFindings) -> Table:
     shown = table("word", "collections.Counter", "island", "", right=(1, 2))
     rows = [(word, count) for word, count in findings.expected.most_common(_TOP)]
     rows += [(word, findings.expected[word]) for word in findings.wrong[:_TOP]]

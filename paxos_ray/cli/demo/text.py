@@ -26,9 +26,9 @@ def _word() -> re.Pattern[str]:
     return re.compile(rf"{letters}(?:['’]{letters})*+")
 
 
-def own_text(least: int) -> Iterator[str]:
-    """Texts that are installed with Python, with at least `least` words in total if there are as
-    many.
+def sample_text(least: int) -> Iterator[str]:
+    """Texts that are installed with Python, with at least `least` words in total, or all of them if
+    they have fewer.
 
     First come the help topics, then the modules of the standard library, by name. They are the same
     in all installations of a version of Python.
@@ -57,11 +57,11 @@ def chunks(texts: Iterable[str], least: int, size: int) -> list[str]:
     if not lines:
         raise ValueError("the text has no words")
     total = sum(count for _, count in lines)
-    again = cycle(tuple(lines))
+    repeated = cycle(tuple(lines))
     while total < least:
-        lines.append(next(again))
+        lines.append(next(repeated))
         total += lines[-1][1]
     # A new chunk begins at the first line that has the next multiple of `size` words before it.
     before = accumulate((count for _, count in lines), initial=0)
-    cut = groupby(zip(lines, before, strict=False), key=lambda each: each[1] // size)
-    return ["\n".join(line for (line, _), _ in chunk) for _, chunk in cut]
+    groups = groupby(zip(lines, before, strict=False), key=lambda pair: pair[1] // size)
+    return ["\n".join(line for (line, _), _ in chunk) for _, chunk in groups]

@@ -24,9 +24,9 @@ PROBE = "#probe"
 """A counter that is incremented by one call after the other, to measure how long the island pauses.
 Its name has a `#`, so it is different from all words."""
 
-_LIMIT_S = 60.0
-_LOOK_S = 0.01
-_AROUND_S = 5.0  # a pause that begins later than this after the kill has another cause
+_TIMEOUT_S = 60.0
+_POLL_INTERVAL_S = 0.01
+_PAUSE_WINDOW_S = 5.0  # a pause that begins later than this after the kill has another cause
 
 
 def count_words(island: Island, chunk: str) -> int:
@@ -35,7 +35,7 @@ def count_words(island: Island, chunk: str) -> int:
     counter = cache(island.counter)
     responses = [counter(word).increment.remote(1) for word in words(chunk)]
     for response in responses:
-        response.result(timeout_s=_LIMIT_S)
+        response.result(timeout_s=_TIMEOUT_S)
     return len(responses)
 
 
@@ -50,8 +50,8 @@ def longest_gap_s(acknowledged: Sequence[float], at: float, within_s: float) -> 
     return max(gaps, default=0.0)
 
 
-class Occasion(NamedTuple):
-    """A government: after which event it was seen, and when, in seconds since the start."""
+class Milestone(NamedTuple):
+    """The government after an event, and the time in seconds since the start."""
 
     when: str
     at_s: float
@@ -59,8 +59,8 @@ class Occasion(NamedTuple):
 
 
 @dataclass(slots=True)
-class Findings:
-    """The results.
+class DemoFindings:
+    """The results of the demo.
 
     - `expected`, `counted`: the right count of each word, and the value of its counter.
     - `probe_expected`, `probe_counted`: the same for the counter of the probe.
@@ -74,7 +74,7 @@ class Findings:
     counted: dict[str, int] = field(default_factory=dict)
     probe_expected: int = 0
     probe_counted: int = 0
-    occasions: list[Occasion] = field(default_factory=list)
+    milestones: list[Milestone] = field(default_factory=list)
     digests: dict[str, str | None] = field(default_factory=dict)
     reflects: str = ""
     killed: str = ""
@@ -98,7 +98,7 @@ class Findings:
         )
 
 
-class Demonstration:
+class WordCount:
     """One run on an island of five citizens. Up to `tasks` Ray tasks count `chunks` of text at the
     same time. `progress` gets a bar with the words that were counted, and the present step."""
 
@@ -107,17 +107,17 @@ class Demonstration:
     ) -> None:
         self._island = island
         self._chunks = chunks
-        self._width = tasks
-        self._acknowledged: list[float] = []  # when the increments of the probe were
+        self._max_tasks = tasks
+        self._acknowledged: list[float] = []  # when each increment of the probe returned
         self._began = self._killed_at = 0.0
-        self.findings = Findings(Counter(word for chunk in chunks for word in words(chunk)))
+        self.findings = DemoFindings(Counter(word for chunk in chunks for word in words(chunk)))
         bar = progress.add_task("counting words", total=self.findings.expected.total())
         self._report = partial(progress.update, bar)
 
-    def run(self) -> Findings:
+    def run(self) -> DemoFindings:
         """Run the demonstration. Raises the errors of the island."""
         self._began = time.monotonic()
-        self._note("launched")
+        self._note_milestone("launched")
         self._increment()  # a pause is measured between two increments
         counted = Event()
         with ThreadPoolExecutor(2) as background:
@@ -136,7 +136,7 @@ class Demonstration:
             self._increment()
 
     def _increment(self) -> None:
-        self._island.counter(PROBE).increment.remote(1).result(timeout_s=_LIMIT_S)
+        self._island.counter(PROBE).increment.remote(1).result(timeout_s=_TIMEOUT_S)
         self._acknowledged.append(time.monotonic())
 
     def _count(self, background: ThreadPoolExecutor) -> None:
@@ -153,24 +153,24 @@ class Demonstration:
         ]
         tasks: list[Task[int]] = []
         under_way: Future[None] | None = None
-        given = 0
-        while given < len(self._chunks) or tasks or events:
+        started = 0
+        while started < len(self._chunks) or tasks or events:
             if under_way is not None and under_way.done():
                 under_way.result()
                 under_way = None
             limit = int(events[0][0] * len(self._chunks)) if events else len(self._chunks)
-            if events and under_way is None and given >= limit:
+            if events and under_way is None and started >= limit:
                 under_way = background.submit(events.pop(0)[1])
                 continue
-            while given < limit and len(tasks) < self._width:
-                tasks.append(paxos_ray.start(count_words, self._island, self._chunks[given]))
-                given += 1
+            while started < limit and len(tasks) < self._max_tasks:
+                tasks.append(paxos_ray.start(count_words, self._island, self._chunks[started]))
+                started += 1
             done = [task for task in tasks if task.ready()]
             tasks = [task for task in tasks if task not in done]
             for task in done:
                 self._report(advance=task.result())
             if not done:
-                time.sleep(_LOOK_S)
+                time.sleep(_POLL_INTERVAL_S)
         if under_way is not None:
             under_way.result()
 
@@ -182,38 +182,40 @@ class Demonstration:
             raise paxos_ray.TimedOut(f"the leader, {leader.id}, does not answer")
         self._report(description=f"killing the leader, {leader.id}, process {leader.pid}")
         self._killed_at = time.monotonic()
-        paxos_ray.start(kill, leader.pid, node_id=leader.node_id, num_cpus=0).result(_LIMIT_S)
+        paxos_ray.start(kill, leader.pid, node_id=leader.node_id, num_cpus=0).result(_TIMEOUT_S)
         self.findings.killed = leader.id
-        deadline = time.monotonic() + _LIMIT_S
+        deadline = time.monotonic() + _TIMEOUT_S
         while self._island.government().leader == leader.id:
             if time.monotonic() > deadline:
                 raise paxos_ray.TimedOut(
                     f"the leader, {leader.id}, was killed, and no other was elected in "
-                    f"{_LIMIT_S:g} s"
+                    f"{_TIMEOUT_S:g} s"
                 )
-            time.sleep(2 * _LOOK_S)
-        self._note("leader killed")
+            time.sleep(2 * _POLL_INTERVAL_S)
+        self._note_milestone("leader killed")
 
     def _scale(self, citizens: int) -> None:
         self._report(description=f"scaling to {citizens} citizens")
-        self._island.scale(citizens, timeout_s=_LIMIT_S, progress=False)
-        self._note(f"scaled to {citizens}")
+        self._island.scale(citizens, timeout_s=_TIMEOUT_S, progress=False)
+        self._note_milestone(f"scaled to {citizens}")
 
-    def _note(self, occasion: str) -> None:
+    def _note_milestone(self, event: str) -> None:
         at_s = time.monotonic() - self._began
-        self.findings.occasions.append(Occasion(occasion, at_s, self._island.government()))
+        self.findings.milestones.append(Milestone(event, at_s, self._island.government()))
         self._report(description="counting words")
 
     def _check(self) -> None:
         findings = self.findings
         self._report(description="reading every counter")
-        findings.pause_ms = 1e3 * longest_gap_s(self._acknowledged, self._killed_at, _AROUND_S)
+        findings.pause_ms = 1e3 * longest_gap_s(
+            self._acknowledged, self._killed_at, _PAUSE_WINDOW_S
+        )
         gaps = sorted(b - a for a, b in pairwise(self._acknowledged))
         findings.usual_ms = 1e3 * gaps[len(gaps) // 2] if gaps else 0.0
         findings.probe_expected = len(self._acknowledged)
-        findings.probe_counted = self._island.counter(PROBE).value(timeout_s=_LIMIT_S)
-        findings.counted = self._island.values(list(findings.expected), timeout_s=_LIMIT_S)
+        findings.probe_counted = self._island.counter(PROBE).value(timeout_s=_TIMEOUT_S)
+        findings.counted = self._island.values(list(findings.expected), timeout_s=_TIMEOUT_S)
         self._report(description="comparing the citizens' states")
-        settled = self._island.settled(timeout_s=_LIMIT_S)
+        settled = self._island.settled(timeout_s=_TIMEOUT_S)
         findings.digests = {citizen.id: citizen.digest for citizen in settled.citizens}
         findings.reflects = str(settled.citizens[0].applied)

@@ -27,21 +27,21 @@ if TYPE_CHECKING:
     from paxos_ray import Government
 
 MINUTE_S = 60.0
-_ENDLESS = 1 << 30  # columns
+_UNLIMITED_WIDTH = 1 << 30  # columns
 
 
 _output: TextIO | None = None  # standard output, while that is redirected
 
 
 def results() -> TextIO:
-    """Where results go: to standard output, also while that is redirected by `only_results`."""
+    """The stream for results: standard output, even while that is redirected by `only_results`."""
     return sys.stdout if _output is None else _output
 
 
 @contextmanager
 def only_results(others: TextIO) -> Iterator[None]:
-    """A context in which only the functions of this module print on standard output. What anything
-    else prints there, such as Ray, goes to `others`."""
+    """A context in which only the functions of this module print on standard output. All other
+    output, such as Ray's, goes to `others`."""
     global _output
     before, _output = _output, results()
     try:
@@ -52,12 +52,12 @@ def only_results(others: TextIO) -> Iterator[None]:
 
 
 class _Console(Console):
-    """A console without a limit of width if it is no terminal, so that nothing is cut in files."""
+    """A console with unlimited width unless it is a terminal, so that nothing is cut in files."""
 
     @property  # type: ignore[misc] # it is never set
     def size(self) -> ConsoleDimensions:
         """The size of the terminal, if there is one."""
-        return super().size if self.file.isatty() else ConsoleDimensions(_ENDLESS, 25)
+        return super().size if self.file.isatty() else ConsoleDimensions(_UNLIMITED_WIDTH, 25)
 
     def on_broken_pipe(self) -> None:
         """Raise `BrokenPipeError`. `Console` would exit with 1."""
@@ -69,7 +69,7 @@ class _Results(_Console):
 
     @property  # type: ignore[misc] # it is never set
     def file(self) -> IO[str]:
-        """Where it prints."""
+        """The stream that this console prints to."""
         return super().file if _output is None else _output
 
 
@@ -95,10 +95,10 @@ def print_line(line: str, style: str = "", console: Console = out) -> None:
 def table(*columns: str, right: Collection[int] = ()) -> Table:
     """An empty table that wraps long cells instead of cutting them. `right` has the numbers of the
     columns that are aligned to the right."""
-    made = Table()
+    empty = Table()
     for number, column in enumerate(columns):
-        made.add_column(column, justify="right" if number in right else "left", overflow="fold")
-    return made
+        empty.add_column(column, justify="right" if number in right else "left", overflow="fold")
+    return empty
 
 
 def print_table(title: str, rows: Table, notes: Iterable[str] = (), console: Console = out) -> None:
@@ -106,13 +106,13 @@ def print_table(title: str, rows: Table, notes: Iterable[str] = (), console: Con
 
     If the terminal is too narrow for the table, each row is printed as one line of text."""
     print_line(title, "bold", console)
-    needs = console.measure(rows, options=console.options.update(width=_ENDLESS)).maximum
-    if needs <= console.width:
+    width = console.measure(rows, options=console.options.update(width=_UNLIMITED_WIDTH)).maximum
+    if width <= console.width:
         console.print(rows)
     else:
         for row in zip(*(column.cells for column in rows.columns), strict=True):
-            told = zip(rows.columns, map(str, row), strict=True)
-            line = ", ".join(f"{each.header} {text}".strip() for each, text in told if text)
+            cells = zip(rows.columns, map(str, row), strict=True)
+            line = ", ".join(f"{column.header} {text}".strip() for column, text in cells if text)
             print_line(line, "", console)
     for note in notes:
         print_line(note, "", console)
@@ -136,8 +136,8 @@ def print_json(value: dict[str, Any]) -> None:
 
 
 def print_text(text: str) -> None:
-    """Print exactly this text, tabs included, and a line break. What standard output cannot encode
-    is escaped. It is written at once."""
+    """Print exactly this text, tabs included, and a line break. Characters that standard output
+    cannot encode are escaped. The output is flushed."""
     output = results()
     encoding = output.encoding or "utf-8"
     output.write(text.encode(encoding, "backslashreplace").decode(encoding) + "\n")
@@ -146,9 +146,9 @@ def print_text(text: str) -> None:
 
 def fields_json(part: Any, *names: str) -> dict[str, Any]:
     """The fields `names` of a dataclass or named tuple, by default all, with positions as text."""
-    found = {name: getattr(part, name) for name in names or type(part).__annotations__}
+    fields = {name: getattr(part, name) for name in names or type(part).__annotations__}
     return {
-        name: str(value) if isinstance(value, Position) else value for name, value in found.items()
+        name: str(value) if isinstance(value, Position) else value for name, value in fields.items()
     }
 
 
@@ -181,14 +181,14 @@ class Progress(rich.progress.Progress):
             super().stop()
 
 
-class Minutes:
-    """Prints the progress of long work once a minute, if standard error is no terminal. On a
+class ProgressLog:
+    """Prints the progress of long work once a minute, if standard error is not a terminal. On a
     terminal there is a progress bar instead."""
 
     def __init__(self) -> None:
         self._due = time.monotonic() + MINUTE_S
 
-    def tell(self, line: str) -> None:
+    def print_if_due(self, line: str) -> None:
         """Print `line` if a minute has passed since the last one. Can be called often."""
         now = time.monotonic()
         if now >= self._due and not sys.stderr.isatty():

@@ -34,8 +34,11 @@ def status_json(status: IslandStatus) -> dict[str, Any]:
         **fields_json(status, "reads_per_s", "shaped", "underway", "alarms", "storage"),
         "archive": archive and {**fields_json(archive), "url": redact_url(archive.url)},
         "divergences": [
-            {"promise": str(each.position), **fields_json(each, "object", "citizens", "decided")}
-            for each in status.divergences
+            {
+                "promise": str(divergence.position),
+                **fields_json(divergence, "object", "citizens", "decided"),
+            }
+            for divergence in status.divergences
         ],
         "limits": fields_json(status.limits),
         "leader": government and government.leader,
@@ -57,7 +60,7 @@ def _citizens(status: IslandStatus) -> Table:
     digests = any(citizen.digest for citizen in status.citizens)
     columns = [*COLUMNS, "entries", "bytes"]
     columns += [] if status.storage is None else ["checkpoint", "file bytes", "disk lag"]
-    shown = table(*columns, *(["digest"] if digests else []))
+    rows = table(*columns, *(["digest"] if digests else []))
     for citizen in status.citizens:
         row = [
             *cells_of(citizen, status),
@@ -65,16 +68,16 @@ def _citizens(status: IslandStatus) -> Table:
             f"{citizen.log_heft or 0:,}",
         ]
         if status.storage is not None:
-            held = (citizen.storage_bytes or 0, citizen.storage_lag or 0)
-            row += [str(citizen.checkpoint or ""), *(f"{each:,}" for each in held)]
+            sizes = (citizen.storage_bytes or 0, citizen.storage_lag or 0)
+            row += [str(citizen.checkpoint or ""), *(f"{size:,}" for size in sizes)]
         if digests:
             row.append(beginning(citizen.digest or "", 16))
-        shown.add_row(*map(cell, row))
-    return shown
+        rows.add_row(*map(cell, row))
+    return rows
 
 
 def cells_of(citizen: CitizenStatus, status: IslandStatus) -> tuple[str, ...]:
-    """What the `COLUMNS` say about one of the citizens."""
+    """The cells of the `COLUMNS` for one citizen."""
     nodes = [_address(node) for node in status.nodes if node.id == citizen.node_id]
     process = str(citizen.pid) if citizen.alive else "silent"
     return citizen.id, citizen.seat, process, "".join(nodes), str(citizen.applied or "")
@@ -106,7 +109,7 @@ def notes(status: IslandStatus) -> Iterator[str]:
 
 def _placement(status: IslandStatus) -> str:
     """Where the coordinator runs, and whether the loss of a node would stop writes."""
-    here = [node.address for node in status.nodes if node.coordinator]
+    coordinator_nodes = [node.address for node in status.nodes if node.coordinator]
     vital = [node.address for node in status.nodes if node.vital]
     loss = f"of {' or '.join(vital)} would stop" if vital else "of any one node would not stop"
-    return f"coordinator on {', '.join(here) or 'a lost node'}; the loss {loss} writes"
+    return f"coordinator on {', '.join(coordinator_nodes) or 'a lost node'}; the loss {loss} writes"

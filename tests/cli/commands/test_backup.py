@@ -18,15 +18,15 @@ def test_an_island_is_written_and_restored(
     launch(name, 1).counter("visits").increment(3)
     ran = program("backup", name, f"{tmp_path}/new/", "--address", cluster, "--json")
     assert ran.code == 0, ran.err
-    made = json.loads(ran.out)
-    assert (made["island"], Path(made["url"]).parent) == (name, tmp_path / "new")
-    assert made["size"] == Path(made["url"]).stat().st_size
+    backup = json.loads(ran.out)
+    assert (backup["island"], Path(backup["url"]).parent) == (name, tmp_path / "new")
+    assert backup["size"] == Path(backup["url"]).stat().st_size
 
-    again = ("restore", name, made["url"], "-n", "1", "--address", cluster)
-    ran = program(*again)
+    restore = ("restore", name, backup["url"], "-n", "1", "--address", cluster)
+    ran = program(*restore)
     assert (ran.code, "runs on this cluster already" in ran.err) == (4, True)
     attach(name).shutdown()
-    ran = program(*again, "--json")
+    ran = program(*restore, "--json")
     assert ran.code == 0, ran.err
     assert attach(name).counter("visits").value() == 3
 
@@ -38,21 +38,21 @@ def test_an_island_is_written_and_restored(
 def test_an_archive_is_shown_and_restored(
     cluster: str, program: Any, name: str, tmp_path: Path
 ) -> None:
-    url, there = str(tmp_path / "archive"), ("--address", cluster)
-    ran = program("launch", name, "-n", "1", "--archive", url, "--keep", "0.5", *there, "--json")
+    url, where = str(tmp_path / "archive"), ("--address", cluster)
+    ran = program("launch", name, "-n", "1", "--archive", url, "--keep", "0.5", *where, "--json")
     assert ran.code == 0, ran.err
     assert json.loads(ran.out)["archive"]["url"] == url
     attach(name).counter("visits").increment(3)
-    ran = program("status", name, *there)
+    ran = program("status", name, *where)
     assert f"archived in {url}" in " ".join(ran.out.split()), ran.out
-    ran = program("shutdown", name, "--yes", *there)
+    ran = program("shutdown", name, "--yes", *where)
     assert ran.code == 0 and f"restore {name}" in ran.err, ran.err
 
     (span,) = json.loads(program("archive", url, "--json").out)["spans"]
     assert span["island"] == name
     assert name in program("archive", url).out
-    ran = program("restore", name, url, "-n", "1", "--at", "1999-12-31", *there)
+    ran = program("restore", name, url, "-n", "1", "--at", "1999-12-31", *where)
     assert (ran.code, "the archive begins later" in ran.err) == (4, True)
-    ran = program("restore", name, url, "-n", "1", "--at", span["last"], *there)
+    ran = program("restore", name, url, "-n", "1", "--at", span["last"], *where)
     assert ran.code == 0, ran.err
     assert attach(name).counter("visits").value() == 3

@@ -22,18 +22,18 @@ def test_a_run_with_faults_is_good(
     island = launch(name, 3, progress=False)
     island.counter("sold").increment(3)
     arguments = ("--minutes", 0.2, "--faults", "kill,coordinator", "--seed", 5, "--clients", 2)
-    there = ("--html", tmp_path / "page.html", "--address", cluster)
-    ran = program("chaos", name, *arguments, *there, "--json")
-    told = json.loads(ran.out)
-    assert told["good"], [check for check in told["checks"] if not check["good"]]
+    where = ("--html", tmp_path / "page.html", "--address", cluster)
+    ran = program("chaos", name, *arguments, *where, "--json")
+    report = json.loads(ran.out)
+    assert report["good"], [check for check in report["checks"] if not check["good"]]
     assert ran.code == Exit.OK
     assert "seed 5" in ran.err
-    assert {"kill", "coordinator"} == {f["kind"] for f in told["faults"] if not f["left_out"]}
-    assert told["answered"] > 0
-    assert set(told["calls"]) <= {"increment", "value", "compare_and_set"}
-    assert told["pauses"]["kill"]["worst_ms"] > 0
+    assert {"kill", "coordinator"} == {f["kind"] for f in report["faults"] if not f["left_out"]}
+    assert report["answered"] > 0
+    assert set(report["calls"]) <= {"increment", "value", "compare_and_set"}
+    assert report["pauses"]["kill"]["worst_ms"] > 0
     assert "Nothing" not in (tmp_path / "page.html").read_text()
-    assert island.objects() == {"sold": "counter"}, "what was called is retired"
+    assert island.objects() == {"sold": "counter"}, "the objects of the run are deleted"
     assert island.status().population == 3
 
 
@@ -41,10 +41,10 @@ def test_chaos_clients_use_the_secret_of_the_island(
     name: str, cluster: str, tmp_path: Path, program: Callable[..., Any]
 ) -> None:
     (tmp_path / "secret").write_text("correct horse battery staple\n")
-    knows = ("--secret-file", tmp_path / "secret")
+    with_secret = ("--secret-file", tmp_path / "secret")
     island = launch(name, 3, secret="correct horse battery staple", progress=False)
     arguments = ("--minutes", 0.1, "--faults", "coordinator", "--seed", 5, "--clients", 1)
-    ran = program(*knows, "chaos", name, *arguments, "--address", cluster, "--json")
+    ran = program(*with_secret, "chaos", name, *arguments, "--address", cluster, "--json")
     assert ran.code == Exit.OK, ran.err
     assert json.loads(ran.out)["answered"] > 0
     assert island.objects() == {}
@@ -56,7 +56,7 @@ def test_a_run_in_which_a_fault_never_took_place_is_bad(name: str) -> None:
     with pytest.warns(FewCitizens):
         island = launch(name, 1, progress=False)
     plan = Plan(("kill",), 3.0, seed=1, clients=1, extra_s=0.0)
-    findings = Chaos(island, plan, lambda what: None).run()
+    findings = Chaos(island, plan, lambda message: None).run()
     assert not findings.good
     assert [check.name for check in findings.checks if not check.good] == ["all tried"]
     assert not any(event.happened for event in findings.events)
@@ -101,16 +101,16 @@ def test_the_schedule_can_be_printed_without_a_run(program: Callable[..., Any]) 
 
 
 def test_the_command_names_all_faults(program: Callable[..., Any]) -> None:
-    told = " ".join(program("chaos", "--help").out.replace("│", " ").split())
-    assert ", ".join(KINDS) in told
-    assert chaos._ALONE.split(",") == [
+    page = " ".join(program("chaos", "--help").out.replace("│", " ").split())
+    assert ", ".join(KINDS) in page
+    assert chaos._DEFAULT_FAULTS.split(",") == [
         kind
         for kind in KINDS
         if kind not in LASTING and kind not in ("partition", "oneway", "node")
     ]
 
 
-def test_a_run_that_is_broken_off_leaves_no_empty_page(
+def test_a_run_that_is_interrupted_leaves_no_empty_page(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     new, old = tmp_path / "new.html", tmp_path / "old.html"

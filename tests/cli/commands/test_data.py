@@ -30,8 +30,8 @@ def test_maps(shop: testing.LocalIsland, program: Any) -> None:
     program("map", "put", "shop", "stock", "röpe/long", '{"tuple": [1, "a"]}', "--exact")
     assert shop.map("stock").get("röpe/long") == (1, "a")
     assert program("map", "get", "shop", "stock", "rope").out == "5\n"
-    told = json.loads(program("map", "get", "shop", "stock", "röpe/long", "--json").out)
-    assert (told["version"], told["exact"]) == (2, {"tuple": [1, "a"]})
+    printed = json.loads(program("map", "get", "shop", "stock", "röpe/long", "--json").out)
+    assert (printed["version"], printed["exact"]) == (2, {"tuple": [1, "a"]})
     assert program("map", "ls", "shop", "stock").out == "rope\t5\nröpe/long\t(1, 'a')\n"
     assert program("map", "ls", "shop", "stock", "röpe", "--json").out.count("\n") == 1
     ran = program("map", "get", "shop", "stock", "sail")
@@ -97,8 +97,8 @@ def test_queues(shop: testing.LocalIsland, program: Any) -> None:
     assert program("queue", "put", "shop", "jobs", "paint").out == "1\n"
     program("queue", "put", "shop", "jobs", "[1, 2]", "--exact", "--priority", "-1")
     assert program("queue", "size", "shop", "jobs").out == "2\n"
-    told = json.loads(program("queue", "take", "shop", "jobs", "--json").out)
-    assert (told["value"], told["priority"], told["attempts"]) == ([1, 2], -1, 1)
+    printed = json.loads(program("queue", "take", "shop", "jobs", "--json").out)
+    assert (printed["value"], printed["priority"], printed["attempts"]) == ([1, 2], -1, 1)
     assert program("queue", "take", "shop", "jobs").out == "paint\n"
     ran = program("queue", "take", "shop", "jobs", "--timeout", "0.1")
     assert (ran.code, ran.out) == (5, "")
@@ -113,12 +113,12 @@ def test_dead_items_of_a_queue(shop: testing.LocalIsland, program: Any) -> None:
         program("queue", "dead", "shop", "jobs").out
         == "1\t1\tpaint\twet\n2\t1\t[1, 2]\n3\t1\tsweep\n"
     )
-    told = [
+    printed = [
         json.loads(line)
         for line in program("queue", "dead", "shop", "jobs", "--json").out.splitlines()
     ]
-    assert [each["value"] for each in told] == ["paint", [1, 2], "sweep"]
-    assert [each["reason"] for each in told] == ["wet", None, None]
+    assert [item["value"] for item in printed] == ["paint", [1, 2], "sweep"]
+    assert [item["reason"] for item in printed] == ["wet", None, None]
     assert program("queue", "revive", "shop", "jobs", "1").out == "1\n"
     assert program("queue", "drop", "shop", "jobs").out == "2\n"
     assert (jobs.size(), jobs.dead()) == (1, [])
@@ -151,7 +151,7 @@ class Failing:
         (("wait",), "x.wait raised TimedOut: too late"),
     ],
 )
-def test_the_error_of_a_method_is_shown_as_that(
+def test_the_error_of_a_method_is_attributed_to_the_method(
     shop: testing.LocalIsland, program: Any, typed: tuple[str, ...], message: str
 ) -> None:
     shop.deploy("x", Failing)
@@ -193,8 +193,8 @@ def test_any_method_can_be_called(shop: testing.LocalIsland, program: Any) -> No
     assert program("call", "shop", "inventory", "add", '"rope"', "2", "--exact").out == "5\n"
     shop.counter("visits").increment(6)
     assert program("call", "shop", "visits", "increment", "-2", "--exact").out == "4\n"
-    told = json.loads(program("call", "shop", "visits", "value", "--json").out)
-    assert told == {"island": "shop", "object": "visits", "method": "value", "value": 4}
+    printed = json.loads(program("call", "shop", "visits", "value", "--json").out)
+    assert printed == {"island": "shop", "object": "visits", "method": "value", "value": 4}
     for wrong in (("nothing", "value"), ("visits", "nothing"), ("visits", "_client")):
         assert program("call", "shop", *wrong).code == 4
     listed = json.loads(program("objects", "shop", "--json").out)["objects"]

@@ -26,12 +26,12 @@ def test_it_prints_the_number_of_states_and_transitions(program: Callable[..., A
 
 def test_json_for_programs(program: Callable[..., Any]) -> None:
     ran = program(*SMALL, "--elections", 0, "--json")
-    told = json.loads(ran.out)
+    report = json.loads(ran.out)
     assert ran.code == 0
-    assert told["complete"] is True
-    assert told["states"] == 10
-    assert told["bounds"]["entries"] == 1
-    assert told["finding"] is None
+    assert report["complete"] is True
+    assert report["states"] == 10
+    assert report["bounds"]["entries"] == 1
+    assert report["finding"] is None
 
 
 def test_plain_explores_more_states(program: Callable[..., Any]) -> None:
@@ -55,9 +55,9 @@ def test_a_violation_is_reported(
     assert ran.code == 1
     assert ran.out.startswith("  1 a is asked to write 1")
     assert "committed is recorded by a majority: " in ran.out
-    told = json.loads(program(*SMALL, "--json").out)
-    assert told["finding"]["name"] == "committed is recorded by a majority"
-    assert len(told["finding"]["path"]) > 3
+    report = json.loads(program(*SMALL, "--json").out)
+    assert report["finding"]["name"] == "committed is recorded by a majority"
+    assert len(report["finding"]["path"]) > 3
 
 
 def test_the_limit_has_its_own_exit_code(program: Callable[..., Any]) -> None:
@@ -80,8 +80,8 @@ def test_an_interrupted_search_prints_what_it_has_counted(
     assert "Traceback" not in ran.err
     assert ran.out.startswith("1,234 states")
     assert ran.out.endswith("56 states left\n")
-    told = json.loads(program(*SMALL, "--json").out)
-    assert (told["states"], told["complete"]) == (1_234, False)
+    report = json.loads(program(*SMALL, "--json").out)
+    assert (report["states"], report["complete"]) == (1_234, False)
 
 
 @pytest.mark.parametrize(
@@ -94,7 +94,7 @@ def test_wrong_usage(program: Callable[..., Any], wrong: tuple[Any, ...]) -> Non
     assert wrong[0].removeprefix("--").removesuffix("s") in ran.err
 
 
-def test_without_a_terminal_there_is_a_line_now_and_then(
+def test_without_a_terminal_progress_is_printed_as_lines(
     program: Callable[..., Any], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(render, "MINUTE_S", 0.0)

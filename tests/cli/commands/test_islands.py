@@ -15,7 +15,7 @@ from typing import Any
 import pytest
 
 import paxos_ray
-from paxos_ray.cli.commands.ui import living
+from paxos_ray.cli.commands.ui import island_endpoints
 from paxos_ray.cli.exact import exactly
 
 pytestmark = pytest.mark.usefixtures("cluster")
@@ -32,10 +32,10 @@ def test_from_launch_to_shutdown(program_at: Any, name: str) -> None:
     ran = program_at("launch", name, "--citizens", 1, "--json")
     assert ran.code == 0, ran.err
     assert "one citizen: one death can lose data" in " ".join(ran.err.split())
-    told = json.loads(ran.out)
-    assert told["island"] == name
-    assert len(told["citizens"]) == told["population"] == 1
-    assert told["citizens"][0]["seat"] == "leader"
+    printed = json.loads(ran.out)
+    assert printed["island"] == name
+    assert len(printed["citizens"]) == printed["population"] == 1
+    assert printed["citizens"][0]["seat"] == "leader"
 
     assert program_at("counter", "increment", name, "ships")[:2] == (0, "1\n")
     assert program_at("counter", "increment", name, "ships", 10**30)[:2] == (0, f"{10**30 + 1}\n")
@@ -54,13 +54,13 @@ def test_from_launch_to_shutdown(program_at: Any, name: str) -> None:
     assert "government: majority" in ran.out
     ran = program_at("log", name, "--since", "earliest", "--timeout", 1)
     assert ran.code == 5, "nothing more comes"
-    said = f"ships.increment({10**30}) -> {10**30 + 1}"
-    (line,) = [line for line in ran.out.splitlines() if line.endswith(said)]
+    suffix = f"ships.increment({10**30}) -> {10**30 + 1}"
+    (line,) = [line for line in ran.out.splitlines() if line.endswith(suffix)]
     since = line.partition("\t")[0]
     ran = program_at("log", name, "--since", since, "--timeout", 1, "--json")
     assert ran.code == 5, ran.err
-    told = [json.loads(line) for line in ran.out.splitlines()]
-    assert [call for entry in told for call in entry.get("operations", ())] == [
+    printed = [json.loads(line) for line in ran.out.splitlines()]
+    assert [call for entry in printed for call in entry.get("operations", ())] == [
         {
             "sequence": 3,
             "object": "ships",
@@ -69,30 +69,34 @@ def test_from_launch_to_shutdown(program_at: Any, name: str) -> None:
             "value": 10**30 - 2,
         }
     ]
-    assert program_at("log", name, "--since", told[-1]["promise"], "--timeout", 0.5).code == 5
+    assert program_at("log", name, "--since", printed[-1]["promise"], "--timeout", 0.5).code == 5
 
     program_at("queue", "put", name, "jobs", "paint")
     assert program_at("queue", "take", name, "jobs")[:2] == (0, "paint\n")
 
     ran = program_at("scale", name, 3, "--json")
     assert ran.code == 0, ran.err
-    told = json.loads(ran.out)
-    assert [citizen["seat"] for citizen in told["citizens"]] == ["leader", "majority", "minority"]
-    assert told["autoscale"] is None
+    printed = json.loads(ran.out)
+    assert [citizen["seat"] for citizen in printed["citizens"]] == [
+        "leader",
+        "majority",
+        "minority",
+    ]
+    assert printed["autoscale"] is None
     rules = ("--reads-per-citizen", 1_000)
     ran = program_at("autoscale", name, 3, 9, *rules, "--json")
     assert ran.code == 0, ran.err
     assert json.loads(ran.out)["autoscale"]["maximum"] == 9
     assert "autoscale: 3 to 9 citizens" in " ".join(program_at("status", name).out.split())
     assert program_at("autoscale", name, 9, 3, *rules).code == 4
-    told = json.loads(program_at("status", name, "--json", "--digests").out)
-    assert all(citizen["alive"] for citizen in told["citizens"])
-    assert all(len(citizen["digest"]) == 64 for citizen in told["citizens"])
-    seen = living(paxos_ray.attach(name))["island"]()
-    assert "leads government" in seen["title"] and len(seen["citizens"]) == 3
-    assert all(len(row) == len(seen["columns"]) for row in seen["citizens"])
-    looks = program_at("top", name, "--count", "2", "--interval", "0.1").out
-    assert looks.count("leads government") == 2 and looks.count("leader") == 2
+    printed = json.loads(program_at("status", name, "--json", "--digests").out)
+    assert all(citizen["alive"] for citizen in printed["citizens"])
+    assert all(len(citizen["digest"]) == 64 for citizen in printed["citizens"])
+    view = island_endpoints(paxos_ray.attach(name))["island"]()
+    assert "leads government" in view["title"] and len(view["citizens"]) == 3
+    assert all(len(row) == len(view["columns"]) for row in view["citizens"])
+    refreshes = program_at("top", name, "--count", "2", "--interval", "0.1").out
+    assert refreshes.count("leads government") == 2 and refreshes.count("leader") == 2
     ran = program_at("status", name)
     assert ran.code == 0
     assert "leader" in ran.out
@@ -173,27 +177,27 @@ def test_a_small_demo(program_at: Any, tmp_path: Path) -> None:
     records = tmp_path / "records"
     ran = program_at("demo", text, "--increments", 6_000, "--json", "--record", records)
     assert ran.code == 0, ran.err
-    told = json.loads(ran.out)
-    assert told["exact"] is True
-    assert told["total"]["expected"] == told["total"]["counted"] >= 6_000
-    assert told["distinct"] == 7
-    assert told["wrong"] == {}
-    assert told["pause_ms"] > 0
-    assert len(told["digests"]) == 3
-    assert [government["when"] for government in told["governments"]] == [
+    printed = json.loads(ran.out)
+    assert printed["exact"] is True
+    assert printed["total"]["expected"] == printed["total"]["counted"] >= 6_000
+    assert printed["distinct"] == 7
+    assert printed["wrong"] == {}
+    assert printed["pause_ms"] > 0
+    assert len(printed["digests"]) == 3
+    assert [government["when"] for government in printed["governments"]] == [
         "launched",
         "leader killed",
         "scaled to 7",
         "scaled to 3",
     ]
-    assert told["governments"][1]["majority"][0] != told["killed"]
+    assert printed["governments"][1]["majority"][0] != printed["killed"]
 
     # The killed citizen may have left a record whose last line is cut off.
     ran = program_at("replay", records, "--up-to-torn", "--json")
     assert ran.code == 0, ran.out
     replayed = {record["citizen"] for record in json.loads(ran.out)["records"]}
-    assert len(replayed) >= 8, "five, one for who was killed, two more"
-    assert replayed > {told["killed"], *told["digests"]}
+    assert len(replayed) >= 8, "five, one that replaces the killed leader, and two more"
+    assert replayed > {printed["killed"], *printed["digests"]}
 
 
 def test_launch_without_a_cluster_runs_until_it_is_interrupted(name: str) -> None:
@@ -207,12 +211,12 @@ def test_launch_without_a_cluster_runs_until_it_is_interrupted(name: str) -> Non
         limit.start()
         try:
             assert process.stdout is not None and process.stderr is not None
-            told = ""
-            while not told.endswith("\n}\n"):
+            printed = ""
+            while not printed.endswith("\n}\n"):
                 line = process.stdout.readline()
                 assert line, process.stderr.read()
-                told += line
-            assert json.loads(told)["island"] == name
+                printed += line
+            assert json.loads(printed)["island"] == name
             while "Ctrl-C" not in (line := process.stderr.readline()):
                 assert line
             process.send_signal(signal.SIGINT)
@@ -249,7 +253,7 @@ def test_an_island_with_a_secret(
         monkeypatch.setenv("PAXOS_RAY_SECRET", right.read_text().strip())
         assert program_at(*increment)[:2] == (0, "3\n")
         ran = program_at("--secret-file", wrong, *increment)
-        assert ran.code == 4, "the file goes before the environment"
+        assert ran.code == 4, "the file takes precedence over the environment"
         monkeypatch.delenv("PAXOS_RAY_SECRET")
     finally:
         assert program_at("--secret-file", right, "shutdown", name).code == 0

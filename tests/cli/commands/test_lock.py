@@ -17,7 +17,7 @@ import pytest
 from paxos_ray import testing
 from paxos_ray.cli.commands import lock
 from paxos_ray.cli.output.render import only_results
-from tests.cli.processes import runs
+from tests.cli.processes import is_running
 from tests.shown import ROOT
 from tests.support.soon import SOON_S, until
 
@@ -36,7 +36,8 @@ MEMBERS = 5
 PROGRAM = """
 import contextlib, sys
 from paxos_ray import testing
-from paxos_ray.cli import lock, main
+from paxos_ray.cli import main
+from paxos_ray.cli.commands import lock
 island = testing.island()
 lock.cluster.running, lock.secret.attach = lambda _: contextlib.nullcontext(), lambda _: island
 lock.session_s = lambda _: float(sys.argv[1])
@@ -92,7 +93,7 @@ def started(count: int = MEMBERS) -> None:
 
 
 def running() -> list[int]:
-    return [pid for pid in pids() if runs(pid)]
+    return [pid for pid in pids() if is_running(pid)]
 
 
 def command(script: str, session_s: float = 600.0) -> list[str]:

@@ -40,11 +40,11 @@ def test_an_island_is_recovered_after_confirmation(
 
     (survivor,) = kill_but(island, 1)
     await_lost(counter)
-    told = json.loads(program_at("recover", name, "--dry-run", "--json").out)
-    assert (told["heir"], told["refused"], told["recovered"]) == (survivor, None, False)
-    assert [gone["how"] for gone in told["missing"]] == ["dead", "dead"]
+    report = json.loads(program_at("recover", name, "--dry-run", "--json").out)
+    assert (report["heir"], report["refused"], report["recovered"]) == (survivor, None, False)
+    assert [citizen["how"] for citizen in report["missing"]] == ["dead", "dead"]
     ran = program_at("recover", name)
-    assert ran.code == 4, "nobody can be asked here"
+    assert ran.code == 4, "there is no terminal to ask on"
     assert "May be lost: " in ran.err
     assert "nothing was changed: to accept the possible loss, pass --yes" in ran.err
     assert ran.out == ""

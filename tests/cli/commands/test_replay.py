@@ -17,21 +17,21 @@ from tests.recording.test_files import resealed
 
 
 @pytest.fixture(scope="module")
-def kept(tmp_path_factory: pytest.TempPathFactory) -> Path:
+def original(tmp_path_factory: pytest.TempPathFactory) -> Path:
     directory = tmp_path_factory.mktemp("kept")
     record_schedule(22, directory)
     return directory / "22"
 
 
 @pytest.fixture
-def recorded(kept: Path, tmp_path: Path) -> Path:
+def recorded(original: Path, tmp_path: Path) -> Path:
     """A copy of the records of one schedule, which the test may damage."""
-    for path in kept.iterdir():
+    for path in original.iterdir():
         (tmp_path / path.name).write_bytes(path.read_bytes())
     return tmp_path
 
 
-def later(path: Path) -> None:
+def change_timeout(path: Path) -> None:
     """Change the record, as if the citizen had been created with another timeout."""
     resealed(path, lambda ls: [ls[0].replace(b'"timeout":', b'"timeout":1'), *ls[1:]])
 
@@ -39,16 +39,16 @@ def later(path: Path) -> None:
 def test_matching_records(program: Any, recorded: Path) -> None:
     ran = program("replay", recorded)
     assert ran.code == 0, ran.err
-    many = len(list(recorded.iterdir()))
-    assert ran.out.count("identical") == many
-    assert f"of {many} citizens gave the recorded outputs" in ran.out
-    told = json.loads(program("replay", recorded, "--json").out)
-    assert told["identical"] is True
-    assert [record["file"] for record in told["records"]] == sorted(
+    count = len(list(recorded.iterdir()))
+    assert ran.out.count("identical") == count
+    assert f"of {count} citizens gave the recorded outputs" in ran.out
+    report = json.loads(program("replay", recorded, "--json").out)
+    assert report["identical"] is True
+    assert [record["file"] for record in report["records"]] == sorted(
         path.name for path in recorded.iterdir()
     )
-    assert all(record["inputs"] > record["governments"] > 0 for record in told["records"])
-    assert all(record["entries"] > 0 for record in told["records"])
+    assert all(record["inputs"] > record["governments"] > 0 for record in report["records"])
+    assert all(record["entries"] > 0 for record in report["records"])
 
 
 def test_one_file(program: Any, recorded: Path) -> None:
@@ -58,14 +58,14 @@ def test_one_file(program: Any, recorded: Path) -> None:
 
 
 def test_a_difference_is_shown_with_the_lines_before_it(program: Any, recorded: Path) -> None:
-    later(recorded / "a.jsonl")
+    change_timeout(recorded / "a.jsonl")
     ran = program("replay", recorded)
     assert ran.code == 1
     assert ran.out.count("identical") == len(list(recorded.iterdir())) - 1
     assert "gave the recorded outputs" not in ran.out
-    told = json.loads(program("replay", recorded, "--json").out)
-    assert told["identical"] is False
-    (difference,) = [r["difference"] for r in told["records"] if r["difference"]]
+    report = json.loads(program("replay", recorded, "--json").out)
+    assert report["identical"] is False
+    (difference,) = [r["difference"] for r in report["records"] if r["difference"]]
     line, parts = difference["line"], difference["parts"]
     assert f"DIFFERS in line {line}" in " ".join(ran.out.split())
     assert f"a.jsonl, line {line}: the first difference" in ran.out
@@ -95,15 +95,15 @@ def test_a_difference_far_within_a_line_is_shown(program: Any, recorded: Path) -
     ran = program("replay", recorded / "a.jsonl")
     assert ran.code == 1
     assert f"a.jsonl, line {number}: the first difference" in ran.out
-    said = {
+    lines_by_label = {
         line.split(": ")[0].strip(): line
         for line in ran.out.splitlines()
         if line.strip().startswith("gives")
     }
-    assert '"stateful": false}}}}' in said["gives, recorded"]
-    assert '"stateful": true}}}}' in said["gives, replayed"]
-    assert all(len(line) < 800 for line in said.values())
-    (where,) = [line for line in said if "differs first at" in line]
+    assert '"stateful": false}}}}' in lines_by_label["gives, recorded"]
+    assert '"stateful": true}}}}' in lines_by_label["gives, replayed"]
+    assert all(len(line) < 800 for line in lines_by_label.values())
+    (where,) = [line for line in lines_by_label if "differs first at" in line]
     assert where.startswith("gives differs first at requests/")
     assert where.endswith("/stateful")
 
@@ -162,13 +162,13 @@ def test_a_torn_record_is_refused_unless_told_otherwise(program: Any, recorded: 
     ran = program("replay", recorded, "--up-to-torn")
     assert ran.code == 0
     assert f"a.jsonl: line {lines}, the last, is cut off" in ran.out
-    told = json.loads(program("replay", path, "--up-to-torn", "--json").out)
-    assert told["records"][0]["torn_line"] == lines
-    assert told["records"][0]["inputs"] == lines - 2
+    report = json.loads(program("replay", path, "--up-to-torn", "--json").out)
+    assert report["records"][0]["torn_line"] == lines
+    assert report["records"][0]["inputs"] == lines - 2
 
 
 def test_a_difference_counts_more_than_a_refusal(program: Any, recorded: Path) -> None:
-    later(recorded / "a.jsonl")
+    change_timeout(recorded / "a.jsonl")
     (recorded / "foreign.jsonl").write_text("hello\n")
     ran = program("replay", recorded)
     assert ran.code == 1
@@ -185,10 +185,10 @@ def test_links_are_followed_but_each_folder_is_read_once(
     (place / "z.jsonl").symlink_to(place / "gone")
     ran = program("replay", place, "--json")
     assert ran.code == 4
-    *told, lost = json.loads(ran.out)["records"]
+    *report, lost = json.loads(ran.out)["records"]
     assert lost["file"] == "z.jsonl"
     assert "No such file" in lost["refused"]["why"]
-    assert [each["file"] for each in told] == [f"node/{path.name}" for path in records(recorded)]
+    assert [each["file"] for each in report] == [f"node/{path.name}" for path in records(recorded)]
 
 
 def test_an_unreadable_folder_is_reported(

@@ -20,49 +20,49 @@ A = StoredFile(
     *(Position(7, 3), Position(7, 1), None),
 )
 B = StoredFile("/data/shop/b-1.citizen", 9, "n2", "10.0.0.2", "b", None, None, None, "it is [cut]")
-WHOLE = StoredIsland("shop", False, (A,), (), None)
-HALF = StoredIsland("shop", False, (A, B), ("b", "c"), "too few voters")
-RUNS = StoredIsland("shop", True, (A,), (), None)
+INTACT = StoredIsland("shop", False, (A,), (), None)
+DAMAGED = StoredIsland("shop", False, (A, B), ("b", "c"), "too few voters")
+RUNNING = StoredIsland("shop", True, (A,), (), None)
 
 
 @pytest.fixture
-def found(monkeypatch: pytest.MonkeyPatch) -> list[StoredIsland]:
+def stored_islands(monkeypatch: pytest.MonkeyPatch) -> list[StoredIsland]:
     """The islands that are stored, which a test fills in."""
-    there: list[StoredIsland] = []
+    listed_islands: list[StoredIsland] = []
     for name in ("running", "embedded"):
         monkeypatch.setattr(cluster, name, lambda *_: nullcontext())
-    monkeypatch.setattr(paxos_ray, "stored_islands", lambda *_, check=False: there)
-    monkeypatch.setattr(paxos_ray, "erase", lambda name, storage: there.pop())
-    return there
+    monkeypatch.setattr(paxos_ray, "stored_islands", lambda *_, check=False: listed_islands)
+    monkeypatch.setattr(paxos_ray, "erase", lambda name, storage: listed_islands.pop())
+    return listed_islands
 
 
 @pytest.mark.parametrize("command", ["ls", "check"])
 def test_files_and_problems_are_listed(
-    program: Any, found: list[StoredIsland], command: str
+    program: Any, stored_islands: list[StoredIsland], command: str
 ) -> None:
     listed = ("storage", command, "--storage", "/data")
     assert program(*listed)[:2] == (0, "")
     ran = program(*listed, "shop")
     assert (ran.code, "no island 'shop' is stored in /data" in ran.err) == (4, True)
-    found.append(WHOLE)
+    stored_islands.append(INTACT)
     ran = program(*listed)
     assert ran.code == 0, ran.err
     assert ran.out.startswith("/data: 1 file, 57,344 bytes")
     assert all(text in ran.out for text in ("shop", "leader", "10.0.0.1", "7/3", "7/1"))
-    found[0] = HALF
+    stored_islands[0] = DAMAGED
     ran = program(*listed)
     assert ran.code == (1 if command == "check" else 0)
     assert "shop cannot start again: too few voters" in ran.out
     assert "/data/shop/b-1.citizen on 10.0.0.2: it is [cut]" in ran.out
-    found[0] = RUNS
+    stored_islands[0] = RUNNING
     assert "shop is running: its files were not read" in program(*listed).out
 
 
-def test_json_has_all_fields(program: Any, found: list[StoredIsland]) -> None:
-    found.append(HALF)
-    told = json.loads(program("storage", "ls", "--storage", "/data", "--json").out)
-    assert told["storage"] == "/data"
-    (shop,) = told["islands"]
+def test_json_has_all_fields(program: Any, stored_islands: list[StoredIsland]) -> None:
+    stored_islands.append(DAMAGED)
+    report = json.loads(program("storage", "ls", "--storage", "/data", "--json").out)
+    assert report["storage"] == "/data"
+    (shop,) = report["islands"]
     fields = set(StoredIsland.__dataclass_fields__) - {"name"}
     assert fields | {"island", "size"} == set(shop)
     assert set(shop["files"][0]) == set(StoredFile.__dataclass_fields__)
@@ -70,13 +70,13 @@ def test_json_has_all_fields(program: Any, found: list[StoredIsland]) -> None:
 
 
 def test_an_island_is_deleted_only_on_consent(
-    program: Any, found: list[StoredIsland], monkeypatch: pytest.MonkeyPatch
+    program: Any, stored_islands: list[StoredIsland], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    found.append(HALF)
+    stored_islands.append(DAMAGED)
     erase = ("storage", "erase", "shop", "--storage", "/data")
     ran = program(*erase)
     assert (ran.code, "pass --yes" in ran.err) == (4, True)
-    assert found == [HALF]
+    assert stored_islands == [DAMAGED]
     asked: list[str] = []
     monkeypatch.setattr(storage, "can_ask", lambda: True)
     monkeypatch.setattr(storage, "confirm", asked.append)
@@ -84,13 +84,13 @@ def test_an_island_is_deleted_only_on_consent(
     assert (ran.code, asked) == (0, ["Delete the island shop? Its state will be lost."])
     assert "The island shop was deleted from /data: 2 files, 57,353 bytes." in ran.err
     assert "had no file here: b, c" in " ".join(ran.err.split())
-    found.append(WHOLE)
+    stored_islands.append(INTACT)
     ran = program(*erase, "--yes", "--json")
     assert (json.loads(ran.out)["island"], len(asked)) == ("shop", 1)
 
 
 @pytest.mark.parametrize(
-    ("directory", "asks", "says"),
+    ("directory", "question", "message"),
     [
         (None, "Its state will be lost.", "has ended."),
         ("/data", "It stays stored in /data", "`paxos-ray launch shop --storage /data` starts it"),
@@ -98,7 +98,7 @@ def test_an_island_is_deleted_only_on_consent(
     ],
 )
 def test_shutdown_says_what_is_left(
-    program: Any, monkeypatch: pytest.MonkeyPatch, directory: Any, asks: str, says: str
+    program: Any, monkeypatch: pytest.MonkeyPatch, directory: Any, question: str, message: str
 ) -> None:
     def status(**_: Any) -> Any:
         if isinstance(directory, Exception):
@@ -107,22 +107,22 @@ def test_shutdown_says_what_is_left(
 
     asked: list[str] = []
     island = SimpleNamespace(status=status, shutdown=lambda _, archive: None)
-    there = SimpleNamespace(address="here:1")
-    monkeypatch.setattr(cluster, "running", lambda *_: nullcontext(there))
+    ray_cluster = SimpleNamespace(address="here:1")
+    monkeypatch.setattr(cluster, "running", lambda *_: nullcontext(ray_cluster))
     monkeypatch.setattr(islands.secret, "attach", lambda _: island)
     monkeypatch.setattr(islands, "can_ask", lambda: True)
     monkeypatch.setattr(islands, "confirm", asked.append)
     ran = program("shutdown", "shop")
     assert ran.code == 0, ran.err
-    assert asks in asked[0]
-    assert says in " ".join(ran.err.split())
+    assert question in asked[0]
+    assert message in " ".join(ran.err.split())
 
 
 def test_the_command_that_starts_an_island_again_has_its_archive() -> None:
     archive = SimpleNamespace(url="s3://shop")
     stored: Any = SimpleNamespace(name="shop", storage="/data", archive=archive)
     again = "`paxos-ray launch shop --storage /data --archive s3://shop` starts it again"
-    assert again in islands._stored(stored)
+    assert again in islands._where_stored(stored)
 
 
 @pytest.mark.usefixtures("cluster")
@@ -135,9 +135,9 @@ def test_an_island_from_its_launch_to_its_deletion(
     ran = program(*launch)
     assert ran.code == 0, ran.err
     assert ran.err.count("on the disk of one node") == 1
-    told = json.loads(ran.out)
-    assert told["storage"] == str(tmp_path)
-    (citizen,) = told["citizens"]
+    report = json.loads(ran.out)
+    assert report["storage"] == str(tmp_path)
+    (citizen,) = report["citizens"]
     file = Path(citizen["storage_file"])
     assert file.parent == tmp_path / name
     assert citizen["storage_bytes"] >= file.stat().st_size > 0

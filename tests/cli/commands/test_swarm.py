@@ -21,7 +21,7 @@ from paxos_ray.cli.output import render
 from paxos_ray.core.legislator import Legislator
 from paxos_ray.recording.files import RecordFile
 from paxos_ray.simulation import swarm
-from tests.cli.processes import end, runs
+from tests.cli.processes import is_running, run_and_signal
 from tests.mutants.catalogue import MUTANTS
 from tests.support.soon import until
 
@@ -54,16 +54,16 @@ def test_there_is_one_job_for_each_usable_core(
     program: Callable[..., Any], monkeypatch: pytest.MonkeyPatch, asked: tuple[Any, ...], jobs: int
 ) -> None:
     """The machine may have more cores than this process may use."""
-    given: list[int] = []
+    passed: list[int] = []
 
     def run_schedules(_seeds: range, jobs: int, *_: Any) -> Iterator[Any]:
-        given.append(jobs)
+        passed.append(jobs)
         yield from ()
 
     monkeypatch.setattr("os.sched_getaffinity", lambda pid: {0, 4, 7})
     monkeypatch.setattr(command, "run_schedules", run_schedules)
     assert program("swarm", *asked).code == 0
-    assert given == [jobs]
+    assert passed == [jobs]
 
 
 def test_wrong_seeds_are_wrong_usage(program: Callable[..., Any]) -> None:
@@ -78,17 +78,17 @@ def test_more_seeds_than_can_be_counted_are_wrong_usage(program: Callable[..., A
     assert "more seeds than" in ran.err
 
 
-def test_many_seeds_are_begun_a_few_at_a_time(monkeypatch: pytest.MonkeyPatch) -> None:
-    begun, submit = [], ProcessPoolExecutor.submit
+def test_many_seeds_are_submitted_a_few_at_a_time(monkeypatch: pytest.MonkeyPatch) -> None:
+    submitted, submit = [], ProcessPoolExecutor.submit
 
     def counted(pool: ProcessPoolExecutor, *arguments: Any) -> Any:
-        begun.append(arguments[-1])
+        submitted.append(arguments[-1])
         return submit(pool, *arguments)
 
     monkeypatch.setattr(ProcessPoolExecutor, "submit", counted)
     with closing(swarm.run_schedules(range(10**12), jobs=2)) as summaries:
         assert next(summaries).seed == 0
-    assert 2 <= len(begun) <= 2 * swarm.AHEAD + 1
+    assert 2 <= len(submitted) <= 2 * swarm.AHEAD + 1
 
 
 def test_a_failure_is_reported_with_its_seed(
@@ -106,14 +106,14 @@ def test_a_failure_is_reported_with_its_seed(
 def test_json_has_the_same_results(
     program: Callable[..., Any], monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
-    told = json.loads(program("swarm", "--seeds", "0..1", "--jobs", "1", "--json").out)
-    assert told["schedules"] == 2
-    assert told["failures"] == []
+    report = json.loads(program("swarm", "--seeds", "0..1", "--jobs", "1", "--json").out)
+    assert report["schedules"] == 2
+    assert report["failures"] == []
     break_the_core(monkeypatch)
-    told = json.loads(
+    report = json.loads(
         program("swarm", "--seeds", "5", "--jobs", "1", "--json", "--scenarios", tmp_path).out
     )
-    (failure,) = told["failures"]
+    (failure,) = report["failures"]
     assert failure["seed"] == 5
     assert Path(failure["scenario"]).parent == tmp_path
     assert failure["no_scenario"] is None
@@ -163,18 +163,18 @@ def test_a_failure_is_printed_before_the_next_schedule(
     program: Callable[..., Any], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     break_the_core(monkeypatch)
-    told: list[str] = []
+    lines: list[str] = []
     run = swarm.run_schedule
 
     def noted(seed: int, **options: Any) -> Any:
-        told.append(f"schedule {seed}")
+        lines.append(f"schedule {seed}")
         return run(seed, **options)
 
     monkeypatch.setattr(swarm, "run_schedule", noted)
-    monkeypatch.setattr(command.typer, "echo", lambda line, err: told.append(line))
+    monkeypatch.setattr(command.typer, "echo", lambda line, err: lines.append(line))
     program("swarm", "--seeds", "0..1", "--jobs", "1", "--no-shrink")
-    first = told.index("schedule 1")
-    assert any(line.startswith("seed 0, at") for line in told[:first])
+    first = lines.index("schedule 1")
+    assert any(line.startswith("seed 0, at") for line in lines[:first])
 
 
 def test_an_interrupt_during_shrinking_loses_no_failures(
@@ -196,26 +196,26 @@ def test_an_interrupt_during_shrinking_loses_no_failures(
         assert f"swarm --seeds {seed} --trace" in ran.out
     assert "3 schedules, 3 failed" in ran.out
     assert f"steps are left: {tmp_path / 'seed_0.txt'}" in ran.out
-    told = json.loads(program(*arguments, "--json").out)
-    assert [bool(failure["scenario"]) for failure in told["failures"]] == [True, False, False]
+    report = json.loads(program(*arguments, "--json").out)
+    assert [bool(failure["scenario"]) for failure in report["failures"]] == [True, False, False]
 
 
 def test_a_dead_worker_does_not_count_as_a_failed_seed(
     program: Callable[..., Any], monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     break_the_core(monkeypatch)
-    told, run, echo = tmp_path / "told", swarm.run_schedule, command.typer.echo
+    marker, run, echo = tmp_path / "marker", swarm.run_schedule, command.typer.echo
 
     def killed(seed: int, **options: Any) -> Any:
         if seed == 5:
             deadline = time.monotonic() + 60
-            while not told.exists() and time.monotonic() < deadline:
+            while not marker.exists() and time.monotonic() < deadline:
                 time.sleep(0.01)
             os.kill(os.getpid(), signal.SIGKILL)
         return run(seed, **options)
 
     def marked(line: str, **options: Any) -> None:
-        told.touch()
+        marker.touch()
         echo(line, **options)
 
     monkeypatch.setattr(swarm, "run_schedule", killed)
@@ -230,10 +230,10 @@ def test_a_dead_worker_does_not_count_as_a_failed_seed(
 
 @pytest.mark.parametrize(("number", "code"), [(signal.SIGTERM, 143), (signal.SIGKILL, -9)])
 def test_the_child_processes_end_with_the_command(number: signal.Signals, code: int) -> None:
-    ended = end(number, 2, "swarm", "--seeds", "0..99999", "--jobs", "2")
+    ended = run_and_signal(number, 2, "swarm", "--seeds", "0..99999", "--jobs", "2")
     assert ended.code == code
     assert ("of 100000 schedules, 0 failed" in ended.out) == (number == signal.SIGTERM)
-    until(lambda: not any(map(runs, ended.children)))
+    until(lambda: not any(map(is_running, ended.children)))
 
 
 def test_existing_records_are_reported_before_anything_is_run(
@@ -349,7 +349,7 @@ def test_a_trace_can_be_combined_with_other_options(
     assert "1 of 10 schedules, 1 failed" in ran.out
 
 
-def test_without_a_terminal_there_is_a_line_now_and_then(
+def test_without_a_terminal_progress_is_printed_as_lines(
     program: Callable[..., Any], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(render, "MINUTE_S", 0.0)

@@ -1,4 +1,4 @@
-"""The page of `paxos-ray ui`: what it is told, and what a user does with it in a browser."""
+"""The page of `paxos-ray ui`: its JSON endpoints, and its use in a browser."""
 
 from __future__ import annotations
 
@@ -16,8 +16,8 @@ from typing import Any
 import pytest
 
 from paxos_ray import testing
-from paxos_ray.cli.commands.ui import _objects, recorded
-from paxos_ray.cli.http_server import Page
+from paxos_ray.cli.commands.ui import _objects, replay_endpoints
+from paxos_ray.cli.http_server import PageServer
 from paxos_ray.simulation import Damaged, diagram, record_schedule, records
 
 SEED = 7
@@ -36,8 +36,8 @@ def run(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 @pytest.fixture
-def page(run: Path) -> Iterator[Page]:
-    with Page(recorded([run, run])) as page:
+def page(run: Path) -> Iterator[PageServer]:
+    with PageServer(replay_endpoints([run, run])) as page:
         thread = threading.Thread(target=page.serve_forever)
         thread.start()
         yield page
@@ -45,7 +45,7 @@ def page(run: Path) -> Iterator[Page]:
         thread.join()
 
 
-def ask(page: Page, path: str, **headers: str) -> Any:
+def ask(page: PageServer, path: str, **headers: str) -> Any:
     address, _, token = page.url.partition("?")
     request = urllib.request.Request(f"{address}{path}{'&' if '?' in path else '?'}{token}")
     for name, value in headers.items():
@@ -55,15 +55,15 @@ def ask(page: Page, path: str, **headers: str) -> Any:
 
 
 def test_messages_arrive_after_they_were_sent(run: Path) -> None:
-    made = diagram(records(run))
-    arrived = [each for each in made.messages if each.received is not None]
+    drawing = diagram(records(run))
+    arrived = [item for item in drawing.messages if item.received is not None]
     assert len(arrived) > 200
-    assert sum(each.received < each.sent for each in arrived) < len(arrived) / 50, "clocks differ"
-    kinds = {each.kind for each in made.messages}
+    assert sum(item.received < item.sent for item in arrived) < len(arrived) / 50, "clocks differ"
+    kinds = {item.kind for item in drawing.messages}
     assert kinds == {"Synchronize", "Write", "Prepare", "Accept"}
-    killed, *others = made.tracks
+    killed, *others = drawing.tracks
     assert all(other.ends > killed.ends + 1_000 for other in others)
-    led = [[state[2] for state in track.states][-1] for track in made.tracks]
+    led = [[state[2] for state in track.states][-1] for track in drawing.tracks]
     assert led.count("leads") == 2, "the dead one, and its successor"
 
 
@@ -78,14 +78,14 @@ def test_a_record_that_is_cut_off_is_shown_up_to_there(run: Path, tmp_path: Path
         diagram([damaged])
 
 
-def test_the_page_is_for_those_who_know_the_token(page: Page) -> None:
+def test_the_page_needs_the_token(page: PageServer) -> None:
     assert ask(page, "about")["runs"] == 2
     with pytest.raises(urllib.error.HTTPError, match="403") as refused:
         urllib.request.urlopen(page.url[:-1], timeout=LIMIT_S)
     assert "with its token" in json.load(refused.value)["error"]
 
 
-def test_the_page_is_served_through_a_tunnel_but_under_no_other_name(page: Page) -> None:
+def test_the_page_is_served_through_a_tunnel_but_under_no_other_name(page: PageServer) -> None:
     def get(host: str) -> int:
         request = urllib.request.Request(page.url, headers={"Host": host})
         with urllib.request.urlopen(request, timeout=LIMIT_S) as response:
@@ -99,13 +99,13 @@ def test_the_page_is_served_through_a_tunnel_but_under_no_other_name(page: Page)
         assert "through a tunnel" in json.load(refused.value)["error"]
 
 
-def test_wrong_questions_have_an_answer(page: Page) -> None:
+def test_invalid_requests_get_an_error_status(page: PageServer) -> None:
     for path, code in (("nothing", 404), ("line?run=9&track=0&line=1", 400), ("run", 400)):
         with pytest.raises(urllib.error.HTTPError, match=str(code)):
             ask(page, path)
     line = ask(page, "line?run=0&track=0&line=2")
     assert line["call"] == "bootstrap"
-    assert {each["line"] for each in ask(page, "check?run=0")} == {None}
+    assert {item["line"] for item in ask(page, "check?run=0")} == {None}
 
 
 def test_objects_have_their_size() -> None:
@@ -130,7 +130,7 @@ def browser(tmp_path: Path) -> Iterator[Any]:
     options = webdriver.ChromeOptions()
     options.binary_location = chromium
     quiet = ("gpu", "quic", "background-networking", "component-update", "sync")
-    for flag in ("headless", "no-first-run", *(f"disable-{each}" for each in quiet)):
+    for flag in ("headless", "no-first-run", *(f"disable-{item}" for item in quiet)):
         options.add_argument(f"--{flag}")
     options.add_argument(f"--user-data-dir={tmp_path}")
     options.add_argument("--window-size=1500,800")
@@ -138,44 +138,44 @@ def browser(tmp_path: Path) -> Iterator[Any]:
         options.add_argument("--no-sandbox")  # it does not start as root otherwise
     for left in (2, 1, 0):  # on a busy machine it may not start in time
         try:
-            made = webdriver.Chrome(options, webdriver.ChromeService(driver))
+            browser = webdriver.Chrome(options, webdriver.ChromeService(driver))
             break
         except WebDriverException:
             if not left:
                 raise
-    yield made
-    made.quit()
+    yield browser
+    browser.quit()
 
 
 def test_a_user_sees_how_the_leader_was_replaced(
     run: Path, browser: Any, request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.chdir(run.parent.parent)
-    with Page(recorded([run.relative_to(Path.cwd())])) as page:
+    with PageServer(replay_endpoints([run.relative_to(Path.cwd())])) as page:
         thread = threading.Thread(target=page.serve_forever)
         thread.start()
         try:
-            look_around(browser, page, request.config.getoption("--rewrite"))
+            use_the_page(browser, page, request.config.getoption("--rewrite"))
         finally:
             page.shutdown()
             thread.join()
 
 
-def look_around(browser: Any, page: Page, rewrite: bool) -> None:
+def use_the_page(browser: Any, page: PageServer, rewrite: bool) -> None:
     def element(name: str) -> Any:
         return browser.find_element("id", name)
 
-    def until(told: Any) -> None:
+    def until(predicate: Any) -> None:
         deadline = time.monotonic() + LIMIT_S
-        while not told():
+        while not predicate():
             assert time.monotonic() < deadline
             time.sleep(0.05)
 
     browser.get(page.url)
-    until(lambda: "it is the same" in element("runs").text)
+    until(lambda: "The replay matches the recording." in element("runs").text)
     element("search").send_keys("Prepare 9")
     element("find").click()
-    until(lambda: "does not come" in element("picked").text)
+    until(lambda: "was not found" in element("picked").text)
     element("search").clear()
     element("search").send_keys("prepare")
     element("find").click()

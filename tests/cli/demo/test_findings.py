@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from paxos_ray.cli.demo.command import findings_json, show
-from paxos_ray.cli.demo.word_count import Findings, Occasion
+from paxos_ray.cli.demo.word_count import DemoFindings, Milestone
 from paxos_ray.core import Citizen, Government, Position
 
 GOVERNMENT = Government(
@@ -22,12 +22,12 @@ GOVERNMENT = Government(
 )
 
 
-def made(**changes: Any) -> Findings:
-    findings = Findings(Counter(the=3, sea=1))
+def make_findings(**changes: Any) -> DemoFindings:
+    findings = DemoFindings(Counter(the=3, sea=1))
     findings.counted = {"the": 3, "sea": 1}
     findings.probe_expected = findings.probe_counted = 7
     findings.digests = {"a": "d1", "b": "d1", "c": "d1"}
-    findings.occasions = [Occasion("launched", 1.5, GOVERNMENT)]
+    findings.milestones = [Milestone("launched", 1.5, GOVERNMENT)]
     findings.seconds = 2.0
     for name, value in changes.items():
         setattr(findings, name, value)
@@ -35,8 +35,8 @@ def made(**changes: Any) -> Findings:
 
 
 def test_exact() -> None:
-    assert made().exact
-    assert made().wrong == []
+    assert make_findings().exact
+    assert make_findings().wrong == []
 
 
 @pytest.mark.parametrize(
@@ -54,22 +54,22 @@ def test_exact() -> None:
     ],
 )
 def test_not_exact(changes: dict[str, Any], capsys: pytest.CaptureFixture[str]) -> None:
-    findings = made(**changes)
+    findings = make_findings(**changes)
     assert not findings.exact
     show(findings)
     assert "NOT EXACT" in capsys.readouterr().out
 
 
 def test_json() -> None:
-    findings = made(counted={"the": 3, "sea": 2}, pause_ms=123.456)
-    told = json.loads(json.dumps(findings_json(findings)))
-    assert told["exact"] is False
-    assert told["total"] == {"expected": 4, "counted": 5}
-    assert told["wrong"] == {"sea": {"expected": 1, "counted": 2}}
-    assert told["top"]["the"] == {"expected": 3, "counted": 3}
-    assert told["pause_ms"] == 123.5
-    assert told["increments_per_s"] == 2
-    assert told["governments"] == [
+    findings = make_findings(counted={"the": 3, "sea": 2}, pause_ms=123.456)
+    report = json.loads(json.dumps(findings_json(findings)))
+    assert report["exact"] is False
+    assert report["total"] == {"expected": 4, "counted": 5}
+    assert report["wrong"] == {"sea": {"expected": 1, "counted": 2}}
+    assert report["top"]["the"] == {"expected": 3, "counted": 3}
+    assert report["pause_ms"] == 123.5
+    assert report["increments_per_s"] == 2
+    assert report["governments"] == [
         {
             "when": "launched",
             "at_s": 1.5,
@@ -83,7 +83,7 @@ def test_json() -> None:
 
 
 def test_tables(capsys: pytest.CaptureFixture[str]) -> None:
-    show(made())
+    show(make_findings())
     out = capsys.readouterr().out
     assert "Every count is exact" in out
     assert "WRONG" not in out

@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from paxos_ray.cli.demo.text import chunks, own_text, words
+from paxos_ray.cli.demo.text import chunks, sample_text, words
 
 
 def test_words() -> None:
@@ -38,7 +38,7 @@ def test_a_short_text_is_repeated() -> None:
 
 
 def test_the_generated_text_is_long_enough_and_always_the_same() -> None:
-    texts = list(own_text(200_000))
+    texts = list(sample_text(200_000))
     assert 200_000 <= sum(len(words(text)) for text in texts) < 240_000
-    assert list(islice(own_text(300_000), len(texts))) == texts
-    assert list(own_text(1)) == texts[:1]
+    assert list(islice(sample_text(300_000), len(texts))) == texts
+    assert list(sample_text(1)) == texts[:1]

@@ -16,7 +16,7 @@ class Status(NamedTuple):
     citizens: tuple[str, ...]
 
 
-class Slow:
+class SlowIsland:
     """An island that returns `status`, or times out if that is None."""
 
     name = "my shop"
@@ -31,7 +31,7 @@ class Slow:
 
 
 @pytest.mark.parametrize(
-    ("status", "says"),
+    ("status", "expected"),
     [
         (Status(5, ("a", "b", "c")), "`paxos-ray scale 'my shop' 3 --address here:1` stops it"),
         (Status(5, ("a", "b", "c", "d", "e")), "continues"),
@@ -39,18 +39,21 @@ class Slow:
         (None, "may still be scaling: check with `paxos-ray status 'my shop' --address here:1`"),
     ],
 )
-def test_scaling(status: Status | None, says: str) -> None:
-    island: Any = Slow(status)
-    assert says in advice.scaling(island, 5, "here:1")
+def test_scaling(status: Status | None, expected: str) -> None:
+    island: Any = SlowIsland(status)
+    assert expected in advice.scaling(island, 5, "here:1")
 
 
 def test_the_advice_follows_the_error_and_keeps_its_exit_code() -> None:
-    said = "too slow\nIt goes on"
-    with pytest.raises(CommandError, match=said) as raised, advice.when_late(lambda: "It goes on"):
+    message = "too slow\nIt goes on"
+    with (
+        pytest.raises(CommandError, match=message) as raised,
+        advice.on_timeout(lambda: "It goes on"),
+    ):
         raise paxos_ray.TimedOut("too slow")
     assert raised.value.code == Exit.TIMEOUT
 
 
 def test_other_errors_get_no_advice() -> None:
-    with pytest.raises(paxos_ray.UnknownIsland), advice.when_late(lambda: "It goes on."):
+    with pytest.raises(paxos_ray.UnknownIsland), advice.on_timeout(lambda: "It goes on."):
         raise paxos_ray.UnknownIsland("none")

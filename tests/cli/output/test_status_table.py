@@ -14,8 +14,8 @@ from paxos_ray.cli.output.status_table import show_status, status_json
 from paxos_ray.island.status import CitizenStatus, CoordinatorStatus
 from paxos_ray.wire.reports import Divergence
 
-WROTE = Position(3, 7)
-ANSWERS = CitizenStatus(
+TOP = Position(3, 7)
+LEADER = CitizenStatus(
     "c0",
     "leader",
     True,
@@ -24,7 +24,7 @@ ANSWERS = CitizenStatus(
     address="10.0.0.0",
     pid=100,
     role="writer",
-    top=WROTE,
+    top=TOP,
     minimum=Position(3, 2),
     applied=Position(3, 6),
 )
@@ -32,7 +32,7 @@ SILENT = CitizenStatus("c1", "majority", True, alive=False, node_id="node1")
 NODES = tuple(
     NodeStatus(f"node{n}", f"10.0.0.{n}", "", True, (f"c{n}",), n == 0, n == 1) for n in (0, 1)
 )
-QUIET = IslandStatus(
+HEALTHY = IslandStatus(
     name="shop",
     republic="a9",
     population=2,
@@ -40,21 +40,21 @@ QUIET = IslandStatus(
     government=None,
     governments=(),
     coordinator=CoordinatorStatus(99, "node0"),
-    citizens=(ANSWERS, SILENT),
+    citizens=(LEADER, SILENT),
     underway=(),
     limits=Limits(),
     alarms=(),
     nodes=NODES,
 )
-SAYS = {
+CHANGES = {
     "alarm": {"alarms": ("the log of c0 weighs 60 bytes; the limit is 64",)},
     "scaling": {"autoscale": Autoscale(3, 9, 1_000.0), "reads_per_s": 1_234.0},
     "shape": {"shaped": False},
     "underway": {"underway": ("c4 waits: its package has version 3, this one 1 [/red]",)},
-    "divergence": {"divergences": (Divergence(WROTE, "stock", ("c1",), True),)},
+    "divergence": {"divergences": (Divergence(TOP, "stock", ("c1",), True),)},
     "storage": {"storage": "/data"},
 }
-SHOWN = {
+NOTES = {
     "alarm": "the log of c0 weighs 60 bytes; the limit is 64",
     "scaling": "now 1,234",
     "shape": "the island has not reached its target yet",
@@ -62,7 +62,7 @@ SHOWN = {
     "divergence": "the replicas of 'stock' disagree as of 3/7; to be replaced: c1",
     "storage": "stored in /data on the nodes of its citizens",
 }
-PLACED = "coordinator on 10.0.0.0; the loss of 10.0.0.1 would stop writes"
+PLACEMENT_NOTE = "coordinator on 10.0.0.0; the loss of 10.0.0.1 would stop writes"
 
 
 def shown(status: IslandStatus) -> str:
@@ -71,71 +71,71 @@ def shown(status: IslandStatus) -> str:
     return captured.get()
 
 
-def having(*what: str) -> IslandStatus:
+def status_with(*cases: str) -> IslandStatus:
     changes: dict[str, Any] = {}
-    for each in what:
-        changes |= SAYS[each]
-    return replace(QUIET, **changes)
+    for case in cases:
+        changes |= CHANGES[case]
+    return replace(HEALTHY, **changes)
 
 
-@pytest.mark.parametrize("what", SAYS)
-def test_each_part_is_only_shown_if_it_applies(what: str) -> None:
-    assert SHOWN[what] in shown(having(what))
-    assert SHOWN[what] not in shown(QUIET)
-    assert PLACED in shown(having(what))
+@pytest.mark.parametrize("case", CHANGES)
+def test_each_part_is_only_shown_if_it_applies(case: str) -> None:
+    assert NOTES[case] in shown(status_with(case))
+    assert NOTES[case] not in shown(HEALTHY)
+    assert PLACEMENT_NOTE in shown(status_with(case))
 
 
 def test_all_parts_are_shown_together() -> None:
-    told = shown(having(*SAYS))
-    assert [text for text in (*SHOWN.values(), PLACED) if text not in told] == []
+    output = shown(status_with(*CHANGES))
+    assert [text for text in (*NOTES.values(), PLACEMENT_NOTE) if text not in output] == []
 
 
 def test_the_disk_of_each_citizen_is_shown_if_the_island_is_stored() -> None:
-    citizen = replace(ANSWERS, checkpoint=Position(3, 1), storage_bytes=57_344, storage_lag=12)
-    told = shown(replace(having("storage"), citizens=(citizen, SILENT)))
-    assert all(text in told for text in ("checkpoint", "disk lag", "3/1", "57,344", "12"))
-    assert "disk lag" not in shown(QUIET)
+    citizen = replace(LEADER, checkpoint=Position(3, 1), storage_bytes=57_344, storage_lag=12)
+    output = shown(replace(status_with("storage"), citizens=(citizen, SILENT)))
+    assert all(text in output for text in ("checkpoint", "disk lag", "3/1", "57,344", "12"))
+    assert "disk lag" not in shown(HEALTHY)
 
 
 def test_a_silent_citizen_is_not_called_dead() -> None:
-    told = shown(QUIET)
-    assert "silent" in told
-    assert "dead" not in told
+    output = shown(HEALTHY)
+    assert "silent" in output
+    assert "dead" not in output
 
 
 def test_in_a_file_nothing_is_cut_or_wrapped() -> None:
     name, node = "harbour " * 40, "node-" * 60
     nodes = (replace(NODES[0], address=node), NODES[1])
     alarm = "the log of c0 " + "weighs " * 100 + "much"
-    lines = shown(replace(QUIET, name=name, nodes=nodes, alarms=(alarm,))).splitlines()
+    lines = shown(replace(HEALTHY, name=name, nodes=nodes, alarms=(alarm,))).splitlines()
     assert lines[0].startswith(f"{name}: 2 citizens")
     assert any(node in line for line in lines)
     assert alarm in lines
 
 
 def test_json_has_everything_that_needs_an_alert() -> None:
-    told = json.loads(json.dumps(status_json(having(*SAYS))))
-    assert told["republic"] == "a9"
-    assert told["shaped"] is False
-    assert told["underway"] == [SHOWN["underway"]]
-    assert told["divergences"] == [
+    output = json.loads(json.dumps(status_json(status_with(*CHANGES))))
+    assert output["republic"] == "a9"
+    assert output["shaped"] is False
+    assert output["underway"] == [NOTES["underway"]]
+    assert output["divergences"] == [
         {"promise": "3/7", "object": "stock", "citizens": ["c1"], "decided": True}
     ]
-    assert json.loads(json.dumps(status_json(QUIET)))["divergences"] == []
+    assert json.loads(json.dumps(status_json(HEALTHY)))["divergences"] == []
 
 
 def test_json_has_the_role_and_positions_of_each_citizen() -> None:
-    answers, silent = json.loads(json.dumps(status_json(QUIET)))["citizens"]
-    told = ("role", "top", "minimum", "applied")
-    assert [answers[each] for each in told] == ["writer", "3/7", "3/2", "3/6"]
-    assert [silent[each] for each in told] == [None, None, None, None]
+    leader, silent = json.loads(json.dumps(status_json(HEALTHY)))["citizens"]
+    keys = ("role", "top", "minimum", "applied")
+    assert [leader[key] for key in keys] == ["writer", "3/7", "3/2", "3/6"]
+    assert [silent[key] for key in keys] == [None, None, None, None]
 
 
 def test_json_leaves_nothing_out() -> None:
     """New fields of the status must be added to the JSON, or to the exceptions in this test."""
-    told = status_json(QUIET)
+    output = status_json(HEALTHY)
     names = set(IslandStatus.__dataclass_fields__) - {"name", "governments"}
-    assert names <= set(told)
-    assert set(CitizenStatus.__dataclass_fields__) <= set(told["citizens"][0])
-    assert set(NodeStatus.__dataclass_fields__) <= set(told["nodes"][0])
-    assert set(CoordinatorStatus.__dataclass_fields__) <= set(told["coordinator"])
+    assert names <= set(output)
+    assert set(CitizenStatus.__dataclass_fields__) <= set(output["citizens"][0])
+    assert set(NodeStatus.__dataclass_fields__) <= set(output["nodes"][0])
+    assert set(CoordinatorStatus.__dataclass_fields__) <= set(output["coordinator"])
