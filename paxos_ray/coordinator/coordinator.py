@@ -2,8 +2,11 @@
 
 It has no state of its own, but asks the citizens. So its death costs an island only a short pause.
 
-Ray imports this module, and `standby`, in every process that gets a handle of their actors. Clients
+Ray imports this module, and `deputy`, in every process that gets a handle of their actors. Clients
 need none of the code that the actors run, so the methods import that when the actor starts.
+
+The private methods of both actors keep their names, and they get no others: other releases load
+them by name, see `citizen.legacy_methods`.
 """
 
 from __future__ import annotations
@@ -17,9 +20,10 @@ from typing import TYPE_CHECKING, Any
 
 from ray.exceptions import RayError
 
-from paxos_ray.coordinator import deputy as standby
+from paxos_ray.coordinator import deputy
 from paxos_ray.core.position import Position
 from paxos_ray.released_names import keep_names
+from paxos_ray.retry import spawn
 from paxos_ray.transport.peer import Peer
 from paxos_ray.transport.rpc import signed_methods
 from paxos_ray.wire.reports import (
@@ -44,10 +48,10 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("paxos_ray")
 
-APPOINT_S = 2.0
-"""The deputy of a new island is started so much later than its citizens, in seconds."""
+DEPUTY_DELAY_S = 2.0
+"""The deputy of a new island is started this long after its citizens, in seconds."""
 
-LAG_S = 0.5
+MAX_READER_LAG_S = 0.5
 """How long a log stream waits for the citizen that it reads from, when others have newer
 entries."""
 
@@ -64,7 +68,7 @@ class Coordinator:
         target: TargetSize,
         credentials: Credentials = NO_SECRET,
     ) -> None:
-        from paxos_ray.coordinator.maintenance.large_values import LargeValuesUpkeep
+        from paxos_ray.coordinator.maintenance.large_values import LargeValueRepair
         from paxos_ray.coordinator.maintenance.state_audit import StateAudit
         from paxos_ray.coordinator.membership.autoscaler import Autoscaler
         from paxos_ray.coordinator.relay import Relay
@@ -73,34 +77,34 @@ class Coordinator:
         self._credentials = credentials
         self._router = Router(island, settings, republic, credentials)
         self._relay = Relay(self._router, target)
-        self._population = self._relay.population
+        self._membership = self._relay.membership
         self._ready = self._relay.ready
         self._audit = StateAudit(self._router, settings.audit_s)
-        self._values = LargeValuesUpkeep(self._router)
-        self._population.can_spare = self._values.can_spare
-        self._scaling = Autoscaler(self._router, self._population)
+        self._values = LargeValueRepair(self._router)
+        self._membership.can_spare = self._values.can_spare
+        self._autoscaler = Autoscaler(self._router, self._membership)
         self._line: LineAddress | None = None
         self._is_new = False  # whether this process has founded the island
-        self._router.spawn(self._run())
+        spawn(self._run())
 
     async def open(self) -> bytes:
-        """See `Relay.open`."""
+        """Open a session. Returns a sealed `SessionOpened`."""
         return await self._relay.open()
 
     async def write(self, body: bytes) -> bytes:
-        """See `Relay.write`."""
+        """Write an entry to the log. Returns a sealed `ClientAnswer`."""
         return await self._relay.write(body)
 
     async def read(self, queries: bytes) -> bytes:
-        """See `Relay.read`."""
+        """Let the leader answer queries. Returns a sealed `ClientAnswer`."""
         return await self._relay.read(queries)
 
     async def alive(self) -> int:
-        """See `Relay.alive`."""
+        """The process id, once this process relays calls."""
         return await self._relay.alive()
 
     async def leave(self) -> None:
-        """See `Relay.leave`."""
+        """Send clients to the deputy, because this process is about to be restarted."""
         self._relay.leave()
 
     async def greet(self) -> str:
@@ -118,7 +122,7 @@ class Coordinator:
         await self._ready.wait()
         if not self._router.members:
             self._is_new = True
-            self._population.joining.found()
+            self._membership.joining.found()
 
     async def want(self, citizens: int, leaving: tuple[str, ...], version: int) -> TargetSize:
         """Set the target size to `citizens`, and end `autoscale`. If the island shrinks, the
@@ -128,21 +132,22 @@ class Coordinator:
         target after the call. So a repeated call changes nothing, and the caller can see whether
         another client has set a later target."""
         await self._ready.wait()
-        last = self._population.target
+        last = self._membership.target
         return await self._follow(last.next(citizens, leaving=leaving), version)
 
     async def _follow(self, target: TargetSize, version: int) -> TargetSize:
-        last = self._population.target
+        """Set this target if the latest one has this `version`. Returns the one in force."""
+        last = self._membership.target
         if version != last.version:
             return last
-        await self._population.want(target)  # meanwhile, another call may set a later target
+        await self._membership.want(target)  # meanwhile, another call may set a later target
         return target
 
     async def autoscale(self, rules: Autoscale | None, version: int) -> TargetSize:
         """Set the rules by which the number of citizens changes; None keeps the present number.
         `version` and the result are as for `want`."""
         await self._ready.wait()
-        last, government = self._population.target, self._router.government
+        last, government = self._membership.target, self._router.government
         citizens = last.citizens
         if rules is not None:
             seats = 1 if government is None else len(government.parliament)
@@ -152,24 +157,24 @@ class Coordinator:
     async def renew(self, ids: tuple[str, ...]) -> None:
         """Replace these citizens, one at a time. Ids of citizens that have left are ignored."""
         await self._ready.wait()
-        self._population.renew(ids)
+        self._membership.renew(ids)
 
     async def progress(self, news: int = -1, limit_s: float = 0.0) -> Progress:
         """The progress of the island. If nothing has changed since the number `news`, waits for a
         change, at most `limit_s` seconds."""
         await self._ready.wait()
-        return self._progress(await self._router.changed.heard(news, limit_s))
+        return self._progress(await self._router.changed.wait(news, limit_s))
 
     def _progress(self, news: int) -> Progress:
-        router, population = self._router, self._population
+        router, membership = self._router, self._membership
         return Progress(
             republic=router.republic,
             settings=router.settings,
-            target=population.target,
-            shaped=population.shaped,
+            target=membership.target,
+            shaped=membership.shaped,
             government=router.government,
             living=tuple(m.id for m in router.members.values() if m.able),
-            underway=(*population.describe(), *self._values.describe()),
+            underway=(*membership.describe(), *self._values.describe()),
             news=news,
             line=self._line,
         )
@@ -181,19 +186,19 @@ class Coordinator:
         at most `limit_s` seconds, and then returns none.
 
         `reader_of` is the citizen that the caller reads from. If only others have such entries,
-        waits for it at most `LAG_S` longer."""
+        waits for it at most `MAX_READER_LAG_S` longer."""
         await self._ready.wait()
         loop = asyncio.get_running_loop()
         end, router = loop.time() + limit_s, self._router
-        patient_until = end
+        wait_until = end
         while True:
-            rung, now = router.told.rung, loop.time()
+            seen, now = router.log_grew.count, loop.time()
             holders = router.holders(since)
             if holders:
-                patient_until = min(patient_until, now + LAG_S)
-            if reader_of in holders or now >= patient_until or (holders and reader_of is None):
+                wait_until = min(wait_until, now + MAX_READER_LAG_S)
+            if reader_of in holders or now >= wait_until or (holders and reader_of is None):
                 return holders
-            await router.told.heard(rung, patient_until - now)
+            await router.log_grew.wait(seen, wait_until - now)
 
     async def survey(self, digest: bool, limit_s: float) -> IslandReport:
         """The report for `Island.status`. Waits for citizens at most `limit_s` seconds. With
@@ -204,75 +209,72 @@ class Coordinator:
         reports = await asyncio.gather(*(self._report(m, digest, limit_s) for m in started))
         report = IslandReport(
             pid=os.getpid(),
-            node=self._population.sites.here,
-            progress=self._progress(router.changed.rung),
+            node=self._membership.nodes.here,
+            progress=self._progress(router.changed.count),
             leader_history=tuple(router.leader_history),
             calls=router.queue.calls,
             weight=router.queue.weight,
             refused=router.queue.refused,
             citizen_reports=tuple(report for report in reports if report is not None),
-            nodes=tuple(self._population.sites.all),
-            divergences=tuple(self._audit.found),
-            reads_per_s=self._scaling.reads_per_s,
+            nodes=tuple(self._membership.nodes.all),
+            divergences=tuple(self._audit.divergences),
+            reads_per_s=self._autoscaler.reads_per_s,
         )
         return replace(report, progress=confirmed_progress(report))
 
     async def _report(self, member: Member, digest: bool, limit_s: float) -> CitizenReport | None:
-        asked = member.citizen.portray.remote(digest)
-        report: CitizenReport | None = await self._router.citizens.attempt(member, asked, limit_s)
+        call = member.citizen.portray.remote(digest)
+        report: CitizenReport | None = await self._router.citizens.attempt(member, call, limit_s)
         return report
 
     # -- inside -------------------------------------------------------------------------------
 
-    _portray = _report  # what release 0.2.0 called it: see `citizen.legacy_methods`
+    _portray = _report  # its name in release 0.2.0, see `citizen.legacy_methods`
 
     async def _run(self) -> None:
-        from paxos_ray.coordinator.maintenance.feature_level import keep_level
+        from paxos_ray.coordinator.maintenance.feature_level import raise_feature_level
         from paxos_ray.coordinator.maintenance.lost_files import delete_lost_files
-        from paxos_ray.coordinator.maintenance.metrics import LIMIT_S, keep_metrics
-        from paxos_ray.coordinator.membership.leader_placement import keep_near
+        from paxos_ray.coordinator.maintenance.metrics import REPORT_TIMEOUT_S, export_metrics
+        from paxos_ray.coordinator.membership.leader_placement import keep_leader_near
 
         await self._relay.begin()
         router = self._router
-        router.spawn(self._population.sites.keep())
-        router.spawn(self._population.keep())
-        router.spawn(self._appoint())
-        router.spawn(keep_level(router))
-        router.spawn(keep_near(router, self._population))
-        router.spawn(self._audit.keep())
-        router.spawn(self._values.keep())
-        router.spawn(
-            delete_lost_files(router, self._population, self._values, lambda: self._is_new)
-        )
-        router.spawn(self._scaling.keep())
-        router.spawn(keep_metrics(router, partial(Coordinator.survey, self, False, LIMIT_S)))
+        spawn(self._membership.nodes.run())
+        spawn(self._membership.run())
+        spawn(self._appoint())
+        spawn(raise_feature_level(router))
+        spawn(keep_leader_near(router, self._membership))
+        spawn(self._audit.run())
+        spawn(self._values.run())
+        spawn(delete_lost_files(router, self._membership, self._values, lambda: self._is_new))
+        spawn(self._autoscaler.run())
+        spawn(export_metrics(router, partial(Coordinator.survey, self, False, REPORT_TIMEOUT_S)))
         while True:
             await asyncio.sleep(SWEEP_INTERVAL_S)
             self._relay.sweep()
 
     async def _appoint(self) -> None:
         """Start the deputy when the island has its size, and keep it informed."""
-        heard = -1
-        while not self._population.shaped:
-            heard = await self._router.changed.heard(heard, SWEEP_INTERVAL_S)
+        seen = -1
+        while not self._membership.shaped:
+            seen = await self._router.changed.wait(seen, SWEEP_INTERVAL_S)
         if self._is_new:  # first the program that has launched it needs the processor
-            await asyncio.sleep(APPOINT_S)
-        router, sites, ended = self._router, self._population.sites, True
+            await asyncio.sleep(DEPUTY_DELAY_S)
+        router, nodes, ended = self._router, self._membership.nodes, True
         while ended:
-            deputy = Peer(await self._appointed(), self._credentials)
-            ended = await standby.inform(router, deputy, sites)
-            await asyncio.sleep(
-                SWEEP_INTERVAL_S
-            )  # after a shutdown, this process is about to end, too
+            peer = Peer(await self._appointed(), self._credentials)
+            ended = await deputy.inform(router, peer, nodes)
+            # After a shutdown, this process is about to end, too.
+            await asyncio.sleep(SWEEP_INTERVAL_S)
 
     async def _appointed(self) -> object:
         """The deputy. Tries again while Ray cannot be reached, or still lists a dying deputy."""
-        router, population = self._router, self._population
+        router, membership = self._router, self._membership
         while True:
-            node = population.sites.relay_node(population.homes())
+            node = membership.nodes.relay_node(membership.homes())
             arguments = (router.island, router.republic, router.settings, node, router.credentials)
             try:
-                return await asyncio.to_thread(standby.appoint, *arguments)
+                return await asyncio.to_thread(deputy.appoint, *arguments)
             except (RayError, ValueError, OSError, RuntimeError) as error:
                 log.warning("island %s: the deputy could not be started: %s", router.island, error)
                 await asyncio.sleep(SWEEP_INTERVAL_S)
@@ -286,9 +288,9 @@ class CoordinatorActor(Coordinator):
         from paxos_ray.coordinator.relaying.lines import accept_lines
 
         await super().__init__(*arguments)
-        router, own = self._router, self._credentials
+        submit, settings = self._router.submit, self._router.settings
         holders = partial(Coordinator.holders, self)
-        self._line = await accept_lines(router.submit, router.settings, own, holders=holders)
+        self._line = await accept_lines(submit, settings, self._credentials, holders=holders)
 
 
 def create(

@@ -6,7 +6,7 @@ not answer. Then the deputy relays messages. It does not replace lost citizens: 
 that later. The coordinator regularly tells it which citizens there are, because Ray's control
 service may be down when the deputy is needed.
 
-For the imports within functions, see `coordinator`.
+For the imports within functions and the names of private methods, see `coordinator`.
 """
 
 from __future__ import annotations
@@ -20,6 +20,7 @@ import ray
 from ray.exceptions import ActorDiedError, RayError
 
 from paxos_ray.released_names import keep_names
+from paxos_ray.retry import spawn
 from paxos_ray.transport.peer import Peer
 from paxos_ray.transport.probes import Port, measure_port, silent_ports
 from paxos_ray.transport.ray_calls import named
@@ -41,13 +42,13 @@ if TYPE_CHECKING:
     from paxos_ray.coordinator.relaying.leader_queue import ResultSink
     from paxos_ray.coordinator.relaying.router import Router
 
-INFORM_S = 5.0
-"""How often the coordinator tells it the citizens when nothing changes: it may have restarted."""
+INFORM_INTERVAL_S = 5.0
+"""How often the coordinator informs the deputy when nothing changes: it may have restarted."""
 
-
-LONGEST_S = 0.04
-"""See `AnswerTimes`. Clients call the deputy when the coordinator is silent. Then the leader, which
-is usually on the same node, may be lost, too, and must be suspected soon."""
+ASSUMED_ANSWER_S = 0.04
+"""The longest answer time that the deputy assumes at first, see `AnswerTimes`. Clients call the
+deputy when the coordinator is silent. Then the leader, which is usually on the same node, may be
+lost, too, and must be suspected soon."""
 
 
 class Deputy:
@@ -60,8 +61,8 @@ class Deputy:
         from paxos_ray.coordinator.relaying.failure_detector import error_of
         from paxos_ray.coordinator.relaying.router import Router
 
-        self._credentials, self._settings, self._settle = credentials, settings, error_of
-        arguments = (island, settings, republic, credentials, LONGEST_S)
+        self._credentials, self._settings, self._error_of = credentials, settings, error_of
+        arguments = (island, settings, republic, credentials, ASSUMED_ANSWER_S)
         self._new_relay: Callable[[], Relay] = lambda: Relay(Router(*arguments), TargetSize(0, 0))
         self._relay: Relay | None = None
         self._citizens: dict[str, Any] = {}  # those that this process has called successfully
@@ -85,7 +86,7 @@ class Deputy:
         # The first call to an actor needs Ray's control service, to find the actor. So it is made
         # now, and not when the deputy is needed.
         try:
-            await self._settle(handle.probe.remote())
+            await self._error_of(handle.probe.remote())
         finally:
             self._greeted.discard(id)
         self._citizens[id] = handle
@@ -95,39 +96,42 @@ class Deputy:
                 self._ports[id] = port
 
     async def known(self) -> DeputyReport:
-        """What clients need to know in advance. Does not start relaying."""
+        """The citizens and the address for lines, which clients need in advance. Does not start
+        relaying."""
         return DeputyReport(tuple(self._citizens), self._line)
 
     async def open(self) -> bytes:
-        """See `Relay.open`."""
+        """Open a session. Returns a sealed `SessionOpened`."""
         return await self._awake().open()
 
     async def write(self, body: bytes) -> bytes:
-        """See `Relay.write`."""
+        """Write an entry to the log. Returns a sealed `ClientAnswer`."""
         return await self._awake().write(body)
 
     async def read(self, queries: bytes) -> bytes:
-        """See `Relay.read`."""
+        """Let the leader answer queries. Returns a sealed `ClientAnswer`."""
         return await self._awake().read(queries)
 
     async def alive(self) -> int:
-        """See `Relay.alive`."""
+        """The process id, once this process relays calls."""
         return await self._awake().alive()
 
     async def leave(self) -> None:
-        """See `Relay.leave`. Does nothing if the deputy is not relaying. It must not begin to: it
-        would take a pulse of the leader, which would then wait for the replies in vain."""
+        """Send clients to the coordinator, because this process is about to be restarted. Does
+        nothing if the deputy is not relaying. It must not begin to: it would take a pulse of the
+        leader, which would then wait for the replies in vain."""
         if self._relay is not None:
             self._relay.leave()
 
-    def _submit(self, kind: str, payload: bytes, outcome: ResultSink) -> None:
-        """See `Router.submit`."""
-        self._awake().router.submit(kind, payload, outcome)
+    def _submit(self, kind: str, payload: bytes, sink: ResultSink) -> None:
+        """Pass a call that came by a line to the router."""
+        self._awake().router.submit(kind, payload, sink)
 
     def _awake(self) -> Relay:
+        """The relay, which is started if the deputy is idle."""
         if self._relay is None:
             self._relay = self._new_relay()
-            self._relay.router.spawn(self._run(self._relay))
+            spawn(self._run(self._relay))
         return self._relay
 
     async def _check_nodes(self, router: Router) -> None:
@@ -136,14 +140,14 @@ class Deputy:
         silent = await silent_ports(list(ports.values()))
         for member in list(router.members.values()):
             if member.able and member.introduction is None and ports.get(member.id) in silent:
-                probe = asyncio.ensure_future(self._settle(member.handle.probe.remote()))
+                probe = asyncio.ensure_future(self._error_of(member.handle.probe.remote()))
                 router.failure_handler.suspect(member, probe)
 
     async def _run(self, relay: Relay) -> None:
-        relay.router.spawn(self._check_nodes(relay.router))
+        spawn(self._check_nodes(relay.router))
         await relay.begin(tuple(self._citizens.items()))
-        asking = relay.router.queue
-        while asking.calls or relay.router.times.since(asking.asked_at) < DEPUTY_IDLE_TIMEOUT_S:
+        queue = relay.router.queue
+        while queue.calls or relay.router.scheduler.since(queue.asked_at) < DEPUTY_IDLE_TIMEOUT_S:
             await asyncio.sleep(SWEEP_INTERVAL_S)
             relay.sweep()
         self._relay = None
@@ -161,25 +165,25 @@ class DeputyActor(Deputy):
         self._line = await accept_lines(self._submit, self._settings, self._credentials)
 
 
-async def inform(router: Router, deputy: Peer, sites: Nodes) -> bool:
+async def inform(router: Router, deputy: Peer, nodes: Nodes) -> bool:
     """Tell the deputy which citizens there are, after each change and regularly.
 
     A deputy on the node of this process would be lost together with it. So if there is another
     node, it is ended. Returns True when it has ended, and another is to be appointed."""
-    heard = -1
+    seen = -1
     while True:
         alive = [m for m in router.members.values() if not (m.dead or m.stopped)]
         try:
-            async with asyncio.timeout(INFORM_S):
+            async with asyncio.timeout(INFORM_INTERVAL_S):
                 node = await deputy.know.remote(tuple((m.id, m.handle) for m in alive))
                 # Deputies of earlier releases do not say where they are.
-                if node == sites.here and sites.relay_node([]) not in (None, node):
+                if node == nodes.here and nodes.relay_node([]) not in (None, node):
                     await asyncio.to_thread(ray.kill, deputy.actor)
         except ActorDiedError:
             return True
         except (RayError, NotAdmitted, TimeoutError):
             pass  # it is told again
-        heard = await router.changed.heard(heard, INFORM_S)
+        seen = await router.changed.wait(seen, INFORM_INTERVAL_S)
 
 
 def appoint(

@@ -1,4 +1,4 @@
-"""What the coordinator and its deputy have in common: they relay calls and pulses."""
+"""The part that the coordinator and its deputy share: both relay calls and pulses."""
 
 from __future__ import annotations
 
@@ -13,9 +13,9 @@ from paxos_ray.coordinator.membership import placement
 from paxos_ray.coordinator.membership.membership import Membership
 from paxos_ray.coordinator.relaying.failure_detector import error_of
 from paxos_ray.coordinator.relaying.members import Member, find
-from paxos_ray.coordinator.relaying.rounds import complete
 from paxos_ray.coordinator.relaying.router import Router
 from paxos_ray.machines import encode_open
+from paxos_ray.retry import spawn
 from paxos_ray.serving.applied_log import end_process
 from paxos_ray.transport.ray_calls import as_remote, create_named, normal_priority
 from paxos_ray.wire import messages
@@ -25,42 +25,41 @@ from paxos_ray.wire.settings import Settings, TargetSize, namespace
 
 log = logging.getLogger("paxos_ray")
 
-SOON_S = 0.25
-AGAIN_S = 1.0
+INTRODUCTION_WAIT_S = 0.25
+"""How long to collect introductions before the citizen with the latest government is asked."""
 
+RETRY_DELAY_S = 1.0
 
-LEFT_S = 5.0
+LEAVE_TIMEOUT_S = 5.0
 """A relay that was told to leave, and is not restarted within this time, ends by itself."""
 
 
 class Relay:
-    """Serves clients. It stores nothing: when it starts, it learns all that it needs from the
+    """Serves clients. It stores nothing: when it starts, it learns the island's state from the
     citizens."""
 
     def __init__(self, router: Router, target: TargetSize) -> None:
         self.router = router
-        self.population = Membership(router, target)
+        self.membership = Membership(router, target)
         self.ready = asyncio.Event()
-        self._missed: list[Member] = []  # citizens that did not introduce themselves
+        self._silent: list[Member] = []  # citizens that did not introduce themselves
 
     async def open(self) -> bytes:
-        """Open a session, with the lifetime of this island's sessions. Returns an `SessionOpened`,
-        sealed."""
+        """Open a session, with the lifetime of this island's sessions. Returns a sealed
+        `SessionOpened`."""
         lifetime_ms = self.router.settings.session_ms
-        answer: ClientAnswer = unseal(
-            await self.router.ask(messages.WRITE, encode_open(lifetime_ms))
-        )
+        answer: ClientAnswer = unseal(await self.write(encode_open(lifetime_ms)))
         opening = SessionOpened(answer.position, lifetime_ms, answer.level)
         return seal(opening, version=reply_version())
 
     async def write(self, body: bytes) -> bytes:
-        """Write an entry with this body to the log. Returns an `ClientAnswer`, sealed."""
+        """Write an entry with this body to the log. Returns a sealed `ClientAnswer`."""
         answer: bytes = await self.router.ask(messages.WRITE, body)
         return answer
 
     async def read(self, queries: bytes) -> bytes:
-        """Let the leader answer these queries, after it has confirmed that it leads. Returns an
-        `ClientAnswer`, sealed."""
+        """Let the leader answer these queries, after it has confirmed that it leads. Returns a
+        sealed `ClientAnswer`."""
         answer: bytes = await self.router.ask(messages.READ, queries)
         return answer
 
@@ -69,7 +68,7 @@ class Relay:
         tell them only after a second."""
         self.ready.clear()  # `alive` does not answer any more
         self.router.queue.leave()
-        asyncio.get_running_loop().call_later(LEFT_S, end_process)
+        asyncio.get_running_loop().call_later(LEAVE_TIMEOUT_S, end_process)
 
     async def alive(self) -> int:
         """The process id, once this relay is ready."""
@@ -81,7 +80,9 @@ class Relay:
         try:
             await self.recover(known)
         except Exception:
-            log.critical("island %s: this relay ends", self.router.island, exc_info=True)
+            log.critical(
+                "island %s: this relay cannot start, and ends", self.router.island, exc_info=True
+            )
             end_process()
             raise
 
@@ -100,53 +101,49 @@ class Relay:
         `known` are citizens and their actors. Ray is asked for more only if none of them knows the
         leader: while Ray's control service is away, that would block the whole process."""
         router = self.router
-        await self._consult([Member(id, handle, router.credentials) for id, handle in known])
+        await self._find_leader([Member(id, handle, router.credentials) for id, handle in known])
         if router.leader is None:
-            await self._consult(await self._ask_ray())
+            await self._find_leader(await self._list_citizens())
         if router.leader is not None:
-            if router.leader in self._missed and router.leader.able:
+            if router.leader in self._silent and router.leader.able:
                 # Ray cannot reach it, but may take long to find out whether it is dead.
                 probe = asyncio.ensure_future(error_of(router.leader.handle.probe.remote()))
                 router.failure_handler.suspect(router.leader, probe)
             if router.leader.able:
-                await self.look_after(router.leader)
+                await router.run_round(router.leader, "turn")
         self.ready.set()
         for member in list(router.members.values()):
             router.schedule(member, 0.05, sooner=True)
 
-    async def _consult(self, members: list[Member]) -> None:
+    async def _find_leader(self, members: list[Member]) -> None:
+        """Add these citizens, and ask all that are known until one names the leader."""
         router = self.router
         for member in members:
             router.members.setdefault(member.id, member)
-        asked = {router.spawn(self._meet(member)) for member in list(router.members.values())}
-        while asked and router.leader is None:
-            done, asked = await asyncio.wait(asked, timeout=SOON_S)
-            met = [found for task in done if (found := task.result()) is not None]
-            if met:
-                await self.look_after(max(met, key=lambda found: found.number))
+        pending = {spawn(self._introduce(member)) for member in list(router.members.values())}
+        while pending and router.leader is None:
+            done, pending = await asyncio.wait(pending, timeout=INTRODUCTION_WAIT_S)
+            introduced = list(filter(None, (task.result() for task in done)))
+            if introduced:
+                await router.run_round(max(introduced, key=lambda member: member.number), "turn")
 
-    async def _ask_ray(self) -> list[Member]:
+    async def _list_citizens(self) -> list[Member]:
         while True:
             try:
                 return await asyncio.to_thread(find, self.router.island, self.router.credentials)
             except (RayError, OSError, RuntimeError) as error:
-                log.warning("island %s: who is there, is not known: %s", self.router.island, error)
-                await asyncio.sleep(AGAIN_S)
+                log.warning("island %s: cannot list its citizens: %s", self.router.island, error)
+                await asyncio.sleep(RETRY_DELAY_S)
 
-    async def _meet(self, member: Member) -> Member | None:
+    async def _introduce(self, member: Member) -> Member | None:
         """Ask a citizen to introduce itself, and adopt its target size if that is the latest. None
         if it does not answer."""
-        introduction = await self.population.introduce(member)
+        introduction = await self.membership.introduce(member)
         if introduction is None:
-            self._missed.append(member)
+            self._silent.append(member)
             return None
-        self.population.target = max(self.population.target, introduction.target)
+        self.membership.target = max(self.membership.target, introduction.target)
         return member
-
-    async def look_after(self, member: Member) -> None:
-        """Run a turn of a citizen now."""
-        router = self.router
-        await complete(router, member, lambda each: each.ask("turn", router.owner, router.known))
 
 
 def start(

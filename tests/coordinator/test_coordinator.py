@@ -8,12 +8,12 @@ from typing import Any
 
 import pytest
 
-from paxos_ray.coordinator import coordinator as coordinators
-from paxos_ray.coordinator import deputy as deputies
-from paxos_ray.coordinator import relay as relays
+from paxos_ray.coordinator import coordinator as coordinator_module
+from paxos_ray.coordinator import deputy as deputy_module
+from paxos_ray.coordinator import relay as relay_module
 from paxos_ray.coordinator.coordinator import Coordinator
 from paxos_ray.coordinator.deputy import Deputy
-from paxos_ray.coordinator.membership import membership as populations
+from paxos_ray.coordinator.membership import membership as membership_module
 from paxos_ray.coordinator.relay import Relay
 from paxos_ray.wire.settings import Autoscale, Settings, TargetSize
 from paxos_ray.wire.signing import NO_SECRET
@@ -22,11 +22,11 @@ LIMIT_S = 60.0
 
 
 @pytest.fixture(autouse=True)
-def sites(monkeypatch: pytest.MonkeyPatch) -> None:
+def nodes(monkeypatch: pytest.MonkeyPatch) -> None:
     """There are no nodes, and no pauses between sweeps."""
-    nowhere = SimpleNamespace(keep=forever, here="", all=[], relay_node=lambda homes: None)
-    monkeypatch.setattr(populations, "Nodes", lambda *_: nowhere)
-    for module in (coordinators, deputies):
+    nowhere = SimpleNamespace(run=forever, here="", all=[], relay_node=lambda homes: None)
+    monkeypatch.setattr(membership_module, "Nodes", lambda *_: nowhere)
+    for module in (coordinator_module, deputy_module):
         monkeypatch.setattr(module, "SWEEP_INTERVAL_S", 0.0)
 
 
@@ -36,14 +36,14 @@ async def forever() -> None:
 
 async def coordinator() -> Coordinator:
     """Return a coordinator that has just started."""
-    made = Coordinator.__new__(Coordinator)
-    await made.__init__("island", "rome", Settings(), TargetSize(1, 3), NO_SECRET)  # type: ignore[misc]
-    return made
+    started = Coordinator.__new__(Coordinator)
+    await started.__init__("island", "rome", Settings(), TargetSize(1, 3), NO_SECRET)  # type: ignore[misc]
+    return started
 
 
-async def all_ends(router: Any) -> None:
+async def close(router: Any) -> None:
     router.close()
-    for task in list(router.times._tasks):
+    for task in asyncio.all_tasks() - {asyncio.current_task()}:
         task.cancel()
     await asyncio.sleep(0)
 
@@ -66,8 +66,8 @@ def fails_first(times: int) -> Any:
 def test_appointing_a_deputy_is_retried_until_it_succeeds(monkeypatch: pytest.MonkeyPatch) -> None:
     async def run() -> None:
         appoint, appointed = fails_first(3)
-        monkeypatch.setattr(deputies, "appoint", appoint)
-        monkeypatch.setattr(populations.Membership, "shaped", True)
+        monkeypatch.setattr(deputy_module, "appoint", appoint)
+        monkeypatch.setattr(membership_module.Membership, "shaped", True)
         informed: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
 
         async def inform(_: object, deputy: Any, __: object) -> bool:
@@ -75,22 +75,22 @@ def test_appointing_a_deputy_is_retried_until_it_succeeds(monkeypatch: pytest.Mo
                 informed.set_result(deputy.actor)
             return False
 
-        monkeypatch.setattr(deputies, "inform", inform)
-        made = await coordinator()
-        appointing = asyncio.ensure_future(made._appoint())
+        monkeypatch.setattr(deputy_module, "inform", inform)
+        started = await coordinator()
+        appointing = asyncio.ensure_future(started._appoint())
         async with asyncio.timeout(LIMIT_S):
             await appointed.wait()
             assert await informed == "done"
             await appointing
-        await all_ends(made._router)
+        await close(started._router)
 
     asyncio.run(run())
 
 
 async def sweeps_of_a_coordinator(sweep: Any) -> Any:
-    made = await coordinator()
-    made._router.sweep = sweep  # type: ignore[method-assign]
-    return made._router
+    started = await coordinator()
+    started._router.sweep = sweep  # type: ignore[method-assign]
+    return started._router
 
 
 async def sweeps_of_a_deputy(sweep: Any) -> Any:
@@ -113,7 +113,7 @@ def test_sweeps_continue_after_one_has_failed(begin: Any, monkeypatch: pytest.Mo
         router = await begin(sweep)
         async with asyncio.timeout(LIMIT_S):
             await swept.wait()
-        await all_ends(router)
+        await close(router)
 
     asyncio.run(run())
 
@@ -131,11 +131,11 @@ def test_a_relay_that_cannot_recover_ends_its_process(
 
     async def run() -> None:
         ended = asyncio.Event()
-        monkeypatch.setattr(relays, "end_process", ended.set)
+        monkeypatch.setattr(relay_module, "end_process", ended.set)
         router = await begin(print)
         async with asyncio.timeout(LIMIT_S):
             await ended.wait()
-        await all_ends(router)
+        await close(router)
 
     asyncio.run(run())
 
@@ -145,30 +145,30 @@ def test_a_caller_gets_its_own_target_size_even_if_there_is_a_later_one() -> Non
     later size, it would repeat its call, and so override the later one."""
 
     async def run() -> None:
-        made = await coordinator()
-        made._ready.set()
+        started = await coordinator()
+        started._ready.set()
         noted = asyncio.Event()
 
         async def introduce(_: object) -> None:
             await noted.wait()
 
         frozen = SimpleNamespace(able=True, introduction="frozen")
-        made._router.members = {"a": frozen}  # type: ignore[dict-item]
-        made._population.introduce = introduce  # type: ignore[assignment, method-assign]
-        first = asyncio.ensure_future(made.want(7, (), 1))
+        started._router.members = {"a": frozen}  # type: ignore[dict-item]
+        started._membership.introduce = introduce  # type: ignore[assignment, method-assign]
+        first = asyncio.ensure_future(started.want(7, (), 1))
         await asyncio.sleep(0)
         rules = Autoscale(2, 9, 100.0)
-        second = asyncio.ensure_future(made.want(6, (), 2))
+        second = asyncio.ensure_future(started.want(6, (), 2))
         await asyncio.sleep(0)
-        third = asyncio.ensure_future(made.autoscale(rules, 3))
+        third = asyncio.ensure_future(started.autoscale(rules, 3))
         await asyncio.sleep(0)
         noted.set()
         assert await first == TargetSize(2, 7)
         assert await second == TargetSize(3, 6)
         assert (await third).autoscale == rules
-        assert made._population.target.version == 4
-        assert await made.want(7, (), 1) == made._population.target, "it came again, too late"
-        made._router.members = {}
-        await all_ends(made._router)
+        assert started._membership.target.version == 4
+        assert await started.want(7, (), 1) == started._membership.target, "it came again, too late"
+        started._router.members = {}
+        await close(started._router)
 
     asyncio.run(run())

@@ -41,7 +41,7 @@ class Actor:
         return self.calls[-1]
 
 
-def told(*actors: Actor) -> tuple[tuple[str, Any], ...]:
+def citizens_of(*actors: Actor) -> tuple[tuple[str, Any], ...]:
     return tuple((f"citizen {number}", actor) for number, actor in enumerate(actors))
 
 
@@ -57,15 +57,15 @@ async def all_that_is_ready() -> None:
 def test_a_deputy_calls_each_citizen_once_and_forgets_removed_ones() -> None:
     async def play() -> None:
         deputy, one, other = Deputy("shop", "republic", Settings(5, 3)), Actor(), Actor()
-        telling = asyncio.ensure_future(deputy.know(told(one, other)))
+        informing = asyncio.ensure_future(deputy.know(citizens_of(one, other)))
         await all_that_is_ready()
         other.calls[0].set_result(None)
         await all_that_is_ready()
         assert await known(deputy) == ("citizen 1",), "the first has not answered yet"
         one.calls[0].set_exception(RayError("away"))
-        await telling
+        await informing
         assert set(await known(deputy)) == {"citizen 0", "citizen 1"}, "Ray said where it was"
-        await deputy.know(told(one))
+        await deputy.know(citizens_of(one))
         assert await known(deputy) == ("citizen 0",)
         assert len(one.calls) == 1, "once is enough"
 
@@ -77,11 +77,11 @@ def test_a_citizen_that_hangs_is_called_once() -> None:
 
     async def play() -> None:
         deputy, one = Deputy("shop", "republic", Settings(5, 3)), Actor()
-        telling = [asyncio.ensure_future(deputy.know(told(one))) for _ in range(3)]
+        informing = [asyncio.ensure_future(deputy.know(citizens_of(one))) for _ in range(3)]
         await all_that_is_ready()
         assert len(one.calls) == 1
         one.calls[0].set_result(None)
-        await asyncio.gather(*telling)
+        await asyncio.gather(*informing)
         assert await known(deputy) == ("citizen 0",)
 
     asyncio.run(play())
@@ -95,21 +95,21 @@ def test_a_deputy_on_the_coordinators_node_is_replaced_if_there_is_another_node(
     monkeypatch.setattr("ray.kill", killed.append)
 
     async def play() -> None:
-        router, told = Router("shop", Settings()), asyncio.Event()
+        router, informed = Router("shop", Settings()), asyncio.Event()
 
         async def know(_: object) -> str:
             if killed:
                 raise ActorDiedError
-            told.set()
+            informed.set()
             return "here"
 
         deputy: Any = SimpleNamespace(know=SimpleNamespace(remote=know), actor="the deputy")
-        sites: Any = SimpleNamespace(here="here", relay_node=lambda _: next(iter(others), None))
-        informing = asyncio.ensure_future(inform(router, deputy, sites))
-        await told.wait()
+        nodes: Any = SimpleNamespace(here="here", relay_node=lambda _: next(iter(others), None))
+        informing = asyncio.ensure_future(inform(router, deputy, nodes))
+        await informed.wait()
         while ended and not killed:  # noqa: ASYNC110 - it is killed in a thread
             await asyncio.sleep(0.001)
-        router.changed.ring()
+        router.changed.notify()
         await all_that_is_ready()
         assert informing.done() is ended
         assert killed == ["the deputy"] * ended

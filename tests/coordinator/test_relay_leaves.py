@@ -23,7 +23,7 @@ def test_unanswered_and_new_calls_fail_at_once_when_a_relay_leaves() -> None:
         assert await relay.alive() > 0
         waits = asyncio.ensure_future(relay.write(encode_pass()))
         await asyncio.sleep(0)
-        assert not waits.done(), "there is nobody who leads"
+        assert not waits.done(), "there is no leader"
         relay.leave()
         for asked in (waits, relay.write(encode_pass()), relay.read(b""), relay.open()):
             with pytest.raises(RayActorError):

@@ -11,8 +11,8 @@ import pytest
 from ray.exceptions import ActorUnavailableError
 
 from paxos_ray.coordinator.deputy import Deputy
-from paxos_ray.coordinator.membership import membership as populations
-from paxos_ray.coordinator.relaying import discovery as strangers
+from paxos_ray.coordinator.membership import membership as membership_module
+from paxos_ray.coordinator.relaying import discovery as discovery_module
 from paxos_ray.coordinator.relaying.members import Member
 from paxos_ray.wire import messages
 from tests.support import fake_cluster
@@ -39,10 +39,10 @@ def perform(monkeypatch: pytest.MonkeyPatch) -> Callable[[Play], None]:
 
     def run(play: Play) -> None:
         async def whole() -> None:
-            stage = FakeCluster()
-            await stage.open()
-            await play(stage)
-            stage.close()
+            cluster = FakeCluster()
+            await cluster.open()
+            await play(cluster)
+            cluster.close()
 
         with fake_cluster.simulated_loop(monkeypatch) as loop:
             loop.run_until_complete(whole())
@@ -50,27 +50,27 @@ def perform(monkeypatch: pytest.MonkeyPatch) -> Callable[[Play], None]:
     return run
 
 
-class Directory:
-    """Ray's control service. It answers a request only when `say` is called."""
+class FakeControlService:
+    """Ray's control service. It answers a request only when `answer` is called."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
         self.asked: list[str] = []
-        self._said: asyncio.Future[Member | None] | None = None
-        monkeypatch.setattr(strangers.asyncio, "to_thread", self._look_up)
+        self._answer: asyncio.Future[Member | None] | None = None
+        monkeypatch.setattr(discovery_module.asyncio, "to_thread", self._look_up)
 
-    def say(self, what: Member | None) -> None:
-        assert self._said is not None
-        self._said.set_result(what)
+    def answer(self, member: Member | None) -> None:
+        assert self._answer is not None
+        self._answer.set_result(member)
 
     async def _look_up(self, function: object, island: str, id: str, _: object) -> Member | None:
         self.asked.append(id)
-        self._said = asyncio.get_running_loop().create_future()
-        return await self._said
+        self._answer = asyncio.get_running_loop().create_future()
+        return await self._answer
 
 
 def test_both_relays_answer_their_clients(perform: Callable[[Play], None]) -> None:
-    async def play(stage: FakeCluster) -> None:
-        first, second = await stage.enter(), await stage.enter()
+    async def play(cluster: FakeCluster) -> None:
+        first, second = await cluster.enter(), await cluster.enter()
         known = first.known
         longest = await asyncio.gather(longest_write(first, LONG_S), longest_write(second, LONG_S))
         assert max(longest) < 40 * CALL_S
@@ -82,21 +82,21 @@ def test_both_relays_answer_their_clients(perform: Callable[[Play], None]) -> No
 def test_a_relay_that_hangs_with_a_pulse_of_the_leader_delays_others_only_briefly(
     perform: Callable[[Play], None],
 ) -> None:
-    async def play(stage: FakeCluster) -> None:
+    async def play(cluster: FakeCluster) -> None:
         loop = asyncio.get_running_loop()
         stands_until = 0.0
 
         def way_s() -> float:
             return CALL_S + max(0.0, stands_until - loop.time())
 
-        first, second = await stage.enter(way_s), await stage.enter()
+        first, second = await cluster.enter(way_s), await cluster.enter()
         known = second.known
         asked = asyncio.ensure_future(longest_write(first, LONG_S))
         for number in range(12):  # it hangs at different points of both relays' rounds
             stood = asyncio.ensure_future(longest_write(second, 0.4 + number * CALL_S * 5 / 6))
             await stood
             stands_until = loop.time() + 1.5
-            patience_s = AGAIN_S * stage.settings.timeout_ms / 1000
+            patience_s = AGAIN_S * cluster.settings.timeout_ms / 1000
             assert await longest_write(second, 1.5) < patience_s + 40 * CALL_S < SOON_S
         asked.cancel()
         assert second.known == known, "that costs no election"
@@ -108,20 +108,20 @@ def test_a_relay_that_gets_no_answers_from_ray_serves_its_clients(
     perform: Callable[[Play], None], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """One relay cannot reach the control service, and the other one launches new citizens."""
-    directory = Directory(monkeypatch)
+    control_service = FakeControlService(monkeypatch)
 
-    async def play(stage: FakeCluster) -> None:
-        cut_off, other = await stage.enter(), await stage.enter()
+    async def play(cluster: FakeCluster) -> None:
+        cut_off, other = await cluster.enter(), await cluster.enter()
         writing = asyncio.ensure_future(longest_write(cut_off, LONG_S))
-        await stage.arrive(other, "d")
-        await stage.arrive(other, "e")
+        await cluster.arrive(other, "d")
+        await cluster.arrive(other, "e")
         await until(other, lambda government: len(government.parliament) == 5)
         known = other.known
         assert await longest_write(other, LONG_S) < SOON_S
         assert await writing < SOON_S
         assert await longest_write(cut_off, LONG_S) < SOON_S, "whether or not the other has clients"
-        assert set(directory.asked) == {"d", "e"} and "d" not in cut_off.members
-        assert other.known == known, "no majority is broken by who does not know it"
+        assert set(control_service.asked) == {"d", "e"} and "d" not in cut_off.members
+        assert other.known == known, "a relay that lacks a citizen causes no election"
 
     perform(play)
 
@@ -130,14 +130,14 @@ def test_a_single_relay_sends_pulses_to_the_citizens_that_it_knows(
     perform: Callable[[Play], None], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """It does not leave pulses to other relays for ever."""
-    directory = Directory(monkeypatch)
+    control_service = FakeControlService(monkeypatch)
 
-    async def play(stage: FakeCluster) -> None:
-        cut_off, other = await stage.enter(), await stage.enter()
-        await stage.arrive(other, "d")
-        stage.leave(other)
-        assert await write(cut_off) < 2 * stage.settings.timeout_ms / 1000
-        assert directory.asked == ["d"]
+    async def play(cluster: FakeCluster) -> None:
+        cut_off, other = await cluster.enter(), await cluster.enter()
+        await cluster.arrive(other, "d")
+        cluster.leave(other)
+        assert await write(cut_off) < 2 * cluster.settings.timeout_ms / 1000
+        assert control_service.asked == ["d"]
 
     perform(play)
 
@@ -146,13 +146,13 @@ def test_a_single_relay_soon_goes_on_at_full_speed(
     perform: Callable[[Play], None], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """It finds out that it is alone, also without clients."""
-    Directory(monkeypatch)
+    FakeControlService(monkeypatch)
 
-    async def play(stage: FakeCluster) -> None:
-        one, other = await stage.enter(), await stage.enter()
-        await stage.arrive(other, "d")
-        stage.leave(other)
-        async with asyncio.timeout(3 * stage.settings.timeout_ms / 1000):
+    async def play(cluster: FakeCluster) -> None:
+        one, other = await cluster.enter(), await cluster.enter()
+        await cluster.arrive(other, "d")
+        cluster.leave(other)
+        async with asyncio.timeout(3 * cluster.settings.timeout_ms / 1000):
             await one.ask(messages.EMIGRATE, "d")
         assert await longest_write(one, LONG_S) < SOON_S
 
@@ -162,15 +162,15 @@ def test_a_single_relay_soon_goes_on_at_full_speed(
 def test_an_unknown_citizen_is_known_once_ray_has_answered(
     perform: Callable[[Play], None], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    directory = Directory(monkeypatch)
+    control_service = FakeControlService(monkeypatch)
 
-    async def play(stage: FakeCluster) -> None:
-        cut_off, other = await stage.enter(), await stage.enter()
-        await stage.arrive(other, "d")
+    async def play(cluster: FakeCluster) -> None:
+        cut_off, other = await cluster.enter(), await cluster.enter()
+        await cluster.arrive(other, "d")
         await write(cut_off)
         assert cut_off.discovery.unknown == ("d",)
-        directory.say(other.members["d"])
-        stage.leave(other)
+        control_service.answer(other.members["d"])
+        cluster.leave(other)
         await asyncio.sleep(0.0)
         assert await write(cut_off) < 40 * CALL_S
         assert cut_off.members["d"].listed
@@ -182,24 +182,24 @@ def test_a_citizen_that_ray_does_not_know_is_not_waited_for(
     perform: Callable[[Play], None], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Ray does not know citizens that are dead."""
-    directory = Directory(monkeypatch)
+    control_service = FakeControlService(monkeypatch)
 
-    async def play(stage: FakeCluster) -> None:
-        first, other = await stage.enter(), await stage.enter()
-        await stage.arrive(other, "d")
+    async def play(cluster: FakeCluster) -> None:
+        first, other = await cluster.enter(), await cluster.enter()
+        await cluster.arrive(other, "d")
         await write(first)
-        stage.leave(other)
-        directory.say(None)
+        cluster.leave(other)
+        control_service.answer(None)
         await asyncio.sleep(0.0)
         assert first.discovery.unknown == ()
         assert await write(first) < SOON_S
         assert await first.discovery.find("d") is None
-        assert directory.asked == ["d"], "it has just been asked"
+        assert control_service.asked == ["d"], "it has just been asked"
 
     perform(play)
 
 
-class Away:
+class UnreachableHandle:
     """The handle of an actor whose node is lost. Ray says that it cannot be reached, or nothing."""
 
     def __init__(self, silent: bool) -> None:
@@ -221,14 +221,14 @@ def test_a_deputy_soon_replaces_a_leader_that_was_lost_with_the_coordinator(
     perform: Callable[[Play], None],
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(populations, "Nodes", lambda *_: SimpleNamespace(here=""))
+    monkeypatch.setattr(membership_module, "Nodes", lambda *_: SimpleNamespace(here=""))
 
-    async def play(stage: FakeCluster) -> None:
+    async def play(cluster: FakeCluster) -> None:
         loop = asyncio.get_running_loop()
         await asyncio.sleep(10.0)  # a real clock is never near 0
-        deputy = Deputy("island", "republic", stage.settings)
-        others = {id: Handle(id, stage.actors[id], lambda: CALL_S) for id in ("b", "c")}
-        deputy._citizens = {"a": Away(silent), **others}
+        deputy = Deputy("island", "republic", cluster.settings)
+        others = {id: Handle(id, cluster.actors[id], lambda: CALL_S) for id in ("b", "c")}
+        deputy._citizens = {"a": UnreachableHandle(silent), **others}
         began = loop.time()
         await deputy.open()
         assert loop.time() - began < soon_s
@@ -248,10 +248,10 @@ def test_a_relay_has_a_leader_replaced_that_ray_has_given_up(
     async def nobody(*_: object) -> None:
         pass
 
-    monkeypatch.setattr(strangers.asyncio, "to_thread", nobody)
+    monkeypatch.setattr(discovery_module.asyncio, "to_thread", nobody)
 
-    async def play(stage: FakeCluster) -> None:
-        first, second = await stage.enter(), await stage.enter()
+    async def play(cluster: FakeCluster) -> None:
+        first, second = await cluster.enter(), await cluster.enter()
         second.forget(second.members["a"])
         longest = asyncio.ensure_future(longest_write(first, LONG_S))
         assert await write(second) < 2 * fake_cluster.SWEEP_S
@@ -274,14 +274,14 @@ def test_a_follower_is_replaced_that_ray_has_given_up(
     async def silence(_: str) -> None:
         await asyncio.get_running_loop().create_future()
 
-    monkeypatch.setattr(strangers.asyncio, "to_thread", nobody)
+    monkeypatch.setattr(discovery_module.asyncio, "to_thread", nobody)
 
-    async def play(stage: FakeCluster) -> None:
-        cut_off, other = await stage.enter(), await stage.enter()
+    async def play(cluster: FakeCluster) -> None:
+        cut_off, other = await cluster.enter(), await cluster.enter()
         monkeypatch.setattr(cut_off.discovery, "_look_up", silence)
         other.forget(other.members[lost])
         writing = [asyncio.ensure_future(longest_write(each, 10.0)) for each in (cut_off, other)]
-        await stage.arrive(other, "d")
+        await cluster.arrive(other, "d")
         async with asyncio.timeout(9.0):
             await until(other, lambda government: lost not in government.citizens)
         assert max(await asyncio.gather(*writing)) < SOON_S, "both go on to serve their clients"

@@ -197,9 +197,9 @@ class FakeCluster:
 
 async def until(router: Router, predicate: Callable[[Government], bool]) -> None:
     """Wait until the relay knows a government that satisfies `predicate`."""
-    heard = router.changed.rung
+    seen = router.changed.count
     while router.government is None or not predicate(router.government):
-        heard = await router.changed.heard(heard, SWEEP_S)
+        seen = await router.changed.wait(seen, SWEEP_S)
 
 
 async def write(router: Router) -> float:

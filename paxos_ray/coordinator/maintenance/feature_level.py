@@ -18,38 +18,42 @@ from paxos_ray.wire.messages import ClientAnswer
 
 log = logging.getLogger("paxos_ray")
 
-_LOOK_S = 1.0
-_AGAIN_S = 2.0
+_POLL_INTERVAL_S = 1.0
+_RETRY_DELAY_S = 2.0
 
 
-async def keep_level(router: Router) -> None:
+async def raise_feature_level(router: Router) -> None:
     """Run for ever: raise the level whenever all citizens have reported that they support it."""
-    heard = -1
-    await _learn(router, messages.READ, seal([]))  # the level may have been raised before
+    seen = -1
+    await _call_leader(router, messages.READ, seal([]))  # the level may have been raised before
     while True:
         government = router.government
-        common = FIRST if government is None else _common(router, government)
+        common = FIRST if government is None else _common_level(router, government)
         if government is None or common <= router.level:
-            heard = await router.changed.heard(heard, _LOOK_S)
+            seen = await router.changed.wait(seen, _POLL_INTERVAL_S)
             continue
-        await _learn(router, messages.WRITE, encode_raise(common, sorted(government.citizens)))
+        await _call_leader(
+            router, messages.WRITE, encode_raise(common, sorted(government.citizens))
+        )
         if router.level < common:  # a citizen has joined meanwhile
-            await asyncio.sleep(_AGAIN_S)
+            await asyncio.sleep(_RETRY_DELAY_S)
 
 
-def _common(router: Router, government: Government) -> int:
+def _common_level(router: Router, government: Government) -> int:
     """The highest level that all citizens support; `FIRST` while one has not reported its own."""
     members = [router.members.get(id) for id in government.citizens]
     introductions = [None if member is None else member.introduction for member in members]
-    return min(FIRST if each is None else each.level for each in introductions)
+    return min(
+        FIRST if introduction is None else introduction.level for introduction in introductions
+    )
 
 
-async def _learn(router: Router, kind: str, payload: bytes) -> None:
+async def _call_leader(router: Router, kind: str, payload: bytes) -> None:
     """Make a call to the leader, and note the island's level, which is in each answer."""
     try:
         answer: ClientAnswer = unseal(await router.ask(kind, payload))
     except Exception as error:  # noqa: BLE001 - it is tried again
-        log.warning("island %s: its feature level is not known: %s", router.island, error)
-        await asyncio.sleep(_AGAIN_S)
+        log.warning("island %s: cannot read or raise its feature level: %s", router.island, error)
+        await asyncio.sleep(_RETRY_DELAY_S)
     else:
         router.level = max(router.level, answer.level)

@@ -1,9 +1,9 @@
-"""Sees to it that each voter has all large values that the island mentions, see
+"""Ensures that each voter has all large values that the island's state refers to, see
 `wire.large_values`.
 
 Clients send new values to the voters. The coordinator lets citizens that have become voters since
-get what they lack from others, and citizens delete what is not mentioned any more when they are
-asked. A damaged copy counts as lacking, so it is replaced in the same way.
+get the values that they lack from others. When they are asked, citizens also delete values that
+have no reference any more. A damaged copy counts as lacking, so it is replaced in the same way.
 """
 
 from __future__ import annotations
@@ -18,57 +18,57 @@ from ray.exceptions import RayTaskError
 
 from paxos_ray.coordinator.relaying.members import Member
 from paxos_ray.coordinator.relaying.router import Router
-from paxos_ray.machines.level import LARGE_VALUES
+from paxos_ray.machines.level import Feature
 from paxos_ray.transport.peer import PendingCall
 from paxos_ray.wire.errors import StorageError
 from paxos_ray.wire.large_values import Content, format_keys
 
 log = logging.getLogger("paxos_ray")
 
-LOOK_S = 5.0
+POLL_INTERVAL_S = 5.0
 """How often the citizens are asked, in seconds, if nothing changes."""
 
-AGAIN_S = 0.5
-"""The pause between two rounds of questions at least."""
+MIN_INTERVAL_S = 0.5
+"""The least time between two comparisons."""
 
 REPORT_DELAY_S = 5.0
 """Lost values are reported when none has turned up, and no citizen has joined, for this time, in
 seconds: a restore sends its values only when the island has its size."""
 
-AT_ONCE = 4
+PARALLEL_PIECES = 4
 """How many pieces of a value are copied at the same time."""
 
-_MOST = 100  # values that a citizen names in one answer, besides the lost ones
+_MAX_NAMED = 100  # values that a citizen names in one answer, besides the lost ones
 _KEYS_IN_STATUS = 10
-_PIECE_S = 60.0
-_ANSWER_S = 10.0
+_PIECE_TIMEOUT_S = 60.0
+_ANSWER_TIMEOUT_S = 10.0
 
 Lacking = dict[Content, Sequence[str]]
-"""Values, each with its keys in `MENTIONS`. Citizens of earlier releases name no keys."""
+"""Values, each with its keys in `REFERENCES_MAP`. Citizens of earlier releases name no keys."""
 
 
-class LargeValuesUpkeep:
+class LargeValueRepair:
     """Copies large values between the citizens of one island."""
 
     def __init__(self, router: Router) -> None:
         self.copying: dict[str, int] = {}
         """How many values each voter is to get."""
         self._router = router
-        self._present: bool | None = None  # whether there are any values
-        self._whole_since = -1  # the number of the last government whose voters had all of them
-        self._lost: Lacking = {}  # nobody has them
+        self._has_values: bool | None = None  # whether there are any values
+        self._complete_in = -1  # the number of the last government whose voters had all of them
+        self._lost: Lacking = {}  # no citizen has them
         self._reported: Lacking = {}  # those of them that are in the log and the status
         self._report_at = 0.0
-        self._number = -1  # of the government at the last comparison
+        self._government_number = -1  # of the government at the last comparison
         self._searched: set[Member] = set()  # the citizens that were asked for the lost values
         self._full: dict[str, str] = {}  # id -> why the voter cannot take a value
 
     def can_spare(self, others: bool) -> bool:
         """Whether a citizen may leave now, given whether `others` are leaving: only if all voters
         have all large values that are not lost, or there are none."""
-        if self._present is False:
+        if self._has_values is False:
             return True
-        return not others and self._whole_since == self._router.known
+        return not others and self._complete_in == self._router.known
 
     def describe(self) -> list[str]:
         """Lines for the status of the island."""
@@ -76,77 +76,90 @@ class LargeValuesUpkeep:
         lines += [f"{id} cannot take a large value: {why}" for id, why in self._full.items()]
         return [*lines, _format_lost(self._reported, _KEYS_IN_STATUS)] if self._reported else lines
 
-    async def keep(self) -> None:
-        """Run for ever: compare what the citizens have after each change, and regularly."""
-        heard = -1
+    async def run(self) -> None:
+        """Run for ever: compare the citizens' values after each change, and regularly."""
+        seen = -1
         while True:
             try:
-                done = await self._look()
+                done = await self._compare()
             except Exception:
                 log.exception("island %s: copying large values failed", self._router.island)
                 done = True
-            await asyncio.sleep(AGAIN_S)
+            await asyncio.sleep(MIN_INTERVAL_S)
             if done:
-                heard = await self._router.changed.heard(heard, LOOK_S)
+                seen = await self._router.changed.wait(seen, POLL_INTERVAL_S)
 
-    async def _look(self) -> bool:
-        """Compare what the citizens have. Returns whether no voter lacks anything."""
+    async def _compare(self) -> bool:
+        """Compare the citizens' values, and copy missing ones. Returns whether no voter lacks
+        any."""
         router, government = self._router, self._router.government
         members = [m for m in router.members.values() if m.able and router.has(m)]
         if government is None or not all(m.introduction for m in members):
             return False
-        members = [m for m in members if m.introduction and m.introduction.level >= LARGE_VALUES]
-        most = _MOST + len(self._lost)
-        answers = await asyncio.gather(*(self._lacking(member, most) for member in members))
-        told = {m: answer for m, answer in zip(members, answers, strict=True) if answer is not None}
-        voters = [member for member in told if member.id in government.parliament]
-        lacking = {m: told[m][1] for m in voters if told[m][1]}
-        if members and not told:
+        level = Feature.LARGE_VALUES
+        members = [m for m in members if m.introduction and m.introduction.level >= level]
+        limit = _MAX_NAMED + len(self._lost)
+        answers = await asyncio.gather(*(self._lacking(member, limit) for member in members))
+        reports = {
+            m: answer for m, answer in zip(members, answers, strict=True) if answer is not None
+        }
+        voters = [member for member in reports if member.id in government.parliament]
+        lacking = {m: reports[m][1] for m in voters if reports[m][1]}
+        if members and not reports:
             return False
-        self._present = any(count for count, _ in told.values())
-        if government.number != self._number or len(government.citizens) == 1 < len(router.members):
-            self._number, self._report_at = government.number, time.monotonic() + REPORT_DELAY_S
-        sources = [*voters, *(member for member in told if member not in voters)]
-        await self._find_lost([told[voter][1] for voter in voters], sources)
-        wanted = {m: [each for each in lacking[m] if each not in self._lost] for m in lacking}
+        self._has_values = any(count for count, _ in reports.values())
+        if government.number != self._government_number or len(government.citizens) == 1 < len(
+            router.members
+        ):
+            self._government_number, self._report_at = (
+                government.number,
+                time.monotonic() + REPORT_DELAY_S,
+            )
+        sources = [*voters, *(member for member in reports if member not in voters)]
+        await self._find_lost([reports[voter][1] for voter in voters], sources)
+        wanted = {m: [value for value in lacking[m] if value not in self._lost] for m in lacking}
         self.copying = {member.id: len(contents) for member, contents in wanted.items() if contents}
         self._full = {id: why for id, why in self._full.items() if id in self.copying}
         copied = await asyncio.gather(*(self._fill(m, wanted[m], sources) for m in wanted))
-        all_named = all(len(contents) < most for contents in lacking.values())
+        all_named = all(len(contents) < limit for contents in lacking.values())
         if all(copied) and all_named and len(voters) == len(government.parliament):
-            self._whole_since = government.number
+            self._complete_in = government.number
         self.copying = {}
         return not lacking
 
-    async def _lacking(self, member: Member, most: int) -> tuple[int, Lacking] | None:
-        """How many large values there are, and at most `most` of those that a citizen lacks."""
-        asked = member.citizen.lacking_values.remote(most)
-        answer = await self._router.citizens.attempt(member, asked, _ANSWER_S)
+    async def _lacking(self, member: Member, limit: int) -> tuple[int, Lacking] | None:
+        """How many large values there are, and at most `limit` of those that a citizen lacks."""
+        call = member.citizen.lacking_values.remote(limit)
+        answer = await self._router.citizens.attempt(member, call, _ANSWER_TIMEOUT_S)
         if answer is None:
             return None
         pairs = zip_longest(answer[1], answer[2] if len(answer) > 2 else (), fillvalue=())
         return answer[0], {Content(*content): keys for content, keys in pairs}
 
     async def _find_lost(self, lacking: list[Lacking], members: list[Member]) -> None:
-        """Note the values that none of these citizens has, given what each voter lacks."""
+        """Note the values that none of these citizens has, given those that each voter lacks."""
         lost: Lacking = {}
         searched = self._lost if self._searched.issuperset(members) else {}
         for content in dict.fromkeys(chain(*lacking)):
-            if all(content in each for each in lacking) and (
+            if all(content in values for values in lacking) and (
                 content in searched or await self._nobody_has(content, members)
             ):
-                lost[content] = max((each[content] for each in lacking), key=len)
+                lost[content] = max((values[content] for values in lacking), key=len)
         if not self._lost or self._lost.keys() - lost.keys():
             self._report_at = time.monotonic() + REPORT_DELAY_S
         self._lost, self._searched = lost, set(members)
         self._report_lost()
 
     def _report_lost(self) -> None:
-        new = {each: keys for each, keys in self._lost.items() if each not in self._reported}
+        new = {
+            content: keys for content, keys in self._lost.items() if content not in self._reported
+        }
         if new and time.monotonic() >= self._report_at:
-            log.error("island %s: %s", self._router.island, _format_lost(new, _MOST))
+            log.error("island %s: %s", self._router.island, _format_lost(new, _MAX_NAMED))
             new = {}
-        self._reported = {each: keys for each, keys in self._lost.items() if each not in new}
+        self._reported = {
+            content: keys for content, keys in self._lost.items() if content not in new
+        }
 
     async def _nobody_has(self, content: Content, members: Iterable[Member]) -> bool:
         for member in members:
@@ -156,9 +169,9 @@ class LargeValuesUpkeep:
 
     async def _has(self, member: Member, content: Content) -> bool | None:
         """Whether this citizen has the value; None if it does not answer."""
-        asked = member.citizen.has_value.remote(tuple(content))
-        limit_s = _ANSWER_S + content.verify_s
-        has: bool | None = await self._router.citizens.attempt(member, asked, limit_s)
+        call = member.citizen.has_value.remote(tuple(content))
+        limit_s = _ANSWER_TIMEOUT_S + content.verify_s
+        has: bool | None = await self._router.citizens.attempt(member, call, limit_s)
         return has
 
     async def _fill(self, member: Member, lacking: list[Content], sources: list[Member]) -> bool:
@@ -188,7 +201,7 @@ class LargeValuesUpkeep:
     async def _copy(self, content: Content, source: Member, member: Member) -> bool:
         """Copy a value. The pieces go from one node to the other, and not through this process.
         Raises `StorageError` if the citizen has no room for it."""
-        free, plain = asyncio.Semaphore(AT_ONCE), tuple(content)
+        slots, plain = asyncio.Semaphore(PARALLEL_PIECES), tuple(content)
         refusals: list[StorageError] = []
 
         async def taken(call: PendingCall) -> bool:
@@ -201,12 +214,12 @@ class LargeValuesUpkeep:
                 return False
 
         async def copy(number: int) -> bool:
-            async with free:
+            async with slots:
                 if refusals:
                     return False
-                kept = taken(member.keep_piece(plain, number, source.read_piece(plain, number)))
-                limit_s = _PIECE_S + content.verify_s
-                return bool(await self._router.citizens.attempt(member, kept, limit_s))
+                stored = taken(member.keep_piece(plain, number, source.read_piece(plain, number)))
+                limit_s = _PIECE_TIMEOUT_S + content.verify_s
+                return bool(await self._router.citizens.attempt(member, stored, limit_s))
 
         copied = any(await asyncio.gather(*map(copy, range(content.pieces))))
         if refusals and not copied:
@@ -214,9 +227,9 @@ class LargeValuesUpkeep:
         return copied
 
 
-def _format_lost(lost: Lacking, most: int) -> str:
-    """Says that these values are lost, and names at most `most` of their keys."""
+def _format_lost(lost: Lacking, limit: int) -> str:
+    """The report that these values are lost, with at most `limit` of their keys."""
     count = "1 large value is" if len(lost) == 1 else f"{len(lost):,} large values are"
-    keys = format_keys(chain(*lost.values()), most)
+    keys = format_keys(chain(*lost.values()), limit)
     text = f"{count} lost: no citizen that answers has an intact copy"
     return f"{text}. Put again, or delete: {keys}" if keys else text

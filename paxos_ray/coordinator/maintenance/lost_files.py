@@ -8,7 +8,7 @@ from collections.abc import Callable
 
 from ray.exceptions import RayError
 
-from paxos_ray.coordinator.maintenance.large_values import LargeValuesUpkeep
+from paxos_ray.coordinator.maintenance.large_values import LargeValueRepair
 from paxos_ray.coordinator.membership.membership import Membership
 from paxos_ray.coordinator.membership.stored_files import TASK_LIMIT_S, run_on_node
 from paxos_ray.coordinator.relaying.router import Router
@@ -22,30 +22,32 @@ INTERVAL_S = 1.0
 
 
 async def delete_lost_files(
-    router: Router, membership: Membership, values: LargeValuesUpkeep, is_new: Callable[[], bool]
+    router: Router, membership: Membership, values: LargeValueRepair, is_new: Callable[[], bool]
 ) -> None:
     """Run for ever: sweep the directory on all nodes whenever citizens or nodes have changed, and
     the island is complete again. While a large value is lost, all copies of values are kept.
     `is_new` says whether this process has founded the island, so that nothing is left of others."""
-    storage, news = router.settings.storage, -1
-    seen: set[str] = set()
+    storage, seen_changes = router.settings.storage, -1
+    known_ids: set[str] = set()
     swept: object = None
     while storage is not None:
-        news = await router.changed.heard(news, INTERVAL_S)
+        seen_changes = await router.changed.wait(seen_changes, INTERVAL_S)
         government = router.government
         if government is None:
             continue
-        seen.update(government.citizens)
+        known_ids.update(government.citizens)
         if not membership.shaped or not values.can_spare(False):
             continue
-        present, whole = {*government.citizens, *router.members}, not values.describe()
-        former = seen - present
-        now = former, whole, {node.id for node in membership.sites.all}
-        if now != swept and (former or not is_new()):
-            swept = now
+        present, sweeps_values = {*government.citizens, *router.members}, not values.describe()
+        former = known_ids - present
+        situation = former, sweeps_values, {node.id for node in membership.nodes.all}
+        if situation != swept and (former or not is_new()):
+            swept = situation
             citizens = Citizens(router.republic, government.number, present, former)
-            nodes = membership.sites.all
-            await asyncio.gather(*(_sweep(node, storage, citizens, whole) for node in nodes))
+            nodes = membership.nodes.all
+            await asyncio.gather(
+                *(_sweep(node, storage, citizens, sweeps_values) for node in nodes)
+            )
 
 
 async def _sweep(node: Node, storage: str, citizens: Citizens, values: bool) -> None:

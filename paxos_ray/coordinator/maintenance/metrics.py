@@ -24,8 +24,8 @@ log = logging.getLogger("paxos_ray")
 VARIABLE = "PAXOS_RAY_METRICS"
 """There are no metrics if this variable is 0 in the environment of the nodes."""
 
-PERIOD_S = 5.0
-LIMIT_S = 2.0
+EXPORT_INTERVAL_S = 5.0
+REPORT_TIMEOUT_S = 2.0
 """How long to wait for the report of a citizen."""
 
 PREFIX = "paxos_ray_"
@@ -80,7 +80,8 @@ class Exporter:
         self._last: set[tuple[str, tuple[str, ...]]] = set()
 
     def export(self, samples: Iterable[Sample]) -> None:
-        """Export these samples. What is not among them any more, as a citizen has left, is 0."""
+        """Export these samples. An earlier one that is missing, as its citizen has left, becomes
+        0."""
         present = {(name, tags): value for name, tags, value in samples}
         for name, tags in sorted(self._last - set(present)):
             self._set(name, tags, 0.0)
@@ -89,21 +90,21 @@ class Exporter:
         self._last = set(present)
 
     def _set(self, name: str, tags: tuple[str, ...], value: float) -> None:
-        about = METRICS[name]
+        metric = METRICS[name]
         if name not in self._metrics:
-            labels = ("island", *about.tags)
-            self._metrics[name] = Gauge(PREFIX + name, about.meaning, labels)
-        told = dict(zip(("island", *about.tags), (self._island, *tags), strict=True))
-        self._metrics[name].set(value, told)
+            labels = ("island", *metric.tags)
+            self._metrics[name] = Gauge(PREFIX + name, metric.meaning, labels)
+        tag_values = dict(zip(("island", *metric.tags), (self._island, *tags), strict=True))
+        self._metrics[name].set(value, tag_values)
 
 
-async def keep_metrics(router: Router, survey: Callable[[], Awaitable[IslandReport]]) -> None:
+async def export_metrics(router: Router, survey: Callable[[], Awaitable[IslandReport]]) -> None:
     """Run for ever: export the metrics regularly."""
     if os.environ.get(VARIABLE) == "0":
         return
     exporter, totals = Exporter(router.island), Totals()
     while True:
-        await asyncio.sleep(PERIOD_S)
+        await asyncio.sleep(EXPORT_INTERVAL_S)
         try:
             report = await survey()
             exporter.export(samples(report, router, totals))
@@ -112,7 +113,7 @@ async def keep_metrics(router: Router, survey: Callable[[], Awaitable[IslandRepo
 
 
 class Totals:
-    """What has to be added up, as the citizens change."""
+    """The counters that must be added up here, because citizens come and go."""
 
     def __init__(self) -> None:
         self.leader_changes = 0
@@ -124,24 +125,24 @@ class Totals:
         self._reads: dict[str, int] = {}
 
     def add(self, report: IslandReport) -> None:
-        """Add what has happened since the last report."""
-        for reign in report.leader_history:
-            if self._leader is None or reign[0] > self._leader[0]:
-                self.leader_changes += self._leader is not None and reign[1] != self._leader[1]
-                self._leader = reign
+        """Add the changes since the last report."""
+        for government in report.leader_history:
+            if self._leader is None or government[0] > self._leader[0]:
+                self.leader_changes += self._leader is not None and government[1] != self._leader[1]
+                self._leader = government
         self.divergences += len(set(report.divergences) - set(self._divergences))
         self._divergences = report.divergences
-        for each in report.citizen_reports:
-            count = each.reads or 0
-            self.reads += max(0, count - self._reads.get(each.id, 0))
-            self._reads[each.id] = count
+        for citizen in report.citizen_reports:
+            count = citizen.reads or 0
+            self.reads += max(0, count - self._reads.get(citizen.id, 0))
+            self._reads[citizen.id] = count
 
 
 def samples(report: IslandReport, router: Router, totals: Totals) -> Iterator[Sample]:
     """The present value of each metric that the island has."""
     totals.add(report)
     government, queue = report.progress.government, router.queue
-    reports = {each.id: each for each in report.citizen_reports}
+    reports = {citizen.id: citizen for citizen in report.citizen_reports}
     leader = None if government is None else reports.get(government.leader)
     yield "shaped", (), float(report.progress.shaped)
     yield "citizens", (), len(reports)
@@ -165,13 +166,13 @@ def samples(report: IslandReport, router: Router, totals: Totals) -> Iterator[Sa
     if leader is not None:
         yield "sessions", (), leader.sessions or 0
         yield "queue_bytes", (), leader.queue_weight
-    for id, each in reports.items():
-        yield "log_bytes", (id,), each.log_weight
+    for id, citizen in reports.items():
+        yield "log_bytes", (id,), citizen.log_weight
         if leader is not None:
-            yield "lag_entries", (id,), each.applied.entries_to(leader.top)
-        if each.storage_file is not None:
-            yield "storage_bytes", (id,), each.storage_bytes or 0
-            yield "storage_lag_entries", (id,), each.storage_lag or 0
-            yield "storage_writes_total", (id,), each.storage_writes or 0
-        if each.archive_lag_s is not None:
-            yield "archive_lag_seconds", (), each.archive_lag_s
+            yield "lag_entries", (id,), citizen.applied.entries_to(leader.top)
+        if citizen.storage_file is not None:
+            yield "storage_bytes", (id,), citizen.storage_bytes or 0
+            yield "storage_lag_entries", (id,), citizen.storage_lag or 0
+            yield "storage_writes_total", (id,), citizen.storage_writes or 0
+        if citizen.archive_lag_s is not None:
+            yield "archive_lag_seconds", (), citizen.archive_lag_s

@@ -18,41 +18,42 @@ from collections.abc import Mapping, Set
 import ray
 from ray.exceptions import RayError
 
-from paxos_ray.coordinator.relaying.members import Lost, Member
+from paxos_ray.coordinator.relaying.members import CallLost, Member
 from paxos_ray.coordinator.relaying.router import Router
 from paxos_ray.core.government import Government
 from paxos_ray.core.position import Position
 from paxos_ray.machines import FIRST, encode_pass
+from paxos_ray.machines.level import Feature
 from paxos_ray.wire import messages
 from paxos_ray.wire.codec import unseal
 from paxos_ray.wire.reports import Digests, Divergence
 
 log = logging.getLogger("paxos_ray")
 
-SHARE = 50
+PAUSE_FACTOR = 50
 """The pause before the next audit is at least this many times as long as the last audit took."""
 
-_LIMIT_S = 300.0
-_LOOK_S = 0.1
-_KEPT = 16
-_CHECKPOINTS_ON_REQUEST = 8  # citizens that know this feature level have `checkpoint_objects`
+_DIGEST_TIMEOUT_S = 300.0
+_POLL_INTERVAL_S = 0.1
+_MAX_DIVERGENCES = 16
+_CHECKPOINTS_ON_REQUEST = Feature.WALL_CLOCK  # citizens that know it have `checkpoint_objects`
 
 
 def compare(
-    position: Position, said: Mapping[str, Mapping[str, str]], leader: str
+    position: Position, by_citizen: Mapping[str, Mapping[str, str]], leader: str
 ) -> list[Divergence]:
-    """The differences between the digests of these citizens. `said` has the digests of each
+    """The differences between the digests of these citizens. `by_citizen` has the digests of each
     citizen, by part of its state."""
-    found = []
-    for part in sorted({part for parts in said.values() for part in parts}):
-        told = {id: parts.get(part, "") for id, parts in sorted(said.items())}
-        ((most, count), *others) = Counter(told.values()).most_common()
+    divergences = []
+    for part in sorted({part for parts in by_citizen.values() for part in parts}):
+        digests = {id: parts.get(part, "") for id, parts in sorted(by_citizen.items())}
+        ((commonest, count), *others) = Counter(digests.values()).most_common()
         if not others:
             continue
-        winner = most if 2 * count > len(told) else told.get(leader)
-        wrong = tuple(id for id, digest in told.items() if digest != winner)
-        found.append(Divergence(position, part, wrong, decided=winner is not None))
-    return found
+        winner = commonest if 2 * count > len(digests) else digests.get(leader)
+        wrong = tuple(id for id, digest in digests.items() if digest != winner)
+        divergences.append(Divergence(position, part, wrong, decided=winner is not None))
+    return divergences
 
 
 def next_to_replace(diverged: Set[str], answering: Set[str], government: Government) -> str | None:
@@ -66,16 +67,16 @@ def next_to_replace(diverged: Set[str], answering: Set[str], government: Governm
 
 
 class StateAudit:
-    """Runs the audits of one island, every `every_s` seconds. `found` has the latest
+    """Runs the audits of one island, every `every_s` seconds. `divergences` has the latest
     differences."""
 
     def __init__(self, router: Router, every_s: float) -> None:
-        self.found: list[Divergence] = []
+        self.divergences: list[Divergence] = []
         self._router = router
         self._every_s = every_s
-        self._last: Position | None = None
+        self._audited_at: Position | None = None
 
-    async def keep(self) -> None:
+    async def run(self) -> None:
         """Run audits for ever. Returns at once if `every_s` is 0."""
         pause_s = self._every_s
         while self._every_s > 0:
@@ -83,43 +84,47 @@ class StateAudit:
             took_s = 0.0
             try:
                 leader = self._router.leader
-                if leader is not None and leader.told not in (None, self._last):
-                    took_s = await self._look()
+                if leader is not None and leader.top not in (None, self._audited_at):
+                    took_s = await self._audit()
             except Exception:
                 log.exception("island %s: an audit failed", self._router.island)
-            pause_s = max(self._every_s, SHARE * took_s)
+            pause_s = max(self._every_s, PAUSE_FACTOR * took_s)
 
-    async def _look(self) -> float:
+    async def _audit(self) -> float:
         """Run one audit. Returns how many seconds of CPU time the slowest citizen needed."""
         router = self._router
         body = encode_pass(audit=True)
         answer: messages.ClientAnswer = unseal(await router.ask(messages.WRITE, body))
-        position = self._last = answer.position
+        position = self._audited_at = answer.position
         leader = "" if router.government is None else router.government.leader
         members = [member for member in router.members.values() if member.able and member.listed]
-        made = await asyncio.gather(*(self._digests(member, position) for member in members))
-        said = {m.id: digests for m, digests in zip(members, made, strict=True) if digests}
-        found = compare(position, {id: each.parts for id, each in said.items()}, leader)
-        for divergence in found:
+        results = await asyncio.gather(*(self._digests(member, position) for member in members))
+        by_citizen = {m.id: digests for m, digests in zip(members, results, strict=True) if digests}
+        divergences = compare(
+            position, {id: digests.parts for id, digests in by_citizen.items()}, leader
+        )
+        for divergence in divergences:
             log.error("island %s: %s", router.island, divergence)
-            self.found[:] = [*self.found, divergence][-_KEPT:]
-        await self._repair([member for member in members if member.id in said], found)
-        return max((each.took_s for each in said.values()), default=0.0)
+            self.divergences[:] = [*self.divergences, divergence][-_MAX_DIVERGENCES:]
+        await self._repair([member for member in members if member.id in by_citizen], divergences)
+        return max((digests.took_s for digests in by_citizen.values()), default=0.0)
 
-    async def _repair(self, compared: list[Member], found: list[Divergence]) -> None:
+    async def _repair(self, compared: list[Member], divergences: list[Divergence]) -> None:
         """Replace one of the citizens whose copy has lost, so that the others can continue."""
         router = self._router
-        diverged = {id for each in found if each.decided for id in each.citizens}
+        diverged = {
+            id for divergence in divergences if divergence.decided for id in divergence.citizens
+        }
         for member in compared:
             member.diverged = member.id in diverged
         if not diverged:
             return
-        names = tuple(each.object for each in found)
+        names = tuple(divergence.object for divergence in divergences)
         for member in compared:
             level = FIRST if member.introduction is None else member.introduction.level
             if not member.diverged and level >= _CHECKPOINTS_ON_REQUEST:
-                asked = member.citizen.checkpoint_objects.remote(names)
-                await router.citizens.attempt(member, asked)
+                call = member.citizen.checkpoint_objects.remote(names)
+                await router.citizens.attempt(member, call)
         answering = {member.id for member in compared if member.able}
         if router.government is not None:
             id = next_to_replace(diverged & answering, answering, router.government)
@@ -128,22 +133,22 @@ class StateAudit:
     async def _digests(self, member: Member, position: Position) -> Digests | None:
         """The digests of a citizen; None if it is gone, or has installed a later state."""
         loop = asyncio.get_running_loop()
-        deadline = loop.time() + _LIMIT_S
+        deadline = loop.time() + _DIGEST_TIMEOUT_S
         while loop.time() < deadline:
             try:
-                asked = member.citizen.audited.remote(position)
-                digests: Digests | None = await self._router.citizens.call(member, asked)
-            except Lost:
+                call = member.citizen.audited.remote(position)
+                digests: Digests | None = await self._router.citizens.call(member, call)
+            except CallLost:
                 return None
             if digests is not None:
                 return digests if digests.parts else None
-            await asyncio.sleep(_LOOK_S)
+            await asyncio.sleep(_POLL_INTERVAL_S)
         return None
 
     async def _stop(self, member: Member | None) -> None:
-        """Kill a citizen, and let the engine notice it at once."""
+        """Kill a citizen, and let the router notice it at once."""
         if member is None:
             return
         await asyncio.to_thread(ray.kill, member.handle)
-        with contextlib.suppress(Lost, RayError):
+        with contextlib.suppress(CallLost, RayError):
             await self._router.citizens.call(member, member.citizen.introduce.remote())

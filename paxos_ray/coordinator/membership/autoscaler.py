@@ -14,14 +14,14 @@ from paxos_ray.wire.settings import Autoscale
 
 log = logging.getLogger("paxos_ray")
 
-LOOK_S = 2.0
+POLL_INTERVAL_S = 2.0
 """How often the reads are counted, in seconds. With a short window, it is four times within it."""
 
 SLACK = 0.7
 """After shrinking, each citizen answers at most this share of `reads_per_citizen`. So the island
 does not grow again at once."""
 
-MOST_GROWTH = 2
+MAX_GROWTH = 2
 """In one step, an island grows at most by this factor."""
 
 
@@ -29,50 +29,50 @@ class Autoscaler:
     """Scales one island. The rules are part of the target size, which the citizens store. The
     measured rate is lost when the coordinator restarts."""
 
-    def __init__(self, router: Router, population: Membership) -> None:
+    def __init__(self, router: Router, membership: Membership) -> None:
         self.reads_per_s: float | None = None  # None without rules
         self._router = router
-        self._population = population
+        self._membership = membership
         self._decisions: ScalingRules | None = None
-        self._meter = Meter()
+        self._meter = RateMeter()
 
-    async def keep(self) -> None:
+    async def run(self) -> None:
         """Run for ever: measure and scale while there are rules, and otherwise wait for them."""
-        router, heard = self._router, -1
+        router, seen = self._router, -1
         while True:
-            rules = self._population.target.autoscale
+            rules = self._membership.target.autoscale
             if rules is None:
                 self._decisions = self.reads_per_s = None
-                heard = await router.changed.heard(heard, LOOK_S)
+                seen = await router.changed.wait(seen, POLL_INTERVAL_S)
                 continue
             try:
-                await self._look(rules)
+                await self._scale(rules)
             except Exception:
                 log.exception("island %s: scaling failed", router.island)
-            await asyncio.sleep(min(LOOK_S, rules.window_s / 4))
+            await asyncio.sleep(min(POLL_INTERVAL_S, rules.window_s / 4))
 
-    async def _look(self, rules: Autoscale) -> None:
-        population, now = self._population, asyncio.get_running_loop().time()
+    async def _scale(self, rules: Autoscale) -> None:
+        membership, now = self._membership, asyncio.get_running_loop().time()
         if self._decisions is None or self._decisions.autoscale != rules:
-            self._decisions, self._meter = ScalingRules(rules, now), Meter()
+            self._decisions, self._meter = ScalingRules(rules, now), RateMeter()
         members = [m for m in self._router.members.values() if m.able and m.listed]
-        asked = [self._router.citizens.attempt(m, m.citizen.answered.remote()) for m in members]
-        counts = await asyncio.gather(*asked)
+        calls = [self._router.citizens.attempt(m, m.citizen.answered.remote()) for m in members]
+        counts = await asyncio.gather(*calls)
         answered = {m.id: n for m, n in zip(members, counts, strict=True) if n is not None}
         now = asyncio.get_running_loop().time()
         self.reads_per_s = rate = self._meter.take(now, answered, rules.window_s)
-        target, government = population.target, self._router.government
-        if target.autoscale != rules or government is None or not population.shaped:
+        target, government = membership.target, self._router.government
+        if target.autoscale != rules or government is None or not membership.shaped:
             self._decisions.unsettled(now)
             return
         citizens = self._decisions.decide(now, rate, target.citizens, len(government.parliament))
         if citizens is not None:
-            told = (self._router.island, target.citizens, citizens, rate)
-            log.info("island %s: from %d to %d citizens, for %.0f reads a second", *told)
-            await population.want(target.next(citizens, rules))
+            details = (self._router.island, target.citizens, citizens, rate)
+            log.info("island %s: from %d to %d citizens, for %.0f reads a second", *details)
+            await membership.want(target.next(citizens, rules))
 
 
-class Meter:
+class RateMeter:
     """Computes the rate of reads from the counts that the citizens report."""
 
     def __init__(self) -> None:
@@ -107,7 +107,8 @@ class ScalingRules:
         self._needs: deque[tuple[int, float]] = deque()
 
     def unsettled(self, now_s: float) -> None:
-        """The island is changing its size. The rates that were measured before do not count."""
+        """Note that the island is changing its size. The rates that were measured before do not
+        count."""
         self._settled_s = now_s
         self._needs.clear()
 
@@ -118,10 +119,10 @@ class ScalingRules:
         `parliament` how many of them vote."""
         rules = self.autoscale
         lowest = max(rules.minimum, parliament)
-        least = math.ceil(rate / (SLACK * rules.reads_per_citizen))
-        while self._needs and self._needs[-1][0] <= least:
+        needed = math.ceil(rate / (SLACK * rules.reads_per_citizen))
+        while self._needs and self._needs[-1][0] <= needed:
             self._needs.pop()
-        self._needs.append((least, now_s))
+        self._needs.append((needed, now_s))
         while self._needs[0][1] < now_s - rules.calm_s:
             self._needs.popleft()
         quiet_s = now_s - self._settled_s
@@ -129,7 +130,7 @@ class ScalingRules:
         if rate > rules.reads_per_citizen * citizens:
             if quiet_s >= rules.window_s:
                 full = math.ceil(rate / rules.reads_per_citizen)
-                wanted = max(citizens, min(full, MOST_GROWTH * citizens, rules.maximum))
+                wanted = max(citizens, min(full, MAX_GROWTH * citizens, rules.maximum))
         elif quiet_s >= rules.calm_s:
             wanted = min(citizens, max(self._needs[0][0], lowest))
         if wanted == citizens:

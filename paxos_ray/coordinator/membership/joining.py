@@ -16,6 +16,7 @@ from paxos_ray.coordinator.membership.placement import Nodes
 from paxos_ray.coordinator.relaying.members import Member, launch
 from paxos_ray.coordinator.relaying.router import Router
 from paxos_ray.core.government import Citizen
+from paxos_ray.retry import spawn
 from paxos_ray.transport.rpc import refusal
 from paxos_ray.wire import messages
 from paxos_ray.wire.errors import NotAdmitted, error_line
@@ -27,102 +28,102 @@ log = logging.getLogger("paxos_ray")
 FOUNDER = "founder"
 """The id of an island's first citizen."""
 
-LAUNCH_LIMIT_S = 60.0
+SLOW_LAUNCH_S = 60.0
 """If a process has not started after this time, the status shows it."""
 
-LAUNCH_LIMITS = 3
-"""After this many times `LAUNCH_LIMIT_S`, the launch is given up. A busy machine may be slow."""
+MAX_LAUNCH_WAITS = 3
+"""A launch is given up after this multiple of `SLOW_LAUNCH_S`. A busy machine may be slow."""
 
-LOADS = 5
+MAX_INSTALL_FAILURES = 5
 """A citizen that has failed this often to install the state is replaced."""
 
 _STARTING = "is being launched"
-_WAITS = "waits to be added to the government"
-_LOADS = "installs the state"
-_COPIED = "waits for a snapshot of the state"
-_LOOK_S = 0.5
-_AFTER_FAILURE_S = 1.0
+_AWAITS_GOVERNMENT = "waits to be added to the government"
+_INSTALLING = "installs the state"
+_AWAITS_SNAPSHOT = "waits for a snapshot of the state"
+_CHECK_INTERVAL_S = 0.5
+_PAUSE_AFTER_ERROR_S = 1.0
 
 
 class Joining:
     """The joining citizens of one island, and recent errors. `target` returns the latest target
     size, which each citizen is told."""
 
-    def __init__(self, router: Router, target: Callable[[], TargetSize], sites: Nodes) -> None:
-        self.coming: dict[str, str] = {}  # id -> its progress
-        self.troubles: list[str] = []  # the latest errors
-        self.quiet_until = 0.0  # no citizen is launched before this time
+    def __init__(self, router: Router, target: Callable[[], TargetSize], nodes: Nodes) -> None:
+        self.pending: dict[str, str] = {}  # id -> its progress
+        self.errors: list[str] = []  # the latest errors
+        self.paused_until = 0.0  # no citizen is launched before this time
         self._router = router
         self._target = target
-        self._sites = sites
+        self._nodes = nodes
 
     @property
     def starting(self) -> int:
         """How many joining citizens have no process yet."""
-        return sum(state == _STARTING for state in self.coming.values())
+        return sum(state == _STARTING for state in self.pending.values())
 
     @property
     def founding(self) -> bool:
         """Whether the process of a new island's first citizen is starting."""
-        return FOUNDER in self.coming and FOUNDER in self._router.members
+        return FOUNDER in self.pending and FOUNDER in self._router.members
 
     def found(self) -> None:
         """Start the first citizen of a new island. Another call does nothing."""
-        if FOUNDER not in self.coming:
-            self._accompany(FOUNDER, _STARTING, self._found())
+        if FOUNDER not in self.pending:
+            self._track(FOUNDER, _STARTING, self._found())
 
     async def launch(self, node: str | None) -> bool:
         """Launch a citizen, on `node` if possible, and add it to the island in the background.
-        Returns False if Ray refuses to launch it; `troubles` then has the reason."""
+        Returns False if Ray refuses to launch it; `errors` then has the reason."""
         id = uuid.uuid4().hex[:8]
-        self.coming[id] = _STARTING
+        self.pending[id] = _STARTING
         identity = Identity(id, self._router.republic, uuid.uuid4().hex, founder=False)
         member = await self._start(identity, node)
         if member is None:
-            del self.coming[id]
+            del self.pending[id]
             return False
-        self._accompany(id, _STARTING, self._welcome(member))
+        self._track(id, _STARTING, self._welcome(member))
         return True
 
     def welcome(self, member: Member) -> None:
         """Add an actor that was launched earlier, but is not in the government yet."""
-        self._accompany(member.id, _WAITS, self._welcome(member))
+        self._track(member.id, _AWAITS_GOVERNMENT, self._welcome(member))
 
-    def see_load(self, member: Member) -> None:
+    def watch_install(self, member: Member) -> None:
         """Watch a citizen that is in the government, but has not installed the state yet."""
-        self._accompany(member.id, _LOADS, self._await_state(member))
+        self._track(member.id, _INSTALLING, self._await_state(member))
 
-    def trouble(self, what: str) -> None:
+    def note_error(self, message: str) -> None:
         """Note an error. No citizen is launched for a moment after it."""
-        log.warning("island %s: %s", self._router.island, what)
-        self.troubles[:] = [*self.troubles, what][-3:]
-        self.quiet_until = asyncio.get_running_loop().time() + _AFTER_FAILURE_S
+        log.warning("island %s: %s", self._router.island, message)
+        self.errors[:] = [*self.errors, message][-3:]
+        self.paused_until = asyncio.get_running_loop().time() + _PAUSE_AFTER_ERROR_S
 
     # -- inside -------------------------------------------------------------------------------
 
-    def _accompany(self, id: str, state: str, work: Coroutine[Any, Any, None]) -> None:
+    def _track(self, id: str, state: str, work: Coroutine[Any, Any, None]) -> None:
         """Run `work` in the background. Meanwhile the citizen `id` is among those that join."""
 
-        def has_come(_: object) -> None:
-            self.coming.pop(id, None)
-            self._router.changed.ring()
+        def on_done(_: object) -> None:
+            self.pending.pop(id, None)
+            self._router.changed.notify()
 
-        self.coming[id] = state
-        self._router.spawn(work).add_done_callback(has_come)
+        self.pending[id] = state
+        spawn(work).add_done_callback(on_done)
 
     async def _found(self) -> None:
         republic = self._router.republic
         identity = Identity(FOUNDER, republic, republic, founder=True)
-        if not self._sites.nodes:
-            await self._sites.refresh()
-        member = await self._start(identity, self._sites.choose([]))
-        self._router.changed.ring()  # the processes of the others can start, too
+        if not self._nodes.eligible:
+            await self._nodes.refresh()
+        member = await self._start(identity, self._nodes.choose([]))
+        self._router.changed.notify()  # the processes of the others can start, too
         if member is not None and await self._await_launch(member) is not None:
             self._router.schedule(member, 0.0)
 
     async def _start(self, identity: Identity, node: str | None) -> Member | None:
         """Launch the actor of a citizen, in a thread, since Ray may take long to accept it. Returns
-        None if Ray does not; `troubles` then has the reason."""
+        None if Ray does not; `errors` then has the reason."""
         router, id = self._router, identity.id
         strategy = placement.strategy(node)
         arguments = (router.island, identity, router.settings, self._target(), strategy, None)
@@ -130,7 +131,7 @@ class Joining:
             member = await asyncio.to_thread(launch, *arguments, router.credentials)
         except (RayError, ValueError, OSError, RuntimeError) as error:
             router.discovery.look_for(id)  # Ray may have launched it in spite of the error
-            self.trouble(f"{id} could not be launched: {error}{self._advice()}")
+            self.note_error(f"{id} could not be launched: {error}{self._advice()}")
             return None
         member.node = node or ""
         router.members[id] = member
@@ -145,14 +146,14 @@ class Joining:
             if introduction is None:
                 return
             if introduction.level < router.level:
-                self.trouble(
+                self.note_error(
                     f"{id} runs an older paxos_ray than the island needs: install the newer one on "
                     f"node {introduction.node}"
                 )
                 await router.stop(member)
                 return
-            self.coming[id] = _WAITS
-            router.changed.ring()
+            self.pending[id] = _AWAITS_GOVERNMENT
+            router.changed.notify()
             if introduction.target < self._target():
                 await router.citizens.attempt(
                     member, member.citizen.introduce.remote(self._target())
@@ -161,66 +162,66 @@ class Joining:
             properties = {"node": introduction.node, "pid": introduction.pid, "address": address}
             citizen = Citizen(id=id, properties=properties, cookie=introduction.identity.cookie)
             embarked = asyncio.ensure_future(router.ask(messages.EMBARK, citizen))
-            embarked.add_done_callback(lambda _: router.changed.ring())
-            heard = router.changed.rung
+            embarked.add_done_callback(lambda _: router.changed.notify())
+            seen = router.changed.count
             while not embarked.done():  # stop waiting if the new citizen dies
-                heard = await router.changed.heard(heard, _LOOK_S)
+                seen = await router.changed.wait(seen, _CHECK_INTERVAL_S)
                 if member.dead:
                     embarked.cancel()
                     return
             embarked.result()
             await self._await_state(member)
         except ValueError as refused:
-            self.trouble(f"{id} was refused: {refused}")
+            self.note_error(f"{id} was refused: {refused}")
             await router.stop(member)
 
     async def _await_state(self, member: Member) -> None:
         """Wait until the citizen has installed the state, without a time limit. It is stopped if it
-        fails `LOADS` times."""
+        fails `MAX_INSTALL_FAILURES` times."""
         router, id = self._router, member.id
-        self.coming[id] = _LOADS
-        router.changed.ring()
-        heard = router.changed.rung
+        self.pending[id] = _INSTALLING
+        router.changed.notify()
+        seen = router.changed.count
         while not member.dead and router.lacks_state(member):
-            heard = await router.changed.heard(heard, _LOOK_S)
-            stage = await self._stage(member)
-            if stage.failures >= LOADS:
-                self.trouble(f"{id} could not install the state: {stage.why}")
+            seen = await router.changed.wait(seen, _CHECK_INTERVAL_S)
+            progress = await self._install_progress(member)
+            if progress.failures >= MAX_INSTALL_FAILURES:
+                self.note_error(f"{id} could not install the state: {progress.why}")
                 await router.stop(member)
                 return
-            if stage.doing:
-                self.coming[id] = stage.doing
-            elif member.copied is not None:
-                ready = f": {member.copied / 1e6:.0f} MB" if member.copied else ""
-                self.coming[id] = _COPIED + ready
-        self.troubles.clear()
+            if progress.doing:
+                self.pending[id] = progress.doing
+            elif member.snapshot_bytes is not None:
+                ready = f": {member.snapshot_bytes / 1e6:.0f} MB" if member.snapshot_bytes else ""
+                self.pending[id] = _AWAITS_SNAPSHOT + ready
+        self.errors.clear()
 
-    async def _stage(self, member: Member) -> InstallProgress:
+    async def _install_progress(self, member: Member) -> InstallProgress:
         """The progress of the installation; empty for older releases and for busy citizens."""
-        stage = None
+        progress = None
         if member.in_pieces and member.able:
-            stage = await self._router.citizens.attempt(member, member.citizen.loading.remote())
-        return InstallProgress("", 0, "") if stage is None else stage
+            progress = await self._router.citizens.attempt(member, member.citizen.loading.remote())
+        return InstallProgress("", 0, "") if progress is None else progress
 
     async def _await_launch(self, member: Member) -> Introduction | None:
-        """What the citizen says once its process has started. If it does not start, it is stopped,
-        and None is returned; `troubles` then has the reason."""
+        """The citizen's introduction, once its process has started. If it does not start, it is
+        stopped, and None is returned; `errors` then has the reason."""
         id = member.id
-        asked = asyncio.ensure_future(member.citizen.introduce.remote(self._target()))
-        for times in range(1, LAUNCH_LIMITS + 1):
-            if (await asyncio.wait((asked,), timeout=LAUNCH_LIMIT_S))[0]:
+        call = asyncio.ensure_future(member.citizen.introduce.remote(self._target()))
+        for waits in range(1, MAX_LAUNCH_WAITS + 1):
+            if (await asyncio.wait((call,), timeout=SLOW_LAUNCH_S))[0]:
                 break
-            late_s = times * LAUNCH_LIMIT_S
-            self.trouble(f"{id} has not been started for {late_s:g} s{self._advice()}")
+            late_s = waits * SLOW_LAUNCH_S
+            self.note_error(f"{id} has not been started for {late_s:g} s{self._advice()}")
         try:
-            if asked.done():
-                introduction: Introduction = asked.result()
-                self._router.introduced(member, introduction)
+            if call.done():
+                introduction: Introduction = call.result()
+                self._router.on_introduced(member, introduction)
                 return introduction
-            asked.cancel()
+            call.cancel()
         except (RayError, NotAdmitted) as error:
             why = refusal(error) or error_line(error, -1)
-            self.trouble(f"{id} could not be started: {why}{self._advice()}")
+            self.note_error(f"{id} could not be started: {why}{self._advice()}")
         await self._router.stop(member)
         return None
 

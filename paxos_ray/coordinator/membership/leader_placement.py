@@ -11,42 +11,47 @@ from __future__ import annotations
 import asyncio
 
 from paxos_ray.coordinator.membership.membership import Membership
-from paxos_ray.coordinator.membership.placement import Pace
+from paxos_ray.coordinator.membership.placement import RateLimit
 from paxos_ray.coordinator.relaying.members import Member
 from paxos_ray.coordinator.relaying.router import Router
 
-CALM_S = 1.0
+STABLE_FOR_S = 1.0
 """For how long nothing may have changed before the leader hands over."""
 
 HANDOVER_BURST = 4
-INTERVAL_S = 60.0
+HANDOVER_INTERVAL_S = 60.0
 """After `HANDOVER_BURST` handovers there is at most one in each interval, in case elections undo
 them."""
 
 
-async def keep_near(router: Router, population: Membership) -> None:
+async def keep_leader_near(router: Router, membership: Membership) -> None:
     """Run for ever: have the leader hand over to a citizen on this node, if nothing is wrong."""
-    pace = Pace(INTERVAL_S, asyncio.get_running_loop().time)
-    pace.refill(HANDOVER_BURST)
+    rate_limit = RateLimit(HANDOVER_INTERVAL_S, asyncio.get_running_loop().time)
+    rate_limit.refill(HANDOVER_BURST)
     before: tuple[Member | None, int] = None, 0
     while True:
-        await asyncio.sleep(CALM_S)
-        leader, successor = router.leader, find_successor(router, population)
-        now = successor, router.known
-        if leader is not None and successor is not None and now == before and pace.take(1):
+        await asyncio.sleep(STABLE_FOR_S)
+        leader, successor = router.leader, find_successor(router, membership)
+        present = successor, router.known
+        if (
+            leader is not None
+            and successor is not None
+            and present == before
+            and rate_limit.take(1)
+        ):
             await router.citizens.attempt(leader, leader.citizen.hand_over.remote(successor.id))
             router.schedule(leader, 0.0)
-        before = now
+        before = present
 
 
-def find_successor(router: Router, population: Membership) -> Member | None:
+def find_successor(router: Router, membership: Membership) -> Member | None:
     """The citizen that should lead instead of the present leader. None if that is on this node, or
     no other citizen is, or anything is wrong."""
-    government, leader, here = router.government, router.leader, population.sites.here
-    if government is None or leader is None or leader.node == here or not population.shaped:
+    government, leader, here = router.government, router.leader, membership.nodes.here
+    if government is None or leader is None or leader.node == here or not membership.shaped:
         return None
-    known = leader.introduction
-    if known is None or not known.hands_over or not population.sites.confirmed:
+    introduction = leader.introduction
+    if introduction is None or not introduction.hands_over or not membership.nodes.confirmed:
         return None
     members = [router.members[id] for id in (*government.parliament, *government.constituents)]
     if not all(member.able for member in members):

@@ -16,12 +16,13 @@ from paxos_ray.citizen.recovery import precedes
 from paxos_ray.citizen.snapshots.sender import MAX_REQUESTS
 from paxos_ray.coordinator.membership import placement
 from paxos_ray.coordinator.membership.joining import Joining
-from paxos_ray.coordinator.membership.placement import Nodes, Pace
+from paxos_ray.coordinator.membership.placement import Nodes, RateLimit
 from paxos_ray.coordinator.membership.stored_files import list_files, start_again
 from paxos_ray.coordinator.relaying.members import Member
 from paxos_ray.coordinator.relaying.quorum import missing_voters
 from paxos_ray.coordinator.relaying.router import Router
 from paxos_ray.core.government import Government
+from paxos_ray.retry import Backoff, spawn
 from paxos_ray.storage.inventory import plan_restart
 from paxos_ray.transport.worker_process import was_restarted
 from paxos_ray.wire import messages
@@ -31,13 +32,15 @@ from paxos_ray.wire.settings import TargetSize
 
 log = logging.getLogger("paxos_ray")
 
-_LOOK_S = 0.5
-_AFTER_DEATH_S = 1.0
-_STARTS = MAX_REQUESTS  # launches at a time: Ray starts few processes at once, and each can expire
-_SPARE = 4  # this many lost citizens are replaced at once
-_SEEK_SOON_S = 0.5  # between the first two searches for the files of a stored island
-_SEEK_S = 5.0  # the longest time between two of them: each starts a task on every node
-_INTERVAL_S = 5.0  # after that, one citizen is launched per interval
+_CHECK_INTERVAL_S = 0.5
+_REPLACE_DELAY_S = 1.0  # before a lost citizen is replaced
+_MAX_STARTING = (
+    MAX_REQUESTS  # launches at a time: Ray starts few processes at once, and each can expire
+)
+_LAUNCH_BURST = 4  # this many lost citizens are replaced at once
+_FIRST_SEARCH_DELAY_S = 0.5  # between the first two searches for the files of a stored island
+_MAX_SEARCH_DELAY_S = 5.0  # the longest time between two of them: each starts a task on every node
+_LAUNCH_INTERVAL_S = 5.0  # after that, one citizen is launched per interval
 
 
 class Membership:
@@ -46,20 +49,22 @@ class Membership:
     def __init__(self, router: Router, target: TargetSize) -> None:
         self.target = target
         self._router = router
-        self._going: dict[str, str] = {}  # id -> why it leaves
-        self._renewed: dict[str, None] = {}  # the citizens to replace, one after the other
+        self._leaving: dict[str, str] = {}  # id -> why it leaves
+        self._to_renew: dict[str, None] = {}  # the citizens to replace, one after the other
         self._moving: str | None = None  # it leaves when another citizen has joined in its place
         self._alive: list[str] = []
         clock = asyncio.get_running_loop().time
-        self.sites = Nodes(router.island, router.settings.num_cpus, clock)
-        self.joining = Joining(router, lambda: self.target, self.sites)
-        self._granted_for = TargetSize(-1, 0)  # the target for which `_pace` was last refilled
-        self._pace = Pace(_INTERVAL_S, clock)
+        self.nodes = Nodes(router.island, router.settings.num_cpus, clock)
+        self.joining = Joining(router, lambda: self.target, self.nodes)
+        self._granted_for = TargetSize(
+            -1, 0
+        )  # the target for which `_launch_limit` was last refilled
+        self._launch_limit = RateLimit(_LAUNCH_INTERVAL_S, clock)
         self.can_spare: Callable[[bool], bool] = lambda others: True
         """Whether a citizen that is alive may leave now, given whether `others` are leaving."""
-        self._lacked_at = -math.inf  # when a majority was last missing
-        self._seek_at = clock()  # when files are sought again, if too few citizens are left
-        self._seek_s = _SEEK_SOON_S
+        self._no_quorum_at = -math.inf  # when a majority was last missing
+        self._search_at = clock()  # when to search for files again, if too few citizens are left
+        self._search_backoff = Backoff(_FIRST_SEARCH_DELAY_S, _MAX_SEARCH_DELAY_S)
 
     # -- the target ---------------------------------------------------------------------------
 
@@ -69,45 +74,45 @@ class Membership:
         self.target = max(self.target, target)
         members = [m for m in self._router.members.values() if m.able and m.introduction]
         await asyncio.gather(*(self.introduce(member) for member in members))
-        self._router.changed.ring()
+        self._router.changed.notify()
 
     async def introduce(self, member: Member) -> Introduction | None:
-        """Tell a citizen the target size, and return what it says about itself; None if it does not
+        """Tell a citizen the target size, and return its introduction; None if it does not
         answer, or belongs to another cluster id."""
         router = self._router
-        asked = member.citizen.introduce.remote(self.target)
-        introduction: Introduction | None = await router.citizens.attempt(member, asked)
-        if introduction is None or router.estranged(member, introduction.identity.republic):
+        call = member.citizen.introduce.remote(self.target)
+        introduction: Introduction | None = await router.citizens.attempt(member, call)
+        if introduction is None or router.reject_if_foreign(member, introduction.identity.republic):
             return None
-        router.introduced(member, introduction)
+        router.on_introduced(member, introduction)
         return introduction
 
     def renew(self, ids: Iterable[str]) -> None:
         """Replace these citizens, one at a time, the leader last. Each leaves after a new one has
         joined."""
-        asked = [*self._renewed, *ids]
+        ids = [*self._to_renew, *ids]
         government = self._router.government
         if government is not None:  # forget those that have left
-            asked = [id for id in asked if id in government.citizens]
-        self._renewed = dict.fromkeys(asked)
-        self._router.changed.ring()
+            ids = [id for id in ids if id in government.citizens]
+        self._to_renew = dict.fromkeys(ids)
+        self._router.changed.notify()
 
     @property
     def shaped(self) -> bool:
         """Whether the island has its target size, no voter is known to be silent, and no citizen is
         joining, leaving or to be replaced. Users are told `confirmed_progress` instead."""
-        return self._is_whole() and not self._left_to_renew()
+        return self._is_complete() and not self._left_to_renew()
 
     def _left_to_renew(self) -> list[str]:
         """The citizens that are still to be replaced, in the order in which they leave."""
         government = self._router.government
-        if government is None or not self._renewed:
+        if government is None or not self._to_renew:
             return []
-        return [id for id in reversed(_seniority(government)) if id in self._renewed]
+        return [id for id in reversed(_seniority(government)) if id in self._to_renew]
 
-    def _is_whole(self) -> bool:
+    def _is_complete(self) -> bool:
         government = self._router.government
-        if government is None or self.joining.coming or self._going:
+        if government is None or self.joining.pending or self._leaving:
             return False
         members = [self._router.members.get(id) for id in government.citizens]
         return (
@@ -119,61 +124,62 @@ class Membership:
         )
 
     def describe(self) -> list[str]:
-        """Lines for the status: which voters are silent, which citizens join or leave, what each
-        waits for, and errors."""
+        """Lines for the status: which voters are silent, which citizens join or leave, the
+        progress of each, and errors."""
         government = self._router.government
         missing = [] if government is None else missing_voters(government, self._router.members)
         silent = [f"{id} does not answer" for id in missing]
-        coming = [f"{id} {state}" for id, state in self.joining.coming.items()]
-        going = [f"{id} {state}" for id, state in self._going.items()]
+        joining = [f"{id} {state}" for id, state in self.joining.pending.items()]
+        leaving = [f"{id} {state}" for id, state in self._leaving.items()]
         ignored = self._router.failure_handler.refused.items()
         refused = [f"{id} is ignored: {why}" for id, why in ignored]
-        troubles, left = self.joining.troubles, self._left_to_renew()
-        if left:
-            going.append(f"to be replaced, one at a time: {', '.join(left)}")
-        return [*silent, *coming, *going, *self._router.queue.notes(), *refused, *troubles]
+        errors, to_renew = self.joining.errors, self._left_to_renew()
+        if to_renew:
+            leaving.append(f"to be replaced, one at a time: {', '.join(to_renew)}")
+        return [*silent, *joining, *leaving, *self._router.queue.notes(), *refused, *errors]
 
     # -- reaching it --------------------------------------------------------------------------
 
-    async def keep(self) -> None:
+    async def run(self) -> None:
         """Run for ever: compare the island with its target after each change, and regularly."""
-        router, heard = self._router, -1
+        router, seen = self._router, -1
         while True:
-            heard = await router.changed.heard(heard, _LOOK_S)
+            seen = await router.changed.wait(seen, _CHECK_INTERVAL_S)
             try:
-                await self._look()
+                await self._reconcile()
             except Exception:
                 log.exception("island %s: adding or removing citizens failed", router.island)
 
-    async def _look(self) -> None:
+    async def _reconcile(self) -> None:
+        """Compare the island with its target once, and begin the launches and removals."""
         router, joining = self._router, self.joining
         unknown = [m for m in router.members.values() if m.able and self._is_unknown(m)]
         await asyncio.gather(*(self.introduce(member) for member in unknown))
         government = router.government
         if government is None:
-            await self._bring_back(None)
+            await self._restart_voters(None)
             if joining.founding:  # the others join when it leads; their processes can start now
-                await self._launch(self.target.citizens - len(joining.coming))
+                await self._launch(self.target.citizens - len(joining.pending))
             return
-        self._sort_out(government)
+        self._handle_outsiders(government)
         now = asyncio.get_running_loop().time()
         missing = missing_voters(government, router.members)
         has_majority = 2 * len(missing) < len(government.parliament)
         if has_majority:
-            self._seek_s = _SEEK_SOON_S
+            self._search_backoff.reset()
         else:
-            self._lacked_at = now
-            await self._bring_back(government)
+            self._no_quorum_at = now
+            await self._restart_voters(government)
         alive = [id for id in _seniority(government) if id in router.members]
-        alive = [id for id in alive if id not in self._going and self._is_alive(id)]
+        alive = [id for id in alive if id not in self._leaving and self._is_alive(id)]
         self._note_losses(alive, now)
-        arriving = [id for id in joining.coming if id not in government.citizens]
+        arriving = [id for id in joining.pending if id not in government.citizens]
         self._move(alive)
         wanted = self.target.citizens + (self._moving is not None)
         surplus = len(alive) + len(arriving) - wanted
-        if has_majority:  # else nobody can join
+        if has_majority:  # else no citizen can join
             await self._launch(-surplus)
-        while surplus > 0 and alive and self.can_spare(bool(self._going)):
+        while surplus > 0 and alive and self.can_spare(bool(self._leaving)):
             surplus -= 1
             leaving = next((id for id in self.target.leaving if id in alive), None)
             leaving = leaving or placement.surplus(self._homes(alive))
@@ -182,32 +188,31 @@ class Membership:
         if self.shaped:
             self._end_predecessors()
 
-    async def _bring_back(self, government: Government | None) -> None:
-        """There is no majority, or nobody that knows the government. If the island is stored, start
-        the voters again whose processes have ended for good, where their files are. Ray may have
-        tried that elsewhere: after a restart of the whole cluster, nodes have new ids."""
+    async def _restart_voters(self, government: Government | None) -> None:
+        """Restart the voters of a stored island whose processes have ended for good, where their
+        files are. This is for when there is no majority, or no citizen knows the government. Ray
+        may have tried that elsewhere: after a restart of the whole cluster, nodes have new ids."""
         router, now = self._router, asyncio.get_running_loop().time()
         storage = router.settings.storage
         living = [member.id for member in router.members.values() if not member.dead]
-        if storage is None or now < self._seek_at:
+        if storage is None or now < self._search_at:
             return
         if government is None:
             if living or not was_restarted():  # else the island is being launched
                 return
         elif {*government.parliament} <= {*living}:
             return
-        self._seek_at = now + self._seek_s
-        self._seek_s = min(_SEEK_S, 2 * self._seek_s)
+        self._search_at = now + self._search_backoff.next_s()
         _, files = await asyncio.to_thread(list_files, storage, living=living)
         if government is None:
-            found = plan_restart(router.island, files)
-            files = list(found.returning) if found is not None and found.enough else []
+            restart = plan_restart(router.island, files)
+            files = list(restart.returning) if restart is not None and restart.enough else []
         for file in files:
-            known = government is None or government.lists(file.id, file.cookie)
-            if known and not file.problem and file.id not in living:
+            is_listed = government is None or government.lists(file.id, file.cookie)
+            if is_listed and not file.problem and file.id not in living:
                 log.warning("island %s: %s starts again from its file", router.island, file.id)
                 arguments = router.island, file, router.settings, self.target, router.credentials
-                router.returned(await asyncio.to_thread(start_again, *arguments))
+                router.on_restarted(await asyncio.to_thread(start_again, *arguments))
 
     def _end_predecessors(self) -> None:
         """Stop the retired citizens of the island from which this one was recovered."""
@@ -215,18 +220,18 @@ class Membership:
         for member, republic in list(router.foreign.values()):
             del router.foreign[member.id]
             if precedes(republic, router.republic):
-                router.spawn(router.stop(member))
+                spawn(router.stop(member))
 
     def _note_losses(self, alive: list[str], now: float) -> None:
         """Note the nodes of citizens that were lost since the last call, to avoid them for a
         while."""
-        lost = [id for id in self._alive if id not in alive and id not in self._going]
+        lost = [id for id in self._alive if id not in alive and id not in self._leaving]
         if lost:  # an election comes first, before a new process takes the CPUs
             joining = self.joining
-            joining.quiet_until = max(joining.quiet_until, now + _AFTER_DEATH_S)
+            joining.paused_until = max(joining.paused_until, now + _REPLACE_DELAY_S)
         for id in lost:
             if id in self._router.members:
-                self.sites.died(self._router.members[id].node)
+                self.nodes.note_death(self._router.members[id].node)
         self._alive = list(alive)
 
     def _granted(self, missing: int) -> int:
@@ -235,26 +240,26 @@ class Membership:
         changes of government."""
         if self._granted_for != self.target:
             self._granted_for = self.target
-            self._pace.refill(self.target.citizens + _SPARE)
-        return self._pace.take(missing)
+            self._launch_limit.refill(self.target.citizens + _LAUNCH_BURST)
+        return self._launch_limit.take(missing)
 
     async def _launch(self, missing: int) -> None:
         """Launch the citizens that are missing, or as many of them as may be launched now."""
         joining = self.joining
-        if missing <= 0 or asyncio.get_running_loop().time() < joining.quiet_until:
+        if missing <= 0 or asyncio.get_running_loop().time() < joining.paused_until:
             return
-        if not self.sites.nodes:  # this process has just started
-            await self.sites.refresh()
-        for _ in range(self._granted(min(missing, _STARTS - joining.starting))):
-            leaving = {*self._going, self._moving}
+        if not self.nodes.eligible:  # this process has just started
+            await self.nodes.refresh()
+        for _ in range(self._granted(min(missing, _MAX_STARTING - joining.starting))):
+            leaving = {*self._leaving, self._moving}
             staying = [m for m in self._router.members.values() if m.able and m.id not in leaving]
-            node = self.sites.choose([member.node for member in staying])
+            node = self.nodes.choose([member.node for member in staying])
             if not await joining.launch(node):
                 return
 
     def _leave(self, id: str, why: str) -> None:
-        self._going[id] = why
-        self._router.spawn(self._remove(self._router.members[id]))
+        self._leaving[id] = why
+        spawn(self._remove(self._router.members[id]))
 
     def homes(self) -> list[str]:
         """The node of each citizen that can be expected to answer."""
@@ -271,23 +276,23 @@ class Membership:
             if self._moving not in alive:
                 self._moving = None
             elif (
-                not self.joining.coming
+                not self.joining.pending
                 and len(alive) > self.target.citizens
-                and self.can_spare(bool(self._going))
+                and self.can_spare(bool(self._leaving))
             ):
                 moving, self._moving = self._moving, None
                 alive.remove(moving)
                 self._leave(moving, "is being removed, since another has joined in its place")
-        elif not self._is_whole():
+        elif not self._is_complete():
             return
-        elif left := self._left_to_renew():
-            self._moving = left[0]
+        elif to_renew := self._left_to_renew():
+            self._moving = to_renew[0]
         else:
-            better = self.sites.move(self._homes(alive))
+            better = self.nodes.move(self._homes(alive))
             self._moving = better if self._can_leave(better) else None
 
     def _can_leave(self, id: str | None) -> bool:
-        """Whether another citizen can take its seat. An only voter has nobody to hand it to."""
+        """Whether another citizen can take its seat. An only voter has no successor."""
         government = self._router.government
         seats = () if government is None else government.parliament
         return id not in seats or len(seats) > 2
@@ -295,7 +300,7 @@ class Membership:
     def _is_unknown(self, member: Member) -> bool:
         """Whether this actor must introduce itself, for the first time or again. Not while it is
         being launched: it does so by itself then, and an early call would time out."""
-        if member.id in self.joining.coming or member.id in self._going:
+        if member.id in self.joining.pending or member.id in self._leaving:
             return False
         return member.introduction is None or not self._router.has(member)
 
@@ -305,20 +310,20 @@ class Membership:
         router, member = self._router, self._router.members[id]
         if member.dead or member.hung_at is None:
             return not member.dead
-        silent_s = router.times.since(max(member.hung_at, self._lacked_at))
+        silent_s = router.scheduler.since(max(member.hung_at, self._no_quorum_at))
         return silent_s <= 2 * router.settings.timeout_ms / 1000
 
-    def _sort_out(self, government: Government) -> None:
+    def _handle_outsiders(self, government: Government) -> None:
         """Handle actors that are not in the government: stop those that have left, and add those
         that are still to join. Also watch citizens that lack the state."""
         router, joining = self._router, self.joining
         for member in list(router.members.values()):
             id = member.id
-            if id in joining.coming or id in self._going:
+            if id in joining.pending or id in self._leaving:
                 continue
             if id in government.citizens:
                 if router.lacks_state(member) and member.introduction and member.able:
-                    joining.see_load(member)
+                    joining.watch_install(member)
                 continue
             introduction = member.introduction
             if member.dead or member.stopped:
@@ -338,17 +343,17 @@ class Membership:
         try:
             if router.has(member):
                 await router.ask(messages.EMIGRATE, member.id)
-                self._going[member.id] = "has left and is being stopped"
+                self._leaving[member.id] = "has left and is being stopped"
                 await router.stop(member)
             else:
                 await router.ask(messages.READ, seal([]))
                 if not router.has(member):
                     await router.stop(member)
         except ValueError as refused:
-            self.joining.trouble(f"{member.id} cannot leave: {refused}")
+            self.joining.note_error(f"{member.id} cannot leave: {refused}")
         finally:
-            self._going.pop(member.id, None)
-            router.changed.ring()
+            self._leaving.pop(member.id, None)
+            router.changed.notify()
 
 
 def _seniority(government: Government) -> list[str]:

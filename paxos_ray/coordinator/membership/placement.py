@@ -3,8 +3,8 @@ citizens are replaced.
 
 Citizens are spread evenly: a node gets a second one only when each node has one. Among nodes with
 equally many citizens, these rules decide, in this order: avoid nodes where citizens have died
-recently; prefer the node of the coordinator, so that a citizen there can lead (see `locality`);
-prefer the zone with the fewest citizens.
+recently; prefer the node of the coordinator, so that a citizen there can lead (see
+`leader_placement`); prefer the zone with the fewest citizens.
 """
 
 from __future__ import annotations
@@ -20,6 +20,7 @@ import ray
 from ray.exceptions import RayError
 from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 
+from paxos_ray.retry import Backoff
 from paxos_ray.transport.ray_internals import draining_nodes
 from paxos_ray.wire.errors import ClusterTooSmall
 from paxos_ray.wire.reports import Node
@@ -27,8 +28,8 @@ from paxos_ray.wire.settings import DEFAULT_CPUS
 
 log = logging.getLogger("paxos_ray")
 
-REFRESH_S = 1.0
-SETTLED_S = 10.0
+REFRESH_INTERVAL_S = 1.0
+MIN_NODE_AGE_S = 10.0
 """How long a node must have been alive before citizens move to it. So they do not move to unstable
 nodes."""
 
@@ -36,7 +37,8 @@ SHUN_S = 5.0
 """How long a node is avoided after a citizen has died there. Each further death doubles the
 time."""
 
-SHUN_MOST_S = 300.0
+MAX_SHUN_S = 300.0
+_SHUN = Backoff(SHUN_S, MAX_SHUN_S)
 
 CONFIRMED_S = 3.0
 """For how long Ray's last list of nodes counts as recent."""
@@ -48,7 +50,7 @@ ZONE = "ray.io/availability-zone"
 def living_nodes() -> list[Node]:
     """All nodes that are alive according to Ray. Ray Client cannot tell which are `draining`; only
     the coordinator needs that."""
-    found: list[dict[str, Any]] = ray.nodes()
+    listed: list[dict[str, Any]] = ray.nodes()
     leaving = draining_nodes()
     nodes = [
         Node(
@@ -58,7 +60,7 @@ def living_nodes() -> list[Node]:
             cpus=float(node["Resources"].get("CPU", 0.0)),
             draining=node["NodeID"] in leaving,
         )
-        for node in found
+        for node in listed
         if node["Alive"]
     ]
     return sorted(nodes)
@@ -161,9 +163,9 @@ def move(
     would give it, and only if that is better by the same rules. So it does not move back later.
     Nodes in `shunned` are avoided.
     """
-    doomed = [id for id in reversed(list(homes)) if homes[id] in leaving]
-    if doomed and nodes:
-        return doomed[0]
+    evicted = [id for id in reversed(list(homes)) if homes[id] in leaving]
+    if evicted and nodes:
+        return evicted[0]
     load = Counter(homes.values())
     known = {node.id: node for node in nodes}
     targets = [node for node in nodes if node.id not in shunned]
@@ -197,37 +199,39 @@ def _zones(nodes: Iterable[Node], load: Mapping[str, int]) -> Counter[str]:
     return zones
 
 
-class Pace:
-    """Limits the number of launches: first as many as `refill` allows, then one per
-    `interval_s`."""
+class RateLimit:
+    """A token bucket that limits the number of launches: first as many as `refill` allows, then one
+    per `interval_s`."""
 
     def __init__(self, interval_s: float, clock: Callable[[], float]) -> None:
         self._interval_s = interval_s
         self._clock = clock
-        self._most = self._left = 0.0
-        self._at = clock()
+        self._capacity = self._tokens = 0.0
+        self._updated_at = clock()
 
-    def refill(self, most: int) -> None:
-        """Allow up to `most` launches at once from now on."""
-        self._most = self._left = float(most)
+    def refill(self, capacity: int) -> None:
+        """Allow up to `capacity` launches at once from now on."""
+        self._capacity = self._tokens = float(capacity)
 
     def take(self, wanted: int) -> int:
         """How many of the `wanted` launches are allowed now. They count as made."""
         now = self._clock()
-        self._left = min(self._most, self._left + (now - self._at) / self._interval_s)
-        self._at = now
-        granted = min(wanted, int(self._left))
-        self._left -= granted
+        self._tokens = min(
+            self._capacity, self._tokens + (now - self._updated_at) / self._interval_s
+        )
+        self._updated_at = now
+        granted = min(wanted, int(self._tokens))
+        self._tokens -= granted
         return granted
 
 
 class Nodes:
-    """The nodes of the cluster, as of the last `refresh`. `all` are those alive, `nodes` those that
-    can hold a citizen and are not being drained, and `here` is the node of this process."""
+    """The nodes of the cluster, as of the last `refresh`. `all` are those alive, `eligible` those
+    that can hold a citizen and are not being drained, and `here` is the node of this process."""
 
     def __init__(self, island: str, num_cpus: float, clock: Callable[[], float]) -> None:
         self.here = str(ray.get_runtime_context().get_node_id())
-        self.nodes: list[Node] = []
+        self.eligible: list[Node] = []
         self.all: list[Node] = []
         self._island = island
         self._num_cpus = num_cpus
@@ -236,20 +240,20 @@ class Nodes:
         self._since: dict[str, float] = {}  # node -> when it appeared; -inf for those at the start
         self._deaths: dict[str, deque[float]] = {}
 
-    async def keep(self) -> None:
+    async def run(self) -> None:
         """Run for ever: call `refresh` regularly."""
         while True:
             await self.refresh()
-            await asyncio.sleep(REFRESH_S)
+            await asyncio.sleep(REFRESH_INTERVAL_S)
 
     async def refresh(self) -> None:
         """Ask Ray which nodes are alive. If Ray does not answer, the old list stays."""
         try:
-            self.see(await asyncio.to_thread(living_nodes))
+            self.update(await asyncio.to_thread(living_nodes))
         except (RayError, OSError, RuntimeError) as error:
             log.warning("island %s: Ray does not list its nodes: %s", self._island, error)
 
-    def see(self, nodes: list[Node]) -> None:
+    def update(self, nodes: list[Node]) -> None:
         """Note that these nodes are alive now, and no others."""
         now = float("-inf") if not self.all else self._clock()
         self._seen_at = self._clock()
@@ -257,8 +261,8 @@ class Nodes:
         self.all = nodes
         beside = min(self._num_cpus, DEFAULT_CPUS)  # for the coordinator
         staying = [node for node in nodes if not node.draining]
-        able = [n for n in staying if n.holds(self._num_cpus + beside * (n.id == self.here))]
-        self.nodes = order(able, self._island)
+        eligible = [n for n in staying if n.holds(self._num_cpus + beside * (n.id == self.here))]
+        self.eligible = order(eligible, self._island)
 
     @property
     def confirmed(self) -> bool:
@@ -267,7 +271,7 @@ class Nodes:
         recent = self._clock() - self._seen_at < CONFIRMED_S
         return recent and any(node.id == self.here for node in self.all)
 
-    def died(self, node: str) -> None:
+    def note_death(self, node: str) -> None:
         """Note that a citizen was lost on this node."""
         self._deaths.setdefault(node, deque(maxlen=8)).append(self._clock())
 
@@ -277,26 +281,27 @@ class Nodes:
         now = self._clock()
         shunned = []
         for node, deaths in list(self._deaths.items()):
-            while deaths and now - deaths[0] > SHUN_MOST_S:
+            while deaths and now - deaths[0] > MAX_SHUN_S:
                 deaths.popleft()
             counted = len(deaths) - (node == self.here)
             if not deaths:
                 del self._deaths[node]
-            elif counted and now - deaths[-1] < min(SHUN_MOST_S, SHUN_S * 2 ** (counted - 1)):
+            elif counted and now - deaths[-1] < _SHUN.delay_s(counted - 1):
                 shunned.append(node)
         return shunned
 
     def choose(self, occupied: list[str]) -> str | None:
-        """See the function `choose`."""
-        return choose(self.nodes, occupied, self.here, self.shunned())
+        """The node for the next citizen, given the nodes that the present ones have `occupied`."""
+        return choose(self.eligible, occupied, self.here, self.shunned())
 
     def relay_node(self, occupied: list[str]) -> str | None:
-        """See the function `relay_node`. The other relay is this process."""
-        return relay_node(self.nodes, occupied, self.here)
+        """The node for the deputy of this process, given the nodes of the citizens."""
+        return relay_node(self.eligible, occupied, self.here)
 
     def move(self, homes: Mapping[str, str]) -> str | None:
-        """See the function `move`. Nodes that are younger than `SETTLED_S` are avoided."""
+        """The id of a citizen that should move, if any. Nodes that are younger than
+        `MIN_NODE_AGE_S` are avoided."""
         now = self._clock()
-        new = [node for node, since in self._since.items() if now - since < SETTLED_S]
+        new = [node for node, since in self._since.items() if now - since < MIN_NODE_AGE_S]
         leaving = [node.id for node in self.all if node.draining]
-        return move(self.nodes, homes, self.here, [*new, *self.shunned()], leaving)
+        return move(self.eligible, homes, self.here, [*new, *self.shunned()], leaving)

@@ -12,6 +12,7 @@ from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 
 from paxos_ray.coordinator.membership import placement
 from paxos_ray.coordinator.relaying.members import Member, launch
+from paxos_ray.retry import Deadline
 from paxos_ray.storage.file import citizen_id_of
 from paxos_ray.storage.inventory import (
     NodeDirectory,
@@ -26,44 +27,46 @@ from paxos_ray.wire.settings import Settings, TargetSize
 from paxos_ray.wire.signing import Credentials
 
 TASK_LIMIT_S = 60.0
-"""How long a node may take to say what it has, in seconds."""
+"""How long a node may take to list its files, in seconds."""
 
 ENDING_S = 10.0
 """How long a process may use its file after its island was shut down, in seconds."""
 
 FILES_POLL_INTERVAL_S = 0.2
-"""How long to wait before the files are looked at again, in seconds."""
+"""The time between two listings while files are in use, in seconds."""
 
 
 def list_files(
     directory: str, create_for: float | None = None, living: Sequence[str] = ()
 ) -> tuple[dict[Node, NodeDirectory], list[StoredCitizen]]:
-    """What each node has in this directory, see `inspect_directory`; and all files, each once. If
-    processes that are ending still use some of them, waits for that, but not for the files of
-    citizens that are `living`. With `create_for`, the CPUs of a citizen, the directory is made on
-    the nodes that can hold one. Other nodes need not have it, but may have files of an earlier
+    """The contents of this directory on each node, see `inspect_directory`; and all files, each
+    once. If processes that are ending still use some of them, waits for that, but not for the files
+    of citizens that are `living`. With `create_for`, the CPUs of a citizen, the directory is made
+    on the nodes that can hold one. Other nodes need not have it, but may have files of an earlier
     launch. Raises `StorageError`."""
-    deadline = time.monotonic() + ENDING_S
+    deadline = Deadline(ENDING_S)
     while True:
         nodes = placement.living_nodes()
-        able = [node for node in nodes if create_for is not None and node.holds(create_for)]
-        places = _gather(
+        eligible = [node for node in nodes if create_for is not None and node.holds(create_for)]
+        directories = _gather(
             {
-                node: run_on_node(node.id, inspect_directory, directory, node in able)
+                node: run_on_node(node.id, inspect_directory, directory, node in eligible)
                 for node in nodes
             }
         )
         files = distinct_files(
-            file._replace(node=node.id) for node, place in places.items() for file in place.citizens
+            file._replace(node=node.id)
+            for node, listing in directories.items()
+            for file in listing.citizens
         )
         ending = [file for file in files if file.used and citizen_id_of(file.path) not in living]
-        if not ending or time.monotonic() > deadline:
-            return places, files
+        if not ending or deadline.expired:
+            return directories, files
         time.sleep(FILES_POLL_INTERVAL_S)
 
 
 def run_on_nodes(function: Any, *arguments: Any, num_cpus: float = 0.0) -> dict[Node, Any]:
-    """What the function returns on each node that has at least `num_cpus`. Raises
+    """The result of the function on each node that has at least `num_cpus`. Raises
     `StorageError`."""
     nodes = placement.nodes_with_cpus(num_cpus)
     return _gather({node: run_on_node(node.id, function, *arguments) for node in nodes})
@@ -71,9 +74,9 @@ def run_on_nodes(function: Any, *arguments: Any, num_cpus: float = 0.0) -> dict[
 
 def _gather(tasks: Mapping[Node, Any]) -> dict[Node, Any]:
     results = {}
-    for node, answer in tasks.items():
+    for node, reference in tasks.items():
         try:
-            results[node] = ray.get(answer, timeout=TASK_LIMIT_S)
+            results[node] = ray.get(reference, timeout=TASK_LIMIT_S)
         except RayTaskError as error:
             if not isinstance(error.cause, StorageError):
                 raise
@@ -86,8 +89,8 @@ def _gather(tasks: Mapping[Node, Any]) -> dict[Node, Any]:
 
 def run_on_node(node: str, function: Any, *arguments: Any) -> Any:
     """Run a function on this node. Returns the reference to its result."""
-    there = NodeAffinitySchedulingStrategy(node, soft=False)
-    options = {"num_cpus": 0, "max_retries": 0, "scheduling_strategy": there}
+    strategy = NodeAffinitySchedulingStrategy(node, soft=False)
+    options = {"num_cpus": 0, "max_retries": 0, "scheduling_strategy": strategy}
     return as_remote(function).options(**options).remote(*arguments)
 
 
@@ -103,8 +106,8 @@ def start_again(
     identity = Identity(
         file.id, file.republic, file.cookie, founder=False, returns=True, accepts_loss=accepts_loss
     )
-    there = NodeAffinitySchedulingStrategy(file.node, soft=False)
+    strategy = NodeAffinitySchedulingStrategy(file.node, soft=False)
     credentials = credentials.under(file.republic)
-    member = launch(island, identity, settings, target, there, credentials=credentials)
+    member = launch(island, identity, settings, target, strategy, credentials=credentials)
     member.node = file.node
     return member

@@ -3,44 +3,50 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Coroutine
+from collections.abc import Awaitable
 from typing import Any
 
 from paxos_ray.coordinator.relaying.discovery import Discovery
-from paxos_ray.coordinator.relaying.members import LOST, Done, Expected, Failures, Lost, Member
+from paxos_ray.coordinator.relaying.members import (
+    LOST,
+    CallLost,
+    Done,
+    FailureListener,
+    Member,
+    PendingAnswer,
+)
+from paxos_ray.retry import spawn
 from paxos_ray.transport.peer import forward_outcome
 
-IMPATIENT_S = 0.1
-"""The limit for calls to a citizen that did not answer in time before, in seconds."""
+HUNG_TIMEOUT_S = 0.1
+"""The time limit for a request to a hung citizen, in seconds."""
 
-PROBE_S = 1.0
-"""The pause between two requests to a citizen that does not answer."""
+HUNG_REQUEST_INTERVAL_S = 1.0
+"""The least time between two requests to a hung citizen."""
 
 
 class CitizenCalls:
     """Calls the citizens `members`, and those that `discovery` finds. `failures` is told of calls
-    without a result. An answer is due within `limit_s` seconds; `spawn` runs background tasks."""
+    without a result. An answer is due within `limit_s` seconds."""
 
     def __init__(
         self,
         members: dict[str, Member],
         discovery: Discovery,
-        failures: Failures,
+        failures: FailureListener,
         limit_s: float,
-        spawn: Callable[[Coroutine[Any, Any, Any]], object],
     ) -> None:
         self._members = members
         self._discovery = discovery
         self._failures = failures
         self._limit_s = limit_s
-        self._spawn = spawn
         self._loop = asyncio.get_running_loop()
 
     def deliver(self, id: str, request: bytes, done: Done) -> None:
         """Send the citizen `id` a request. `done` gets its reply, or `LOST`."""
         member = self._members.get(id)
         if member is None:
-            self._spawn(self._find_and_deliver(id, request, done))
+            spawn(self._find_and_deliver(id, request, done))
         else:
             self._deliver(member, request, done)
 
@@ -54,37 +60,41 @@ class CitizenCalls:
         now, limit_s = self._loop.time(), self._limit_s
         if member.hung_at is not None:
             # Unanswered requests stay in memory, and grow with what the citizen lacks.
-            if now - member.probed_at < PROBE_S:
+            if now - member.probed_at < HUNG_REQUEST_INTERVAL_S:
                 done(LOST)
                 return
-            member.probed_at, limit_s = now, IMPATIENT_S
-        expected = Expected(member, done, self._failures, now, limit_s)
-        member.citizen.submit("receive", (request,), expected.answered)
+            member.probed_at, limit_s = now, HUNG_TIMEOUT_S
+        answer = PendingAnswer(member, done, self._failures, now, limit_s)
+        member.citizen.submit("receive", (request,), answer.answered)
 
     def send(self, member: Member, method: str, arguments: tuple[Any, ...], done: Done) -> None:
         """Call a method of a citizen, by its line if there is one. `done` gets the result, or
         `LOST`."""
-        expected = Expected(member, done, self._failures, self._loop.time(), self._limit_s)
-        member.citizen.submit(method, arguments, expected.answered)
+        answer = PendingAnswer(member, done, self._failures, self._loop.time(), self._limit_s)
+        member.citizen.submit(method, arguments, answer.answered)
 
     async def by_line(self, member: Member, method: str, *arguments: Any) -> Any:
-        """The result of a method that only the citizen's line has in this form. Raises `Lost` if
-        there is no result, or no such line."""
+        """The result of a method that only the citizen's line has in this form. Raises `CallLost`
+        if there is no result, or no such line."""
         if not member.on_line(method):
-            raise Lost
+            raise CallLost
         results: asyncio.Queue[Any] = asyncio.Queue()
         self.send(member, method, arguments, results.put_nowait)
         if (result := await results.get()) is LOST:
-            raise Lost
+            raise CallLost
         return result
 
     async def call(
-        self, member: Member, asked: Awaitable[Any], limit_s: float | None = None, owed: bool = True
+        self,
+        member: Member,
+        awaitable: Awaitable[Any],
+        limit_s: float | None = None,
+        owed: bool = True,
     ) -> Any:
-        """The result of `asked`, a call to a citizen, within `limit_s` seconds. Raises `Lost` if
-        there is none. If the citizen is dead, the others are told. If it did not answer in time, it
-        counts as hung; not so if the limit is shorter than it promises to keep (`owed` is
-        false)."""
+        """The result of `awaitable`, a call to a citizen, within `limit_s` seconds. Raises
+        `CallLost` if there is none. If the citizen is dead, the others are told. If it did not
+        answer in time, it counts as hung; not so if the limit is shorter than it promises to keep
+        (`owed` is false)."""
         future: asyncio.Future[Any] = self._loop.create_future()
 
         def done(result: Any) -> None:
@@ -92,22 +102,22 @@ class CitizenCalls:
                 future.set_result(result)
 
         now = self._loop.time()
-        expected = Expected(member, done, self._failures, now, limit_s or self._limit_s, owed)
-        self._spawn(forward_outcome(asked, expected.answered))
+        answer = PendingAnswer(member, done, self._failures, now, limit_s or self._limit_s, owed)
+        spawn(forward_outcome(awaitable, answer.answered))
         try:
             result = await future
         finally:
-            expected.drop()
+            answer.drop()
         if result is LOST:
-            raise Lost
+            raise CallLost
         return result
 
     async def attempt(
-        self, member: Member, asked: Awaitable[Any], limit_s: float | None = None
+        self, member: Member, awaitable: Awaitable[Any], limit_s: float | None = None
     ) -> Any:
-        """As `call`, but returns None instead of raising `Lost`. With a limit, no answer is owed
-        within that time."""
+        """As `call`, but returns None instead of raising `CallLost`. With a limit, no answer is
+        owed within that time."""
         try:
-            return await self.call(member, asked, limit_s, owed=limit_s is None)
-        except Lost:
+            return await self.call(member, awaitable, limit_s, owed=limit_s is None)
+        except CallLost:
             return None

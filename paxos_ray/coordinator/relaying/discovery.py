@@ -20,29 +20,30 @@ from paxos_ray.wire.signing import Credentials
 
 log = logging.getLogger("paxos_ray")
 
-BRIEFLY_S = 0.1
-AGAIN_S = 1.0
+FIND_TIMEOUT_S = 0.1
+"""How long `Discovery.find` waits for Ray."""
+
+RETRY_DELAY_S = 1.0
 """When to ask again after a failure, or after Ray has found no such actor."""
 
-KEPT = 1_000
+MAX_MISSING = 1_000
 """How many ids are remembered for which Ray has found no actor: the latest ones."""
 
+SOLE_RELAY_TIMEOUTS = 10
+"""A relay that has found itself alone relays pulses for this multiple of the timeout. Then it
+checks again whether there is another one."""
 
-ALONE_TIMES = 10
-"""A relay that has found itself alone relays pulses for this multiple of the timeout. Then it looks
-again whether there is another one."""
 
-
-class Solitude:
-    """Finds out whether there is no other relay. Then citizens keep the pulses that are ready."""
+class SoleRelayDetector:
+    """Detects that there is no other relay: then a pulse stays ready for a whole timeout."""
 
     def __init__(self, timeout_s: float) -> None:
         self._timeout_s = timeout_s
         self._since: dict[str, float] = {}  # citizen -> since when it has a pulse ready
         self._until = float("-inf")
 
-    def saw(self, id: str, has_pulse: bool, now: float) -> None:
-        """Note whether a citizen has a pulse ready that nobody has taken."""
+    def observe(self, id: str, has_pulse: bool, now: float) -> None:
+        """Note whether a citizen has a pulse ready that no relay has taken."""
         if has_pulse:
             self._since.setdefault(id, now)
         else:
@@ -51,75 +52,76 @@ class Solitude:
     def is_alone(self, now: float) -> bool:
         """Whether this relay seems to be alone."""
         if now >= self._until and any(now - at >= self._timeout_s for at in self._since.values()):
-            self._until = now + ALONE_TIMES * self._timeout_s
+            self._until = now + SOLE_RELAY_TIMEOUTS * self._timeout_s
             self._since.clear()
         return now < self._until
 
 
 class Discovery:
-    """Finds the citizens of one island. `met` is called with each one that Ray finds, and `missed`
-    with the id of each for which it has no actor."""
+    """Finds the citizens of one island. `on_found` is called with each one that Ray finds, and
+    `on_missing` with the id of each for which it has no actor."""
 
     def __init__(
         self,
         island: str,
         credentials: Credentials,
-        met: Callable[[Member], None],
-        missed: Callable[[str], None],
+        on_found: Callable[[Member], None],
+        on_missing: Callable[[str], None],
     ) -> None:
         self._island = island
         self._credentials = credentials
-        self._met = met
-        self._missed = missed
+        self._on_found = on_found
+        self._on_missing = on_missing
         self._loop = asyncio.get_running_loop()
-        self._asked: dict[str, asyncio.Task[Member | None]] = {}  # requests to Ray under way
-        self._nobody: dict[str, float] = {}  # ids without an actor: when Ray said so
+        self._lookups: dict[str, asyncio.Task[Member | None]] = {}  # requests to Ray under way
+        self._missing: dict[str, float] = {}  # ids without an actor: when Ray said so
         self._closed = False
 
     def look_for(self, id: str) -> None:
         """Ask Ray for the actor of the citizen `id`, unless a request is under way, or Ray has
         found none a moment ago."""
-        since = self._nobody.get(id)
-        if id not in self._asked and (since is None or self._loop.time() - since >= AGAIN_S):
-            self._asked[id] = self._loop.create_task(self._ask(id))
+        since = self._missing.get(id)
+        is_due = since is None or self._loop.time() - since >= RETRY_DELAY_S
+        if id not in self._lookups and is_due:
+            self._lookups[id] = self._loop.create_task(self._search(id))
 
     async def find(self, id: str) -> Member | None:
         """The citizen `id`; None if Ray has no such actor, or does not answer at once."""
         self.look_for(id)
-        asked = self._asked.get(id)
-        if asked is None:
+        lookup = self._lookups.get(id)
+        if lookup is None:
             return None
-        done, _ = await asyncio.wait((asked,), timeout=BRIEFLY_S)
-        return asked.result() if done else None
+        done, _ = await asyncio.wait((lookup,), timeout=FIND_TIMEOUT_S)
+        return lookup.result() if done else None
 
     @property
     def unknown(self) -> tuple[str, ...]:
         """The ids for which Ray has not answered yet."""
-        return tuple(id for id in self._asked if id not in self._nobody)
+        return tuple(id for id in self._lookups if id not in self._missing)
 
-    def among(self, ids: Collection[str]) -> bool:
+    def has_unknown(self, ids: Collection[str]) -> bool:
         """Whether Ray has not answered yet for one of these ids."""
-        return bool(self._asked) and any(id in ids for id in self.unknown)
+        return bool(self._lookups) and any(id in ids for id in self.unknown)
 
     def close(self) -> None:
         """Stop asking."""
         self._closed = True
 
-    async def _ask(self, id: str) -> Member | None:
+    async def _search(self, id: str) -> Member | None:
         try:
             member = await self._look_up(id)
         finally:
-            del self._asked[id]
+            del self._lookups[id]
         if member is None:
-            self._nobody.pop(id, None)  # so that it is inserted again at the end
-            self._nobody[id] = self._loop.time()
-            if len(self._nobody) > KEPT:
-                del self._nobody[next(iter(self._nobody))]
+            self._missing.pop(id, None)  # so that it is inserted again at the end
+            self._missing[id] = self._loop.time()
+            if len(self._missing) > MAX_MISSING:
+                del self._missing[next(iter(self._missing))]
             if not self._closed:
-                self._missed(id)
+                self._on_missing(id)
         elif not self._closed:
-            self._nobody.pop(id, None)
-            self._met(member)
+            self._missing.pop(id, None)
+            self._on_found(member)
         return member
 
     async def _look_up(self, id: str) -> Member | None:
@@ -128,5 +130,5 @@ class Discovery:
                 return await asyncio.to_thread(look_up, self._island, id, self._credentials)
             except (RayError, OSError, RuntimeError) as error:
                 log.warning("island %s: Ray cannot look up citizen %s: %s", self._island, id, error)
-                await asyncio.sleep(AGAIN_S)
+                await asyncio.sleep(RETRY_DELAY_S)
         return None

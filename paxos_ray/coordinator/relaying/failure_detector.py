@@ -10,7 +10,7 @@ citizen's process, which then still answers (see `transport.probes`).
 A citizen that answers none of this is suspected if another one answers. If no citizen answers, or
 if this process got no CPU time itself, the fault is here, and none is suspected.
 
-Silence must last the longer, the more time other answers have taken lately (`AnswerTimes`).
+The timeout grows with recent response times (`AnswerTimes`).
 
 A citizen that answers, is not busy, and yet keeps calls on its line waiting has lost its line.
 
@@ -27,6 +27,7 @@ from typing import Any
 from ray.exceptions import ActorUnavailableError, RayError
 
 from paxos_ray.coordinator.relaying.members import Member
+from paxos_ray.retry import spawn
 from paxos_ray.transport.probes import process_answers
 from paxos_ray.wire.errors import NotAdmitted
 
@@ -38,15 +39,15 @@ PROBE_LIMIT_S = 0.4
 
 QUICK_QUIET_S = 0.06
 QUICK_PROBE_LIMIT_S = 0.1
-"""The same where answers have taken little time lately, see `AnswerTimes`."""
+"""The lower bounds of the two times above, for when recent answers were fast, see `AnswerTimes`."""
 
-HELD_S = 0.1
+HELD_AFTER_S = 0.1
 """If a process is alive, but does not answer a probe in this time, its interpreter lock is held."""
 
-HELD_MOST_S = 600.0
+MAX_HELD_S = 600.0
 """A citizen that is alive is suspected when a call has taken this long: it may be stuck."""
 
-MORE_S = 2.0
+HELD_GRACE_S = 2.0
 """How much more time calls to a held citizen get. It is probed again long before that is over."""
 
 WITNESSES = 6
@@ -56,14 +57,14 @@ calls."""
 WINDOW_S = 15.0
 """The longest answer counts for this time, and up to twice as long."""
 
-TIMES = 4.0
+TIMEOUT_FACTOR = 4.0
 """Silence is suspicious after this multiple of the longest answer."""
 
-LOOK_S = 0.05
-LATE_S = 0.15  # if a check is this much too late, this process itself got no CPU time
+POLL_INTERVAL_S = 0.05
+STARVED_AFTER_S = 0.15  # if a check is this much too late, this process itself got no CPU time
 
 
-Said = int | Exception
+ProbeResult = int | Exception
 """The answer to a probe: for how many ms the citizen has been busy with one piece of work; or the
 error that Ray has raised instead."""
 
@@ -84,11 +85,11 @@ class AnswerTimes:
         self._seen: dict[str, tuple[float, float]] = {}
 
     def note(self, took_s: float) -> None:
-        """An answer, or this process's own turn on the CPU, has taken so long."""
+        """Note the duration of an answer, or of this process's wait for the CPU."""
         self._present = max(self._present, took_s)
 
-    def look(self, members: Iterable[Member], now: float) -> None:
-        """Note how long the citizens took for the calls that have ended since the last look.
+    def observe(self, members: Iterable[Member], now: float) -> None:
+        """Note how long the citizens took for the calls that have ended since the last poll.
 
         One that does not answer at all says nothing about the others. But one that is suspected,
         and answers within the longest limits, was only slow: its silence counts as an answer."""
@@ -109,137 +110,138 @@ class AnswerTimes:
                 pending[member.id] = began, now - began
         self._seen = pending
 
-    def limit(self, least_s: float, most_s: float) -> float:
+    def limit(self, min_s: float, max_s: float) -> float:
         """After how many seconds silence is suspicious, within these limits."""
-        return min(most_s, max(least_s, TIMES * max(self._last, self._present)))
+        return min(max_s, max(min_s, TIMEOUT_FACTOR * max(self._last, self._present)))
 
 
 class FailureDetector:
     """Watches the citizens that one relay calls.
 
     `suspect` is called once for each citizen that does not answer, with the unanswered probe.
-    `held` is called repeatedly for a citizen that is busy with a long piece of work, with the time
-    in ms since the last such call. For `longest_s` see `AnswerTimes`."""
+    `on_held` is called repeatedly for a citizen that is busy with a long piece of work, with the
+    time in ms since the last such call. For `longest_s` see `AnswerTimes`."""
 
     def __init__(
         self,
         members: Mapping[str, Member],
         suspect: Callable[[Member, Any], None],
-        held: Callable[[Member, int], None] = lambda member, past_ms: None,
+        on_held: Callable[[Member, int], None] = lambda member, past_ms: None,
         longest_s: float = float("inf"),
     ) -> None:
         self._loop = asyncio.get_running_loop()
         self._members = members
         self._suspect = suspect
-        self._held = held
-        self._asking: set[asyncio.Task[None]] = set()
-        self._asked = 0
-        self._late_at = float("-inf")
+        self._on_held = on_held
+        self._next_witness = 0
+        self._starved_at = float("-inf")
         self._times = AnswerTimes(self._loop.time(), longest_s)
         self._closed = False
 
-    async def keep(self) -> None:
+    async def run(self) -> None:
         """End calls whose time is up, and probe citizens that keep calls waiting, until `close`."""
-        pause_s = LOOK_S
+        pause_s = POLL_INTERVAL_S
         while not self._closed:
             due = self._loop.time() + pause_s
             await asyncio.sleep(pause_s)
-            pause_s = LOOK_S
+            pause_s = POLL_INTERVAL_S
             now = self._loop.time()
-            if now - due > LATE_S:
-                self._late_at = now
+            if now - due > STARVED_AFTER_S:
+                self._starved_at = now
             self._times.note(now - due)
-            self._times.look(self._members.values(), now)
+            self._times.observe(self._members.values(), now)
             quiet_s = self._times.limit(QUICK_QUIET_S, QUIET_S)
             for member in list(self._members.values()):
                 member.expire(now)
-                if not member.able or member.probed:
+                if not member.able or member.is_checked:
                     continue
                 left_s = _quiet_since(member) + quiet_s - now
                 if left_s >= 0:
                     pause_s = min(pause_s, left_s + 0.001)
                 else:
-                    member.probed = True
-                    task = self._loop.create_task(self._ask(member))
-                    self._asking.add(task)
-                    task.add_done_callback(self._asking.discard)
+                    member.is_checked = True
+                    spawn(self._check(member))
 
     def close(self) -> None:
         """Stop watching."""
         self._closed = True
 
-    async def _ask(self, member: Member) -> None:
+    async def _check(self, member: Member) -> None:
+        """Probe a citizen that keeps a call waiting, and suspect, hold or excuse it."""
         began, since = self._loop.time(), _oldest(member)
         limit_s = self._times.limit(QUICK_PROBE_LIMIT_S, PROBE_LIMIT_S)
-        knock = self._loop.create_task(self._knock(member))
+        port_check = self._loop.create_task(self._check_port(member))
         try:
             probe = self._probe(member)
             others = [self._probe(other) for other in self._witnesses(member)]
-            lives = await self._lives(probe, knock, limit_s)
-            if not lives:  # the others get the same time to answer
+            is_alive = await self._is_alive(probe, port_check, limit_s)
+            if not is_alive:  # the others get the same time to answer
                 await asyncio.sleep(began + limit_s - self._loop.time())
             now = self._loop.time()
-            stuck = now - _oldest(member) > HELD_MOST_S
-            if lives and not stuck:
-                if not probe.done() or (isinstance(said := probe.result(), int) and said > 0):
-                    self._is_held(member, since, now)
+            stuck = now - _oldest(member) > MAX_HELD_S
+            others_answer = any(_result_is(other, int) for other in others)
+            if is_alive and not stuck:
+                if not probe.done() or (isinstance(result := probe.result(), int) and result > 0):
+                    self._extend(member, since, now)
                 elif (line := member.citizen.line) is not None and line.silent_s > QUIET_S:
                     line.close()  # nothing gets through; calls go by Ray until there is another
                 member.excused_at = now
-            elif not stuck and now - member.held_at < MORE_S:
+            elif not stuck and now - member.held_at < HELD_GRACE_S:
                 member.excused_at = now  # it was held, and may have had no CPU time to answer
-            elif self._late_at < began and (stuck or any(_has_said(o, int) for o in others)):
+            elif self._starved_at < began and (stuck or others_answer):
                 if member.able and not self._closed:
                     self._suspect(member, probe)
             else:
                 member.excused_at = now
         finally:
-            knock.cancel()
-            member.probed = False
+            port_check.cancel()
+            member.is_checked = False
 
-    async def _lives(
-        self, probe: asyncio.Future[Said], knock: asyncio.Future[bool], limit_s: float
+    async def _is_alive(
+        self, probe: asyncio.Future[ProbeResult], port_check: asyncio.Future[bool], limit_s: float
     ) -> bool:
         """Whether the citizen answers the probe or the port check within `limit_s` seconds.
 
         An error that says that it cannot be reached is no answer. Another error counts as one: it
         says that the citizen is dead, which is handled elsewhere."""
         until = self._loop.time() + limit_s
-        await asyncio.wait((probe, knock), timeout=limit_s, return_when=asyncio.FIRST_COMPLETED)
-        knocked = knock.done() and knock.result()
+        await asyncio.wait(
+            (probe, port_check), timeout=limit_s, return_when=asyncio.FIRST_COMPLETED
+        )
+        port_answers = port_check.done() and port_check.result()
         if not probe.done():
-            left_s = HELD_S if knocked else max(0.0, until - self._loop.time())
+            left_s = HELD_AFTER_S if port_answers else max(0.0, until - self._loop.time())
             await asyncio.wait((probe,), timeout=left_s)
         if probe.done():
-            return not _has_said(probe, ActorUnavailableError)
-        return knock.done() and knock.result()
+            return not _result_is(probe, ActorUnavailableError)
+        return port_check.done() and port_check.result()
 
-    async def _knock(self, member: Member) -> bool:
+    async def _check_port(self, member: Member) -> bool:
         ray_address = None if member.introduction is None else member.introduction.ray_address
         return ray_address is not None and await process_answers(ray_address, PROBE_LIMIT_S)
 
-    def _is_held(self, member: Member, since: float, now: float) -> None:
-        """The citizen is held, and has kept a call waiting since the time `since`. Calls to it get
-        more time, and `held` is called."""
+    def _extend(self, member: Member, since: float, now: float) -> None:
+        """Give more time to the calls to a held citizen, which has kept one waiting since the time
+        `since`, and call `on_held`."""
         since = max(min(since, now), member.held_at)  # its calls may have ended since
         member.held_at = now
-        member.give_time(now + MORE_S)
-        self._held(member, max(0, int(1000 * (now - since))))
+        member.extend_deadlines(now + HELD_GRACE_S)
+        self._on_held(member, max(0, int(1000 * (now - since))))
 
     def _witnesses(self, member: Member) -> list[Member]:
         able = [m for m in self._members.values() if m.able and m.introduction is not None]
         others = [other for other in able if other is not member]
-        self._asked += WITNESSES
-        first = self._asked % max(1, len(others))
+        self._next_witness += WITNESSES
+        first = self._next_witness % max(1, len(others))
         others = others[first:] + others[:first]
         return sorted(others, key=_quiet_since, reverse=True)[:WITNESSES]
 
-    def _probe(self, member: Member) -> asyncio.Future[Said]:
+    def _probe(self, member: Member) -> asyncio.Future[ProbeResult]:
         """A probe of this citizen: the present one if it is recent, else a new one."""
         now = self._loop.time()
         began, probe = member.probe or (now, None)
         if probe is None or probe.done() or now - began >= PROBE_LIMIT_S:
-            probe = asyncio.ensure_future(_said(member.handle.probe.remote()))
+            probe = asyncio.ensure_future(_probe_result(member.handle.probe.remote()))
             member.probe = now, probe
         return probe
 
@@ -254,7 +256,7 @@ def _oldest(member: Member) -> float:
     return min(member.calls.values(), default=float("inf"))
 
 
-async def _said(reference: Any) -> Said:
+async def _probe_result(reference: Any) -> ProbeResult:
     """The answer to a probe. Releases up to 0.2.0 return None."""
     try:
         return await reference or 0
@@ -264,11 +266,11 @@ async def _said(reference: Any) -> Said:
 
 async def error_of(reference: Any) -> Exception | None:
     """Wait until a call has ended. Returns None if it was answered, else the error."""
-    said = await _said(reference)
-    return said if isinstance(said, Exception) else None
+    result = await _probe_result(reference)
+    return result if isinstance(result, Exception) else None
 
 
-def _has_said(probe: asyncio.Future[Said], kind: type) -> bool:
+def _result_is(probe: asyncio.Future[ProbeResult], kind: type) -> bool:
     """Whether the answer to the probe, or the error that Ray has raised instead, is of this
     type."""
     return probe.done() and not probe.cancelled() and isinstance(probe.result(), kind)

@@ -4,40 +4,58 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Awaitable
+from collections.abc import Awaitable, Callable, Mapping
 
 from ray.exceptions import ActorDiedError
 
 from paxos_ray.coordinator.relaying.failure_detector import error_of
 from paxos_ray.coordinator.relaying.members import Member
-from paxos_ray.coordinator.relaying.rounds import complete
-from paxos_ray.coordinator.relaying.router_view import EngineView
+from paxos_ray.coordinator.relaying.scheduling import ChangeCounter, TurnScheduler
 from paxos_ray.core.government import Government
 from paxos_ray.lines.errors import LineLost
+from paxos_ray.retry import spawn
 from paxos_ray.transport.rpc import refusal
 
 log = logging.getLogger("paxos_ray")
 
-TELL_OTHERS_S = 0.1  # later than the majority, whose members can run for election
-TELL_AGAIN_S = 0.3
-PROBE_SOON_S = 0.1  # the first pause between probes of a hung citizen: it may just be restarting
-PROBE_AGAIN_S = 1.0  # the longest one
-PROBES_MOST = 10
+NOTIFY_OTHERS_DELAY_S = 0.1  # the majority learns of a death first: it can run for election
+RENOTIFY_DELAY_S = 0.3  # after a change of government
+FIRST_PROBE_INTERVAL_S = 0.1  # for a hung citizen: it may just be restarting
+MAX_PROBE_INTERVAL_S = 1.0
+MAX_PENDING_PROBES = 10
 
 
 class FailureHandler:
-    """Handles the citizens that one engine calls."""
+    """Handles the failures of the `members` that one router calls.
 
-    def __init__(self, router: EngineView) -> None:
+    `government` returns the latest government. `on_leader_lost` is called when its leader fails.
+    `report_unreachable` tells a citizen the ids of others that have failed."""
+
+    def __init__(
+        self,
+        island: str,
+        members: Mapping[str, Member],
+        government: Callable[[], Government | None],
+        scheduler: TurnScheduler,
+        changed: ChangeCounter,
+        on_leader_lost: Callable[[], None],
+        report_unreachable: Callable[[Member, tuple[str, ...]], Awaitable[None]],
+    ) -> None:
         self.refused: dict[str, str] = {}  # why citizens cannot be called, by id
-        self._router = router
+        self._island = island
+        self._members = members
+        self._government = government
+        self._scheduler = scheduler
+        self._changed = changed
+        self._on_leader_lost = on_leader_lost
+        self._report_unreachable = report_unreachable
 
-    def failed(self, member: Member, error: Exception) -> None:
-        """A call to this citizen has raised an error. If the citizen has refused it, for example
-        because of a wrong secret or another version of messages, the reason is noted."""
+    def on_error(self, member: Member, error: Exception) -> None:
+        """Handle the error of a call to this citizen. If the citizen has refused the call, for
+        example because of a wrong secret or another version of messages, the reason is noted."""
         if isinstance(error, ActorDiedError):
             if error.actor_id in (None, member.actor_id):
-                self.died(member)
+                self.on_death(member)
             return
         refused = refusal(error)
         if refused is not None:
@@ -45,117 +63,111 @@ class FailureHandler:
                 return
             self.refused[member.id] = str(refused)
         if not isinstance(error, LineLost):
-            why = refused or error
-            log.warning("island %s, citizen %s: %s", self._router.island, member.id, why)
+            log.warning("island %s, citizen %s: %s", self._island, member.id, refused or error)
 
-    def died(self, member: Member) -> None:
-        """Ray reports that this citizen is dead. The others are told at once."""
-        router = self._router
+    def on_death(self, member: Member) -> None:
+        """Handle Ray's report that this citizen is dead. The others are told at once."""
         if member.dead:
             return
         member.dead = True
-        self._lost(member)
-        government = router.government
+        self._stop_turns(member)
+        government = self._government()
         if government is not None and member.id in government.citizens and not member.stopped:
-            for other in router.members.values():
-                pause_s = 0.0 if other.id in government.majority else TELL_OTHERS_S
-                router.times.spawn(self._tell(other, (member.id,), pause_s))
-        router.changed.ring()
+            for other in self._members.values():
+                delay_s = 0.0 if other.id in government.majority else NOTIFY_OTHERS_DELAY_S
+                spawn(self._notify(other, (member.id,), delay_s))
+        self._changed.notify()
 
     def suspect(self, member: Member, probe: Awaitable[Exception | None]) -> None:
-        """This citizen has not answered `probe`. All calls to it are given up.
+        """Give up all calls to this citizen, which has not answered `probe`.
 
         If it is the leader, the other members of the majority are told, since they can run for
         election. No others are told, because the citizen may come back."""
-        router = self._router
-        log.warning("island %s: %s does not answer", router.island, member.id)
-        self.hangs(member, probe)
-        self._lost(member)
+        log.warning("island %s: %s does not answer", self._island, member.id)
+        self.on_timeout(member, probe)
+        self._stop_turns(member)
         member.give_up()
-        if member is router.leader:
-            self.tell_candidates(member.id)
-        router.changed.ring()
+        if self._leads(member):
+            self.notify_candidates(member.id)
+        self._changed.notify()
 
-    def held(self, member: Member, past_ms: int) -> None:
-        """This citizen is alive, but has been busy with one piece of work for another `past_ms`
-        milliseconds. The majority does not count this time towards its timeouts, see `Clock`."""
-        router = self._router
-        government = router.government
+    def on_held(self, member: Member, past_ms: int) -> None:
+        """Handle a citizen that is alive, but has been busy with one piece of work for another
+        `past_ms` milliseconds. The majority does not count this time, see `TimeoutClock`."""
+        government = self._government()
         if government is None or member.id not in government.citizens:
             return
         for id in government.majority:
-            other = router.members.get(id)
+            other = self._members.get(id)
             # Ray ends an actor that is called by a method that it lacks, as citizens of releases up
             # to 0.2.0 do. They also do not read snapshots in pieces.
             if other not in (None, member) and other.able and other.in_pieces:
-                router.times.spawn(error_of(other.citizen.excuse.remote(past_ms)))
+                spawn(error_of(other.citizen.excuse.remote(past_ms)))
 
-    def hangs(self, member: Member, settled: Awaitable[Exception | None]) -> None:
-        """This citizen has not answered a call in time, which `settled` waits for. It gets no
-        further calls until it answers."""
+    def on_timeout(self, member: Member, late_answer: Awaitable[Exception | None]) -> None:
+        """Mark this citizen as hung: it has not answered a call in time. It gets no further calls
+        until `late_answer` or another answer arrives."""
         member.hung_at = asyncio.get_running_loop().time()
-        self._router.times.spawn(self._await(member, settled))
+        spawn(self._await_answer(member, late_answer))
 
-    def tell_of(self, government: Government) -> None:
-        """There is a new government. Tell its members which citizens are dead, and the candidates
-        if the leader is dead or silent: for some of them this matters only now."""
-        router = self._router
-        members = router.members
+    def on_government(self, government: Government) -> None:
+        """Tell the citizens of a new government which of them are dead, and the candidates if the
+        leader is dead or silent: for some of them this matters only now."""
+        members = self._members
         dead = tuple(id for id in government.citizens if id in members and members[id].dead)
         if dead:
             for member in members.values():
-                router.times.spawn(self._tell(member, dead, TELL_AGAIN_S))
-        leader = router.leader
+                spawn(self._notify(member, dead, RENOTIFY_DELAY_S))
+        leader = members.get(government.leader)
         if leader is not None and (leader.dead or leader.hung_at is not None):
-            self.tell_candidates(leader.id)
+            self.notify_candidates(leader.id)
 
-    def tell_candidates(self, leader: str) -> None:
+    def notify_candidates(self, leader: str) -> None:
         """Tell the other members of the majority that this leader does not answer."""
-        government, members = self._router.government, self._router.members
+        government = self._government()
         assert government is not None
         for id in government.majority[1:]:
-            if id in members:
-                self._router.times.spawn(self._tell(members[id], (leader,), 0.0))
+            if id in self._members:
+                spawn(self._notify(self._members[id], (leader,), 0.0))
 
     # -- inside -------------------------------------------------------------------------------
 
-    def _lost(self, member: Member) -> None:
-        self._router.times.cancel(member)
-        if member is self._router.leader:
-            self._router.lost_leader()
+    def _leads(self, member: Member) -> bool:
+        government = self._government()
+        return government is not None and member is self._members.get(government.leader)
 
-    async def _tell(self, member: Member, dead: tuple[str, ...], pause_s: float) -> None:
-        router = self._router
-        if pause_s:
-            await asyncio.sleep(pause_s)
-        if not member.able or not member.listed or member.id in dead:
-            return
-        free = not member.busy
-        member.busy = True
-        arguments = router.owner, router.known, dead
-        await complete(router, member, lambda each: each.ask("unreachable", *arguments))
-        if free:
-            router.release(member)
+    def _stop_turns(self, member: Member) -> None:
+        self._scheduler.cancel(member)
+        if self._leads(member):
+            self._on_leader_lost()
 
-    async def _await(self, member: Member, settled: Awaitable[Exception | None]) -> None:
-        """Wait until this citizen answers the pending call (`settled`) or a new probe, since the
-        call may have been lost on the network. An error that says that it cannot be reached is no
-        answer. If Ray reports its death instead, `died` is called."""
-        waiting = {asyncio.ensure_future(settled)}
-        answered, pause_s = False, PROBE_SOON_S
+    async def _notify(self, member: Member, failed: tuple[str, ...], delay_s: float) -> None:
+        if delay_s:
+            await asyncio.sleep(delay_s)
+        if member.able and member.listed and member.id not in failed:
+            await self._report_unreachable(member, failed)
+
+    async def _await_answer(self, member: Member, late_answer: Awaitable[Exception | None]) -> None:
+        """Wait until this citizen answers the pending call or a new probe, since the call may have
+        been lost on the network. An error that says that it cannot be reached is no answer. If Ray
+        reports its death instead, `on_death` is called."""
+        loop = asyncio.get_running_loop()
+        pending = {asyncio.ensure_future(late_answer)}
+        answered, interval_s = False, FIRST_PROBE_INTERVAL_S
         while not answered and not member.dead and not member.stopped:
-            probed = asyncio.get_running_loop().time()
-            done, waiting = await asyncio.wait(
-                waiting, timeout=pause_s, return_when=asyncio.FIRST_COMPLETED
+            probed_at = loop.time()
+            done, pending = await asyncio.wait(
+                pending, timeout=interval_s, return_when=asyncio.FIRST_COMPLETED
             )
-            said = [each.result() for each in done]
-            answered = any(not isinstance(each, Exception) for each in said)
-            if any(isinstance(error, ActorDiedError) for error in said):
-                self.died(member)
-            elif said and not answered:
-                await asyncio.sleep(probed + pause_s - asyncio.get_running_loop().time())
-            pause_s = min(PROBE_AGAIN_S, 1.3 * pause_s)
-            if len(waiting) < PROBES_MOST:
-                waiting.add(asyncio.ensure_future(error_of(member.handle.probe.remote())))
+            results = [future.result() for future in done]
+            answered = any(not isinstance(result, Exception) for result in results)
+            if any(isinstance(result, ActorDiedError) for result in results):
+                self.on_death(member)
+            elif results and not answered:
+                await asyncio.sleep(probed_at + interval_s - loop.time())
+            # Slower than a `Backoff`, so that the end of a restart is noticed soon.
+            interval_s = min(MAX_PROBE_INTERVAL_S, 1.3 * interval_s)
+            if len(pending) < MAX_PENDING_PROBES:
+                pending.add(asyncio.ensure_future(error_of(member.handle.probe.remote())))
         member.hung_at = None
-        self._router.times.schedule(member, 0.0)
+        self._scheduler.schedule(member, 0.0)

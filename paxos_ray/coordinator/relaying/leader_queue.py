@@ -17,21 +17,21 @@ from paxos_ray.wire.fields import BASELINE_VERSION
 from paxos_ray.wire.messages import CallResult, RelayedCall
 from paxos_ray.wire.settings import Limits
 
-CALLS_A_ROUND = 256
-BYTES_A_ROUND = 1 << 18
-"""The most that a leader gets in one round, beyond a single larger call: one of its pulses writes
+CALLS_PER_ROUND = 256
+BYTES_PER_ROUND = 1 << 18
+"""The limits of one round of the leader, beyond a single larger call: one of its pulses writes
 no more."""
 
 CALL_BYTES = 1_024
 """Memory for a call beside its contents: its future, and Ray's part of it."""
 
-SAMPLES = 1_000
-"""The times of so many writes are remembered."""
+MAX_SAMPLES = 1_000
+"""The number of writes whose durations are remembered."""
 
-FULL_S = 0.03
+FULL_RETRY_DELAY_S = 0.03
 """The pause before a leader with a full log is given another entry, and only one."""
 
-_OF_CLIENTS = (messages.WRITE, messages.READ)
+_CLIENT_KINDS = (messages.WRITE, messages.READ)
 
 
 class ResultCallback:
@@ -49,12 +49,12 @@ class ResultCallback:
         return self._done
 
     def set_result(self, result: Any, /) -> None:
-        """The call has succeeded."""
+        """Pass on the result of the call."""
         self._done = True
         self._then(result, None)
 
     def set_exception(self, error: Exception, /) -> None:
-        """The call has failed."""
+        """Pass on the error of the call."""
         self._done = True
         self._then(None, error)
 
@@ -64,7 +64,7 @@ ResultSink = asyncio.Future[Any] | ResultCallback
 
 
 @dataclass(slots=True, eq=False)
-class Pending:
+class QueuedCall:
     """A call to the leader without a result. Calls are kept in the order of `number`."""
 
     number: int
@@ -88,11 +88,11 @@ class LeaderQueue:
     def __init__(self, limit: int = Limits().coordinator_bytes) -> None:
         self._loop = asyncio.get_running_loop()
         self._limit = limit
-        self._numbers = 0
+        self._last_number = 0
         # Writes have a queue of their own: a leader with a full log still takes other calls.
-        self._writes: deque[Pending] = deque()
-        self._others: deque[Pending] = deque()
-        self._open: dict[int, Pending] = {}
+        self._writes: deque[QueuedCall] = deque()
+        self._others: deque[QueuedCall] = deque()
+        self._open: dict[int, QueuedCall] = {}
         self.full = False  # the leader has refused the last entries, as far as is known
         self._full_until = 0.0
         self.held = ""
@@ -102,8 +102,8 @@ class LeaderQueue:
         self.refused = 0  # calls of clients that were refused, so far
         self.asked_at = self._loop.time()  # when a client called last
         self.settled = 0  # how many calls have had a result
-        self.answered = dict.fromkeys(_OF_CLIENTS, 0)  # the same for those of clients, by kind
-        self.write_s: deque[float] = deque(maxlen=SAMPLES)
+        self.answered = dict.fromkeys(_CLIENT_KINDS, 0)  # the same for those of clients, by kind
+        self.write_s: deque[float] = deque(maxlen=MAX_SAMPLES)
         """How long the latest writes took, in seconds. Readers empty it."""
         self._left = False
 
@@ -111,19 +111,21 @@ class LeaderQueue:
         """Add a call, whose result is set in `future`. Raises `Overloaded`, and
         `ActorUnavailableError` after `leave`."""
         now = self._loop.time()
-        of_client = kind in _OF_CLIENTS
-        if of_client:
+        is_client_call = kind in _CLIENT_KINDS
+        if is_client_call:
             if self._left:
-                raise _away()
+                raise _restarting_error()
             self.asked_at = now
             if self.weight >= self._limit:
                 self.refused += 1
-                raise Overloaded(f"{self.weight} bytes wait for the leader, {self._limit} may")
-        self._numbers += 1
-        weight = CALL_BYTES + len(payload) if of_client else 0
+                raise Overloaded(
+                    f"the coordinator's queue is full: {self.weight} of {self._limit} bytes"
+                )
+        self._last_number += 1
+        weight = CALL_BYTES + len(payload) if is_client_call else 0
         self.weight += weight
-        pending = Pending(self._numbers, kind, payload, future, now, weight, reply_version())
-        (self._writes if kind == messages.WRITE else self._others).append(pending)
+        call = QueuedCall(self._last_number, kind, payload, future, now, weight, reply_version())
+        (self._writes if kind == messages.WRITE else self._others).append(call)
 
     @property
     def waits(self) -> bool:
@@ -139,127 +141,125 @@ class LeaderQueue:
     @property
     def clients_wait(self) -> bool:
         """Whether the leader has calls of clients."""
-        return any(pending.kind in _OF_CLIENTS for pending in self._open.values())
+        return any(call.kind in _CLIENT_KINDS for call in self._open.values())
 
     def take(self, leader: str, version: int = BASELINE_VERSION) -> bytes | None:
         """Take the waiting calls for this round of `leader`, sealed in `version` of messages. None
         if there are none."""
         now = self._loop.time()
         calls: list[RelayedCall] = []
-        self._room = 1 if self.full else BYTES_A_ROUND
-        while len(calls) < CALLS_A_ROUND and (pending := self._next(now)) is not None:
-            if pending.future.done():
-                self.weight -= pending.weight
+        self._room = 1 if self.full else BYTES_PER_ROUND
+        while len(calls) < CALLS_PER_ROUND and (call := self._next(now)) is not None:
+            if call.future.done():
+                self.weight -= call.weight
                 continue
-            pending.given_to, pending.given_at, pending.note = leader, now, ""
-            self._open[pending.number] = pending
-            calls.append(
-                RelayedCall(pending.number, pending.kind, pending.payload, pending.version)
-            )
+            call.given_to, call.given_at, call.note = leader, now, ""
+            self._open[call.number] = call
+            calls.append(RelayedCall(call.number, call.kind, call.payload, call.version))
         return seal(calls, False, version) if calls else None
 
-    def _next(self, now: float) -> Pending | None:
+    def _next(self, now: float) -> QueuedCall | None:
         """Remove and return the oldest call that can be given now."""
         writes, others = self._writes, self._others
-        may = writes and not self.held and now >= self._full_until and self._room > 0
-        if others and not (may and writes[0].number < others[0].number):
+        may_write = writes and not self.held and now >= self._full_until and self._room > 0
+        if others and not (may_write and writes[0].number < others[0].number):
             return others.popleft()
-        if not may:
+        if not may_write:
             return None
         self._room -= writes[0].weight
         return writes.popleft()
 
-    def again(self, age_s: float = 0.0) -> None:
+    def resend(self, age_s: float = 0.0) -> None:
         """Give all calls that the leader has to the leader again, before newer ones. With `age_s`,
-        only those that it has had for so many seconds without saying why they take long."""
+        only those that it has had for that long without giving a reason for the delay."""
         older_than = self._loop.time() - age_s
-        given = [p for p in self._open.values() if p.given_at <= older_than]
-        self._back([p for p in given if not (age_s and p.note)])
+        given = [call for call in self._open.values() if call.given_at <= older_than]
+        self._requeue([call for call in given if not (age_s and call.note)])
 
-    def _back(self, pendings: Iterable[Pending]) -> None:
+    def _requeue(self, calls: Iterable[QueuedCall]) -> None:
         """Put these calls back into the queues, in order."""
-        for pending in pendings:
-            del self._open[pending.number]
-            (self._writes if pending.kind == messages.WRITE else self._others).append(pending)
+        for call in calls:
+            del self._open[call.number]
+            (self._writes if call.kind == messages.WRITE else self._others).append(call)
         self._writes = deque(sorted(self._writes, key=_number))
         self._others = deque(sorted(self._others, key=_number))
 
-    def settle(self, results: Iterable[CallResult], leader: str) -> bool:
+    def take_results(self, results: Iterable[CallResult], leader: str) -> bool:
         """Process results from `leader`. Returns False if it says that it leads no more."""
         leads = True
-        full: list[Pending] = []
+        full: list[QueuedCall] = []
         for number, status, value in results:
-            pending = self._open.get(number)
-            if pending is None:
+            call = self._open.get(number)
+            if call is None:
                 continue
             if status == messages.WAITS:
-                pending.note = str(value)
+                call.note = str(value)
             elif status == messages.RETRY:
-                leads = leads and pending.given_to != leader
+                leads = leads and call.given_to != leader
             elif status == messages.FULL:
-                pending.note = str(value)
-                full.append(pending)
+                call.note = str(value)
+                full.append(call)
             else:
-                self.full = self.full and pending.kind != messages.WRITE
-                self._finish(pending, status, value)
+                self.full = self.full and call.kind != messages.WRITE
+                self._finish(call, status, value)
         if full:
-            self.full, self._full_until = True, self._loop.time() + FULL_S
-            self._back(full)
+            self.full, self._full_until = True, self._loop.time() + FULL_RETRY_DELAY_S
+            self._requeue(full)
         return leads
 
-    def _finish(self, pending: Pending, status: str, value: bytes | str | NotAdmitted) -> None:
-        del self._open[pending.number]
-        self.weight -= pending.weight
+    def _finish(self, call: QueuedCall, status: str, value: bytes | str | NotAdmitted) -> None:
+        del self._open[call.number]
+        self.weight -= call.weight
         self.settled += 1
-        if pending.kind in self.answered:
-            self.answered[pending.kind] += 1
-            if pending.kind == messages.WRITE:
-                self.write_s.append(self._loop.time() - pending.asked_at)
-        if pending.future.done():
+        if call.kind in self.answered:
+            self.answered[call.kind] += 1
+            if call.kind == messages.WRITE:
+                self.write_s.append(self._loop.time() - call.asked_at)
+        if call.future.done():
             return
         if isinstance(value, NotAdmitted):
-            pending.future.set_exception(value)
+            call.future.set_exception(value)
         elif status == messages.REFUSED:
-            pending.future.set_exception(ValueError(value))
+            call.future.set_exception(ValueError(value))
         else:
-            pending.future.set_result(value)
+            call.future.set_result(value)
 
     def expire(self, age_s: float, why: Exception | None = None) -> None:
         """Let calls of clients that are older than `age_s` seconds fail, with the error `why`.
         Clients that still wait call again."""
         now = self._loop.time()
-        for pending in [*self._writes, *self._others, *self._open.values()]:
-            making = why is None and pending.note == messages.ANSWER_PENDING
-            limit_s = age_s + (messages.PENDING_ANSWER_TIMEOUT_S if making else 0.0)
-            late = pending.kind in _OF_CLIENTS and now - pending.asked_at > limit_s
-            if late and not pending.future.done():
-                pending.future.set_exception(why or TimedOut("the leader has not answered"))
-        self._writes = deque(p for p in self._writes if self._is_needed(p))
-        self._others = deque(p for p in self._others if self._is_needed(p))
-        self._open = {number: p for number, p in self._open.items() if self._is_needed(p)}
+        for call in [*self._writes, *self._others, *self._open.values()]:
+            is_being_answered = why is None and call.note == messages.ANSWER_PENDING
+            limit_s = age_s + (messages.PENDING_ANSWER_TIMEOUT_S if is_being_answered else 0.0)
+            late = call.kind in _CLIENT_KINDS and now - call.asked_at > limit_s
+            if late and not call.future.done():
+                call.future.set_exception(why or TimedOut("the leader has not answered"))
+        self._writes = deque(call for call in self._writes if self._is_needed(call))
+        self._others = deque(call for call in self._others if self._is_needed(call))
+        self._open = {number: call for number, call in self._open.items() if self._is_needed(call)}
 
     def leave(self) -> None:
         """Let all calls of clients fail from now on, because this process is about to end."""
         self._left = True
-        self.expire(0.0, _away())
+        self.expire(0.0, _restarting_error())
 
-    def _is_needed(self, pending: Pending) -> bool:
+    def _is_needed(self, call: QueuedCall) -> bool:
         """Whether the call still needs a result. Otherwise it is dropped."""
-        if pending.future.done():
-            self.weight -= pending.weight
+        if call.future.done():
+            self.weight -= call.weight
             return False
         return True
 
     def notes(self) -> list[str]:
         """Why calls take longer, as the leader said."""
-        pendings = (*self._writes, *self._others, *self._open.values())
-        return list(dict.fromkeys(filter(None, (self.held, *(p.note for p in pendings)))))
+        calls = (*self._writes, *self._others, *self._open.values())
+        return list(dict.fromkeys(filter(None, (self.held, *(call.note for call in calls)))))
 
 
-def _away() -> ActorUnavailableError:
+def _restarting_error() -> ActorUnavailableError:
     """Ray's error for an actor that is restarting. Clients of all releases react to it."""
-    return ActorUnavailableError("it is restarted", None)
+    return ActorUnavailableError("the relay is restarting", None)
 
 
-def _number(pending: Pending) -> int:
-    return pending.number
+def _number(call: QueuedCall) -> int:
+    return call.number

@@ -32,13 +32,13 @@ from paxos_ray.wire.reports import Identity, InitialState, Introduction
 from paxos_ray.wire.settings import CITIZEN, Settings, TargetSize, namespace
 from paxos_ray.wire.signing import NO_SECRET, Credentials
 
-_AGAIN_S = 1.0
-_GONE_S = 0.5
+_KILL_RETRY_DELAY_S = 1.0
+_STOP_TIMEOUT_S = 0.5
 
 log = logging.getLogger("paxos_ray")
 
 
-class Lost(Exception):
+class CallLost(Exception):
     """A call to a citizen has no result: the citizen is dead or hangs, or the call has failed. The
     cause was handled already."""
 
@@ -50,20 +50,20 @@ Done = Callable[[Any], None]
 """Gets the result of a call, or `LOST`."""
 
 
-class Failures(Protocol):
-    """Handles calls without a result, see `DeathNotices`."""
+class FailureListener(Protocol):
+    """Handles calls without a result, see `FailureHandler`."""
 
-    def failed(self, member: Member, error: Exception) -> None:
-        """The call to this citizen has raised an error."""
+    def on_error(self, member: Member, error: Exception) -> None:
+        """Handle the error of a call to this citizen."""
 
-    def hangs(self, member: Member, settled: Awaitable[Exception | None]) -> None:
-        """The citizen has not answered in time. `settled` waits until it does."""
+    def on_timeout(self, member: Member, late_answer: Awaitable[Exception | None]) -> None:
+        """Handle a citizen that has not answered in time. `late_answer` waits until it does."""
 
 
-class Expected:
-    """An answer of a citizen. `done` is called once: when it arrives, with `LOST` when the call has
-    failed, or when the time is up. If the citizen promises no answer within that time, it is not
-    `owed`, and `failures` is not told.
+class PendingAnswer:
+    """An answer that a citizen has yet to give. `done` is called once: when it arrives, with `LOST`
+    when the call has failed, or when the time is up. If the citizen promises no answer within that
+    time, it is not `owed`, and `failures` is not told.
 
     There is no timer for each answer, as most arrive within a millisecond: see `expire`."""
 
@@ -73,7 +73,7 @@ class Expected:
         self,
         member: Member,
         done: Done,
-        failures: Failures,
+        failures: FailureListener,
         now: float,
         limit_s: float,
         owed: bool = True,
@@ -88,29 +88,29 @@ class Expected:
         """When the time is up, by the event loop's clock."""
 
     def drop(self) -> None:
-        """The answer is not needed any more."""
+        """Stop waiting for the answer, without calling `done`."""
         self._end()
 
     def answered(self, result: Any, error: Exception | None = None) -> None:
-        """The result of the call, or the error that it has raised."""
+        """Pass on the result of the call, or handle the error that it has raised."""
         done = self._end()
         if done is None:
             if self._late is not None and not self._late.done():
                 self._late.set_result(error)
             return
         if error is not None:
-            self._failures.failed(self._member, error)
+            self._failures.on_error(self._member, error)
             result = LOST
         done(result)
 
     def expire(self) -> None:
-        """The time is up."""
+        """End the call, whose time is up."""
         done = self._end()
         if done is None:
             return
         if self._owed and self._member.hung_at is None:
             self._late = asyncio.get_running_loop().create_future()
-            self._failures.hangs(self._member, self._late)
+            self._failures.on_timeout(self._member, self._late)
         done(LOST)
 
     def _end(self) -> Done | None:
@@ -122,8 +122,8 @@ class Expected:
 
 @dataclass(slots=True, eq=False)
 class Member:
-    """The actor of a citizen, and what is known about it. Times are in seconds of the event loop's
-    clock."""
+    """The actor of a citizen, and a relay's knowledge of it. Times are in seconds of the event
+    loop's clock."""
 
     id: str
     handle: Any
@@ -133,19 +133,19 @@ class Member:
     listed: bool = False  # it is or was in a government
     hung_at: float | None = None  # since when it has not answered
     probed_at: float = 0.0  # when it last got a call after `hung_at`
-    calls: dict[Expected, float] = field(default_factory=dict)  # pending: when each began
+    calls: dict[PendingAnswer, float] = field(default_factory=dict)  # pending: when each began
     probe: tuple[float, asyncio.Future[Any]] | None = None  # the latest one, and when it began
-    probed: bool = False  # it is being found out whether it is alive
+    is_checked: bool = False  # the failure detector is checking whether it is alive
     excused_at: float = 0.0  # when it last answered a probe, or no citizen was to blame
     held_at: float = 0.0  # when it was last found alive, but busy with a long piece of work
     busy: bool = False  # its turn is under way
-    again: bool = False  # another turn became due meanwhile
-    served: bool = False  # a turn has begun since the next one was scheduled
+    turn_pending: bool = False  # another turn became due meanwhile
+    turn_started: bool = False  # a turn has begun since the next one was scheduled
     due: float | None = None  # when its next turn is due
     timer: asyncio.TimerHandle | None = None
-    told: Position | None = None  # the log was replicated to it up to this position
+    top: Position | None = None  # the log was replicated to it up to this position
     loading: bool = False  # a snapshot is being sent to it
-    copied: int | None = None  # it waits for a snapshot, of which so many bytes are ready
+    snapshot_bytes: int | None = None  # if it waits for a snapshot: how much of that is ready
     node: str = ""  # where it runs, or is to be launched
     stopped: bool = False
     disk_full: bool = False  # as of its last turn
@@ -158,12 +158,12 @@ class Member:
         self.citizen = Peer(self.handle, self.credentials)
 
     def fetch(self, number: int) -> Any:
-        """See `Citizen.fetch`. The result is a reference of Ray, without a signature; the object
-        that it refers to is signed."""
+        """Call the citizen's `fetch`. The result is a reference of Ray, without a signature; the
+        object that it refers to is signed."""
         return self.handle.fetch.remote(pack(self.credentials, "fetch", (number,)))
 
     def restore(self, owner: str, known: int, snapshot: list[Any]) -> PendingCall:
-        """See `Citizen.restore`."""
+        """Call the citizen's `restore`, with the references to the pieces of a snapshot."""
         signed = pack(self.credentials, "restore", (owner, known))
         return PendingCall(self.handle.restore.remote(signed, snapshot), self.citizen, "restore")
 
@@ -173,13 +173,14 @@ class Member:
         return line is not None and method in line.methods
 
     def keep_piece(self, content: tuple[Any, ...], number: int, piece: Any) -> PendingCall:
-        """See `Citizen.keep_piece`. `piece` is a reference of Ray."""
+        """Call the citizen's `keep_piece`. `piece` is a reference of Ray."""
         signed = pack(self.credentials, "keep_piece", (content, number))
-        kept = self.handle.keep_piece.remote(signed, piece)
-        return PendingCall(kept, self.citizen, "keep_piece")
+        reference = self.handle.keep_piece.remote(signed, piece)
+        return PendingCall(reference, self.citizen, "keep_piece")
 
     def read_piece(self, content: tuple[Any, ...], number: int) -> Any:
-        """See `Citizen.read_piece`. The result is a reference of Ray, without a signature."""
+        """Call the citizen's `read_piece`. The result is a reference of Ray, without a
+        signature."""
         return self.handle.read_piece.remote(
             pack(self.credentials, "read_piece", (content, number))
         )
@@ -196,7 +197,7 @@ class Member:
 
     @property
     def stored(self) -> bool:
-        """Whether it has a file, and goes on when its process has ended."""
+        """Whether it has a file, and restarts when its process has ended."""
         return self.introduction is not None and self.introduction.settings.storage is not None
 
     @property
@@ -204,22 +205,22 @@ class Member:
         """Whether it can be expected to answer a call."""
         return not (self.dead or self.stopped or self.hung_at is not None)
 
-    def give_time(self, until: float) -> None:
+    def extend_deadlines(self, until: float) -> None:
         """Extend the time limit of all pending calls to it: at least to the time `until`."""
-        for expected in self.calls:
-            expected.due = max(expected.due, until)
+        for answer in self.calls:
+            answer.due = max(answer.due, until)
 
     def expire(self, now: float) -> None:
         """End the calls to it whose time is up. To be called often."""
         if self.calls:
-            for expected in [each for each in self.calls if each.due <= now]:
-                expected.expire()
+            for answer in [call for call in self.calls if call.due <= now]:
+                answer.expire()
 
     def give_up(self) -> None:
         """End all pending calls to it, soon."""
         loop = asyncio.get_running_loop()
-        for expected in self.calls:
-            loop.call_soon(expected.expire)
+        for answer in self.calls:
+            loop.call_soon(answer.expire)
 
 
 def launch(
@@ -228,20 +229,20 @@ def launch(
     settings: Settings,
     target: TargetSize,
     strategy: Any,
-    inherited: InitialState | None = None,
+    initial: InitialState | None = None,
     credentials: Credentials = NO_SECRET,
     version: int = VERSION,
 ) -> Member:
     """Launch the actor of a citizen. Does not wait until it runs: for that, call `introduce`. For
-    the first citizen of a recovered island, `inherited` is what it starts with."""
+    the first citizen of a recovered island, `initial` is the state that it starts with."""
     configured = as_remote(CitizenActor, CONCURRENCY_GROUPS).options(
         name=CITIZEN + identity.id,
         namespace=namespace(island),
         lifetime="detached",
         num_cpus=settings.num_cpus,
-        # Only a citizen that has its memory on a disk can go on, and only if Ray still has the
+        # Only a citizen that has its state on a disk can restart, and only if Ray still has the
         # arguments.
-        max_restarts=0 if settings.storage is None or inherited is not None else -1,
+        max_restarts=0 if settings.storage is None or initial is not None else -1,
         max_task_retries=0,
         # Otherwise a request whose sender hangs would block all later ones.
         allow_out_of_order_execution=True,
@@ -249,7 +250,7 @@ def launch(
         runtime_env=normal_priority(),
         scheduling_strategy=strategy,
     )
-    handle = create_named(configured, identity, settings, target, inherited, credentials, version)
+    handle = create_named(configured, identity, settings, target, initial, credentials, version)
     return Member(identity.id, handle, credentials)
 
 
@@ -260,7 +261,7 @@ async def stop(member: Member) -> None:
     member.stopped = True
     if member.stored and not member.dead:
         with contextlib.suppress(RayError, NotAdmitted, TimeoutError):
-            async with asyncio.timeout(_GONE_S):
+            async with asyncio.timeout(_STOP_TIMEOUT_S):
                 await member.citizen.discard.remote()
     while not member.dead:
         try:
@@ -270,9 +271,9 @@ async def stop(member: Member) -> None:
             break
         except (RayError, OSError, RuntimeError) as error:
             log.warning("citizen %s could not be stopped: %s", member.id, error)
-            await asyncio.sleep(_AGAIN_S)
+            await asyncio.sleep(_KILL_RETRY_DELAY_S)
     with contextlib.suppress(RayError, NotAdmitted, TimeoutError):
-        async with asyncio.timeout(_GONE_S):
+        async with asyncio.timeout(_STOP_TIMEOUT_S):
             while True:
                 await member.citizen.introduce.remote()
 

@@ -8,21 +8,21 @@ from paxos_ray.coordinator.relaying.members import Member
 from paxos_ray.core.government import Government
 from paxos_ray.wire.errors import NoQuorum
 
-PATIENCE_S = 2.0
+GRACE_S = 2.0
 """Clients get `NoQuorum` after this time without a majority. A shorter one is only a pause."""
 
-RESTART_S = 20.0
-"""The same for a stored island, whose citizens start again by themselves."""
+RESTART_GRACE_S = 20.0
+"""The grace period of a stored island, whose citizens restart by themselves."""
 
 
 class Quorum:
-    """Detects that a majority is missing. `lack` must be called regularly."""
+    """Detects that a majority is missing. `check` must be called regularly."""
 
-    def __init__(self, patience_s: float = PATIENCE_S) -> None:
-        self._patience_s = patience_s
+    def __init__(self, grace_s: float = GRACE_S) -> None:
+        self._grace_s = grace_s
         self._lacking_since: float | None = None
 
-    def lack(
+    def check(
         self,
         government: Government | None,
         members: Mapping[str, Member],
@@ -30,7 +30,7 @@ class Quorum:
         unknown: Collection[str] = (),
     ) -> NoQuorum | None:
         """The error for clients that wait for a write; None if there is a majority, or has been one
-        within the last `patience_s` seconds. Citizens whose actors are `unknown` here do not count
+        within the last `grace_s` seconds. Citizens whose actors are `unknown` here do not count
         as missing."""
         missing = [] if government is None else missing_voters(government, members)
         missing = [id for id in missing if id not in unknown]
@@ -39,12 +39,12 @@ class Quorum:
             return None
         if self._lacking_since is None:
             self._lacking_since = now
-        if now - self._lacking_since < self._patience_s:
+        if now - self._lacking_since < self._grace_s:
             return None
-        who = ", ".join(_describe(government, id, members.get(id)) for id in missing)
+        details = ", ".join(_describe(government, id, members.get(id)) for id in missing)
         return NoQuorum(
             f"no majority: {len(missing)} of the {len(government.parliament)} citizens that vote "
-            f"are missing: {who}; writes wait until enough of them are back"
+            f"are missing: {details}; writes wait until enough of them are back"
         )
 
 
@@ -69,8 +69,8 @@ def lack_of_room(government: Government | None, members: Mapping[str, Member]) -
 
 
 def _describe(government: Government, id: str, member: Member | None) -> str:
-    how = "does not answer" if member is not None and not member.dead else "is dead"
-    return f"{_name(government, id)} {how}"
+    condition = "does not answer" if member is not None and not member.dead else "is dead"
+    return f"{_name(government, id)} {condition}"
 
 
 def _name(government: Government, id: str) -> str:

@@ -1,7 +1,11 @@
-"""The engine relays pulses between citizens, and calls of clients to the leader.
+"""The router relays pulses between citizens, and calls of clients to the leader.
 
-Safety does not depend on it. It may die at any time, be slow, or run twice: each call that it makes
-can safely be made again.
+It runs rounds. In a round, a citizen gets a `turn`, with calls if it leads. If it answers with a
+pulse, each recipient gets its request by `receive`, and the citizen gets the replies by `sent`. The
+last answer has the results of calls, and says when the citizen needs its next turn.
+
+Safety does not depend on the router. It may die at any time, be slow, or run twice: each call that
+it makes can safely be made again.
 """
 
 from __future__ import annotations
@@ -10,27 +14,28 @@ import asyncio
 import logging
 import uuid
 from collections import deque
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
+from functools import partial
 from typing import Any
 
 from paxos_ray.coordinator.relaying.citizen_calls import CitizenCalls
-from paxos_ray.coordinator.relaying.discovery import Discovery, Solitude
-from paxos_ray.coordinator.relaying.failure_detector import MORE_S, FailureDetector
+from paxos_ray.coordinator.relaying.discovery import Discovery, SoleRelayDetector
+from paxos_ray.coordinator.relaying.failure_detector import HELD_GRACE_S, FailureDetector
 from paxos_ray.coordinator.relaying.failure_handler import FailureHandler
-from paxos_ray.coordinator.relaying.leader_queue import FULL_S, LeaderQueue, ResultSink
+from paxos_ray.coordinator.relaying.leader_queue import FULL_RETRY_DELAY_S, LeaderQueue, ResultSink
 from paxos_ray.coordinator.relaying.lines import keep_line
-from paxos_ray.coordinator.relaying.members import Member, stop
-from paxos_ray.coordinator.relaying.quorum import PATIENCE_S, RESTART_S, Quorum, lack_of_room
-from paxos_ray.coordinator.relaying.rounds import Round
-from paxos_ray.coordinator.relaying.scheduling import ChangeCounter, Schedule
-from paxos_ray.coordinator.relaying.state_transfer import transfer
+from paxos_ray.coordinator.relaying.members import LOST, Member, stop
+from paxos_ray.coordinator.relaying.quorum import GRACE_S, RESTART_GRACE_S, Quorum, lack_of_room
+from paxos_ray.coordinator.relaying.scheduling import ChangeCounter, TurnScheduler
+from paxos_ray.coordinator.relaying.state_transfer import StateTransfer
 from paxos_ray.core.government import Government
 from paxos_ray.core.position import Position
 from paxos_ray.core.replication_tree import ReplicationTree
 from paxos_ray.machines import FIRST
+from paxos_ray.retry import spawn
 from paxos_ray.wire.codec import VERSION, unseal
 from paxos_ray.wire.fields import BASELINE_VERSION
-from paxos_ray.wire.messages import TurnResult
+from paxos_ray.wire.messages import Bundle, TurnResult
 from paxos_ray.wire.reports import Introduction
 from paxos_ray.wire.settings import Settings
 from paxos_ray.wire.signing import NO_SECRET, Credentials
@@ -38,20 +43,20 @@ from paxos_ray.wire.signing import NO_SECRET, Credentials
 log = logging.getLogger("paxos_ray")
 
 BUSY_S = 0.05  # after a call of a client, more calls are expected for this time
-LEADER_PAUSE_S = 0.008  # a commit is announced so late: the next write tells it, too
-BRINGER_PAUSE_S = 0.06  # pause between pulses of citizens that replicate the log to others
-FEW_RECIPIENTS = 5  # with more recipients the pause is longer,
-MOST_PAUSES = 4  # at most by this factor
-REFUSED_PAUSE_S = 0.02  # before the next call to a leader that has refused one
-IDLE_ROUND_S = 0.002
-ELSEWHERE_S = 0.01  # before looking whether another relay has carried a pulse
-HEARTBEAT_S = 1.0  # between turns of a citizen that needs none
-AGAIN_S = 3.0  # after this time without a result, a call is given to the leader again
-CALL_LIMIT_S = 10.0  # for a client's call; a client that still waits calls again
-JUST_S = 0.1  # a call that is newer does not fail yet: a majority may just have come back
-LOADING_S = 0.02  # between turns of a citizen that lacks the application's state
-REIGNS = 1_000  # how many governments are remembered
-FINISH_S = 0.05  # between looks whether all rounds are over
+ANNOUNCE_DELAY_S = 0.008  # before a commit is announced: the next write announces it, too
+REPLICATION_DELAY_S = 0.06  # between pulses of citizens that replicate the log to others
+FEW_RECIPIENTS = 5  # with more recipients that delay is longer,
+MAX_DELAY_FACTOR = 4  # at most by this factor
+RETRY_DELAY_S = 0.02  # before the next call to a citizen that has refused one, or not answered
+IDLE_ROUND_DELAY_S = 0.002  # after a round of the leader in which no call got a result
+OTHER_RELAY_DELAY_S = 0.01  # before checking whether another relay has carried a pulse
+HEARTBEAT_INTERVAL_S = 1.0  # between turns of a citizen that needs none
+LOADING_INTERVAL_S = 0.02  # between turns of a citizen that lacks the application's state
+RESEND_AFTER_S = 3.0  # after this time without a result, a call is given to the leader again
+CALL_TIMEOUT_S = 10.0  # for a client's call; a client that still waits calls again
+QUORUM_GRACE_S = 0.1  # a newer call does not fail yet: a majority may just have come back
+CLOSE_POLL_INTERVAL_S = 0.05  # between checks whether all rounds are over
+HISTORY_LENGTH = 1_000  # the number of governments whose leaders are remembered
 
 
 class Router:
@@ -74,34 +79,48 @@ class Router:
         self.members: dict[str, Member] = {}
         self.government: Government | None = None
         # Number and leader of the latest governments.
-        self.leader_history: deque[tuple[int, str]] = deque(maxlen=REIGNS)
-        # Counts changes of the government and of the living citizens.
-        self.changed = ChangeCounter()
-        self.told = ChangeCounter()  # counts reports of a longer log
-        self.owner = uuid.uuid4().hex[:12]
+        self.leader_history: deque[tuple[int, str]] = deque(maxlen=HISTORY_LENGTH)
+        self.changed = ChangeCounter()  # counts changes of the government and the living citizens
+        self.log_grew = ChangeCounter()  # counts reports of a longer log
+        self.owner = uuid.uuid4().hex[:12]  # identifies this relay to citizens
         self.known = 0  # number of the latest government
         self.level = FIRST  # a lower bound of the island's feature level
         self.queue = LeaderQueue(settings.limits.coordinator_bytes)
-        self.times = Schedule(self._turn)
-        self.spawn = self.times.spawn
-        self.schedule = self.times.schedule
-        self._herald: Member | None = None  # a former leader that has yet to tell its successor
+        self.scheduler = TurnScheduler(self._on_turn_due)
+        self.schedule = self.scheduler.schedule
+        self._outgoing_leader: Member | None = None  # it has yet to tell its successor
         self._loop = asyncio.get_running_loop()
         self._ready = True  # whether the leader may be called
         self._recipients: dict[str, tuple[str, ...]] = {}  # expected recipients, by sender
-        self._solitude = Solitude(settings.timeout_ms / 1000)
-        self._quorum = Quorum(PATIENCE_S if settings.storage is None else RESTART_S)
-        notices = self.failure_handler = FailureHandler(self)
-        self.discovery = Discovery(island, credentials, self._met, self._missed)
+        self._sole_relay = SoleRelayDetector(settings.timeout_ms / 1000)
+        self._quorum = Quorum(GRACE_S if settings.storage is None else RESTART_GRACE_S)
+        handler = self.failure_handler = FailureHandler(
+            island,
+            self.members,
+            lambda: self.government,
+            self.scheduler,
+            self.changed,
+            self._on_leader_lost,
+            self._report_unreachable,
+        )
+        self.discovery = Discovery(island, credentials, self._on_found, self._on_missing)
         limit_s = settings.timeout_ms * 0.8 / 1000
-        self.citizens = CitizenCalls(self.members, self.discovery, notices, limit_s, self.spawn)
-        self._watch = FailureDetector(self.members, notices.suspect, notices.held, longest_s)
-        self.spawn(self._watch.keep())
+        self.citizens = CitizenCalls(self.members, self.discovery, handler, limit_s)
+        self._state_transfer = StateTransfer(
+            self.owner,
+            self.members,
+            lambda: self.government,
+            self.discovery,
+            self.citizens,
+            self.continue_round,
+        )
+        self._detector = FailureDetector(self.members, handler.suspect, handler.on_held, longest_s)
+        spawn(self._detector.run())
 
     # -- calls to the leader ------------------------------------------------------------------
 
     async def ask(self, kind: str, payload: Any) -> Any:
-        """Give the leader a call, see `messages.Call`, and return its result. The call is given to
+        """Give the leader a call, see `RelayedCall`, and return its result. The call is given to
         each new leader until there is one. Raises `ValueError`, with the reason, if the leader
         refuses it. After a cancellation the outcome is unknown."""
         future: asyncio.Future[Any] = self._loop.create_future()
@@ -109,11 +128,11 @@ class Router:
         return await future
 
     def submit(self, kind: str, payload: Any, future: ResultSink) -> None:
-        """The same, but the result or error is set in `future`. Raises `Overloaded`."""
+        """Like `ask`, but sets the result or the error in `future`. Raises `Overloaded`."""
         self.queue.add(kind, payload, future)
         leader = self.leader
         if leader is not None and self._ready and not leader.busy and leader.able:
-            self._lead(leader)
+            self._run_leader_round(leader)
 
     @property
     def leader(self) -> Member | None:
@@ -125,80 +144,101 @@ class Router:
         """Whether a client has called lately."""
         return self._loop.time() - self.queue.asked_at < BUSY_S
 
-    def lost_leader(self) -> None:
-        """The leader does not answer, or leads no more: hold all calls back for a moment."""
+    def _on_leader_lost(self) -> None:
+        """Hold all calls back for a moment: the leader does not answer, or leads no more."""
         if self._ready:
             self._ready = False
-            self._loop.call_later(REFUSED_PAUSE_S, self._retry)
-        self.queue.again()
+            self._loop.call_later(RETRY_DELAY_S, self._resume_calls)
+        self.queue.resend()
 
-    def _retry(self) -> None:
+    def _resume_calls(self) -> None:
         self._ready = True
-        self.kick()
+        self._dispatch()
 
-    def kick(self) -> None:
+    def _dispatch(self) -> None:
         """Give the leader the waiting calls, if it is free."""
         leader = self.leader
         if leader is not None and leader.able and not leader.busy:
             if self._ready and self.queue.waits:
-                self._lead(leader)
+                self._run_leader_round(leader)
 
     # -- rounds -------------------------------------------------------------------------------
 
-    def _lead(self, leader: Member) -> None:
+    def _run_leader_round(self, leader: Member) -> None:
         """Run a round of the leader with all waiting calls. More follow while calls are open."""
         if leader.busy:
-            leader.again = True
+            leader.turn_pending = True
             return
         calls = self.queue.take(leader.id, leader.citizen.version) if self._ready else None
-        self._run(leader, calls)
+        self._start_round(leader, calls)
 
-    def _turn(self, member: Member) -> None:
+    def _on_turn_due(self, member: Member) -> None:
         """Run the round of a citizen that is due."""
         if member.busy:
             # A round that began later says itself when the next one is due.
-            member.again = member.again or not member.served
+            member.turn_pending = member.turn_pending or not member.turn_started
         elif member is self.leader:
-            self._lead(member)
+            self._run_leader_round(member)
         else:
-            self._run(member, None)
+            self._start_round(member, None)
 
-    def _run(self, member: Member, calls: bytes | None) -> None:
+    def _start_round(self, member: Member, calls: bytes | None) -> None:
         """Run a round of a citizen with these calls."""
         settled, abstains = self.queue.settled, self._abstains
-        member.busy, member.served, member.again = True, True, False
+        member.busy, member.turn_started, member.turn_pending = True, True, False
 
         def ended(answered: bool) -> None:
             if not answered:
                 if member is self.leader:
-                    self.lost_leader()
-                self.schedule(member, REFUSED_PAUSE_S)
+                    self._on_leader_lost()
+                self.schedule(member, RETRY_DELAY_S)
             elif abstains:
-                self.schedule(member, ELSEWHERE_S if calls else BRINGER_PAUSE_S)
-            self.release(member, self.queue.settled == settled)
+                self.schedule(member, OTHER_RELAY_DELAY_S if calls else REPLICATION_DELAY_S)
+            self._end_round(member, self.queue.settled == settled)
 
         arguments: tuple[Any, ...] = (self.owner, self.known, calls, not abstains)
         if member.citizen.version >= VERSION:
             arguments += (self._version_for(member),)
-        Round(self, member, ended).ask("turn", *arguments)
+        _Round(self, member, ended).call("turn", *arguments)
 
-    def release(self, member: Member, fruitless: bool = False) -> None:
-        """The round of a citizen has ended. If clients wait, the next one begins at once; a little
-        later after a `fruitless` one."""
+    async def run_round(self, member: Member, method: str, *arguments: Any) -> bool:
+        """Run a round that begins with this method of a citizen, which gets `owner`, `known` and
+        these arguments. Returns whether the citizen has answered."""
+        ended: asyncio.Future[bool] = self._loop.create_future()
+        _Round(self, member, ended.set_result).call(method, self.owner, self.known, *arguments)
+        return await ended
+
+    async def continue_round(self, member: Member, answer: TurnResult | bytes) -> bool:
+        """Run the rest of a round, whose first answer the caller has. Returns whether the citizen
+        has answered all further calls."""
+        ended: asyncio.Future[bool] = self._loop.create_future()
+        _Round(self, member, ended.set_result).on_answer(answer)
+        return await ended
+
+    async def _report_unreachable(self, member: Member, ids: tuple[str, ...]) -> None:
+        """Tell a citizen that these others are unreachable, even while it has another round."""
+        was_free, member.busy = not member.busy, True
+        await self.run_round(member, "unreachable", ids)
+        if was_free:
+            self._end_round(member)
+
+    def _end_round(self, member: Member, fruitless: bool = False) -> None:
+        """End the round of a citizen. If clients wait, the next one begins at once; a little later
+        after one that was `fruitless`, in which no call got a result."""
         member.busy = False
-        if self.times.closed:
+        if self.scheduler.closed:
             return
         if member is not self.leader or not member.able:
-            if member.again:
+            if member.turn_pending:
                 self.schedule(member, 0.0)
-            self.kick()
+            self._dispatch()
         elif self._ready and (self.queue.waits or self.queue.clients_wait):
             if fruitless:  # a change of government came first, or another relay has the pulse
-                idle_s = ELSEWHERE_S if self._abstains else IDLE_ROUND_S
+                idle_s = OTHER_RELAY_DELAY_S if self._abstains else IDLE_ROUND_DELAY_S
                 self.schedule(member, idle_s, sooner=True)
             else:
-                self._lead(member)
-        elif member.again:
+                self._run_leader_round(member)
+        elif member.turn_pending:
             self.schedule(member, 0.0)
 
     @property
@@ -210,8 +250,8 @@ class Router:
         launched the unknown citizen in place of one that only this relay still reaches, and that
         would otherwise keep its seat."""
         government = self.government
-        unknown = government is not None and self.discovery.among(government.citizens)
-        return unknown and not self._solitude.is_alone(self._loop.time())
+        unknown = government is not None and self.discovery.has_unknown(government.citizens)
+        return unknown and not self._sole_relay.is_alone(self._loop.time())
 
     def _version_for(self, member: Member) -> int:
         """The highest version of messages that the expected recipients of a citizen's pulse
@@ -225,12 +265,12 @@ class Router:
 
     # -- citizens -----------------------------------------------------------------------------
 
-    def introduced(self, member: Member, introduction: Introduction) -> None:
-        """A citizen has introduced itself: open a line to it, unless that has begun."""
-        known, member.introduction = member.introduction, introduction
+    def on_introduced(self, member: Member, introduction: Introduction) -> None:
+        """Store the introduction of a citizen, and open a line to it, unless that has begun."""
+        earlier, member.introduction = member.introduction, introduction
         member.node = introduction.node
-        if introduction.line is not None and (known is None or known.line is None):
-            self.spawn(keep_line(member, introduction.line, self.failure_handler))
+        if introduction.line is not None and (earlier is None or earlier.line is None):
+            spawn(keep_line(member, introduction.line, self.failure_handler))
 
     def holders(self, since: Position) -> tuple[str, ...]:
         """The citizens that have entries after `since` and can be asked, the leader last."""
@@ -239,48 +279,48 @@ class Router:
             return ()
         ordered = (*government.constituents, *reversed(government.parliament))
         able = [members[id] for id in ordered if id in members and members[id].able]
-        return tuple(member.id for member in able if member.told and member.told > since)
+        return tuple(member.id for member in able if member.top and member.top > since)
 
     # -- answers of citizens ------------------------------------------------------------------
 
-    def hear(self, member: Member, answer: TurnResult | bytes) -> TurnResult | None:
+    def on_turn_result(self, member: Member, answer: TurnResult | bytes) -> TurnResult | None:
         """Process the answer of a citizen, which by Ray comes sealed. Returns it; None if the
         citizen belongs to another cluster id."""
         turn: TurnResult = unseal(answer) if isinstance(answer, bytes) else answer
-        if turn.republic != self.republic and self.estranged(member, turn.republic):
+        if turn.republic != self.republic and self.reject_if_foreign(member, turn.republic):
             return None
-        if member.told != turn.top:
-            member.told = turn.top
-            self.told.ring()
+        if member.top != turn.top:
+            member.top = turn.top
+            self.log_grew.notify()
         if member.disk_full != turn.disk_full:
             member.disk_full = turn.disk_full
-            self._mind_disks()
+            self._check_disks()
         if turn.results:
-            if not self.queue.settle(turn.results, member.id):
-                self.lost_leader()
+            if not self.queue.take_results(turn.results, member.id):
+                self._on_leader_lost()
             if self.queue.full:
-                self._loop.call_later(FULL_S, self.kick)
+                self._loop.call_later(FULL_RETRY_DELAY_S, self._dispatch)
         deposed = False
         if turn.government is not None and turn.number > self.known:
             led = member is self.leader
             self._install(turn.government)
             deposed = led and member is not self.leader
-            self._herald = member if deposed else None
-            if self._herald is None:
-                self._retry()
+            self._outgoing_leader = member if deposed else None
+            if self._outgoing_leader is None:
+                self._resume_calls()
             else:  # the new leader would refuse calls until it is told
-                self.lost_leader()
-        elif member is self._herald and turn.bundle is None:
-            self._herald = None
-            self._retry()
+                self._on_leader_lost()
+        elif member is self._outgoing_leader and turn.bundle is None:
+            self._outgoing_leader = None
+            self._resume_calls()
         if turn.donor is not None and not member.loading:
-            self.spawn(transfer(self, member, turn.donor))
+            spawn(self._state_transfer.run(member, turn.donor))
         has_pulse = turn.bundle is None and turn.wakeup_ms == 0 and self._must_send(member)
-        self._solitude.saw(member.id, has_pulse, self._loop.time())
+        self._sole_relay.observe(member.id, has_pulse, self._loop.time())
         if turn.bundle is not None:  # the last answer of this round says when the next one is due
-            member.again = member.again or deposed
+            member.turn_pending = member.turn_pending or deposed
             return turn
-        delay_s = LOADING_S if self.lacks_state(member) else HEARTBEAT_S
+        delay_s = LOADING_INTERVAL_S if self.lacks_state(member) else HEARTBEAT_INTERVAL_S
         if turn.wakeup_ms is not None:
             delay_s = min(delay_s, turn.wakeup_ms / 1000)
         if deposed:
@@ -289,16 +329,16 @@ class Router:
         elif turn.urgent:
             self.schedule(member, delay_s)
         elif member is self.leader:
-            self.schedule(member, max(delay_s, LEADER_PAUSE_S) if self.busy else delay_s)
+            self.schedule(member, max(delay_s, ANNOUNCE_DELAY_S) if self.busy else delay_s)
         else:
-            self.schedule(member, max(delay_s, self._pause_s(member)))
+            self.schedule(member, max(delay_s, self._replication_delay_s(member)))
         return turn
 
-    def _mind_disks(self) -> None:
+    def _check_disks(self) -> None:
         """Hold writes back while they would cost the majority, see `lack_of_room`."""
         why = lack_of_room(self.government, self.members)
         if why != self.queue.held:
-            log.warning("island %s: %s", self.island, why or "writes go on")
+            log.warning("island %s: %s", self.island, why or "writes continue")
             self.queue.held = why
 
     def _must_send(self, member: Member) -> bool:
@@ -308,13 +348,13 @@ class Router:
             return government is not None and member.id in government.majority
         return member is leader
 
-    def _pause_s(self, member: Member) -> float:
-        """The pause before a citizen replicates new entries further, in seconds. It is longer with
+    def _replication_delay_s(self, member: Member) -> float:
+        """The delay before a citizen replicates new entries further, in seconds. It is longer with
         many recipients: a call costs the same for any number of entries, and no client waits."""
         if not self.busy:
             return 0.001
         recipients = len(self._recipients.get(member.id, ()))
-        return BRINGER_PAUSE_S * min(MOST_PAUSES, max(1.0, recipients / FEW_RECIPIENTS))
+        return REPLICATION_DELAY_S * min(MAX_DELAY_FACTOR, max(1.0, recipients / FEW_RECIPIENTS))
 
     def has(self, member: Member) -> bool:
         """Whether the citizen is in the latest known government."""
@@ -327,7 +367,7 @@ class Router:
         return lacks and self.has(member)
 
     def _install(self, government: Government) -> None:
-        """There is a newer government."""
+        """Adopt a newer government, and schedule the citizens that must react to it."""
         before, self.government = self.government, government
         self.known = government.number
         self.leader_history.append((government.number, government.leader))
@@ -342,49 +382,49 @@ class Router:
                 self.discovery.look_for(id)
             else:
                 member.listed = True
-                if member.due is None or self._has_to_do(id, government):
-                    self.schedule(member, self._pause_s(member), sooner=True)
+                if member.due is None or self._must_react(id, government):
+                    self.schedule(member, self._replication_delay_s(member), sooner=True)
         if before is None or before.leader != government.leader:
-            self.queue.again()
-        self.failure_handler.tell_of(government)
-        self.changed.ring()
+            self.queue.resend()
+        self.failure_handler.on_government(government)
+        self.changed.notify()
 
-    def _has_to_do(self, id: str, government: Government) -> bool:
+    def _must_react(self, id: str, government: Government) -> bool:
         """Whether a citizen may have to react to a new government. Constituents that have the state
         and replicate to no others do not; most citizens of a large island are such."""
         ready = id in government.constituents and id in government.acclimated
         return not ready or bool(self._recipients.get(id))
 
-    def _met(self, member: Member) -> None:
+    def _on_found(self, member: Member) -> None:
         """Add a citizen whose actor was found; before, only its id was known."""
         if self.members.setdefault(member.id, member) is member:
             member.listed = self.has(member)
             self.schedule(member, 0.001)
-            self.changed.ring()
-            self.kick()
+            self.changed.notify()
+            self._dispatch()
 
-    def returned(self, member: Member) -> None:
-        """A new process was started for a citizen whose last one has ended."""
+    def on_restarted(self, member: Member) -> None:
+        """Replace the member of a citizen that was restarted from its file, in a new actor."""
         self.members.pop(member.id, None)
-        self._met(member)
+        self._on_found(member)
 
-    def _missed(self, id: str) -> None:
-        """Ray has no actor of this citizen. If it leads, another one should: it is dead, or Ray has
-        given up its node, and this process cannot call it."""
+    def _on_missing(self, id: str) -> None:
+        """Handle a citizen of which Ray has no actor. If it leads, another one should: it is dead,
+        or Ray has given up its node, and this process cannot call it."""
         if self.government is not None and id == self.government.leader:
-            self.failure_handler.tell_candidates(id)
+            self.failure_handler.notify_candidates(id)
 
-    def brought(self, ids: Iterable[str], top: Position | None) -> None:
-        """These citizens have the log up to `top`, and replicate it further."""
+    def on_replicated(self, ids: Iterable[str], top: Position | None) -> None:
+        """Note that these citizens have the log up to `top`, and schedule those that pass it on."""
         for id in ids:
             other = self.members.get(id)
             if other is None or top is None:
                 continue
-            if other.told is None or other.told < top:
-                other.told = top
-                self.told.ring()
+            if other.top is None or other.top < top:
+                other.top = top
+                self.log_grew.notify()
                 if self._recipients.get(other.id) and not other.busy:
-                    self.schedule(other, self._pause_s(other), sooner=True)
+                    self.schedule(other, self._replication_delay_s(other), sooner=True)
 
     # -- housekeeping -------------------------------------------------------------------------
 
@@ -393,41 +433,41 @@ class Router:
         called every second or so."""
         now, unknown = self._loop.time(), self.discovery.unknown
         leader = self.leader
-        if leader is None or not leader.able or now - leader.held_at > MORE_S:
-            self.queue.again(AGAIN_S)
-            self.queue.expire(CALL_LIMIT_S)
+        if leader is None or not leader.able or now - leader.held_at > HELD_GRACE_S:
+            self.queue.resend(RESEND_AFTER_S)
+            self.queue.expire(CALL_TIMEOUT_S)
         if leader is None and self.government is not None:
             self.discovery.look_for(self.government.leader)
-        lack = self._quorum.lack(self.government, self.members, now, unknown)
-        if lack is not None:
-            self.queue.expire(JUST_S, lack)
-        self._mind_disks()
-        self.kick()
+        no_quorum = self._quorum.check(self.government, self.members, now, unknown)
+        if no_quorum is not None:
+            self.queue.expire(QUORUM_GRACE_S, no_quorum)
+        self._check_disks()
+        self._dispatch()
 
     def close(self) -> None:
         """Stop relaying, when the rounds in progress are over: the citizens wait for their
         replies, and would take them for lost."""
-        self._watch.close()
+        self._detector.close()
         self.discovery.close()
-        self.times.close(self.members.values())
-        self.spawn(self._finish())
+        self.scheduler.close(self.members.values())
+        spawn(self._close_lines())
 
-    async def _finish(self) -> None:
+    async def _close_lines(self) -> None:
         while any(member.busy for member in self.members.values()):
             for member in list(self.members.values()):
                 member.expire(self._loop.time())
-            await asyncio.sleep(FINISH_S)
+            await asyncio.sleep(CLOSE_POLL_INTERVAL_S)
         for member in self.members.values():
             member.stopped = True
             if member.citizen.line is not None:
                 member.citizen.line.close()
 
-    def estranged(self, member: Member, republic: str) -> bool:
-        """Whether a citizen with the cluster id `republic` belongs to another island. If so, it is
-        never called again."""
+    def reject_if_foreign(self, member: Member, republic: str) -> bool:
+        """Never call this citizen again if its cluster id, `republic`, is that of another island.
+        Returns whether it is."""
         if self.republic in ("", republic):
             return False
-        log.warning("island %s: %s is of another republic", self.island, member.id)
+        log.warning("island %s: %s has another cluster id", self.island, member.id)
         member.stopped = True
         self.forget(member)
         self.foreign[member.id] = member, republic
@@ -439,8 +479,65 @@ class Router:
         self.forget(member)
 
     def forget(self, member: Member) -> None:
-        """The citizen was stopped: cancel its turns."""
-        self.times.cancel(member)
+        """Forget a citizen that was stopped, and cancel its turns and calls."""
+        self.scheduler.cancel(member)
         member.give_up()
         self.members.pop(member.id, None)
         self.failure_handler.refused.pop(member.id, None)
+
+
+class _Round:
+    """One round of a citizen. It ends when the citizen has no more pulses, or a call to it has no
+    result; then `ended` is called, with whether it has answered."""
+
+    __slots__ = ("_ended", "_key", "_member", "_missing", "_replies", "_router", "_top")
+
+    def __init__(self, router: Router, member: Member, ended: Callable[[bool], None]) -> None:
+        self._router = router
+        self._member = member
+        self._ended = ended
+        self._key = ""  # of the present pulse
+        self._top: Position | None = None
+        self._replies: dict[str, bytes | None] = {}  # to the present pulse, by recipient
+        self._missing = 0  # the number of replies that are missing
+
+    def call(self, method: str, *arguments: Any) -> None:
+        """Call a method of the citizen that returns a `TurnResult`, and continue with that."""
+        self._router.citizens.send(self._member, method, arguments, self.on_answer)
+
+    def on_answer(self, answer: Any) -> None:
+        """Process a `TurnResult` of the citizen, or `LOST`, and relay its pulse if it has one."""
+        turn = None
+        try:
+            if answer is not LOST:
+                turn = self._router.on_turn_result(self._member, answer)
+            if turn is not None and turn.bundle is not None:
+                self._relay(turn.bundle, turn.top)
+                return
+        except Exception:
+            log.exception("island %s: a round has failed", self._router.island)
+            turn = None
+        self._ended(turn is not None)
+
+    def _relay(self, bundle: Bundle, top: Position | None) -> None:
+        """Send each recipient its request."""
+        envelopes = bundle.envelopes
+        self._key, self._top = bundle.key, top
+        self._replies = {}
+        self._missing = len(envelopes)
+        for id, request in envelopes:
+            self._router.citizens.deliver(id, request, partial(self._on_reply, id))
+        if not envelopes:
+            self._return_replies()
+
+    def _on_reply(self, id: str, reply: Any) -> None:
+        self._replies[id] = None if reply is LOST else reply
+        self._missing -= 1
+        if not self._missing:
+            self._return_replies()
+
+    def _return_replies(self) -> None:
+        """Give the citizen the replies."""
+        router = self._router
+        self.call("sent", router.owner, self._key, router.known, self._replies)
+        router.on_replicated(self._replies, self._top)

@@ -1,28 +1,21 @@
-"""Schedules the next turn of each citizen, runs background tasks, and notifies of changes."""
+"""Schedules the next turn of each citizen, and lets tasks wait for changes."""
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
-import logging
-from collections.abc import Callable, Coroutine, Iterable
-from typing import Any, TypeVar
+from collections.abc import Callable, Iterable
 
 from paxos_ray.coordinator.relaying.members import Member
 
-T = TypeVar("T")
 
-log = logging.getLogger("paxos_ray")
-
-
-class Schedule:
+class TurnScheduler:
     """Calls `turn` for each member at its scheduled time. A member has at most one scheduled
     turn."""
 
     def __init__(self, turn: Callable[[Member], None]) -> None:
         self._loop = asyncio.get_running_loop()
         self._turn = turn
-        self._tasks: set[asyncio.Task[Any]] = set()
         self.closed = False
         """Whether no further turns are scheduled."""
 
@@ -30,7 +23,7 @@ class Schedule:
         """Schedule the member's next turn in `delay_s` seconds, in place of the present one. With
         `sooner`, an earlier turn stays."""
         due = self._loop.time() + delay_s
-        member.served = False
+        member.turn_started = False
         if sooner and member.due is not None and member.due <= due:
             return
         if self.closed or not member.able:
@@ -54,13 +47,6 @@ class Schedule:
         for member in members:
             self.cancel(member)
 
-    def spawn(self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
-        """Run `work` in the background. Its errors are logged."""
-        task = self._loop.create_task(work)
-        self._tasks.add(task)
-        task.add_done_callback(self._done)
-        return task
-
     def since(self, time: float) -> float:
         """How many seconds ago `time` was, by the event loop's clock."""
         return self._loop.time() - time
@@ -73,34 +59,29 @@ class Schedule:
         if member.able:
             self._turn(member)
 
-    def _done(self, task: asyncio.Task[Any]) -> None:
-        self._tasks.discard(task)
-        if not task.cancelled() and task.exception() is not None:
-            log.error("a background task of the relay failed", exc_info=task.exception())
-
 
 class ChangeCounter:
-    """Counts changes, and lets tasks wait for the next one. `rung` is the number of changes so
-    far."""
+    """Counts changes, and lets tasks wait for the next one."""
 
     def __init__(self) -> None:
-        self.rung = 0
-        self._next: asyncio.Event | None = None  # set by the next change, if anybody waits for it
+        self.count = 0
+        """The number of changes so far."""
+        self._next: asyncio.Event | None = None  # set by the next change, if a task waits for it
 
-    def ring(self) -> None:
+    def notify(self) -> None:
         """Count a change, and wake all tasks that wait."""
-        self.rung += 1
+        self.count += 1
         if self._next is not None:
             self._next.set()
             self._next = None
 
-    async def heard(self, rung: int, limit_s: float) -> int:
-        """Wait until there have been more than `rung` changes, at most `limit_s` seconds.
+    async def wait(self, seen: int, limit_s: float) -> int:
+        """Wait until there have been more than `seen` changes, at most `limit_s` seconds.
 
         Returns the number of changes by then."""
-        if self.rung == rung:
+        if self.count == seen:
             if self._next is None:
                 self._next = asyncio.Event()
             with contextlib.suppress(TimeoutError):
                 await asyncio.wait_for(self._next.wait(), limit_s)
-        return self.rung
+        return self.count

@@ -3,72 +3,98 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Awaitable, Callable, Mapping
 from typing import Any
 
-from paxos_ray.coordinator.relaying.members import Lost, Member
-from paxos_ray.coordinator.relaying.rounds import complete
-from paxos_ray.coordinator.relaying.router_view import EngineView
+from paxos_ray.coordinator.relaying.citizen_calls import CitizenCalls
+from paxos_ray.coordinator.relaying.discovery import Discovery
+from paxos_ray.coordinator.relaying.members import CallLost, Member
+from paxos_ray.core.government import Government
+from paxos_ray.retry import Backoff
 
-_READY_S = 0.005
-_LOAD_LIMIT_S = 600.0
-_AGAIN_S = 0.2
+_FIRST_POLL_INTERVAL_S = 0.005  # while the donor makes the snapshot
+_MAX_POLL_INTERVAL_S = 0.2
+_RETRY_DELAY_S = 0.2
+_BLOCKING_INSTALL_TIMEOUT_S = 600.0
 
 
-async def transfer(router: EngineView, member: Member, donor: str) -> None:
-    """Let `donor` make a snapshot of its state, and `member` install it. If this fails, it is
-    started again later, because the member continues to report that it lacks the state."""
-    source = router.members.get(donor) or await router.discovery.find(donor)
-    if source is not None and source.diverged:
-        source = _agreeing_donor(router) or source
-    if member.loading or source is None or not source.able:
-        return
-    member.loading, member.copied = True, 0
-    citizens = router.citizens
-    try:
-        if member.in_pieces and source.in_pieces:
-            number, limit_s = await citizens.call(source, source.citizen.freeze.remote(True)), None
+class StateTransfer:
+    """The transfers of the relay `owner`. `government` returns the latest government, and
+    `continue_round` processes the answer of a citizen that has begun to install a snapshot."""
+
+    def __init__(
+        self,
+        owner: str,
+        members: Mapping[str, Member],
+        government: Callable[[], Government | None],
+        discovery: Discovery,
+        citizens: CitizenCalls,
+        continue_round: Callable[[Member, bytes], Awaitable[bool]],
+    ) -> None:
+        self._owner = owner
+        self._members = members
+        self._government = government
+        self._discovery = discovery
+        self._citizens = citizens
+        self._continue_round = continue_round
+
+    async def run(self, member: Member, donor_id: str) -> None:
+        """Let a donor make a snapshot of its state, and `member` install it. If this fails, it is
+        started again later, because the member continues to report that it lacks the state."""
+        donor = self._members.get(donor_id) or await self._discovery.find(donor_id)
+        if donor is not None and donor.diverged:
+            donor = self._agreeing_donor() or donor
+        if member.loading or donor is None or not donor.able:
+            return
+        member.loading, member.snapshot_bytes = True, 0
+        try:
+            if not await self._continue_round(member, await self._transfer(donor, member)):
+                raise CallLost
+        except CallLost:
+            await asyncio.sleep(_RETRY_DELAY_S)
+        finally:
+            member.loading, member.snapshot_bytes = False, None
+
+    def _agreeing_donor(self) -> Member | None:
+        """A citizen whose state has not lost in the last audit. A copy of a state that has lost
+        could form a majority with it."""
+        government = self._government()
+        ids = () if government is None else (government.leader, *sorted(government.acclimated))
+        members = (self._members[id] for id in ids if id in self._members)
+        return next((member for member in members if member.able and not member.diverged), None)
+
+    async def _transfer(self, donor: Member, member: Member) -> Any:
+        """Give `member` a snapshot of `donor`. Returns its answer, a sealed `TurnResult`. Raises
+        `CallLost`."""
+        citizens = self._citizens
+        if member.in_pieces and donor.in_pieces:
+            number, limit_s = await citizens.call(donor, donor.citizen.freeze.remote(True)), None
         else:  # an old release, which does nothing else while it installs the snapshot
-            number = await citizens.call(source, source.citizen.freeze.remote())
-            limit_s = _LOAD_LIMIT_S
-        small = source.on_line("fetch_small") and member.on_line("restore")
-        snapshot, small = await _fetch(router, member, source, number, small)
-        arguments = router.owner, router.known, snapshot
-        if small:
-            turn = await citizens.by_line(member, "restore", *arguments)
-        else:
-            turn = await citizens.call(member, member.restore(*arguments), limit_s)
-        if not await complete(router, member, lambda each: each.go_on(turn)):
-            raise Lost
-    except Lost:
-        await asyncio.sleep(_AGAIN_S)
-    finally:
-        member.loading, member.copied = False, None
+            number = await citizens.call(donor, donor.citizen.freeze.remote())
+            limit_s = _BLOCKING_INSTALL_TIMEOUT_S
+        by_line = donor.on_line("fetch_small") and member.on_line("restore")
+        snapshot, by_line = await self._fetch(donor, member, number, by_line)
+        government = self._government()
+        arguments = self._owner, 0 if government is None else government.number, snapshot
+        if by_line:
+            return await citizens.by_line(member, "restore", *arguments)
+        return await citizens.call(member, member.restore(*arguments), limit_s)
 
-
-def _agreeing_donor(router: EngineView) -> Member | None:
-    """A citizen whose state has not lost in the last audit. A copy of a state that has lost could
-    form a majority with it."""
-    government = router.government
-    ids = () if government is None else (government.leader, *sorted(government.acclimated))
-    members = (router.members[id] for id in ids if id in router.members)
-    return next((member for member in members if member.able and not member.diverged), None)
-
-
-async def _fetch(
-    router: EngineView, member: Member, source: Member, number: int, small: bool
-) -> tuple[list[Any], bool]:
-    """Wait for the snapshot that `source` makes for `member`; with `small`, ask by the line first.
-    Returns its pieces and True, or references to them and False. Raises `Lost`."""
-    pause_s = _READY_S
-    while not (member.dead or member.stopped):
-        if small:
-            snapshot = await router.citizens.by_line(source, "fetch_small", number)
-            small = snapshot is not None
-        if not small:
-            snapshot = await router.citizens.call(source, source.fetch(number))
-        if isinstance(snapshot, list):
-            return snapshot, small
-        member.copied = snapshot or 0
-        await asyncio.sleep(pause_s)
-        pause_s = min(2 * pause_s, 0.2)
-    raise Lost
+    async def _fetch(
+        self, donor: Member, member: Member, number: int, by_line: bool
+    ) -> tuple[list[Any], bool]:
+        """Wait for the snapshot that `donor` makes for `member`. With `by_line`, try the line
+        first, which takes only small ones. Returns its pieces and True, or references to them and
+        False. Raises `CallLost`."""
+        backoff = Backoff(_FIRST_POLL_INTERVAL_S, _MAX_POLL_INTERVAL_S)
+        while not (member.dead or member.stopped):
+            if by_line:
+                snapshot = await self._citizens.by_line(donor, "fetch_small", number)
+                by_line = snapshot is not None
+            if not by_line:
+                snapshot = await self._citizens.call(donor, donor.fetch(number))
+            if isinstance(snapshot, list):
+                return snapshot, by_line
+            member.snapshot_bytes = snapshot or 0
+            await asyncio.sleep(backoff.next_s())
+        raise CallLost

@@ -28,10 +28,10 @@ DOCS = Path(__file__).resolve().parents[3] / "docs"
 class Recorder:
     """Takes the place of a metric of Ray."""
 
-    told: ClassVar[dict[str, dict[tuple[str, ...], float]]] = {}
+    exported: ClassVar[dict[str, dict[tuple[str, ...], float]]] = {}
 
     def __init__(self, name: str, meaning: str, tags: tuple[str, ...]) -> None:
-        self._values = self.told.setdefault(name.removeprefix(PREFIX), {})
+        self._values = self.exported.setdefault(name.removeprefix(PREFIX), {})
         self._tags = tags
 
     def set(self, value: float, tags: dict[str, str]) -> None:
@@ -40,14 +40,14 @@ class Recorder:
 
 
 @pytest.fixture
-def told(monkeypatch: pytest.MonkeyPatch) -> dict[str, Any]:
+def exported(monkeypatch: pytest.MonkeyPatch) -> dict[str, Any]:
     monkeypatch.setattr(metrics, "Gauge", Recorder)
-    monkeypatch.setattr(Recorder, "told", {})
-    return Recorder.told
+    monkeypatch.setattr(Recorder, "exported", {})
+    return Recorder.exported
 
 
-def test_an_island_tells_what_it_does(
-    cluster: str, name: str, tmp_path: Path, told: dict[str, Any]
+def test_the_metrics_follow_the_activity_of_an_island(
+    cluster: str, name: str, tmp_path: Path, exported: dict[str, Any]
 ) -> None:
     with pytest.warns(SharedDisk):
         island = launch(name, storage=str(tmp_path))
@@ -61,20 +61,23 @@ def test_an_island_tells_what_it_does(
     island.counter("sold").increment(1)
     island.counter("sold").value.options(consistency="eventual")()
     export()
-    assert set(told) == set(METRICS) - {"archive_lag_seconds"}
-    assert told["write_seconds"] == {("0.5",): 0.2, ("0.99",): 0.3}
-    assert told["voters"] == {(): 3} and told["voters_missing"] == {(): 0}
-    assert told["reads_total"] == {("leader",): 2, ("citizen",): 1}
-    assert told["writes_total"] == {(): 7} and told["sessions"] == {(): 1}
-    assert len(told["storage_writes_total"]) == 3 and min(told["storage_writes_total"].values()) > 0
+    assert set(exported) == set(METRICS) - {"archive_lag_seconds"}
+    assert exported["write_seconds"] == {("0.5",): 0.2, ("0.99",): 0.3}
+    assert exported["voters"] == {(): 3} and exported["voters_missing"] == {(): 0}
+    assert exported["reads_total"] == {("leader",): 2, ("citizen",): 1}
+    assert exported["writes_total"] == {(): 7} and exported["sessions"] == {(): 1}
+    assert (
+        len(exported["storage_writes_total"]) == 3
+        and min(exported["storage_writes_total"].values()) > 0
+    )
     leader = island.status().citizens[0]
     assert leader.pid is not None
     os.kill(leader.pid, signal.SIGKILL)
     await_status(island, lambda s: is_whole(s) and s.citizens[0].id != leader.id)
     queue.answered[messages.WRITE] = 9
     export()
-    assert told["leader_changes_total"][()] >= 1 and told["writes_total"] == {(): 9}
-    assert told["write_seconds"] == {("0.5",): 0, ("0.99",): 0}, "there were none"
+    assert exported["leader_changes_total"][()] >= 1 and exported["writes_total"] == {(): 9}
+    assert exported["write_seconds"] == {("0.5",): 0, ("0.99",): 0}, "there were none"
     island.shutdown()
 
 
@@ -91,8 +94,8 @@ def test_each_divergence_counts_once() -> None:
 
 def test_the_dashboard_and_the_alerts_use_metrics_that_exist() -> None:
     known = {f"ray_{PREFIX}{name}" for name in METRICS}
-    board = json.loads((DOCS / "grafana.json").read_text())
-    shown = " ".join(each["expr"] for panel in board["panels"] for each in panel["targets"])
+    dashboard = json.loads((DOCS / "grafana.json").read_text())
+    shown = " ".join(each["expr"] for panel in dashboard["panels"] for each in panel["targets"])
     assert set(re.findall(r"ray_\w+", shown)) == known
     (group,) = yaml.safe_load((DOCS / "alerts.yaml").read_text())["groups"]
     watched = " ".join(rule["expr"] for rule in group["rules"])
@@ -104,10 +107,13 @@ def test_the_dashboard_and_the_alerts_use_metrics_that_exist() -> None:
 
 def test_ranges_span_three_scrapes_at_the_default_interval() -> None:
     """Prometheus scrapes once a minute. A rate needs two samples, and one scrape may fail."""
-    board = json.loads((DOCS / "grafana.json").read_text())
-    (window,) = (each for each in board["templating"]["list"] if each["name"] == "window")
+    dashboard = json.loads((DOCS / "grafana.json").read_text())
+    (window,) = (each for each in dashboard["templating"]["list"] if each["name"] == "window")
     (group,) = yaml.safe_load((DOCS / "alerts.yaml").read_text())["groups"]
-    queries = [*group["rules"], *(each for panel in board["panels"] for each in panel["targets"])]
+    queries = [
+        *group["rules"],
+        *(each for panel in dashboard["panels"] for each in panel["targets"]),
+    ]
     text = " ".join(each["expr"] for each in queries).replace("$window", window["current"]["value"])
     ranges = re.findall(r"\[(.*?)\]", text)
     assert ranges

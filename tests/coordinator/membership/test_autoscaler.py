@@ -45,27 +45,27 @@ class Loader:
                 read = self._counter.value.options(consistency="session")
                 assert read.remote().result(SOON_S) == self._count
                 self._stop.wait(PAUSE_S)
-        except BaseException as failure:  # noqa: BLE001 - `look` returns it
+        except BaseException as failure:  # noqa: BLE001 - `progress` returns it
             self._failure = repr(failure)
 
-    def look(self) -> tuple[int, str]:
+    def progress(self) -> tuple[int, str]:
         """Return the number of acknowledged increments, and the error if one has failed."""
         return self._count, self._failure
 
     def stop(self) -> tuple[int, str]:
         self._stop.set()
         self._thread.join(SOON_S)
-        return self.look()
+        return self.progress()
 
 
 def goes_on(loaders: dict[str, Any]) -> None:
     """Wait until each loader has more increments acknowledged than now."""
-    counts = [count for count, _ in ray.get([each.look.remote() for each in loaders.values()])]
+    counts = [count for count, _ in ray.get([each.progress.remote() for each in loaders.values()])]
 
     def more() -> bool:
-        looks = ray.get([each.look.remote() for each in loaders.values()], timeout=SOON_S)
-        assert not any(failure for _, failure in looks), looks
-        return all(now > then for (now, _), then in zip(looks, counts, strict=True))
+        progresses = ray.get([each.progress.remote() for each in loaders.values()], timeout=SOON_S)
+        assert not any(failure for _, failure in progresses), progresses
+        return all(now > then for (now, _), then in zip(progresses, counts, strict=True))
 
     until(more)
 
@@ -162,7 +162,9 @@ def test_autoscaling_follows_the_rate_of_reads_also_after_a_coordinator_is_kille
         await_status(island, lambda status: status.shaped and status.population == 3)
         island.scale(4)
         status = island.status()
-        assert (status.autoscale, status.reads_per_s) == (None, None), "it was said how many"
+        assert (status.autoscale, status.reads_per_s) == (None, None), (
+            "an explicit size ends autoscaling"
+        )
         with pytest.raises(InvalidArgument, match="must be an Autoscale"):
             island.autoscale(3)  # type: ignore[arg-type]
         island.autoscale(Autoscale(5, 7, reads_per_citizen=1e6))

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 from ray.exceptions import RayError
 
-from paxos_ray.coordinator.membership import joining as arrivals
+from paxos_ray.coordinator.membership import joining as joining_module
 from paxos_ray.coordinator.membership.joining import Joining
 from paxos_ray.coordinator.relaying.members import Member
 from paxos_ray.coordinator.relaying.router import Router
@@ -17,7 +17,7 @@ from paxos_ray.transport.rpc import pack_answer
 from paxos_ray.wire.reports import Identity, InstallProgress, Introduction
 from paxos_ray.wire.settings import Settings, TargetSize
 from paxos_ray.wire.signing import NO_SECRET
-from tests.coordinator.membership.test_membership import AWAY, Deadly
+from tests.coordinator.membership.test_membership import AWAY, FakeKill
 from tests.coordinator.relaying.test_router import Silent
 from tests.core.harness import government
 
@@ -32,28 +32,28 @@ def ray(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("ray.is_initialized", lambda: True)
 
 
-def of(router: Router) -> Joining:
+def joining_of(router: Router) -> Joining:
     """Return a `Joining` for an island on one node."""
-    sites: Any = SimpleNamespace(nodes=["here"], choose=lambda occupied: None)
-    return Joining(router, lambda: TargetSize(1, 3), sites)
+    nodes: Any = SimpleNamespace(eligible=["here"], choose=lambda occupied: None)
+    return Joining(router, lambda: TargetSize(1, 3), nodes)
 
 
 def test_a_founder_that_cannot_be_launched_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
     async def run() -> None:
         router = Router("island", Settings())
-        newcomers = of(router)
+        joining = joining_of(router)
         looked_for: list[str] = []
         router.discovery.look_for = looked_for.append  # type: ignore[method-assign]
 
         def launch(*_: object) -> None:
             raise AWAY
 
-        monkeypatch.setattr(arrivals, "launch", launch)
-        newcomers.found()
+        monkeypatch.setattr(joining_module, "launch", launch)
+        joining.found()
         async with asyncio.timeout(60):
-            while newcomers.coming:  # noqa: ASYNC110
+            while joining.pending:  # noqa: ASYNC110
                 await asyncio.sleep(0.001)
-        assert "founder could not be launched: " in newcomers.troubles[0]
+        assert "founder could not be launched: " in joining.errors[0]
         assert looked_for == ["founder"], "Ray may have taken it"
         router.close()
 
@@ -63,43 +63,43 @@ def test_a_founder_that_cannot_be_launched_is_reported(monkeypatch: pytest.Monke
 def test_founding_an_island_twice_launches_one_founder(monkeypatch: pytest.MonkeyPatch) -> None:
     async def run() -> None:
         router = Router("island", Settings())
-        newcomers = of(router)
+        joining = joining_of(router)
         launched: list[str] = []
 
-        def launch(_: object, who: Any, *__: object) -> Member:
-            launched.append(who.id)
+        def launch(_: object, identity: Any, *__: object) -> Member:
+            launched.append(identity.id)
             handle = Silent()
             handle.introduce = SimpleNamespace(remote=introduce)  # type: ignore[attr-defined]
-            return Member(who.id, handle)
+            return Member(identity.id, handle)
 
         async def introduce(*_: object) -> bytes:
             return pack_answer(NO_SECRET, "introduce", INTRODUCTION)
 
-        monkeypatch.setattr(arrivals, "launch", launch)
-        given: list[str] = []
-        router.schedule = lambda member, *_: given.append(member.id)  # type: ignore
-        newcomers.found()
-        newcomers.found()
+        monkeypatch.setattr(joining_module, "launch", launch)
+        scheduled: list[str] = []
+        router.schedule = lambda member, *_: scheduled.append(member.id)  # type: ignore
+        joining.found()
+        joining.found()
         async with asyncio.timeout(60):
-            while newcomers.coming:  # noqa: ASYNC110
+            while joining.pending:  # noqa: ASYNC110
                 await asyncio.sleep(0.001)
         assert launched == list(router.members) == ["founder"]
-        assert given == ["founder"], "a turn"
+        assert scheduled == ["founder"], "a turn"
         router.close()
 
     asyncio.run(run())
 
 
 def test_a_citizen_that_cannot_be_started_is_killed(monkeypatch: pytest.MonkeyPatch) -> None:
-    ray = Deadly(monkeypatch)
+    ray = FakeKill(monkeypatch)
 
     async def run() -> None:
         router = Router("island", Settings())
-        newcomers = of(router)
+        joining = joining_of(router)
         handle = Silent()
         handle.introduce = SimpleNamespace(remote=introduce)  # type: ignore[attr-defined]
-        assert await newcomers._await_launch(Member("b", handle)) is None
-        assert newcomers.troubles[0].startswith("b could not be started: RayError; ")
+        assert await joining._await_launch(Member("b", handle)) is None
+        assert joining.errors[0].startswith("b could not be started: RayError; ")
         assert ray.tried == 1
         router.close()
 
@@ -110,11 +110,11 @@ def test_a_citizen_that_cannot_be_started_is_killed(monkeypatch: pytest.MonkeyPa
 
 
 def test_a_new_citizen_that_dies_is_no_longer_waited_for(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(arrivals, "_LOOK_S", 1e6)
+    monkeypatch.setattr(joining_module, "_CHECK_INTERVAL_S", 1e6)
 
     async def run() -> None:
         router = Router("island", Settings())
-        newcomers = of(router)
+        joining = joining_of(router)
         handle = Silent()
         handle.introduce = SimpleNamespace(remote=introduce)  # type: ignore[attr-defined]
         member = Member("b", handle)
@@ -125,19 +125,19 @@ def test_a_new_citizen_that_dies_is_no_longer_waited_for(monkeypatch: pytest.Mon
             await asyncio.Event().wait()
 
         router.ask = ask  # type: ignore[method-assign]
-        newcomers.welcome(member)
+        joining.welcome(member)
         async with asyncio.timeout(60):
             await asked.wait()
-            assert newcomers.coming == {"b": "waits to be added to the government"}
-            router.failure_handler.died(member)
-            while newcomers.coming:  # noqa: ASYNC110
+            assert joining.pending == {"b": "waits to be added to the government"}
+            router.failure_handler.on_death(member)
+            while joining.pending:  # noqa: ASYNC110
                 await asyncio.sleep(0.001)
         router.close()
 
     async def introduce(*_: object) -> bytes:
         identity = Identity("b", "rome", "b's cookie", founder=False)
-        said = Introduction(identity, 1, "here", 0, False, Settings(), TargetSize(1, 3))
-        return pack_answer(NO_SECRET, "introduce", said)
+        introduction = Introduction(identity, 1, "here", 0, False, Settings(), TargetSize(1, 3))
+        return pack_answer(NO_SECRET, "introduce", introduction)
 
     asyncio.run(run())
 
@@ -147,9 +147,9 @@ def test_a_new_citizen_is_waited_for_while_it_may_still_install_the_snapshot(
 ) -> None:
     """It reports its progress. A citizen that cannot install the snapshot is replaced, and the
     reason is shown to users."""
-    monkeypatch.setattr(arrivals, "_LOOK_S", 0.0)
-    ray = Deadly(monkeypatch)
-    stages = [
+    monkeypatch.setattr(joining_module, "_CHECK_INTERVAL_S", 0.0)
+    ray = FakeKill(monkeypatch)
+    progresses = [
         InstallProgress("", 0, ""),
         InstallProgress("installs the state: 40%", 1, "OSError"),
         InstallProgress("", 5, "OSError"),
@@ -157,56 +157,56 @@ def test_a_new_citizen_is_waited_for_while_it_may_still_install_the_snapshot(
     seen: list[str] = []
 
     async def loading(*_: object) -> bytes:
-        seen.append(newcomers.coming["b"])
-        stage = stages.pop(0) if len(stages) > 1 else stages[0]
-        return pack_answer(NO_SECRET, "loading", stage)
+        seen.append(joining.pending["b"])
+        progress = progresses.pop(0) if len(progresses) > 1 else progresses[0]
+        return pack_answer(NO_SECRET, "loading", progress)
 
     async def run() -> None:
-        nonlocal newcomers
+        nonlocal joining
         router = Router("island", Settings())
-        newcomers = of(router)
+        joining = joining_of(router)
         router.government = government("a", constituents="b", acclimated="a")
         handle = Silent()
         handle.loading = SimpleNamespace(remote=loading)  # type: ignore[attr-defined]
         identity = Identity("b", "rome", "b's cookie", founder=False)
-        said = Introduction(
+        introduction = Introduction(
             identity, 1, "here", 2, True, Settings(), TargetSize(1, 2), in_pieces=True
         )
-        router.members["b"] = member = Member("b", handle, introduction=said)
-        member.copied = 7_000_000
-        newcomers.see_load(member)
+        router.members["b"] = member = Member("b", handle, introduction=introduction)
+        member.snapshot_bytes = 7_000_000
+        joining.watch_install(member)
         async with asyncio.timeout(60):
-            while newcomers.coming:  # noqa: ASYNC110
+            while joining.pending:  # noqa: ASYNC110
                 await asyncio.sleep(0.001)
         waits = "waits for a snapshot of the state: 7 MB"
         assert seen == ["installs the state", waits, "installs the state: 40%"]
-        assert newcomers.troubles == ["b could not install the state: OSError"]
+        assert joining.errors == ["b could not install the state: OSError"]
         assert ray.tried == 1
         assert "b" not in router.members
         router.close()
 
-    newcomers: Any = None
+    joining: Any = None
     asyncio.run(run())
 
 
 def test_a_slow_launch_is_reported_and_waited_for(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(arrivals, "LAUNCH_LIMIT_S", 0.01)
-    monkeypatch.setattr(arrivals, "LAUNCH_LIMITS", 10**6)
+    monkeypatch.setattr(joining_module, "SLOW_LAUNCH_S", 0.01)
+    monkeypatch.setattr(joining_module, "MAX_LAUNCH_WAITS", 10**6)
 
     async def run() -> None:
         router = Router("island", Settings())
-        newcomers = of(router)
+        joining = joining_of(router)
 
         async def introduce(*_: object) -> bytes:
-            while not newcomers.troubles:  # noqa: ASYNC110
+            while not joining.errors:  # noqa: ASYNC110
                 await asyncio.sleep(0.001)
             return pack_answer(NO_SECRET, "introduce", INTRODUCTION)
 
         handle = Silent()
         handle.introduce = SimpleNamespace(remote=introduce)  # type: ignore[attr-defined]
-        said: object = await newcomers._await_launch(Member("b", handle))
-        assert said == INTRODUCTION
-        assert newcomers.troubles[0].startswith("b has not been started for 0.01 s; ")
+        introduction: object = await joining._await_launch(Member("b", handle))
+        assert introduction == INTRODUCTION
+        assert joining.errors[0].startswith("b has not been started for 0.01 s; ")
         router.close()
 
     asyncio.run(run())

@@ -10,12 +10,12 @@ import pytest
 
 from paxos_ray.coordinator.membership import leader_placement
 from paxos_ray.coordinator.membership.leader_placement import (
-    CALM_S,
     HANDOVER_BURST,
+    STABLE_FOR_S,
     find_successor,
-    keep_near,
+    keep_leader_near,
 )
-from paxos_ray.coordinator.relaying.router import REFUSED_PAUSE_S
+from paxos_ray.coordinator.relaying.router import RETRY_DELAY_S
 from tests.support.fake_cluster import CALL_S, FakeCluster, longest_write, simulated_loop, write
 
 HERE = "here"
@@ -23,16 +23,16 @@ USUAL_S = 6 * CALL_S
 """A write takes three calls one after the other: to the leader, a follower, and the leader."""
 
 
-async def island(theatre: FakeCluster, near: str) -> tuple[Any, Any]:
-    """Found an island whose citizen `near` is on the relay's node. Returns its engine and its
-    population, which has the size that it should have."""
-    await theatre.open()
-    router = await theatre.enter()
+async def island(cluster: FakeCluster, near: str) -> tuple[Any, Any]:
+    """Found an island whose citizen `near` is on the relay's node. Returns its router and its
+    membership, which has the size that it should have."""
+    await cluster.open()
+    router = await cluster.enter()
     for member in router.members.values():
         member.introduction = await member.citizen.introduce.remote()
         member.node = HERE if member.id == near else "elsewhere"
-    sites = SimpleNamespace(here=HERE, confirmed=True)
-    return router, SimpleNamespace(shaped=True, sites=sites)
+    nodes = SimpleNamespace(here=HERE, confirmed=True)
+    return router, SimpleNamespace(shaped=True, nodes=nodes)
 
 
 @pytest.mark.parametrize("near", ["b", "c"])
@@ -42,20 +42,20 @@ def test_a_citizen_on_the_coordinators_node_leads_soon_and_writes_hardly_wait(
     """Whether it was in the majority or the minority."""
 
     async def play() -> None:
-        theatre = FakeCluster()
-        router, population = await island(theatre, near)
+        cluster = FakeCluster()
+        router, membership = await island(cluster, near)
         assert router.government.leader == "a"
         assert await write(router) == pytest.approx(USUAL_S)
-        keeping = router.spawn(keep_near(router, population))
-        longest_s = await longest_write(router, 4 * CALM_S)
+        task = asyncio.ensure_future(keep_leader_near(router, membership))
+        longest_s = await longest_write(router, 4 * STABLE_FOR_S)
         assert router.government.leader == near
         assert longest_s < 3 * USUAL_S, "the change, the news of it, and the write itself"
-        assert longest_s < REFUSED_PAUSE_S + USUAL_S, "the new leader refused no call"
+        assert longest_s < RETRY_DELAY_S + USUAL_S, "the new leader refused no call"
         number = router.known
-        await longest_write(router, 4 * CALM_S)
+        await longest_write(router, 4 * STABLE_FOR_S)
         assert router.known == number, "and it stays so"
-        keeping.cancel()
-        theatre.close()
+        task.cancel()
+        cluster.close()
 
     with simulated_loop(monkeypatch) as loop:
         loop.run_until_complete(play())
@@ -67,20 +67,20 @@ def test_the_leadership_does_not_go_back_and_forth_for_ever(
     """Here something else always takes the leadership back."""
 
     async def play() -> None:
-        theatre = FakeCluster()
-        router, population = await island(theatre, "b")
-        keeping = router.spawn(keep_near(router, population))
+        cluster = FakeCluster()
+        router, membership = await island(cluster, "b")
+        task = asyncio.ensure_future(keep_leader_near(router, membership))
         handed = 0
-        while asyncio.get_running_loop().time() < 0.9 * leader_placement.INTERVAL_S:
-            await asyncio.sleep(CALM_S)
+        while asyncio.get_running_loop().time() < 0.9 * leader_placement.HANDOVER_INTERVAL_S:
+            await asyncio.sleep(STABLE_FOR_S)
             handed += router.leader.id == "b"
             while router.leader.id == "b":  # it does not know yet whether the others are well
                 await router.leader.citizen.hand_over.remote("a")
                 router.schedule(router.leader, 0.0)
-                await asyncio.sleep(CALM_S / 10)
+                await asyncio.sleep(STABLE_FOR_S / 10)
         assert handed == HANDOVER_BURST
-        keeping.cancel()
-        theatre.close()
+        task.cancel()
+        cluster.close()
 
     with simulated_loop(monkeypatch) as loop:
         loop.run_until_complete(play())
@@ -90,26 +90,26 @@ def test_the_leader_stays_where_it_is_while_anything_is_wrong(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     async def play() -> None:
-        theatre = FakeCluster()
-        router, population = await island(theatre, "b")
+        cluster = FakeCluster()
+        router, membership = await island(cluster, "b")
         a, b, c = (router.members[id] for id in "abc")
-        assert find_successor(router, population) is b
+        assert find_successor(router, membership) is b
 
         def refuses(owner: Any, name: str, value: Any) -> None:
             before = getattr(owner, name)
             setattr(owner, name, value)
-            assert find_successor(router, population) is None, name
+            assert find_successor(router, membership) is None, name
             setattr(owner, name, before)
 
-        refuses(population, "shaped", False)  # a citizen joins, leaves, or is missing
-        refuses(population.sites, "confirmed", False)  # there may be another coordinator
+        refuses(membership, "shaped", False)  # a citizen joins, leaves, or is missing
+        refuses(membership.nodes, "confirmed", False)  # there may be another coordinator
         refuses(c, "hung_at", 1.0)  # a citizen is suspected
         refuses(c, "dead", True)
         refuses(a, "introduction", a.introduction._replace(hands_over=False))  # an earlier release
         refuses(a, "node", HERE)  # it is near already
         refuses(b, "node", "elsewhere")  # nobody else is
-        assert find_successor(router, population) is b
-        theatre.close()
+        assert find_successor(router, membership) is b
+        cluster.close()
 
     with simulated_loop(monkeypatch) as loop:
         loop.run_until_complete(play())

@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 from ray.exceptions import ActorDiedError, RaySystemError
 
-from paxos_ray.coordinator.membership import joining as newcomers
-from paxos_ray.coordinator.membership import membership as populations
+from paxos_ray.coordinator.membership import joining as joining_module
+from paxos_ray.coordinator.membership import membership as membership_module
 from paxos_ray.coordinator.membership.membership import Membership
 from paxos_ray.coordinator.relaying import members
 from paxos_ray.coordinator.relaying.members import Member
@@ -21,29 +21,29 @@ from tests.core.harness import government
 
 
 @pytest.fixture(autouse=True)
-def sites(monkeypatch: pytest.MonkeyPatch) -> None:
+def nodes(monkeypatch: pytest.MonkeyPatch) -> None:
     """An island on one node."""
     here = SimpleNamespace(
-        nodes=["here"], choose=lambda occupied: None, move=lambda homes: None, died=print
+        eligible=["here"], choose=lambda occupied: None, move=lambda homes: None, note_death=print
     )
-    monkeypatch.setattr(populations, "Nodes", lambda *_: here)
+    monkeypatch.setattr(membership_module, "Nodes", lambda *_: here)
     monkeypatch.setattr("ray.is_initialized", lambda: True)  # the actors are fakes
 
 
-def of(router: Router, target: TargetSize) -> Membership:
+def membership_of(router: Router, target: TargetSize) -> Membership:
     return Membership(router, target)
 
 
 def test_a_citizen_is_not_called_while_it_is_being_launched() -> None:
     async def run() -> None:
         router = Router("island", Settings(ping_ms=10, timeout_ms=40))
-        population = of(router, TargetSize(1, 3))
+        membership = membership_of(router, TargetSize(1, 3))
         starting, found = Silent(), Silent()
         router.members.update(a=Member("a", starting), b=Member("b", found))
-        population.joining.coming["a"] = "is being launched"
-        await population._look()
-        await population.want(TargetSize(2, 5))
-        assert found.calls > 0, "nobody knows who that is"
+        membership.joining.pending["a"] = "is being launched"
+        await membership._reconcile()
+        await membership.want(TargetSize(2, 5))
+        assert found.calls > 0, "an unknown actor is asked to introduce itself"
         assert starting.calls == 0
         assert router.members["a"].able, "and it does not hang"
         router.close()
@@ -54,33 +54,35 @@ def test_a_citizen_is_not_called_while_it_is_being_launched() -> None:
 @pytest.mark.parametrize(
     ("leaving", "gone"), [((), ["e", "d"]), (("a", "b"), ["a", "b"]), (("c", "z"), ["c", "e"])]
 )
-def test_who_leaves(leaving: tuple[str, ...], gone: list[str]) -> None:
+def test_the_requested_citizens_leave_first_and_then_the_most_junior(
+    leaving: tuple[str, ...], gone: list[str]
+) -> None:
     async def run() -> None:
         router = Router("island", Settings())
-        population = of(router, TargetSize(2, 3, leaving=leaving))
+        membership = membership_of(router, TargetSize(2, 3, leaving=leaving))
         router.government = government("ab", "c", "de", number=9, acclimated="abcde")
         for id in "abcde":
             router.members[id] = member = Member(id, Silent())
-            introduction: Any = SimpleNamespace(node="here", target=population.target)
+            introduction: Any = SimpleNamespace(node="here", target=membership.target)
             member.introduction = introduction
         left: list[str] = []
-        population._leave = lambda id, why: left.append(id)  # type: ignore[method-assign]
-        await population._look()
+        membership._leave = lambda id, why: left.append(id)  # type: ignore[method-assign]
+        await membership._reconcile()
         assert left == gone
         router.close()
 
     asyncio.run(run())
 
 
-class Deadly:
+class FakeKill:
     """A fake of `ray.kill`, which raises the errors `fails` before it succeeds."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch, *fails: Exception) -> None:
         self.tried = 0
         self._fails = list(fails)
         monkeypatch.setattr("ray.kill", self._kill)
-        monkeypatch.setattr(members, "_AGAIN_S", 0.001)
-        monkeypatch.setattr(members, "_GONE_S", 0.001)
+        monkeypatch.setattr(members, "_KILL_RETRY_DELAY_S", 0.001)
+        monkeypatch.setattr(members, "_STOP_TIMEOUT_S", 0.001)
 
     def _kill(self, _: object) -> None:
         self.tried += 1
@@ -98,11 +100,11 @@ AWAY = RaySystemError("the control service is away")
 def test_a_removed_citizen_is_not_forgotten_until_it_is_killed(
     fails: tuple[Exception, ...], tried: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    ray = Deadly(monkeypatch, *fails)
+    ray = FakeKill(monkeypatch, *fails)
 
     async def run() -> None:
         router = Router("island", Settings())
-        population = of(router, TargetSize(2, 1))
+        membership = membership_of(router, TargetSize(2, 1))
         router.government = government("a", "", "", number=9, acclimated="a")
         router.members["b"] = member = Member("b", Silent())
         introduction: Any = SimpleNamespace(number=8, arrived=True, settings=Settings())
@@ -114,7 +116,7 @@ def test_a_removed_citizen_is_not_forgotten_until_it_is_killed(
         router.ask = ask  # type: ignore[method-assign]
         async with asyncio.timeout(60):
             while "b" in router.members:
-                population._sort_out(router.government)
+                membership._handle_outsiders(router.government)
                 await asyncio.sleep(0.001)
         assert ray.tried == tried
         router.close()
@@ -125,20 +127,20 @@ def test_a_removed_citizen_is_not_forgotten_until_it_is_killed(
 def test_citizens_from_before_a_recovery_are_killed_even_if_that_fails_at_first(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    ray = Deadly(monkeypatch, AWAY)
+    ray = FakeKill(monkeypatch, AWAY)
 
     async def run() -> None:
         router = Router("island", Settings(), "rome+1-x")
-        population = of(router, TargetSize(2, 1))
+        membership = membership_of(router, TargetSize(2, 1))
         router.government = government("a", "", "", number=9, acclimated="a")
         router.members["a"] = leader = Member("a", Silent())
-        introduction: Any = SimpleNamespace(node="here", target=population.target)
+        introduction: Any = SimpleNamespace(node="here", target=membership.target)
         leader.introduction = introduction
         for id, republic in (("b", "rome"), ("c", "athens")):
             router.foreign[id] = Member(id, Silent()), republic
         async with asyncio.timeout(60):
             while ray.tried < 2:
-                await population._look()
+                await membership._reconcile()
                 await asyncio.sleep(0.001)
         assert not router.foreign
         router.close()
@@ -149,13 +151,13 @@ def test_citizens_from_before_a_recovery_are_killed_even_if_that_fails_at_first(
 def test_citizens_to_renew_are_forgotten_once_they_are_gone() -> None:
     async def run() -> None:
         router = Router("island", Settings())
-        population = of(router, TargetSize(1, 3))
+        membership = membership_of(router, TargetSize(1, 3))
         router.government = government("ab", "c", "", number=9, acclimated="abc")
-        population.renew("abc")
-        assert population._left_to_renew() == [*"cba"]
+        membership.renew("abc")
+        assert membership._left_to_renew() == [*"cba"]
         router.government = government("bd", "e", "", number=12, acclimated="bde")
-        population.renew("abc")
-        assert list(population._renewed) == population._left_to_renew() == ["b"]
+        membership.renew("abc")
+        assert list(membership._to_renew) == membership._left_to_renew() == ["b"]
         router.close()
 
     asyncio.run(run())
@@ -164,19 +166,21 @@ def test_citizens_to_renew_are_forgotten_once_they_are_gone() -> None:
 def test_only_a_few_citizens_are_launched_at_a_time(monkeypatch: pytest.MonkeyPatch) -> None:
     async def run() -> None:
         router = Router("island", Settings())
-        population = of(router, TargetSize(2, 50))
+        membership = membership_of(router, TargetSize(2, 50))
         router.government = government("a", "", "", number=9, acclimated="a")
         router.members["a"] = member = Member("a", Silent())
-        introduction: Any = SimpleNamespace(node="here", target=population.target)
+        introduction: Any = SimpleNamespace(node="here", target=membership.target)
         member.introduction = introduction
-        monkeypatch.setattr(newcomers, "launch", lambda _, who, *__: Member(who.id, Silent()))
+        monkeypatch.setattr(
+            joining_module, "launch", lambda _, identity, *__: Member(identity.id, Silent())
+        )
         for _ in range(3):
-            await population._look()
-            assert len(population.joining.coming) == populations._STARTS
-        first = next(iter(population.joining.coming))
-        population.joining.coming[first] = "installs the state"
-        await population._look()
-        assert len(population.joining.coming) == populations._STARTS + 1
+            await membership._reconcile()
+            assert len(membership.joining.pending) == membership_module._MAX_STARTING
+        first = next(iter(membership.joining.pending))
+        membership.joining.pending[first] = "installs the state"
+        await membership._reconcile()
+        assert len(membership.joining.pending) == membership_module._MAX_STARTING + 1
         router.close()
 
     asyncio.run(run())
@@ -188,25 +192,25 @@ def test_when_a_majority_is_back_the_other_citizens_get_more_time_to_return() ->
 
     async def run() -> None:
         router = Router("island", Settings(timeout_ms=20_000))
-        population = of(router, TargetSize(2, 3))
+        membership = membership_of(router, TargetSize(2, 3))
         router.government = government("ab", "c", "", number=9, acclimated="abc")
         for id in "abc":
             router.members[id] = member = Member(id, Silent())
-            introduction: Any = SimpleNamespace(node="here", target=population.target)
+            introduction: Any = SimpleNamespace(node="here", target=membership.target)
             member.introduction = introduction
         launched: list[int] = []
-        population._granted = lambda missing: launched.append(missing) or 0  # type: ignore
+        membership._granted = lambda missing: launched.append(missing) or 0  # type: ignore
         long_ago = asyncio.get_running_loop().time() - 100
         router.members["b"].hung_at = router.members["c"].hung_at = long_ago
-        await population._look()
-        assert launched == [], "nobody could be written in"
+        await membership._reconcile()
+        assert launched == [], "without a majority no citizen can be added"
         router.members["b"].hung_at = None
-        await population._look()
+        await membership._reconcile()
         assert launched == []
-        population._lacked_at -= 41
-        await population._look()
-        population.joining.quiet_until = 0
-        await population._look()
+        membership._no_quorum_at -= 41
+        await membership._reconcile()
+        membership.joining.paused_until = 0
+        await membership._reconcile()
         assert launched == [1]
         router.close()
 
@@ -218,21 +222,21 @@ def test_a_new_coordinator_knows_the_nodes_before_it_launches_a_citizen() -> Non
 
     async def run() -> None:
         router = Router("island", Settings())
-        population = of(router, TargetSize(2, 3))
-        sites: Any = population.sites
-        sites.nodes = []
+        membership = membership_of(router, TargetSize(2, 3))
+        nodes: Any = membership.nodes
+        nodes.eligible = []
 
         async def refresh() -> None:
-            sites.nodes = ["there"]
+            nodes.eligible = ["there"]
 
         async def launch(node: str | None) -> bool:
             launched.append(node)
             return True
 
         launched: list[str | None] = []
-        sites.refresh, sites.choose = refresh, lambda occupied: sites.nodes[0]
-        population.joining.launch = launch  # type: ignore[method-assign]
-        await population._launch(1)
+        nodes.refresh, nodes.choose = refresh, lambda occupied: nodes.eligible[0]
+        membership.joining.launch = launch  # type: ignore[method-assign]
+        await membership._launch(1)
         assert launched == ["there"]
         router.close()
 

@@ -7,7 +7,13 @@ from collections import Counter
 import pytest
 
 from paxos_ray.coordinator.membership import placement
-from paxos_ray.coordinator.membership.placement import CONFIRMED_S, SETTLED_S, SHUN_S, Nodes, Pace
+from paxos_ray.coordinator.membership.placement import (
+    CONFIRMED_S,
+    MIN_NODE_AGE_S,
+    SHUN_S,
+    Nodes,
+    RateLimit,
+)
 from paxos_ray.wire.reports import Node
 
 
@@ -16,7 +22,7 @@ def nodes(zones: str) -> list[Node]:
     return [Node(f"n{i}", f"10.0.0.{i}", zone, 1.0) for i, zone in enumerate(zones)]
 
 
-def settle(zones: str, citizens: int, coordinator: str | None = None) -> list[str]:
+def place(zones: str, citizens: int, coordinator: str | None = None) -> list[str]:
     """Return the nodes of `citizens` citizens that are placed one after the other."""
     occupied: list[str] = []
     for _ in range(citizens):
@@ -28,38 +34,38 @@ def settle(zones: str, citizens: int, coordinator: str | None = None) -> list[st
 
 @pytest.mark.parametrize(("zones", "citizens"), [("aaaaa", 3), ("aabbcc", 5), ("ab", 2)])
 def test_each_citizen_has_a_node_of_its_own_if_there_are_enough(zones: str, citizens: int) -> None:
-    assert len(set(settle(zones, citizens))) == citizens
+    assert len(set(place(zones, citizens))) == citizens
 
 
 def test_with_fewer_nodes_than_citizens_they_share_evenly() -> None:
-    assert sorted(Counter(settle("aaa", 7)).values()) == [2, 2, 3]
+    assert sorted(Counter(place("aaa", 7)).values()) == [2, 2, 3]
 
 
 def test_citizens_are_spread_evenly_over_zones_as_far_as_nodes_allow() -> None:
     known = {node.id: node.zone for node in nodes("aaabbc")}
-    zones = Counter(known[node] for node in settle("aaabbc", 5))
+    zones = Counter(known[node] for node in place("aaabbc", 5))
     assert zones == {"a": 2, "b": 2, "c": 1}
 
 
 def test_one_citizen_is_on_the_coordinators_node() -> None:
-    assert settle("aaaa", 3, coordinator="n1")[0] == "n1", "the founder, which leads"
-    assert len(set(settle("aaaa", 3, coordinator="n1"))) == 3
+    assert place("aaaa", 3, coordinator="n1")[0] == "n1", "the founder, which leads"
+    assert len(set(place("aaaa", 3, coordinator="n1"))) == 3
     homes = {"leader": "n0", "majority": "n2", "minority": "n3"}
     assert placement.move(nodes("aaaa"), homes, "n1") == "minority"
     assert placement.move(nodes("aaaa"), homes, "n2") is None
 
 
 def test_citizens_leave_a_node_that_is_drained() -> None:
-    sites = Nodes("island", 0.1, Clock())
+    tracker = Nodes("island", 0.1, FakeClock())
     one, other, last = nodes("aaa")
     homes = {"leader": one.id, "majority": other.id, "minority": one.id}
-    sites.see([one, other, last])
-    assert sites.move({"leader": one.id, "majority": other.id}) is None
-    sites.see([one._replace(draining=True), other, last])
-    assert sites.move(homes) == "minority", "the leader last"
-    assert sites.choose([one.id, other.id]) == last.id
-    sites.see([one._replace(draining=True)])
-    assert sites.move(homes) is None, "there is no other node"
+    tracker.update([one, other, last])
+    assert tracker.move({"leader": one.id, "majority": other.id}) is None
+    tracker.update([one._replace(draining=True), other, last])
+    assert tracker.move(homes) == "minority", "the leader last"
+    assert tracker.choose([one.id, other.id]) == last.id
+    tracker.update([one._replace(draining=True)])
+    assert tracker.move(homes) is None, "there is no other node"
 
 
 def test_relays_are_apart_from_each_other_and_from_citizens() -> None:
@@ -116,16 +122,16 @@ def test_the_surplus_citizen_is_the_last_one_of_the_fullest_node() -> None:
 
 
 @pytest.mark.parametrize(
-    ("citizens", "nodes", "bears"),
+    ("citizens", "nodes", "survives"),
     [(3, 3, True), (3, 2, False), (5, 3, True), (5, 2, False), (7, 4, True), (1, 3, False)],
 )
 def test_whether_an_island_survives_the_loss_of_a_node(
-    citizens: int, nodes: int, bears: bool
+    citizens: int, nodes: int, survives: bool
 ) -> None:
-    assert placement.survives_node_loss(citizens, nodes) is bears
+    assert placement.survives_node_loss(citizens, nodes) is survives
 
 
-class Clock:
+class FakeClock:
     def __init__(self) -> None:
         self.now = 100.0
 
@@ -134,94 +140,96 @@ class Clock:
 
 
 def test_the_rate_of_launches_is_limited() -> None:
-    clock = Clock()
-    pace = Pace(5.0, clock)
-    assert pace.take(1) == 0
-    pace.refill(4)
-    assert [pace.take(3), pace.take(3)] == [3, 1]
+    clock = FakeClock()
+    rate_limit = RateLimit(5.0, clock)
+    assert rate_limit.take(1) == 0
+    rate_limit.refill(4)
+    assert [rate_limit.take(3), rate_limit.take(3)] == [3, 1]
     clock.now += 4.9
-    assert pace.take(1) == 0
+    assert rate_limit.take(1) == 0
     clock.now += 0.2
-    assert pace.take(2) == 1
+    assert rate_limit.take(2) == 1
     clock.now += 1_000
-    assert pace.take(9) == 4
+    assert rate_limit.take(9) == 4
 
 
 @pytest.fixture
-def sites(monkeypatch: pytest.MonkeyPatch) -> Nodes:
+def tracker(monkeypatch: pytest.MonkeyPatch) -> Nodes:
     class Context:
         def get_node_id(self) -> str:
             return "elsewhere"
 
     monkeypatch.setattr("ray.get_runtime_context", Context)
-    return Nodes("island", 0.1, Clock())
+    return Nodes("island", 0.1, FakeClock())
 
 
-def pass_time(sites: Nodes, time_s: float) -> None:
-    clock = sites._clock
-    assert isinstance(clock, Clock)
+def pass_time(tracker: Nodes, time_s: float) -> None:
+    clock = tracker._clock
+    assert isinstance(clock, FakeClock)
     clock.now += time_s
 
 
-def test_a_node_where_citizens_die_is_avoided_longer_each_time(sites: Nodes) -> None:
-    sites.see(nodes("aaa"))
-    first = sites.choose([])
+def test_a_node_where_citizens_die_is_avoided_longer_each_time(tracker: Nodes) -> None:
+    tracker.update(nodes("aaa"))
+    first = tracker.choose([])
     assert first is not None
-    sites.died(first)
-    assert sites.shunned() == [first]
-    assert sites.choose([]) != first
+    tracker.note_death(first)
+    assert tracker.shunned() == [first]
+    assert tracker.choose([]) != first
     others = [node.id for node in nodes("aaa") if node.id != first]
-    assert sites.choose(others) == first, "rather than to share a node"
-    pass_time(sites, SHUN_S)
-    assert sites.shunned() == []
-    sites.died(first)
-    pass_time(sites, SHUN_S)
-    assert sites.shunned() == [first]
-    pass_time(sites, SHUN_S)
-    assert sites.shunned() == []
+    assert tracker.choose(others) == first, "rather than to share a node"
+    pass_time(tracker, SHUN_S)
+    assert tracker.shunned() == []
+    tracker.note_death(first)
+    pass_time(tracker, SHUN_S)
+    assert tracker.shunned() == [first]
+    pass_time(tracker, SHUN_S)
+    assert tracker.shunned() == []
 
 
-def test_no_citizen_moves_to_a_node_that_has_just_joined(sites: Nodes) -> None:
+def test_no_citizen_moves_to_a_node_that_has_just_joined(tracker: Nodes) -> None:
     homes = {"leader": "n0", "majority": "n1", "minority": "n0"}
-    sites.see(nodes("aa"))
-    sites.see(nodes("aaa"))
-    assert sites.move(homes) is None
-    pass_time(sites, SETTLED_S)
-    sites.see(nodes("aaa"))
-    assert sites.move(homes) == "minority"
-    sites.see(nodes("aa"))
-    sites.see(nodes("aaa"))
-    assert sites.move(homes) is None, "it has gone and come again"
+    tracker.update(nodes("aa"))
+    tracker.update(nodes("aaa"))
+    assert tracker.move(homes) is None
+    pass_time(tracker, MIN_NODE_AGE_S)
+    tracker.update(nodes("aaa"))
+    assert tracker.move(homes) == "minority"
+    tracker.update(nodes("aa"))
+    tracker.update(nodes("aaa"))
+    assert tracker.move(homes) is None, "it has gone and come again"
 
 
-def test_one_death_on_the_coordinators_node_does_not_make_citizens_avoid_it(sites: Nodes) -> None:
+def test_one_death_on_the_coordinators_node_does_not_make_citizens_avoid_it(tracker: Nodes) -> None:
     """Otherwise the next citizen would be started elsewhere, and then have to move."""
-    sites.here = "n1"
-    sites.see(nodes("aaa"))
-    sites.died("n1")
-    assert sites.choose(["n0"]) == "n1"
-    sites.died("n1")
-    assert sites.choose(["n0"]) == "n2"
+    tracker.here = "n1"
+    tracker.update(nodes("aaa"))
+    tracker.note_death("n1")
+    assert tracker.choose(["n0"]) == "n1"
+    tracker.note_death("n1")
+    assert tracker.choose(["n0"]) == "n2"
 
 
-def test_the_coordinators_node_gets_no_citizen_if_there_is_no_room_beside_it(sites: Nodes) -> None:
-    sites.here, sites._num_cpus = "n1", 1.0
-    sites.see(nodes("aaa"))
-    assert {node.id for node in sites.nodes} == {"n0", "n2"}
+def test_the_coordinators_node_gets_no_citizen_if_there_is_no_room_beside_it(
+    tracker: Nodes,
+) -> None:
+    tracker.here, tracker._num_cpus = "n1", 1.0
+    tracker.update(nodes("aaa"))
+    assert {node.id for node in tracker.eligible} == {"n0", "n2"}
 
 
-def test_a_coordinator_that_ray_may_have_given_up_knows_it(sites: Nodes) -> None:
-    sites.here = "n1"
-    assert not sites.confirmed
-    sites.see(nodes("aaa"))
-    assert sites.confirmed
-    pass_time(sites, CONFIRMED_S)
-    assert not sites.confirmed, "Ray does not answer"
-    sites.see(nodes("a"))
-    assert not sites.confirmed, "Ray takes its node for dead"
+def test_a_coordinator_that_ray_may_have_given_up_knows_it(tracker: Nodes) -> None:
+    tracker.here = "n1"
+    assert not tracker.confirmed
+    tracker.update(nodes("aaa"))
+    assert tracker.confirmed
+    pass_time(tracker, CONFIRMED_S)
+    assert not tracker.confirmed, "Ray does not answer"
+    tracker.update(nodes("a"))
+    assert not tracker.confirmed, "Ray takes its node for dead"
 
 
-def test_a_node_without_enough_cpus_gets_no_citizens(sites: Nodes) -> None:
-    sites.see([*nodes("aa"), Node("head", "10.0.0.9", "a", 0.0)])
-    assert {node.id for node in sites.nodes} == {"n0", "n1"}
-    assert len(sites.all) == 3
+def test_a_node_without_enough_cpus_gets_no_citizens(tracker: Nodes) -> None:
+    tracker.update([*nodes("aa"), Node("head", "10.0.0.9", "a", 0.0)])
+    assert {node.id for node in tracker.eligible} == {"n0", "n1"}
+    assert len(tracker.all) == 3

@@ -10,9 +10,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from paxos_ray import Autoscale, InvalidArgument
-from paxos_ray.coordinator.membership.autoscaler import MOST_GROWTH, Meter, ScalingRules
+from paxos_ray.coordinator.membership.autoscaler import MAX_GROWTH, RateMeter, ScalingRules
 
-LOOK_S = 2.0
+POLL_INTERVAL_S = 2.0
 RULES = Autoscale(3, 9, reads_per_citizen=1_000, window_s=10, calm_s=60)
 
 
@@ -21,10 +21,10 @@ def course(
 ) -> list[tuple[float, int]]:
     """Return the times and results of all changes of the number of citizens. `rates` has the rate
     of reads for each check, every 2 s."""
-    governor, changes = ScalingRules(rules, 0.0), []
-    for look, rate in enumerate(rates, start=1):
-        now = look * LOOK_S
-        decided = governor.decide(now, rate, citizens, parliament)
+    decider, changes = ScalingRules(rules, 0.0), []
+    for poll, rate in enumerate(rates, start=1):
+        now = poll * POLL_INTERVAL_S
+        decided = decider.decide(now, rate, citizens, parliament)
         if decided is not None:
             citizens = decided
             changes.append((now, citizens))
@@ -32,7 +32,7 @@ def course(
 
 
 def during(seconds: float, rate: float) -> list[float]:
-    return [rate] * int(seconds / LOOK_S)
+    return [rate] * int(seconds / POLL_INTERVAL_S)
 
 
 @pytest.mark.parametrize(
@@ -67,12 +67,12 @@ def test_the_number_of_citizens_follows_the_rate_of_reads(
 
 
 def test_an_island_that_is_still_changing_is_not_scaled() -> None:
-    governor = ScalingRules(RULES, 0.0)
+    decider = ScalingRules(RULES, 0.0)
     for now in range(2, 300, 2):
-        governor.unsettled(now)
-    assert governor.decide(300, 90_000, 3, 3) is None
-    assert governor.decide(307, 90_000, 3, 3) is None
-    assert governor.decide(308, 90_000, 3, 3) == 6
+        decider.unsettled(now)
+    assert decider.decide(300, 90_000, 3, 3) is None
+    assert decider.decide(307, 90_000, 3, 3) is None
+    assert decider.decide(308, 90_000, 3, 3) == 6
 
 
 rules = st.builds(
@@ -95,7 +95,7 @@ def test_changes_respect_the_bounds_and_the_pauses(rules: Autoscale, data: st.Da
     for now, wanted in course(rates, citizens, parliament, rules):
         assert max(rules.minimum, parliament) <= wanted <= rules.maximum
         assert wanted != before
-        assert wanted <= MOST_GROWTH * before
+        assert wanted <= MAX_GROWTH * before
         pause = rules.window_s if wanted > before else rules.calm_s
         assert now - at >= pause
         at, before = now, wanted
@@ -107,25 +107,25 @@ def test_at_a_steady_rate_the_number_of_citizens_settles(
 ) -> None:
     rate = share * rules.reads_per_citizen * rules.maximum
     citizens = data.draw(st.integers(rules.minimum, rules.maximum))
-    looks = int(8 * (rules.calm_s + LOOK_S) / LOOK_S)
-    numbers = [wanted for _, wanted in course([rate] * looks, citizens, 1, rules)]
+    polls = int(8 * (rules.calm_s + POLL_INTERVAL_S) / POLL_INTERVAL_S)
+    numbers = [wanted for _, wanted in course([rate] * polls, citizens, 1, rules)]
     course_of = [citizens, *numbers]
     assert course_of in (sorted(course_of), sorted(course_of, reverse=True)), "to and fro"
     last = course_of[-1]
     assert rate <= rules.reads_per_citizen * last or last == rules.maximum
     needed = math.ceil(rate / (0.7 * rules.reads_per_citizen))
     assert last <= max(needed, rules.minimum, citizens if needed >= citizens else 0)
-    assert course([rate] * looks, last, 1, rules) == []
+    assert course([rate] * polls, last, 1, rules) == []
 
 
 def test_the_rate_is_an_average_over_the_window() -> None:
-    meter = Meter()
+    meter = RateMeter()
     assert meter.take(0, {"a": 500}, 10) == 0
     assert meter.take(2, {"a": 700}, 10) == 100
-    assert meter.take(4, {"a": 900, "b": 5_000}, 10) == 100, "who is new counts from now on"
+    assert meter.take(4, {"a": 900, "b": 5_000}, 10) == 100, "a new citizen counts from now on"
     assert meter.take(6, {"a": 900, "b": 5_200}, 10) == 100
-    assert meter.take(8, {"b": 5_200}, 10) == 75, "who is gone has answered what it has"
-    assert meter.take(10, {"a": 0, "b": 5_200}, 10) == 60, "who came anew answers from 0 on"
+    assert meter.take(8, {"b": 5_200}, 10) == 75, "the reads of a lost citizen still count"
+    assert meter.take(10, {"a": 0, "b": 5_200}, 10) == 60, "a restarted citizen counts from 0"
     assert meter.take(30, {"a": 0, "b": 5_200}, 10) == 0
 
 

@@ -9,11 +9,11 @@ from paxos_ray.coordinator.relaying.scheduling import ChangeCounter
 
 def test_a_change_wakes_all_waiting_tasks() -> None:
     async def run() -> list[int]:
-        bell = ChangeCounter()
-        waiting = [asyncio.ensure_future(bell.heard(0, 60.0)) for _ in range(3)]
+        counter = ChangeCounter()
+        waiting = [asyncio.ensure_future(counter.wait(0, 60.0)) for _ in range(3)]
         await asyncio.sleep(0)
         assert not any(each.done() for each in waiting)
-        bell.ring()
+        counter.notify()
         return list(await asyncio.gather(*waiting))
 
     assert asyncio.run(run()) == [1, 1, 1]
@@ -21,16 +21,16 @@ def test_a_change_wakes_all_waiting_tasks() -> None:
 
 def test_a_task_that_has_missed_a_change_does_not_wait() -> None:
     async def run() -> int:
-        bell = ChangeCounter()
-        bell.ring()
-        bell.ring()
-        return await bell.heard(1, 60.0)
+        counter = ChangeCounter()
+        counter.notify()
+        counter.notify()
+        return await counter.wait(1, 60.0)
 
     assert asyncio.run(run()) == 2
 
 
 def test_a_timeout_ends_the_wait() -> None:
     async def run() -> int:
-        return await ChangeCounter().heard(0, 0.01)
+        return await ChangeCounter().wait(0, 0.01)
 
     assert asyncio.run(run()) == 0

@@ -9,10 +9,11 @@ from typing import Any
 
 import pytest
 
-from paxos_ray.coordinator.relaying import lines
+from paxos_ray.coordinator.relaying import lines, router
 from paxos_ray.coordinator.relaying.members import Member
 from paxos_ray.coordinator.relaying.router import Router
 from paxos_ray.lines.server import LineServer
+from paxos_ray.retry import spawn
 from paxos_ray.wire.reports import Introduction
 from tests.coordinator.membership.test_joining import INTRODUCTION
 from tests.coordinator.relaying.test_router import Silent
@@ -29,12 +30,13 @@ class Scene:
         self.suspected: list[str] = []
         self.tasks: list[asyncio.Task[Any]] = []
         self._router: Any = SimpleNamespace(
-            spawn=lambda work: self.tasks.append(asyncio.ensure_future(work)),
             failure_handler=SimpleNamespace(suspect=self._suspect),
         )
 
     def introduce(self, member: Member, introduction: Introduction) -> None:
-        Router.introduced(self._router, member, introduction)
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(router, "spawn", lambda work: self.tasks.append(spawn(work)))
+            Router.on_introduced(self._router, member, introduction)
 
     def _suspect(self, member: Member, probe: asyncio.Future[Any]) -> None:
         self.suspected.append(member.id)

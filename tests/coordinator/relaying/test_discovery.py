@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from paxos_ray.coordinator.relaying import discovery as strangers
+from paxos_ray.coordinator.relaying import discovery as discovery_module
 from paxos_ray.coordinator.relaying.discovery import Discovery
 from paxos_ray.wire.signing import NO_SECRET
 
@@ -20,15 +20,15 @@ def test_a_citizen_does_not_stay_unknown_after_a_failed_search(
     def look_up(*_: object) -> Any:
         raise KeyError("surprise")
 
-    monkeypatch.setattr(strangers, "look_up", look_up)
+    monkeypatch.setattr(discovery_module, "look_up", look_up)
 
     async def run() -> None:
         known = Discovery("island", NO_SECRET, print, print)
         known.look_for("d")
-        assert known.among("d")
+        assert known.has_unknown("d")
         with pytest.raises(KeyError):
-            await known._asked["d"]
-        assert not known.among("d")
+            await known._lookups["d"]
+        assert not known.has_unknown("d")
 
     asyncio.run(run())
 
@@ -36,15 +36,15 @@ def test_a_citizen_does_not_stay_unknown_after_a_failed_search(
 def test_only_the_last_searches_without_a_result_are_remembered(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(strangers, "look_up", lambda *_: None)
-    monkeypatch.setattr(strangers, "KEPT", 2)
-    monkeypatch.setattr(strangers, "AGAIN_S", 0.0)
+    monkeypatch.setattr(discovery_module, "look_up", lambda *_: None)
+    monkeypatch.setattr(discovery_module, "MAX_MISSING", 2)
+    monkeypatch.setattr(discovery_module, "RETRY_DELAY_S", 0.0)
 
     async def run() -> None:
         known = Discovery("island", NO_SECRET, print, print)
         for id in "abac":
             known.look_for(id)
-            assert await known._asked[id] is None
-        assert list(known._nobody) == ["a", "c"]
+            assert await known._lookups[id] is None
+        assert list(known._missing) == ["a", "c"]
 
     asyncio.run(run())

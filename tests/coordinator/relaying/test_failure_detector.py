@@ -11,9 +11,9 @@ from typing import Any
 import pytest
 from ray.exceptions import ActorDiedError, ActorUnavailableError
 
-from paxos_ray.coordinator.relaying import failure_detector as suspicion
+from paxos_ray.coordinator.relaying import failure_detector as detector_module
 from paxos_ray.coordinator.relaying.failure_detector import FailureDetector
-from paxos_ray.coordinator.relaying.members import LOST, Expected, Member
+from paxos_ray.coordinator.relaying.members import LOST, Member, PendingAnswer
 
 SOON_S = 60.0
 
@@ -52,13 +52,13 @@ class Process:
 
 @pytest.fixture(autouse=True)
 def soon(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(suspicion, "QUIET_S", 0.02)
-    monkeypatch.setattr(suspicion, "PROBE_LIMIT_S", 0.05)
-    monkeypatch.setattr(suspicion, "LOOK_S", 0.01)
-    monkeypatch.setattr(suspicion, "LATE_S", SOON_S)  # other tests may have the CPU
+    monkeypatch.setattr(detector_module, "QUIET_S", 0.02)
+    monkeypatch.setattr(detector_module, "PROBE_LIMIT_S", 0.05)
+    monkeypatch.setattr(detector_module, "POLL_INTERVAL_S", 0.01)
+    monkeypatch.setattr(detector_module, "STARVED_AFTER_S", SOON_S)  # other tests may have the CPU
 
 
-class Scene:
+class Setup:
     """One citizen for each of `answers`. The first one has an unanswered call."""
 
     def __init__(self, *answers: str) -> None:
@@ -85,7 +85,7 @@ class Scene:
     async def play(self, until: Callable[[], bool]) -> None:
         """Run the failure detector until `until()` is true. Meanwhile a call to the first citizen
         is unanswered."""
-        looking = asyncio.create_task(self.watch.keep())
+        looking = asyncio.create_task(self.watch.run())
         call = expected(self.first)
         async with asyncio.timeout(SOON_S):
             while not until():  # noqa: ASYNC110 - there is no event for this
@@ -95,168 +95,168 @@ class Scene:
         await looking
 
 
-def expected(member: Member, done: Callable[[Any], None] = lambda _: None) -> Expected:
+def expected(member: Member, done: Callable[[Any], None] = lambda _: None) -> PendingAnswer:
     """A call to this citizen that is not answered."""
     now = asyncio.get_running_loop().time()
-    return Expected(member, done, None, now, SOON_S, owed=False)  # type: ignore
+    return PendingAnswer(member, done, None, now, SOON_S, owed=False)  # type: ignore
 
 
-def run(story: Callable[[], Coroutine[Any, Any, None]]) -> None:
-    asyncio.run(story())
+def run(scenario: Callable[[], Coroutine[Any, Any, None]]) -> None:
+    asyncio.run(scenario())
 
 
 def test_a_silent_citizen_is_suspected_if_another_one_answers() -> None:
-    async def story() -> None:
-        scene = Scene("silent", "there", "silent")
-        await scene.play(lambda: bool(scene.suspected))
-        assert scene.suspected == ["c0"], "nobody waits for c2"
+    async def scenario() -> None:
+        setup = Setup("silent", "there", "silent")
+        await setup.play(lambda: bool(setup.suspected))
+        assert setup.suspected == ["c0"], "nobody waits for c2"
 
-    run(story)
+    run(scenario)
 
 
 def test_a_call_may_end_before_its_citizen_is_probed() -> None:
-    async def story() -> None:
-        scene = Scene("at work", "there")
-        await scene.watch._ask(scene.first)
-        assert scene.held == [("c0", 0)]
+    async def scenario() -> None:
+        setup = Setup("at work", "there")
+        await setup.watch._check(setup.first)
+        assert setup.held == [("c0", 0)]
 
-    run(story)
+    run(scenario)
 
 
 def test_an_unreachable_citizen_is_suspected_if_another_one_is_reachable() -> None:
-    async def story() -> None:
-        scene = Scene("away", "there")
-        await scene.play(lambda: bool(scene.suspected))
-        nobody = Scene("away", "away", "silent")
+    async def scenario() -> None:
+        setup = Setup("away", "there")
+        await setup.play(lambda: bool(setup.suspected))
+        nobody = Setup("away", "away", "silent")
         await nobody.play(lambda: nobody.probed() >= 3)
         assert nobody.suspected == []
 
-    run(story)
+    run(scenario)
 
 
 def test_a_citizen_that_answers_probes_is_not_suspected_but_probed_again() -> None:
-    async def story() -> None:
-        scene = Scene("there", "there")
-        await scene.play(lambda: scene.probed() >= 4)
-        assert scene.suspected == []
+    async def scenario() -> None:
+        setup = Setup("there", "there")
+        await setup.play(lambda: setup.probed() >= 4)
+        assert setup.suspected == []
 
-    run(story)
+    run(scenario)
 
 
 def test_no_citizen_is_suspected_if_none_answers() -> None:
-    async def story() -> None:
-        scene = Scene("silent", "silent", "silent")
-        await scene.play(lambda: scene.probed() >= 3)
-        assert scene.suspected == []
-        alone = Scene("silent")
+    async def scenario() -> None:
+        setup = Setup("silent", "silent", "silent")
+        await setup.play(lambda: setup.probed() >= 3)
+        assert setup.suspected == []
+        alone = Setup("silent")
         await alone.play(lambda: alone.probed() >= 3)
         assert alone.suspected == []
 
-    run(story)
+    run(scenario)
 
 
 def test_dead_citizens_are_not_suspected() -> None:
-    async def story() -> None:
-        scene = Scene("dead", "there")
-        await scene.play(lambda: scene.probed() >= 3)
-        assert scene.suspected == []
+    async def scenario() -> None:
+        setup = Setup("dead", "there")
+        await setup.play(lambda: setup.probed() >= 3)
+        assert setup.suspected == []
 
-    run(story)
+    run(scenario)
 
 
 def test_a_dead_citizen_does_not_prove_that_the_network_works() -> None:
-    async def story() -> None:
-        scene = Scene("silent", "dead")
-        await scene.play(lambda: scene.probed() >= 3)
-        assert scene.suspected == []
+    async def scenario() -> None:
+        setup = Setup("silent", "dead")
+        await setup.play(lambda: setup.probed() >= 3)
+        assert setup.suspected == []
 
-    run(story)
+    run(scenario)
 
 
 def test_no_citizen_is_suspected_if_the_detector_itself_was_delayed(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(suspicion, "LATE_S", -1.0)  # every check is too late
+    monkeypatch.setattr(detector_module, "STARVED_AFTER_S", -1.0)  # every check is too late
 
-    async def story() -> None:
-        scene = Scene("silent", "there")
-        await scene.play(lambda: scene.probed() >= 3)
-        assert scene.suspected == []
+    async def scenario() -> None:
+        setup = Setup("silent", "there")
+        await setup.play(lambda: setup.probed() >= 3)
+        assert setup.suspected == []
 
-    run(story)
+    run(scenario)
 
 
 def test_citizens_without_unanswered_calls_are_not_probed() -> None:
-    async def story() -> None:
-        scene = Scene("silent", "there")
-        looking = asyncio.create_task(scene.watch.keep())
+    async def scenario() -> None:
+        setup = Setup("silent", "there")
+        looking = asyncio.create_task(setup.watch.run())
         await asyncio.sleep(0.2)
-        scene.watch.close()
+        setup.watch.close()
         await looking
-        assert scene.probed("c0") == scene.probed("c1") == 0
+        assert setup.probed("c0") == setup.probed("c1") == 0
 
-    run(story)
+    run(scenario)
 
 
 def test_only_some_of_many_citizens_are_probed_at_a_time_and_in_turn() -> None:
     """Probes of fifty slow citizens must not slow them down further."""
 
-    async def story() -> None:
-        scene = Scene("there", *["there"] * 49)
-        await scene.play(lambda: scene.probed() >= 3)
-        asked = [scene.probed(id) for id in scene.members if id != "c0"]
-        assert sum(asked) <= (scene.probed() + 1) * suspicion.WITNESSES
+    async def scenario() -> None:
+        setup = Setup("there", *["there"] * 49)
+        await setup.play(lambda: setup.probed() >= 3)
+        asked = [setup.probed(id) for id in setup.members if id != "c0"]
+        assert sum(asked) <= (setup.probed() + 1) * detector_module.WITNESSES
         assert max(asked) == 1
 
-    run(story)
+    run(scenario)
 
 
 def test_a_citizen_is_probed_once_for_all_checks(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(suspicion, "PROBE_LIMIT_S", SOON_S)
+    monkeypatch.setattr(detector_module, "PROBE_LIMIT_S", SOON_S)
 
-    async def story() -> None:
-        scene = Scene(*["silent"] * 50)
-        for member in scene.members.values():
+    async def scenario() -> None:
+        setup = Setup(*["silent"] * 50)
+        for member in setup.members.values():
             expected(member)
-        looking = asyncio.create_task(scene.watch.keep())
+        looking = asyncio.create_task(setup.watch.run())
         async with asyncio.timeout(SOON_S):
-            while not all(map(scene.probed, scene.members)):  # noqa: ASYNC110
+            while not all(map(setup.probed, setup.members)):  # noqa: ASYNC110
                 await asyncio.sleep(0.005)
-        scene.watch.close()
-        assert max(map(scene.probed, scene.members)) == 1
-        for asking in scene.watch._asking:
-            asking.cancel()
+        setup.watch.close()
+        assert max(map(setup.probed, setup.members)) == 1
+        for check in asyncio.all_tasks() - {looking, asyncio.current_task()}:
+            check.cancel()
         await looking
 
-    run(story)
+    run(scenario)
 
 
 def test_citizens_without_unanswered_calls_are_probed_first_for_comparison() -> None:
-    async def story() -> None:
-        scene = Scene("silent", *["silent"] * 48, "there")
-        for id in list(scene.members)[1:-1]:
-            expected(scene.members[id])
-        await scene.play(lambda: bool(scene.suspected))
-        assert "c49" not in scene.suspected
+    async def scenario() -> None:
+        setup = Setup("silent", *["silent"] * 48, "there")
+        for id in list(setup.members)[1:-1]:
+            expected(setup.members[id])
+        await setup.play(lambda: bool(setup.suspected))
+        assert "c49" not in setup.suspected
 
-    run(story)
+    run(scenario)
 
 
 def test_calls_to_a_citizen_that_is_given_up_end_at_once() -> None:
-    async def story() -> None:
-        scene = Scene("silent", "there")
+    async def scenario() -> None:
+        setup = Setup("silent", "there")
         ended: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
-        expected(scene.first, ended.set_result)
-        scene.first.give_up()
+        expected(setup.first, ended.set_result)
+        setup.first.give_up()
         async with asyncio.timeout(SOON_S / 2):
             assert await ended is LOST
-        assert not scene.first.calls
+        assert not setup.first.calls
 
-    run(story)
+    run(scenario)
 
 
 @contextlib.asynccontextmanager
-async def process_at(scene: Scene, *, greets: bool) -> AsyncIterator[None]:
+async def process_at(setup: Setup, *, greets: bool) -> AsyncIterator[None]:
     """Open a port for the first citizen's process. It always accepts connections, as the system
     does for a stopped process. It sends something only if `greets` is true."""
 
@@ -270,92 +270,92 @@ async def process_at(scene: Scene, *, greets: bool) -> AsyncIterator[None]:
 
     server = await asyncio.start_server(come, "127.0.0.1", 0)
     ray_address = server.sockets[0].getsockname()
-    scene.first.introduction = SimpleNamespace(ray_address=ray_address)  # type: ignore[assignment]
+    setup.first.introduction = SimpleNamespace(ray_address=ray_address)  # type: ignore[assignment]
     async with server:
         yield
         await asyncio.sleep(0.1)  # until the connections are closed
 
 
 def test_a_live_process_with_a_blocked_interpreter_is_not_suspected() -> None:
-    async def story() -> None:
-        scene = Scene("silent", "there")
-        async with process_at(scene, greets=True):
-            await scene.play(lambda: len(scene.held) >= 3)
-            assert scene.suspected == []
-            assert {id for id, _ in scene.held} == {"c0"}
+    async def scenario() -> None:
+        setup = Setup("silent", "there")
+        async with process_at(setup, greets=True):
+            await setup.play(lambda: len(setup.held) >= 3)
+            assert setup.suspected == []
+            assert {id for id, _ in setup.held} == {"c0"}
 
-    run(story)
+    run(scenario)
 
 
 def test_a_stopped_process_is_suspected_though_its_port_accepts_connections() -> None:
-    async def story() -> None:
-        scene = Scene("silent", "there")
-        async with process_at(scene, greets=False):
-            await scene.play(lambda: bool(scene.suspected))
-            assert scene.suspected == ["c0"]
-            assert scene.held == []
+    async def scenario() -> None:
+        setup = Setup("silent", "there")
+        async with process_at(setup, greets=False):
+            await setup.play(lambda: bool(setup.suspected))
+            assert setup.suspected == ["c0"]
+            assert setup.held == []
 
-    run(story)
+    run(scenario)
 
 
 def test_a_busy_citizen_gets_more_time_and_the_others_learn_how_much() -> None:
-    async def story() -> None:
-        scene = Scene("at work", "there")
+    async def scenario() -> None:
+        setup = Setup("at work", "there")
         began = asyncio.get_running_loop().time()
         given: list[float] = []
 
-        def look() -> bool:
-            given.extend(call.due for call in scene.first.calls)
-            return len(scene.held) >= 3
+        def observe() -> bool:
+            given.extend(call.due for call in setup.first.calls)
+            return len(setup.held) >= 3
 
-        await scene.play(look)
+        await setup.play(observe)
         took_ms = 1000 * (asyncio.get_running_loop().time() - began)
-        assert scene.suspected == []
+        assert setup.suspected == []
         assert max(given) >= min(given)
-        assert sum(past_ms for _, past_ms in scene.held) <= took_ms, "no time is told twice"
+        assert sum(past_ms for _, past_ms in setup.held) <= took_ms, "no time is told twice"
 
-    run(story)
+    run(scenario)
 
 
 def test_a_citizen_that_is_busy_for_too_long_is_suspected(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(suspicion, "HELD_MOST_S", 0.1)
+    monkeypatch.setattr(detector_module, "MAX_HELD_S", 0.1)
 
-    async def story() -> None:
-        scene = Scene("at work", "there")
-        await scene.play(lambda: bool(scene.suspected))
-        assert scene.held, "at first it was given time"
+    async def scenario() -> None:
+        setup = Setup("at work", "there")
+        await setup.play(lambda: bool(setup.suspected))
+        assert setup.held, "at first it was given time"
 
-    run(story)
+    run(scenario)
 
 
 def test_a_citizen_that_was_busy_a_moment_ago_may_be_silent_for_longer(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(suspicion, "MORE_S", 0.3)
+    monkeypatch.setattr(detector_module, "HELD_GRACE_S", 0.3)
 
-    async def story() -> None:
-        scene = Scene("at work", "there")
+    async def scenario() -> None:
+        setup = Setup("at work", "there")
 
-        def look() -> bool:
-            if len(scene.held) >= 2:
-                scene.first.handle.probe.answer = "silent"
-            return bool(scene.suspected)
+        def observe() -> bool:
+            if len(setup.held) >= 2:
+                setup.first.handle.probe.answer = "silent"
+            return bool(setup.suspected)
 
-        await scene.play(look)
-        assert asyncio.get_running_loop().time() - scene.first.held_at >= 0.3
+        await setup.play(observe)
+        assert asyncio.get_running_loop().time() - setup.first.held_at >= 0.3
 
-    run(story)
+    run(scenario)
 
 
 @pytest.mark.parametrize("silent", [True, False])
 def test_a_line_by_which_nothing_comes_is_closed_if_its_citizen_answers_ray(silent: bool) -> None:
-    async def story() -> None:
-        scene, closed = Scene("there", "there"), asyncio.Event()
-        silent_s = suspicion.QUIET_S * (1.1 if silent else 0.9)
+    async def scenario() -> None:
+        setup, closed = Setup("there", "there"), asyncio.Event()
+        silent_s = detector_module.QUIET_S * (1.1 if silent else 0.9)
         line: Any = SimpleNamespace(silent_s=silent_s, close=closed.set)
-        scene.first.citizen.line = line
-        await scene.play(lambda: scene.probed() >= 3)
+        setup.first.citizen.line = line
+        await setup.play(lambda: setup.probed() >= 3)
         assert closed.is_set() == silent
-        assert scene.suspected == []
+        assert setup.suspected == []
 
-    run(story)
+    run(scenario)

@@ -10,10 +10,10 @@ import pytest
 
 from paxos_ray import Overloaded, TimedOut
 from paxos_ray.coordinator.relaying.leader_queue import (
-    BYTES_A_ROUND,
+    BYTES_PER_ROUND,
     CALL_BYTES,
-    CALLS_A_ROUND,
-    FULL_S,
+    CALLS_PER_ROUND,
+    FULL_RETRY_DELAY_S,
     LeaderQueue,
 )
 from paxos_ray.wire.codec import unseal
@@ -43,169 +43,171 @@ def within_a_loop(test: Callable[[LeaderQueue], Awaitable[None]]) -> Callable[[]
     return synchronous
 
 
-def add(asking: LeaderQueue, kind: str, payload: Any) -> asyncio.Future[Any]:
+def add(queue: LeaderQueue, kind: str, payload: Any) -> asyncio.Future[Any]:
     future: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
-    asking.add(kind, payload, future)
+    queue.add(kind, payload, future)
     return future
 
 
-def numbers(asking: LeaderQueue, leader: str = "a") -> list[int]:
-    sealed = asking.take(leader)
+def numbers(queue: LeaderQueue, leader: str = "a") -> list[int]:
+    sealed = queue.take(leader)
     return [] if sealed is None else [call.number for call in unseal(sealed)]
 
 
 @within_a_loop
-async def test_waiting_calls_are_sent_together_and_in_order(asking: LeaderQueue) -> None:
-    futures = [add(asking, WRITE, b"%d" % n) for n in range(CALLS_A_ROUND + 2)]
-    assert numbers(asking) == list(range(1, CALLS_A_ROUND + 1))
-    assert numbers(asking) == [CALLS_A_ROUND + 1, CALLS_A_ROUND + 2]
-    assert numbers(asking) == []
-    assert asking.settle([CallResult(2, DONE, b"yes")], "a")
+async def test_waiting_calls_are_sent_together_and_in_order(queue: LeaderQueue) -> None:
+    futures = [add(queue, WRITE, b"%d" % n) for n in range(CALLS_PER_ROUND + 2)]
+    assert numbers(queue) == list(range(1, CALLS_PER_ROUND + 1))
+    assert numbers(queue) == [CALLS_PER_ROUND + 1, CALLS_PER_ROUND + 2]
+    assert numbers(queue) == []
+    assert queue.take_results([CallResult(2, DONE, b"yes")], "a")
     assert await futures[1] == b"yes"
-    assert asking.settled == 1
+    assert queue.settled == 1
 
 
 @within_a_loop
-async def test_repeated_calls_come_before_new_ones(asking: LeaderQueue) -> None:
-    futures = [add(asking, WRITE, b"") for _ in range(3)]
-    assert numbers(asking) == [1, 2, 3]
-    asking.settle([CallResult(2, DONE, b"")], "a")
-    futures.append(add(asking, WRITE, b""))
-    asking.again(age_s=60)
-    assert numbers(asking) == [4]
-    asking.again()
-    assert numbers(asking, "b") == [1, 3, 4]
-    asking.settle([CallResult(n, DONE, b"") for n in (1, 3, 4)], "b")
+async def test_repeated_calls_come_before_new_ones(queue: LeaderQueue) -> None:
+    futures = [add(queue, WRITE, b"") for _ in range(3)]
+    assert numbers(queue) == [1, 2, 3]
+    queue.take_results([CallResult(2, DONE, b"")], "a")
+    futures.append(add(queue, WRITE, b""))
+    queue.resend(age_s=60)
+    assert numbers(queue) == [4]
+    queue.resend()
+    assert numbers(queue, "b") == [1, 3, 4]
+    queue.take_results([CallResult(n, DONE, b"") for n in (1, 3, 4)], "b")
     assert all(future.done() for future in futures)
-    assert not asking.calls
+    assert not queue.calls
 
 
 @within_a_loop
-async def test_calls_that_a_former_leader_refuses_go_to_the_next_one(asking: LeaderQueue) -> None:
-    add(asking, WRITE, b"")
-    assert numbers(asking, "a") == [1]
-    assert not asking.settle([CallResult(1, RETRY, "")], "a")
-    asking.again()
-    assert numbers(asking, "b") == [1]
-    assert asking.settle([CallResult(1, RETRY, "")], "a"), "an old leader's word"
-    assert asking.clients_wait
+async def test_calls_that_a_former_leader_refuses_go_to_the_next_one(queue: LeaderQueue) -> None:
+    add(queue, WRITE, b"")
+    assert numbers(queue, "a") == [1]
+    assert not queue.take_results([CallResult(1, RETRY, "")], "a")
+    queue.resend()
+    assert numbers(queue, "b") == [1]
+    assert queue.take_results([CallResult(1, RETRY, "")], "a"), (
+        "that is the answer of a former leader"
+    )
+    assert queue.clients_wait
 
 
 @within_a_loop
-async def test_a_refused_call_raises_the_reason(asking: LeaderQueue) -> None:
-    future = add(asking, EMIGRATE, "b")
-    assert numbers(asking) == [1]
-    assert not asking.clients_wait
-    asking.settle([CallResult(1, WAITS, "b waits")], "a")
-    assert asking.notes() == ["b waits"]
-    asking.settle([CallResult(1, REFUSED, "the last")], "a")
+async def test_a_refused_call_raises_the_reason(queue: LeaderQueue) -> None:
+    future = add(queue, EMIGRATE, "b")
+    assert numbers(queue) == [1]
+    assert not queue.clients_wait
+    queue.take_results([CallResult(1, WAITS, "b waits")], "a")
+    assert queue.notes() == ["b waits"]
+    queue.take_results([CallResult(1, REFUSED, "the last")], "a")
     with pytest.raises(ValueError, match="the last"):
         await future
 
 
 @within_a_loop
 async def test_calls_of_clients_time_out_but_changes_of_the_membership_do_not(
-    asking: LeaderQueue,
+    queue: LeaderQueue,
 ) -> None:
-    given, wish = add(asking, READ, b""), add(asking, EMIGRATE, "b")
-    numbers(asking)
-    waiting = add(asking, WRITE, b"")
-    asking.expire(age_s=60)
+    given, removal = add(queue, READ, b""), add(queue, EMIGRATE, "b")
+    numbers(queue)
+    waiting = add(queue, WRITE, b"")
+    queue.expire(age_s=60)
     assert not given.done()
-    asking.expire(age_s=-1)
+    queue.expire(age_s=-1)
     for future in (given, waiting):
         with pytest.raises(TimedOut):
             await future
-    assert not wish.done()
-    asking.again()
-    assert numbers(asking, "b") == [2]
+    assert not removal.done()
+    queue.resend()
+    assert numbers(queue, "b") == [2]
 
 
 @within_a_loop
 async def test_a_read_that_the_leader_is_answering_has_a_longer_timeout(
-    asking: LeaderQueue,
+    queue: LeaderQueue,
 ) -> None:
-    made, lost = add(asking, READ, b""), add(asking, READ, b"")
-    numbers(asking)
-    asking.settle([CallResult(1, WAITS, ANSWER_PENDING)], "a")
-    asking.expire(age_s=-1)
+    made, lost = add(queue, READ, b""), add(queue, READ, b"")
+    numbers(queue)
+    queue.take_results([CallResult(1, WAITS, ANSWER_PENDING)], "a")
+    queue.expire(age_s=-1)
     assert lost.done() and not made.done()
-    asking.expire(age_s=-1 - PENDING_ANSWER_TIMEOUT_S)
+    queue.expire(age_s=-1 - PENDING_ANSWER_TIMEOUT_S)
     with pytest.raises(TimedOut):
         await made
 
 
 @within_a_loop
-async def test_cancelled_calls_are_not_sent(asking: LeaderQueue) -> None:
-    add(asking, WRITE, b"").cancel()
-    add(asking, WRITE, b"")
-    assert numbers(asking) == [2]
+async def test_cancelled_calls_are_not_sent(queue: LeaderQueue) -> None:
+    add(queue, WRITE, b"").cancel()
+    add(queue, WRITE, b"")
+    assert numbers(queue) == [2]
 
 
 @within_a_loop
-async def test_a_leader_gets_no_more_entries_than_it_writes_at_once(asking: LeaderQueue) -> None:
-    add(asking, WRITE, b"x" * (BYTES_A_ROUND - CALL_BYTES - 1))
-    add(asking, WRITE, b"x" * BYTES_A_ROUND * 2)
-    add(asking, WRITE, b"x")
-    add(asking, READ, b"x")
-    assert numbers(asking) == [1, 2, 4], "the limit is exceeded by one, and for reads there is none"
-    assert numbers(asking) == [3]
+async def test_a_leader_gets_no_more_entries_than_it_writes_at_once(queue: LeaderQueue) -> None:
+    add(queue, WRITE, b"x" * (BYTES_PER_ROUND - CALL_BYTES - 1))
+    add(queue, WRITE, b"x" * BYTES_PER_ROUND * 2)
+    add(queue, WRITE, b"x")
+    add(queue, READ, b"x")
+    assert numbers(queue) == [1, 2, 4], "the limit is exceeded by one, and for reads there is none"
+    assert numbers(queue) == [3]
 
 
 @within_a_loop
-async def test_a_leader_with_a_full_log_gets_one_entry_at_a_time(asking: LeaderQueue) -> None:
+async def test_a_leader_with_a_full_log_gets_one_entry_at_a_time(queue: LeaderQueue) -> None:
     for kind in (WRITE, WRITE, READ, WRITE):
-        add(asking, kind, b"")
-    assert numbers(asking) == [1, 2, 3, 4]
-    assert asking.settle([CallResult(1, FULL, "full"), CallResult(2, FULL, "full")], "a")
-    assert asking.settle([CallResult(4, FULL, "full")], "a")
-    assert asking.full
-    assert asking.notes() == ["full"]
-    assert not asking.waits
-    embark = add(asking, EMIGRATE, "b")
-    assert numbers(asking) == [5], "what is no entry does not wait"
-    asking._full_until -= FULL_S
-    assert numbers(asking) == [1]
-    assert numbers(asking) == [2]
-    asking.settle([CallResult(1, DONE, b""), CallResult(2, FULL, "full")], "a")
-    asking._full_until -= FULL_S
-    assert numbers(asking) == [2]
-    asking.settle([CallResult(2, DONE, b"")], "a")
-    assert not asking.full
-    assert numbers(asking) == [4]
-    assert not embark.done()
+        add(queue, kind, b"")
+    assert numbers(queue) == [1, 2, 3, 4]
+    assert queue.take_results([CallResult(1, FULL, "full"), CallResult(2, FULL, "full")], "a")
+    assert queue.take_results([CallResult(4, FULL, "full")], "a")
+    assert queue.full
+    assert queue.notes() == ["full"]
+    assert not queue.waits
+    removal = add(queue, EMIGRATE, "b")
+    assert numbers(queue) == [5], "a call that is no write does not wait"
+    queue._full_until -= FULL_RETRY_DELAY_S
+    assert numbers(queue) == [1]
+    assert numbers(queue) == [2]
+    queue.take_results([CallResult(1, DONE, b""), CallResult(2, FULL, "full")], "a")
+    queue._full_until -= FULL_RETRY_DELAY_S
+    assert numbers(queue) == [2]
+    queue.take_results([CallResult(2, DONE, b"")], "a")
+    assert not queue.full
+    assert numbers(queue) == [4]
+    assert not removal.done()
 
 
 @within_a_loop
 async def test_clients_are_refused_at_the_limit_and_taken_when_there_is_room(
-    asking: LeaderQueue,
+    queue: LeaderQueue,
 ) -> None:
-    asking = LeaderQueue(limit=2 * CALL_BYTES + 101)
-    futures = [add(asking, WRITE, b"x" * 50) for _ in range(2)]
-    futures.append(add(asking, READ, b"x" * 10_000))
-    with pytest.raises(Overloaded, match="bytes wait"):
-        add(asking, WRITE, b"")
-    assert (asking.calls, asking.refused) == (3, 1)
-    wish = add(asking, EMIGRATE, "b")
-    assert numbers(asking) == [1, 2, 3, 4]
-    asking.settle([CallResult(3, DONE, b"")], "a")
+    queue = LeaderQueue(limit=2 * CALL_BYTES + 101)
+    futures = [add(queue, WRITE, b"x" * 50) for _ in range(2)]
+    futures.append(add(queue, READ, b"x" * 10_000))
+    with pytest.raises(Overloaded, match="queue is full"):
+        add(queue, WRITE, b"")
+    assert (queue.calls, queue.refused) == (3, 1)
+    removal = add(queue, EMIGRATE, "b")
+    assert numbers(queue) == [1, 2, 3, 4]
+    queue.take_results([CallResult(3, DONE, b"")], "a")
     futures[0].cancel()
-    asking.expire(age_s=60)
-    assert asking.weight == CALL_BYTES + 50
-    add(asking, WRITE, b"")
-    assert not wish.done()
+    queue.expire(age_s=60)
+    assert queue.weight == CALL_BYTES + 50
+    add(queue, WRITE, b"")
+    assert not removal.done()
 
 
 @within_a_loop
-async def test_a_call_that_waits_at_the_leader_is_not_sent_to_it_again(asking: LeaderQueue) -> None:
+async def test_a_call_that_waits_at_the_leader_is_not_sent_to_it_again(queue: LeaderQueue) -> None:
     """Otherwise a request that waits for hours would be queued again every few seconds."""
-    add(asking, EMIGRATE, "b")
-    add(asking, EMIGRATE, "c")
-    assert numbers(asking) == [1, 2]
-    asking.settle([CallResult(1, WAITS, "b waits")], "a")
-    asking.again(age_s=1e-9)
-    assert numbers(asking) == [2], "of the other nothing was heard"
-    asking.again()
-    assert numbers(asking, "d") == [1, 2], "there is another leader"
-    asking.again(age_s=1e-9)
-    assert numbers(asking, "d") == [1, 2], "which has said nothing yet"
+    add(queue, EMIGRATE, "b")
+    add(queue, EMIGRATE, "c")
+    assert numbers(queue) == [1, 2]
+    queue.take_results([CallResult(1, WAITS, "b waits")], "a")
+    queue.resend(age_s=1e-9)
+    assert numbers(queue) == [2], "the leader has said nothing of the other call"
+    queue.resend()
+    assert numbers(queue, "d") == [1, 2], "there is another leader"
+    queue.resend(age_s=1e-9)
+    assert numbers(queue, "d") == [1, 2], "which has said nothing yet"

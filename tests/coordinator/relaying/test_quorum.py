@@ -11,7 +11,7 @@ import pytest
 
 from paxos_ray import Citizen, Government, NoQuorum, Position, TimedOut
 from paxos_ray.client.response import Response
-from paxos_ray.coordinator.relaying.quorum import PATIENCE_S, Quorum, lack_of_room
+from paxos_ray.coordinator.relaying.quorum import GRACE_S, Quorum, lack_of_room
 
 SOON_S = 60.0
 
@@ -43,38 +43,38 @@ def members(**states: str) -> Any:
 def test_a_short_lack_of_a_majority_is_not_reported() -> None:
     quorum, three = Quorum(), government("a", "b", "c")
     gone = members(a="there", b="dead", c="silent")
-    assert quorum.lack(three, gone, 10.0) is None
-    assert quorum.lack(three, gone, 10.0 + PATIENCE_S / 2) is None
-    assert quorum.lack(three, members(a="there", b="there", c="dead"), 11.5) is None
-    assert quorum.lack(three, gone, 11.6) is None
-    assert quorum.lack(three, gone, 11.6 + PATIENCE_S) is not None
+    assert quorum.check(three, gone, 10.0) is None
+    assert quorum.check(three, gone, 10.0 + GRACE_S / 2) is None
+    assert quorum.check(three, members(a="there", b="there", c="dead"), 11.5) is None
+    assert quorum.check(three, gone, 11.6) is None
+    assert quorum.check(three, gone, 11.6 + GRACE_S) is not None
 
 
 def test_the_report_names_the_missing_citizens_and_their_states() -> None:
     quorum, three = Quorum(), government("a", "b", "c")
     gone = members(a="dead", b="silent")
-    quorum.lack(three, gone, 0.0)
-    told = str(quorum.lack(three, gone, PATIENCE_S))
-    assert "3 of the 3 citizens that vote are missing" in told
-    assert "a on node a-012345 is dead" in told
-    assert "b on node b-012345 does not answer" in told
+    quorum.check(three, gone, 0.0)
+    message = str(quorum.check(three, gone, GRACE_S))
+    assert "3 of the 3 citizens that vote are missing" in message
+    assert "a on node a-012345 is dead" in message
+    assert "b on node b-012345 does not answer" in message
 
 
 def test_without_a_government_no_majority_is_missing() -> None:
     quorum = Quorum()
-    assert quorum.lack(None, {}, 0.0) is None
-    assert quorum.lack(None, {}, 100.0) is None
+    assert quorum.check(None, {}, 0.0) is None
+    assert quorum.check(None, {}, 100.0) is None
 
 
 def test_a_waiting_thread_is_interrupted_and_may_wait_again() -> None:
     response: Response[int] = Response()
-    told: list[Exception] = []
+    errors: list[Exception] = []
 
     def wait() -> None:
         try:
             response.result(SOON_S)
         except TimedOut as why:
-            told.append(why)
+            errors.append(why)
 
     waiting = threading.Thread(target=wait)
     waiting.start()
@@ -82,7 +82,7 @@ def test_a_waiting_thread_is_interrupted_and_may_wait_again() -> None:
         pass
     response.interrupt(NoQuorum("two are missing"))
     waiting.join(SOON_S)
-    assert isinstance(told[0], NoQuorum)
+    assert isinstance(errors[0], NoQuorum)
     assert not response.done()
     with pytest.raises(TimedOut, match="no result within"):
         response.result(0.01)

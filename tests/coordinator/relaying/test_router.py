@@ -12,19 +12,18 @@ from ray.exceptions import ActorDiedError, ActorUnavailableError
 
 from paxos_ray import Citizen, Government, NoQuorum, Position
 from paxos_ray.coordinator.coordinator import Coordinator
-from paxos_ray.coordinator.relaying import failure_handler as absences
-from paxos_ray.coordinator.relaying import router as engines
-from paxos_ray.coordinator.relaying.citizen_calls import PROBE_S
+from paxos_ray.coordinator.relaying import failure_handler as failure_handler_module
+from paxos_ray.coordinator.relaying import router as router_module
+from paxos_ray.coordinator.relaying.citizen_calls import HUNG_REQUEST_INTERVAL_S
 from paxos_ray.coordinator.relaying.failure_detector import error_of
-from paxos_ray.coordinator.relaying.members import LOST, Lost, Member
-from paxos_ray.coordinator.relaying.rounds import complete
+from paxos_ray.coordinator.relaying.members import LOST, CallLost, Member
 from paxos_ray.coordinator.relaying.router import (
-    BRINGER_PAUSE_S,
     FEW_RECIPIENTS,
-    MOST_PAUSES,
+    MAX_DELAY_FACTOR,
+    REPLICATION_DELAY_S,
     Router,
 )
-from paxos_ray.coordinator.relaying.scheduling import Schedule
+from paxos_ray.coordinator.relaying.scheduling import TurnScheduler
 from paxos_ray.wire.codec import seal
 from paxos_ray.wire.messages import READ, CallResult, TurnResult
 from paxos_ray.wire.settings import Settings
@@ -90,8 +89,8 @@ def test_answers_from_another_cluster_are_ignored() -> None:
         member = Member("b", Silent())
         router.members["b"] = member
 
-        assert not await complete(router, member, lambda each: each.go_on(turn_of("rome")))
-        assert (router.government, router.known, member.told) == (None, 0, None)
+        assert not await router.continue_round(member, turn_of("rome"))
+        assert (router.government, router.known, member.top) == (None, 0, None)
         assert router.members == {}
         assert router.foreign == {"b": (member, "rome")}
         assert not member.able, "and it is not called again"
@@ -103,7 +102,11 @@ def test_answers_from_another_cluster_are_ignored() -> None:
 def test_a_citizen_that_hangs_gets_few_calls_until_it_answers(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(absences, "PROBE_SOON_S", absences.PROBE_AGAIN_S)
+    monkeypatch.setattr(
+        failure_handler_module,
+        "FIRST_PROBE_INTERVAL_S",
+        failure_handler_module.MAX_PROBE_INTERVAL_S,
+    )
 
     async def run() -> None:
         router = Router("island", Settings(ping_ms=10, timeout_ms=40))
@@ -116,13 +119,13 @@ def test_a_citizen_that_hangs_gets_few_calls_until_it_answers(
         for _ in range(50):
             assert await delivered(router, "b") is None
         assert handle.calls == sent + 1, "one to see whether it answers after all"
-        member.probed_at -= PROBE_S
+        member.probed_at -= HUNG_REQUEST_INTERVAL_S
         assert await delivered(router, "b") is None
         assert handle.calls == sent + 2
         handle.goes_on.set()
-        member.probed_at -= PROBE_S
+        member.probed_at -= HUNG_REQUEST_INTERVAL_S
         assert await delivered(router, "b") == b"reply"
-        for _ in range(100):  # let the engine process the late answers
+        for _ in range(100):  # let the router process the late answers
             await asyncio.sleep(0)
         assert member.hung_at is None
         assert await delivered(router, "b") == b"reply"
@@ -140,9 +143,9 @@ def test_a_citizen_does_not_count_as_hung_if_only_a_user_s_timeout_is_over() -> 
         assert await coordinator._report(member, False, 0.01) is None
         assert member.able
         assert not member.calls
-        with pytest.raises(Lost):
+        with pytest.raises(CallLost):
             await router.citizens.call(member, member.citizen.portray.remote(False), 0.01)
-        assert not member.able, "the engine's own limits are another matter"
+        assert not member.able, "the router's own time limits do count"
         router.close()
 
     asyncio.run(run())
@@ -152,7 +155,7 @@ def test_a_round_ends_when_the_citizen_does_not_answer() -> None:
     async def run() -> None:
         router = Router("island", Settings(ping_ms=10, timeout_ms=40))
         router.members["a"] = member = Member("a", Silent())
-        assert not await complete(router, member, lambda each: each.ask("turn", router.owner, 0))
+        assert not await router.run_round(member, "turn")
         assert not member.calls
         router.close()
 
@@ -163,7 +166,7 @@ def test_a_round_ends_when_the_citizen_does_not_answer() -> None:
 def test_an_unreachable_citizen_counts_as_hung_until_it_answers(
     suspected: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(absences, "PROBE_AGAIN_S", 0.01)
+    monkeypatch.setattr(failure_handler_module, "MAX_PROBE_INTERVAL_S", 0.01)
 
     async def run() -> None:
         router = Router("island", Settings())
@@ -183,7 +186,7 @@ def test_an_unreachable_citizen_counts_as_hung_until_it_answers(
             await probe  # it fails before `suspect` is called
             router.failure_handler.suspect(member, probe)
         else:
-            router.failure_handler.hangs(member, error_of(probed()))
+            router.failure_handler.on_timeout(member, error_of(probed()))
         async with asyncio.timeout(60):
             while member.hung_at is not None:  # noqa: ASYNC110 - there is no event for this
                 await asyncio.sleep(0.005)
@@ -231,22 +234,22 @@ def test_a_suspected_citizen_counts_as_back_as_soon_as_it_answers_its_probe() ->
 def test_replication_to_many_citizens_is_less_frequent() -> None:
     async def run() -> None:
         router = Router("island", Settings())
-        router.members["b"] = bringer = Member("b", Silent())
+        router.members["b"] = replicator = Member("b", Silent())
 
         def pause_s(recipients: int) -> float:
             router._recipients["b"] = tuple(map(str, range(recipients)))
-            return router._pause_s(bringer)
+            return router._replication_delay_s(replicator)
 
         router.queue.asked_at = -1e9
         idle = [pause_s(recipients) for recipients in (0, 50)]
-        assert idle[0] == idle[1] < BRINGER_PAUSE_S, "nobody is in the way"
+        assert idle[0] == idle[1] < REPLICATION_DELAY_S, "no client is waiting"
         asked = asyncio.ensure_future(router.ask(READ, b""))
         await asyncio.sleep(0)
         assert router.busy
         few = [pause_s(recipients) for recipients in (0, 2, FEW_RECIPIENTS)]
-        assert few == [BRINGER_PAUSE_S] * 3
-        assert pause_s(2 * FEW_RECIPIENTS) == 2 * BRINGER_PAUSE_S
-        assert pause_s(1_000) == MOST_PAUSES * BRINGER_PAUSE_S
+        assert few == [REPLICATION_DELAY_S] * 3
+        assert pause_s(2 * FEW_RECIPIENTS) == 2 * REPLICATION_DELAY_S
+        assert pause_s(1_000) == MAX_DELAY_FACTOR * REPLICATION_DELAY_S
         asked.cancel()
         router.close()
 
@@ -254,7 +257,7 @@ def test_replication_to_many_citizens_is_less_frequent() -> None:
 
 
 def test_the_last_governments_are_remembered(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(engines, "REIGNS", 2)
+    monkeypatch.setattr(router_module, "HISTORY_LENGTH", 2)
 
     async def run() -> None:
         router = Router("island", Settings())
@@ -277,8 +280,10 @@ def test_a_new_government_schedules_the_citizens_that_must_act() -> None:
         for member in members.values():
             router.schedule(member, 60.0)
         router._install(government("ab", "c", "defghi", number=20, acclimated="abcdefgh"))
-        soon = {id for id, member in members.items() if router.times.since(member.due or 0) > -30}
-        assert soon == {*"abc", "i"}, "who brings it on, and who lacks the state"
+        soon = {
+            id for id, member in members.items() if router.scheduler.since(member.due or 0) > -30
+        }
+        assert soon == {*"abc", "i"}, "those that replicate further, and one that lacks the state"
         router.close()
 
     asyncio.run(run())
@@ -287,12 +292,12 @@ def test_a_new_government_schedules_the_citizens_that_must_act() -> None:
 def test_a_call_that_has_just_come_does_not_fail_for_lack_of_a_majority() -> None:
     async def run() -> None:
         router = Router("island", Settings())
-        router._quorum = SimpleNamespace(lack=lambda *_: NoQuorum("two are missing"))
+        router._quorum = SimpleNamespace(check=lambda *_: NoQuorum("two are missing"))
         outcome: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
         router.submit(READ, b"", outcome)
         router.sweep()
         assert not outcome.done(), "the majority may just have come back"
-        router.queue._others[0].asked_at -= engines.JUST_S * 1.01
+        router.queue._others[0].asked_at -= router_module.QUORUM_GRACE_S * 1.01
         router.sweep()
         assert isinstance(outcome.exception(), NoQuorum)
         router.close()
@@ -303,7 +308,10 @@ def test_a_call_that_has_just_come_does_not_fail_for_lack_of_a_majority() -> Non
 def test_a_turn_that_is_postponed_comes_once_and_not_early() -> None:
     async def run() -> None:
         loop, turns = asyncio.get_running_loop(), asyncio.Queue()
-        times, member = Schedule(lambda _: turns.put_nowait(loop.time())), Member("b", Silent())
+        times, member = (
+            TurnScheduler(lambda _: turns.put_nowait(loop.time())),
+            Member("b", Silent()),
+        )
         began = loop.time()
         for delay_s in (3_600, 0.001, 0.02, 0.05):
             times.schedule(member, delay_s)
@@ -321,12 +329,12 @@ def test_a_round_takes_the_place_of_the_turn_that_was_scheduled(meanwhile: bool)
         router = Router("island", Settings())
         member = router.members["b"] = Member("b", Silent())
         router.schedule(member, 0.0)
-        router._run(member, None)
+        router._start_round(member, None)
         if meanwhile:
             router.schedule(member, 0.0, sooner=True)
         while member.due is not None:  # noqa: ASYNC110 - there is no event for this
             await asyncio.sleep(0.001)
-        assert member.busy and member.again == meanwhile
+        assert member.busy and member.turn_pending == meanwhile
         router.close()
 
     asyncio.run(run())
@@ -338,13 +346,13 @@ def test_a_leader_that_died_with_the_coordinator_is_reported_at_once(
     """The deputy may learn of the death before it learns who leads."""
 
     async def run() -> None:
-        router, told = Router("island", Settings()), []
-        monkeypatch.setattr(router.failure_handler, "tell_candidates", told.append)
+        router, notified = Router("island", Settings()), []
+        monkeypatch.setattr(router.failure_handler, "notify_candidates", notified.append)
         router.members.update({id: Member(id, Silent()) for id in "abc"})
-        router.failure_handler.died(router.members["a"])
+        router.failure_handler.on_death(router.members["a"])
         router._install(government("ab", "c", number=19))
         router._install(government("bc", "a", number=20))
-        assert told == ["a"]
+        assert notified == ["a"]
         router.close()
 
     asyncio.run(run())

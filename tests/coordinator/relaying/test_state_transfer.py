@@ -30,7 +30,7 @@ class Slow(Snapshots):
 
     def fetch(self, number: int) -> Any:
         assert self.newcomer is not None
-        self.copied.append(self.newcomer.copied)
+        self.copied.append(self.newcomer.snapshot_bytes)
         return self._soon.pop(0) if self._soon else super().fetch(number)
 
 
@@ -42,30 +42,30 @@ def test_a_snapshot_is_sent_in_pieces_if_both_citizens_support_that(
     slow = Slow(in_pieces)
 
     async def play() -> None:
-        stage = FakeCluster()
-        await stage.open()
-        router = await stage.enter()
-        for id in stage.actors:
-            stage.actors[id].citizen.snapshots.sender = slow  # type: ignore[assignment]
-            _introduce(stage, router, id, releases[0])
-        introduce = stage.introduce
+        cluster = FakeCluster()
+        await cluster.open()
+        router = await cluster.enter()
+        for id in cluster.actors:
+            cluster.actors[id].citizen.snapshots.sender = slow  # type: ignore[assignment]
+            _introduce(cluster, router, id, releases[0])
+        introduce = cluster.introduce
 
         def newcomer(router: Router, id: str) -> None:
             introduce(router, id)
-            _introduce(stage, router, id, releases[1])
+            _introduce(cluster, router, id, releases[1])
             slow.newcomer = router.members[id]
 
-        monkeypatch.setattr(stage, "introduce", newcomer)
-        await stage.arrive(router, "d")
-        stage.close()
+        monkeypatch.setattr(cluster, "introduce", newcomer)
+        await cluster.arrive(router, "d")
+        cluster.close()
 
     with fake_cluster.simulated_loop(monkeypatch) as loop:
         loop.run_until_complete(play())
     assert slow.asked == [in_pieces]
     assert slow.copied == [0, 7 * in_pieces, 8 * in_pieces]
-    assert slow.newcomer is not None and slow.newcomer.copied is None
+    assert slow.newcomer is not None and slow.newcomer.snapshot_bytes is None
 
 
-def _introduce(stage: FakeCluster, router: Router, id: str, release: str) -> None:
-    said = stage.actors[id].citizen.status.introduce(TargetSize(1, 3))
-    router.members[id].introduction = said._replace(in_pieces=release == "new")
+def _introduce(cluster: FakeCluster, router: Router, id: str, release: str) -> None:
+    introduction = cluster.actors[id].citizen.status.introduce(TargetSize(1, 3))
+    router.members[id].introduction = introduction._replace(in_pieces=release == "new")
