@@ -19,6 +19,7 @@ from paxos_ray.machines import Malformed
 from paxos_ray.machines.classes.recorded_failures import FailedCalls
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.operations import Batch, Pass, decode
+from paxos_ray.retry import Backoff
 from paxos_ray.serving.applied_log import AppliedLog
 from paxos_ray.serving.pauses import Pacer
 from paxos_ray.storage.archive_writer import ArchiveWriter
@@ -47,12 +48,11 @@ STATES_PER_PERIOD = 7
 GAP_GRACE_S = 3.0
 """How long to wait for another citizen to write entries that this one has dropped."""
 
-_SUPERSEDED_CHECK_INTERVAL_S = (
-    10.0  # how often a write is preceded by a check whether a later island writes there
-)
+_SUPERSEDED_CHECK_INTERVAL_S = 10.0  # between checks whether a later island writes the archive
 _VALUES_PER_STEP_S = 1.0  # how long one step writes large values that the archive lacks from before
 _PRUNE_INTERVAL_S = 600.0
-_MAX_RETRY_DELAY_S = 30.0  # between two attempts
+_FIRST_RETRY_DELAY_S = 1.0
+_MAX_RETRY_DELAY_S = 30.0
 _FINISH_ATTEMPTS = 3
 _IDLE_BYTES = 200  # keep-alives and audits are smaller
 
@@ -106,14 +106,14 @@ class Archiver:
         self._interval_s = URL_INTERVAL_S if writer.is_remote else 0.0
         self._write_after = 0.0
         self._span = ""
-        self._span_has_state = False
+        self._has_state = False  # whether the span has a state
         self._state_write: _StateWrite | None = None
         self._write_state_after = 0.0
         self._state_written_at = datetime.now(UTC)
-        self._log_bytes = 0  # bytes of log since the last state
+        self._log_bytes = 0  # since the last state
         self._state_bytes = 0  # of that state
-        self._up_to_date_at = time.monotonic()  # when the archive was last up to date
-        self._on_duty_since = self._up_to_date_at  # since when it is this citizen's duty
+        self._up_to_date_at = time.monotonic()
+        self._on_duty_since = self._up_to_date_at
         self._checked_at = self._pruned_at = 0.0
         self._problems: dict[str, str] = {}  # by task: "log", "state" or "old"
 
@@ -127,10 +127,10 @@ class Archiver:
             return {}
         top, applied = self._top, self._applied_log().replica.applied
         up_to_date = (
-            self._span_has_state and top is not None and top >= applied and not self._values.behind
+            self._has_state and top is not None and top >= applied and not self._values.behind
         )
         return {
-            "archived": top if self._span_has_state else None,
+            "archived": top if self._has_state else None,
             "archive_lag_s": 0.0 if up_to_date else time.monotonic() - self._up_to_date_at,
             "archive_problem": "; ".join(dict.fromkeys(self._problems.values())) or None,
         }
@@ -150,9 +150,9 @@ class Archiver:
                 except Exception:
                     self._top = None
                     raise
-                if not self._span_has_state:
+                if not self._has_state:
                     self._finish_state_write(wait=True)
-                if self._span_has_state and self._top is not None:
+                if self._has_state and self._top is not None:
                     self._values.open()
                     self._values.catch_up(math.inf)
                     return self._top
@@ -161,7 +161,7 @@ class Archiver:
     # -- the thread --------------------------------------------------------------------------
 
     def _run(self) -> None:
-        wait_s = INTERVAL_S
+        wait_s, backoff = INTERVAL_S, Backoff(_FIRST_RETRY_DELAY_S, _MAX_RETRY_DELAY_S)
         while True:
             time.sleep(wait_s)
             with self._lock:
@@ -175,18 +175,17 @@ class Archiver:
                     else:
                         self._go_off_duty()
                     self._problems.pop("log", None)
+                    backoff.reset()
                     reopens = on_duty and self._top is None  # which takes several requests
                     wait_s = max(INTERVAL_S, self._interval_s if reopens else 0.0)
                 except Exception as error:  # noqa: BLE001 - the archive must go on after any
                     self._top = None
                     self._note_problem("log", error)
-                    wait_s = (
-                        min(_MAX_RETRY_DELAY_S, 2 * max(wait_s, 0.5)) if on_duty else INTERVAL_S
-                    )
+                    wait_s = backoff.next_s() if on_duty else INTERVAL_S
 
     def _go_off_duty(self) -> None:
         """Forget the progress: another citizen is on duty, and continues the archive."""
-        self._top, self._span_has_state = None, False
+        self._top, self._has_state = None, False
         self._pending, self._failures = [], []
         self._problems.clear()
         self._up_to_date_at = self._on_duty_since = time.monotonic()
@@ -208,9 +207,9 @@ class Archiver:
                 self._begin_span(now)
             return
         self._values.catch_up(_VALUES_PER_STEP_S)
-        if self._span_has_state and not self._values.behind and (self._idle or not self._pending):
+        if self._has_state and not self._values.behind and (self._idle or not self._pending):
             self._up_to_date_at = now
-        if self._span_has_state and self._state_write is None and not self._pending:
+        if self._has_state and self._state_write is None and not self._pending:
             if not self._state_is_due():
                 self._problems.pop("state", None)
             elif now >= self._write_state_after and not last:
@@ -221,17 +220,13 @@ class Archiver:
         self._pending, self._failures = [], []
         end = self._writer.open()
         self._values.open()
-        self._span_has_state = end is not None
+        self._has_state = end is not None
         if end is not None:
             self._top, self._span, self._state_written_at, self._log_bytes = end
 
     def _check_span(self) -> None:
         """If files of the span were deleted, have the next step begin another one."""
-        if (
-            self._span_has_state
-            and self._top is not None
-            and not self._writer.is_intact(self._span)
-        ):
+        if self._has_state and self._top is not None and not self._writer.is_intact(self._span):
             log.warning("files of the archive are missing: it begins anew with the present state")
             self._top = None
 
@@ -286,11 +281,10 @@ class Archiver:
     def _begin_span(self, now: float) -> None:
         """Begin a span with the present state, unless another citizen may still write the missing
         entries."""
+        is_begun = self._state_write is not None and self._state_write.begins_span
         if self._top is not None and now - self._on_duty_since < GAP_GRACE_S:
             self._top = None  # the next step checks again
-        elif now >= self._write_state_after and (
-            self._state_write is None or not self._state_write.begins_span
-        ):
+        elif now >= self._write_state_after and not is_begun:
             if self._top is not None:
                 log.warning("the archive has a gap after %s", self._top)
             self._write_state(begins_span=True)
@@ -299,9 +293,7 @@ class Archiver:
 
     def _state_is_due(self) -> bool:
         late = datetime.now(UTC) - self._state_written_at > self._keep / STATES_PER_PERIOD
-        return self._log_bytes > max(MIN_LOG_BYTES, self._state_bytes) or (
-            late and self._log_bytes > 0
-        )
+        return self._log_bytes > (0 if late else max(MIN_LOG_BYTES, self._state_bytes))
 
     def _write_state(self, begins_span: bool) -> None:
         """Write the present state, in a thread. The log goes on from there."""
@@ -309,7 +301,7 @@ class Archiver:
             replica = self._applied_log().replica
             copies, position = [replica.snapshot()], replica.applied
         if begins_span:
-            self._top, self._span, self._span_has_state = position, uuid.uuid4().hex[:8], False
+            self._top, self._span, self._has_state = position, uuid.uuid4().hex[:8], False
             self._log_bytes = 0
             self._values.open()
         span = self._span
@@ -337,11 +329,9 @@ class Archiver:
                 self._top = None  # the log after it is useless without it
         else:
             self._problems.pop("state", None)
-            self._span_has_state = self._span_has_state or state_write.begins_span
-            self._state_written_at, self._log_bytes = (
-                state_write.begun_at,
-                max(0, self._log_bytes - state_write.log_bytes),
-            )
+            self._has_state = self._has_state or state_write.begins_span
+            self._state_written_at = state_write.begun_at
+            self._log_bytes = max(0, self._log_bytes - state_write.log_bytes)
 
     def _note_problem(self, task: str, error: Exception) -> None:
         """Record why a task has failed, and log the reason if it is new."""

@@ -30,9 +30,8 @@ def read_with_applied(file: CitizenFile, record: AppliedRecord) -> StoredLog:
     if not applied or tuple(applied) != accepted[: len(applied)]:
         return stored
     top = applied[-1].position
-    file.write(
-        [DiskChange(0, None, applied, top, uncommitted_part(stored.register, top), stored.promised)]
-    )
+    register = uncommitted_part(stored.register, top)
+    file.write([DiskChange(0, None, applied, top, register, stored.promised)])
     return file.read()
 
 

@@ -84,11 +84,11 @@ def _quick(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.fixture
 def running(tmp_path: Path) -> Citizen:
-    made = Citizen(str(tmp_path), SHORT)
-    made.archiver.start()
-    made.write(5)
-    until(made.is_even)
-    return made
+    archiving = Citizen(str(tmp_path), SHORT)
+    archiving.archiver.start()
+    archiving.write(5)
+    until(archiving.is_even)
+    return archiving
 
 
 def test_after_a_gap_the_state_is_written_until_that_succeeds(
@@ -134,18 +134,18 @@ def test_the_leader_finishes_beside_a_state_that_is_under_way(
 
 
 def test_files_that_cannot_be_deleted_do_not_stop_it(tmp_path: Path) -> None:
-    made = Citizen(str(tmp_path))
+    archiving = Citizen(str(tmp_path))
 
     def prune(_: timedelta) -> None:
         raise StorageError(tmp_path, "deleting is forbidden")
 
-    made.writer.prune = prune  # type: ignore[method-assign]
-    made.archiver.start()
-    made.write(5)
-    until(made.is_even)
-    assert "forbidden" in made.report()["archive_problem"]
-    made.write(5)
-    assert made.archiver.finish() == (1, 10) == restored(str(tmp_path))
+    archiving.writer.prune = prune  # type: ignore[method-assign]
+    archiving.archiver.start()
+    archiving.write(5)
+    until(archiving.is_even)
+    assert "forbidden" in archiving.report()["archive_problem"]
+    archiving.write(5)
+    assert archiving.archiver.finish() == (1, 10) == restored(str(tmp_path))
 
 
 def test_a_citizen_that_comes_back_does_not_begin_anew(running: Citizen, tmp_path: Path) -> None:

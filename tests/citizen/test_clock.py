@@ -11,7 +11,7 @@ from paxos_ray.citizen import clock
 from paxos_ray.citizen.clock import BEAT_MS, TimeoutClock
 
 
-class Scene:
+class Setup:
     """A citizen's clock. The test holds the citizen's lock from the start."""
 
     ms = 0
@@ -23,35 +23,35 @@ class Scene:
 
 
 @pytest.fixture
-def scene(monkeypatch: pytest.MonkeyPatch) -> Iterator[Scene]:
-    scene = Scene(monkeypatch)
-    with scene.lock:
-        scene.clock.start()
-        yield scene
+def setup(monkeypatch: pytest.MonkeyPatch) -> Iterator[Setup]:
+    setup = Setup(monkeypatch)
+    with setup.lock:
+        setup.clock.start()
+        yield setup
 
 
-def test_time_in_which_a_citizen_was_busy_does_not_count(scene: Scene) -> None:
-    scene.ms = 5_000
-    assert scene.clock.now() == BEAT_MS
+def test_time_in_which_a_citizen_was_busy_does_not_count(setup: Setup) -> None:
+    setup.ms = 5_000
+    assert setup.clock.now() == BEAT_MS
 
 
-def test_the_citizen_s_own_busy_time_is_excluded_before_that_of_others(scene: Scene) -> None:
-    scene.ms = 5_000
-    scene.clock.exclude(400)  # by another thread, before the citizen reads the clock
-    assert scene.clock.now() == BEAT_MS
-    scene.ms = 5_200
-    assert scene.clock.now() == BEAT_MS + 200
+def test_the_citizen_s_own_busy_time_is_excluded_before_that_of_others(setup: Setup) -> None:
+    setup.ms = 5_000
+    setup.clock.exclude(400)  # by another thread, before the citizen reads the clock
+    assert setup.clock.now() == BEAT_MS
+    setup.ms = 5_200
+    assert setup.clock.now() == BEAT_MS + 200
 
 
-def test_time_is_excused_only_once(scene: Scene) -> None:
-    for scene.ms in range(0, 1_001, 200):
-        scene.clock.now()
-    scene.clock.exclude(600)
-    scene.clock.exclude(500)
-    assert scene.clock.now() == 1_000, "time does not go back"
-    scene.ms = 1_250
-    scene.clock.now()
-    scene.ms = 1_500
-    assert scene.clock.now() == 1_000
-    scene.ms = 1_700
-    assert scene.clock.now() == 1_100
+def test_time_is_excused_only_once(setup: Setup) -> None:
+    for setup.ms in range(0, 1_001, 200):
+        setup.clock.now()
+    setup.clock.exclude(600)
+    setup.clock.exclude(500)
+    assert setup.clock.now() == 1_000, "time does not go back"
+    setup.ms = 1_250
+    setup.clock.now()
+    setup.ms = 1_500
+    assert setup.clock.now() == 1_000
+    setup.ms = 1_700
+    assert setup.clock.now() == 1_100

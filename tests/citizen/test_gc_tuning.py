@@ -59,6 +59,6 @@ def test_released_pages_are_freed() -> None:
 @pytest.mark.usefixtures("cluster")
 def test_only_processes_of_ray_are_recognised_as_such() -> None:
     """`is_ray_worker` relies on behaviour that Ray does not document."""
-    asked: Any = ray.remote(num_cpus=0)(is_ray_worker)
-    assert ray.get(asked.remote(), timeout=SOON_S)
+    remote: Any = ray.remote(num_cpus=0)(is_ray_worker)
+    assert ray.get(remote.remote(), timeout=SOON_S)
     assert not is_ray_worker()

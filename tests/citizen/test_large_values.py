@@ -83,7 +83,7 @@ def test_values_are_there_after_a_restart_but_no_half_ones(tmp_path: Path) -> No
     assert again.lacking([whole.content, half.content]) == []
 
 
-def test_what_is_not_mentioned_is_deleted_when_nobody_uses_it(
+def test_a_value_without_a_reference_is_deleted_when_it_is_not_in_use(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     values, kept, other, half = citizen(tmp_path), packed(1), packed(2), packed(3)
@@ -91,7 +91,7 @@ def test_what_is_not_mentioned_is_deleted_when_nobody_uses_it(
     give(values, other)
     values.hold(half.content, 0, next(half.pieces()))
     assert values.lacking([kept.content]) == []
-    assert values.has(other.content), "its key may be about to come, or somebody reads it"
+    assert values.has(other.content), "its key may be about to come, or a client reads it"
     monkeypatch.setattr(value_store, "UNUSED_TIMEOUT_S", 0.0)
     assert values.lacking([kept.content]) == []
     assert not values.has(other.content)

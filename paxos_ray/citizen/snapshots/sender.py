@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 import threading
 import time
 from collections.abc import Callable, Sequence
@@ -14,8 +13,6 @@ from paxos_ray.core import Entry, Position
 from paxos_ray.core.log import NOTHING
 from paxos_ray.wire.codec import seal_into
 from paxos_ray.wire.signing import NO_SECRET, Credentials
-
-log = logging.getLogger("paxos_ray")
 
 MAX_REQUESTS = 8
 """The number of requests that are kept. Each citizen that is being launched needs one."""
@@ -41,8 +38,7 @@ class _Snapshot:
 
 @dataclass(slots=True)
 class _Request:
-    """A request for a snapshot. `references` are those of its pieces, when it is ready, which it
-    has been since `ready_at`."""
+    """A request for a snapshot. From the time `ready_at` on, `references` has its pieces."""
 
     snapshot: _Snapshot
     references: list[Any] | None = None
@@ -81,9 +77,8 @@ class SnapshotSender:
         """Make a snapshot of `copy`, a copy of the state at the position `applied`, in a new
         thread. Returns the number to `fetch` it by. With `in_pieces`, later requests can share
         it."""
-        snapshot = _Snapshot(
-            applied, SnapshotWriter(self._credentials, in_pieces), time.monotonic()
-        )
+        writer = SnapshotWriter(self._credentials, in_pieces)
+        snapshot = _Snapshot(applied, writer, time.monotonic())
         if in_pieces:
             self._shared = snapshot
         copies = [copy]

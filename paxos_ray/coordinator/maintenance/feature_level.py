@@ -32,9 +32,8 @@ async def raise_feature_level(router: Router) -> None:
         if government is None or common <= router.level:
             seen = await router.changed.wait(seen, _POLL_INTERVAL_S)
             continue
-        await _call_leader(
-            router, messages.WRITE, encode_raise(common, sorted(government.citizens))
-        )
+        body = encode_raise(common, sorted(government.citizens))
+        await _call_leader(router, messages.WRITE, body)
         if router.level < common:  # a citizen has joined meanwhile
             await asyncio.sleep(_RETRY_DELAY_S)
 
@@ -43,9 +42,7 @@ def _common_level(router: Router, government: Government) -> int:
     """The highest level that all citizens support; `FIRST` while one has not reported its own."""
     members = [router.members.get(id) for id in government.citizens]
     introductions = [None if member is None else member.introduction for member in members]
-    return min(
-        FIRST if introduction is None else introduction.level for introduction in introductions
-    )
+    return min(introduction.level if introduction else FIRST for introduction in introductions)
 
 
 async def _call_leader(router: Router, kind: str, payload: bytes) -> None:

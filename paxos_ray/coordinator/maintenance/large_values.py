@@ -54,12 +54,12 @@ class LargeValueRepair:
         self.copying: dict[str, int] = {}
         """How many values each voter is to get."""
         self._router = router
-        self._has_values: bool | None = None  # whether there are any values
+        self._has_values: bool | None = None  # None: not known yet
         self._complete_in = -1  # the number of the last government whose voters had all of them
         self._lost: Lacking = {}  # no citizen has them
         self._reported: Lacking = {}  # those of them that are in the log and the status
         self._report_at = 0.0
-        self._government_number = -1  # of the government at the last comparison
+        self._government_number = -1  # at the last comparison
         self._searched: set[Member] = set()  # the citizens that were asked for the lost values
         self._full: dict[str, str] = {}  # id -> why the voter cannot take a value
 
@@ -100,21 +100,16 @@ class LargeValueRepair:
         members = [m for m in members if m.introduction and m.introduction.level >= level]
         limit = _MAX_NAMED + len(self._lost)
         answers = await asyncio.gather(*(self._lacking(member, limit) for member in members))
-        reports = {
-            m: answer for m, answer in zip(members, answers, strict=True) if answer is not None
-        }
+        reports = {m: answer for m, answer in zip(members, answers, strict=True) if answer}
         voters = [member for member in reports if member.id in government.parliament]
         lacking = {m: reports[m][1] for m in voters if reports[m][1]}
         if members and not reports:
             return False
         self._has_values = any(count for count, _ in reports.values())
-        if government.number != self._government_number or len(government.citizens) == 1 < len(
-            router.members
-        ):
-            self._government_number, self._report_at = (
-                government.number,
-                time.monotonic() + REPORT_DELAY_S,
-            )
+        is_launching = len(government.citizens) == 1 < len(router.members)
+        if government.number != self._government_number or is_launching:
+            self._government_number = government.number
+            self._report_at = time.monotonic() + REPORT_DELAY_S
         sources = [*voters, *(member for member in reports if member not in voters)]
         await self._find_lost([reports[voter][1] for voter in voters], sources)
         wanted = {m: [value for value in lacking[m] if value not in self._lost] for m in lacking}
@@ -151,15 +146,11 @@ class LargeValueRepair:
         self._report_lost()
 
     def _report_lost(self) -> None:
-        new = {
-            content: keys for content, keys in self._lost.items() if content not in self._reported
-        }
+        new = {value: keys for value, keys in self._lost.items() if value not in self._reported}
         if new and time.monotonic() >= self._report_at:
             log.error("island %s: %s", self._router.island, _format_lost(new, _MAX_NAMED))
             new = {}
-        self._reported = {
-            content: keys for content, keys in self._lost.items() if content not in new
-        }
+        self._reported = {value: keys for value, keys in self._lost.items() if value not in new}
 
     async def _nobody_has(self, content: Content, members: Iterable[Member]) -> bool:
         for member in members:

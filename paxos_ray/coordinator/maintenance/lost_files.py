@@ -18,7 +18,7 @@ from paxos_ray.wire.reports import Node
 log = logging.getLogger("paxos_ray")
 
 INTERVAL_S = 1.0
-"""How often it is checked whether there is anything to delete, in seconds."""
+"""The time between two checks for files to delete, in seconds."""
 
 
 async def delete_lost_files(
@@ -38,16 +38,14 @@ async def delete_lost_files(
         known_ids.update(government.citizens)
         if not membership.shaped or not values.can_spare(False):
             continue
-        present, sweeps_values = {*government.citizens, *router.members}, not values.describe()
+        present, with_values = {*government.citizens, *router.members}, not values.describe()
         former = known_ids - present
-        situation = former, sweeps_values, {node.id for node in membership.nodes.all}
+        situation = former, with_values, {node.id for node in membership.nodes.all}
         if situation != swept and (former or not is_new()):
             swept = situation
             citizens = Citizens(router.republic, government.number, present, former)
             nodes = membership.nodes.all
-            await asyncio.gather(
-                *(_sweep(node, storage, citizens, sweeps_values) for node in nodes)
-            )
+            await asyncio.gather(*(_sweep(node, storage, citizens, with_values) for node in nodes))
 
 
 async def _sweep(node: Node, storage: str, citizens: Citizens, values: bool) -> None:

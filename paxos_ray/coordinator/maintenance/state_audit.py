@@ -24,6 +24,7 @@ from paxos_ray.core.government import Government
 from paxos_ray.core.position import Position
 from paxos_ray.machines import FIRST, encode_pass
 from paxos_ray.machines.level import Feature
+from paxos_ray.retry import Deadline
 from paxos_ray.wire import messages
 from paxos_ray.wire.codec import unseal
 from paxos_ray.wire.reports import Digests, Divergence
@@ -100,9 +101,8 @@ class StateAudit:
         members = [member for member in router.members.values() if member.able and member.listed]
         results = await asyncio.gather(*(self._digests(member, position) for member in members))
         by_citizen = {m.id: digests for m, digests in zip(members, results, strict=True) if digests}
-        divergences = compare(
-            position, {id: digests.parts for id, digests in by_citizen.items()}, leader
-        )
+        parts = {id: digests.parts for id, digests in by_citizen.items()}
+        divergences = compare(position, parts, leader)
         for divergence in divergences:
             log.error("island %s: %s", router.island, divergence)
             self.divergences[:] = [*self.divergences, divergence][-_MAX_DIVERGENCES:]
@@ -112,9 +112,8 @@ class StateAudit:
     async def _repair(self, compared: list[Member], divergences: list[Divergence]) -> None:
         """Replace one of the citizens whose copy has lost, so that the others can continue."""
         router = self._router
-        diverged = {
-            id for divergence in divergences if divergence.decided for id in divergence.citizens
-        }
+        decided = [divergence for divergence in divergences if divergence.decided]
+        diverged = {id for divergence in decided for id in divergence.citizens}
         for member in compared:
             member.diverged = member.id in diverged
         if not diverged:
@@ -132,9 +131,8 @@ class StateAudit:
 
     async def _digests(self, member: Member, position: Position) -> Digests | None:
         """The digests of a citizen; None if it is gone, or has installed a later state."""
-        loop = asyncio.get_running_loop()
-        deadline = loop.time() + _DIGEST_TIMEOUT_S
-        while loop.time() < deadline:
+        deadline = Deadline(_DIGEST_TIMEOUT_S)
+        while not deadline.expired:
             try:
                 call = member.citizen.audited.remote(position)
                 digests: Digests | None = await self._router.citizens.call(member, call)

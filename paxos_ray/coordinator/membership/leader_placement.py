@@ -33,12 +33,8 @@ async def keep_leader_near(router: Router, membership: Membership) -> None:
         await asyncio.sleep(STABLE_FOR_S)
         leader, successor = router.leader, find_successor(router, membership)
         present = successor, router.known
-        if (
-            leader is not None
-            and successor is not None
-            and present == before
-            and rate_limit.take(1)
-        ):
+        is_stable = present == before
+        if leader is not None and successor is not None and is_stable and rate_limit.take(1):
             await router.citizens.attempt(leader, leader.citizen.hand_over.remote(successor.id))
             router.schedule(leader, 0.0)
         before = present

@@ -34,13 +34,11 @@ log = logging.getLogger("paxos_ray")
 
 _CHECK_INTERVAL_S = 0.5
 _REPLACE_DELAY_S = 1.0  # before a lost citizen is replaced
-_MAX_STARTING = (
-    MAX_REQUESTS  # launches at a time: Ray starts few processes at once, and each can expire
-)
+_MAX_STARTING = MAX_REQUESTS  # launches at a time: Ray starts few at once, and each can expire
 _LAUNCH_BURST = 4  # this many lost citizens are replaced at once
+_LAUNCH_INTERVAL_S = 5.0  # after that, one citizen is launched per interval
 _FIRST_SEARCH_DELAY_S = 0.5  # between the first two searches for the files of a stored island
 _MAX_SEARCH_DELAY_S = 5.0  # the longest time between two of them: each starts a task on every node
-_LAUNCH_INTERVAL_S = 5.0  # after that, one citizen is launched per interval
 
 
 class Membership:
@@ -56,9 +54,7 @@ class Membership:
         clock = asyncio.get_running_loop().time
         self.nodes = Nodes(router.island, router.settings.num_cpus, clock)
         self.joining = Joining(router, lambda: self.target, self.nodes)
-        self._granted_for = TargetSize(
-            -1, 0
-        )  # the target for which `_launch_limit` was last refilled
+        self._granted_for = TargetSize(-1, 0)  # `_launch_limit` was last refilled for it
         self._launch_limit = RateLimit(_LAUNCH_INTERVAL_S, clock)
         self.can_spare: Callable[[bool], bool] = lambda others: True
         """Whether a citizen that is alive may leave now, given whether `others` are leaving."""

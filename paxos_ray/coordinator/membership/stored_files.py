@@ -48,12 +48,8 @@ def list_files(
     while True:
         nodes = placement.living_nodes()
         eligible = [node for node in nodes if create_for is not None and node.holds(create_for)]
-        directories = _gather(
-            {
-                node: run_on_node(node.id, inspect_directory, directory, node in eligible)
-                for node in nodes
-            }
-        )
+        tasks = {n: run_on_node(n.id, inspect_directory, directory, n in eligible) for n in nodes}
+        directories = _gather(tasks)
         files = distinct_files(
             file._replace(node=node.id)
             for node, listing in directories.items()

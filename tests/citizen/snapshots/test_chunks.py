@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from paxos_ray.citizen.snapshots import chunks as pieces
+from paxos_ray.citizen.snapshots import chunks
 from paxos_ray.citizen.snapshots.chunks import SnapshotReader, SnapshotWriter
 from paxos_ray.wire.codec import LONG_MESSAGE_BYTES, MARK, VERSION, is_long, seal, seal_into, unseal
 from paxos_ray.wire.errors import InvalidArgument, SecretNeeded, WrongSecret, WrongVersion
@@ -23,8 +23,8 @@ STATE = {"short": list(range(500)), "long": bytes(range(256)) * 600, "none": byt
 def store(monkeypatch: pytest.MonkeyPatch) -> None:
     """Replace Ray's object store: each value is its own reference. Pieces are small."""
     store = SimpleNamespace(put=lambda held: held, get=lambda held, timeout: held)
-    monkeypatch.setattr(pieces, "ray", store)
-    monkeypatch.setattr(pieces, "PIECE_BYTES", 1_000)
+    monkeypatch.setattr(chunks, "ray", store)
+    monkeypatch.setattr(chunks, "PIECE_BYTES", 1_000)
 
 
 def written(credentials: Credentials, state: object = STATE) -> SnapshotWriter:
@@ -60,7 +60,7 @@ def test_no_random_id_makes_an_unsigned_snapshot_look_signed(
     first: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Signed data begins with a mark, and the pieces of a snapshot with a random id."""
-    monkeypatch.setattr(pieces.os, "urandom", lambda size: bytes([first]) * size)
+    monkeypatch.setattr(chunks.os, "urandom", lambda size: bytes([first]) * size)
     references = written(NO_SECRET).followed_by(())
     assert not any(reference.startswith(MARKED) for reference in references)
     assert SnapshotReader(references, NO_SECRET).next() == STATE

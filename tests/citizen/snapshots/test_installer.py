@@ -9,8 +9,7 @@ from typing import Any
 
 import pytest
 
-from paxos_ray.citizen.snapshots import chunks as pieces
-from paxos_ray.citizen.snapshots import installer as loading
+from paxos_ray.citizen.snapshots import chunks, installer
 from paxos_ray.citizen.snapshots.installer import MAX_LOCKED_S, SnapshotInstaller
 from paxos_ray.core import Position
 from paxos_ray.machines import Replica
@@ -20,7 +19,7 @@ from paxos_ray.wire.signing import NO_SECRET
 ENTRY_S = 0.001
 
 
-class Stage:
+class Setup:
     """A citizen whose snapshot is `behind` entries old. While entries are applied, the log grows by
     `grows` times their number."""
 
@@ -32,20 +31,20 @@ class Stage:
         self._left = behind
         self._grows = grows
         store = SimpleNamespace(get=lambda held, timeout: held)
-        monkeypatch.setattr(pieces, "ray", store)
-        monkeypatch.setattr(loading, "time", SimpleNamespace(perf_counter=lambda: self.now))
-        self.loading = SnapshotInstaller(
-            self.lock, NO_SECRET, self._upon, self._following, self.taken.append
+        monkeypatch.setattr(chunks, "ray", store)
+        monkeypatch.setattr(installer, "time", SimpleNamespace(perf_counter=lambda: self.now))
+        self.installer = SnapshotInstaller(
+            self.lock, NO_SECRET, self._create_log, self._entries_after, self.taken.append
         )
-        self.loading.start = _at_once
+        self.installer.start = _at_once
 
     def load(self) -> None:
-        self.loading.begin([seal(Replica().snapshot())])
+        self.installer.begin([seal(Replica().snapshot())])
 
-    def _upon(self, replica: Replica) -> Any:
+    def _create_log(self, replica: Replica) -> Any:
         return SimpleNamespace(replica=replica, perform=self._perform)
 
-    def _following(self, applied: Position) -> Sequence[Any] | None:
+    def _entries_after(self, applied: Position) -> Sequence[Any] | None:
         assert self.lock.locked()
         self.held_s.append(0.0)
         entries = range(self._left)
@@ -66,26 +65,26 @@ def _at_once(work: Callable[[], None]) -> None:
 def test_the_lock_is_held_only_briefly_however_much_there_is_to_apply(
     monkeypatch: pytest.MonkeyPatch, behind: int
 ) -> None:
-    stage = Stage(monkeypatch, behind, grows=0.5)
-    stage.load()
-    assert len(stage.taken) == 1
-    assert max(stage.held_s) <= MAX_LOCKED_S
-    assert stage.loading.progress == ("", 0, "")
+    setup = Setup(monkeypatch, behind, grows=0.5)
+    setup.load()
+    assert len(setup.taken) == 1
+    assert max(setup.held_s) <= MAX_LOCKED_S
+    assert setup.installer.progress == ("", 0, "")
 
 
 def test_a_citizen_catches_up_with_a_log_that_grows_as_fast_as_it_applies_it(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    stage = Stage(monkeypatch, 200, grows=1.0)
-    stage.load()
-    assert len(stage.taken) == 1
+    setup = Setup(monkeypatch, 200, grows=1.0)
+    setup.load()
+    assert len(setup.taken) == 1
 
 
 def test_another_snapshot_is_needed_if_the_next_entries_are_gone(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    stage = Stage(monkeypatch, -1, grows=1.0)
-    stage.load()
-    assert not stage.taken
-    assert not stage.loading.busy
-    assert stage.loading.progress.failures == 1
+    setup = Setup(monkeypatch, -1, grows=1.0)
+    setup.load()
+    assert not setup.taken
+    assert not setup.installer.busy
+    assert setup.installer.progress.failures == 1
