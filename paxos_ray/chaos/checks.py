@@ -7,7 +7,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, NamedTuple
 
-from paxos_ray.chaos.random_calls import is_own
+from paxos_ray.chaos.random_calls import is_private_counter
 from paxos_ray.core.position import Position
 from paxos_ray.machines.replica.log_entries import LogEntry, LogOperation
 from paxos_ray.simulation.histories.exactly_once import (
@@ -19,14 +19,14 @@ from paxos_ray.simulation.histories.exactly_once import (
 from paxos_ray.simulation.histories.history import CounterModel, InvalidHistory, Operation
 from paxos_ray.simulation.histories.linearizability import TooManyOrders, check
 
-MOST = 10
-"""How many errors a check lists. Further ones are only counted."""
+MAX_LISTED = 10
+"""The number of errors that a check lists. Further ones are only counted."""
 
 
 @dataclass(frozen=True, slots=True)
 class Check:
-    """The result of one check. `says` is what it is based on. `wrong` has the errors, each as a
-    sentence or a table."""
+    """The result of one check. `says` describes the data that it is based on. `wrong` has the
+    errors, each as a sentence or a table."""
 
     name: str
     says: str
@@ -50,7 +50,7 @@ def linearizable(history: Sequence[Operation]) -> Check:
     return Check("linearizable", says, () if window is None else (str(window),))
 
 
-class Told(NamedTuple):
+class CallReport(NamedTuple):
     """A report of a client about one of its calls: one before the call, and one with the outcome.
 
     `number` identifies the call among those of the client. `ended` is when the client got the
@@ -61,32 +61,32 @@ class Told(NamedTuple):
     ended: int | None = None
 
 
-class Book:
+class CallHistory:
     """The calls of all clients. A report that arrives twice counts once."""
 
     def __init__(self, run: str) -> None:
         self._run = run
-        self._calls: dict[tuple[str, int], Told] = {}
-        self.troubles: list[str] = []
+        self._calls: dict[tuple[str, int], CallReport] = {}
+        self.errors: list[str] = []
         self.answered = 0
 
-    def add(self, told: Iterable[Told | str]) -> None:
+    def add(self, reports: Iterable[CallReport | str]) -> None:
         """Add reports of a client, in any order: the first report about a call does not replace the
         one with its outcome."""
-        for news in told:
-            if isinstance(news, str):
-                self.troubles.append(news)
+        for report in reports:
+            if isinstance(report, str):
+                self.errors.append(report)
                 continue
-            key = (news.operation.client, news.number)
+            key = (report.operation.client, report.number)
             known = self._calls.get(key)
             if known is None or known.ended is None:
-                self._calls[key] = news
-                if news.operation.returned is not None:
+                self._calls[key] = report
+                if report.operation.returned is not None:
                     self.answered += 1
 
-    def calls(self) -> list[Told]:
+    def calls(self) -> list[CallReport]:
         """All calls, in the order in which they began."""
-        return sorted(self._calls.values(), key=lambda told: told.operation.invoked)
+        return sorted(self._calls.values(), key=lambda report: report.operation.invoked)
 
     def shared(self) -> list[Operation]:
         """The calls of objects that several clients use."""
@@ -96,11 +96,11 @@ class Book:
         """The calls of counters that only one client uses."""
         return [call.operation for call in self.calls() if self._is_owned(call)]
 
-    def _is_owned(self, call: Told) -> bool:
-        return is_own(self._run, call.operation.object)
+    def _is_owned(self, call: CallReport) -> bool:
+        return is_private_counter(self._run, call.operation.object)
 
 
-class Tale:
+class ObservedLog:
     """The log as it was read during the run: the operations on counters that only one client uses.
     `wrong` has the errors that were found in it."""
 
@@ -120,7 +120,7 @@ class Tale:
             self.wrong.append(f"the log has {entry.position} after {self._last}")
         self._last = entry.position
         for operation in entry.operations:
-            if entry.session is not None and is_own(self._run, operation.object):
+            if entry.session is not None and is_private_counter(self._run, operation.object):
                 self._apply((entry.session, operation.sequence), operation, entry.position)
 
     def _apply(self, place: OperationId, operation: LogOperation, position: Position) -> None:
@@ -140,12 +140,12 @@ class Tale:
         self.applied[place] = AppliedOperation(call, result, position)
 
 
-def exactly_once(owned: Sequence[Operation], tale: Tale) -> Check:
+def exactly_once(owned: Sequence[Operation], log: ObservedLog) -> Check:
     """Compares the log with the calls of counters that only one client uses. The log must have each
     acknowledged operation exactly once and with the same result, each operation with an unknown
     outcome at most once, and no others."""
     places: dict[Any, list[OperationId]] = {}
-    for place, applied in tale.applied.items():
+    for place, applied in log.applied.items():
         places.setdefault(applied.call, []).append(place)
     attempts = []
     for operation in owned:
@@ -153,13 +153,13 @@ def exactly_once(owned: Sequence[Operation], tale: Tale) -> Check:
         known = operation.returned is not None
         at = tuple(places.get(call, ()))
         attempts.append(Attempt(operation.client, call, at, known, operation.result))
-    wrong = [*tale.wrong, *find_violations(tale, attempts)]
+    wrong = [*log.wrong, *find_violations(log, attempts)]
     acknowledged = sum(attempt.acknowledged for attempt in attempts)
     says = (
         f"{acknowledged:,} acknowledged and {len(attempts) - acknowledged:,} other operations "
-        f"compared with {tale.entries:,} entries of the log"
+        f"compared with {log.entries:,} entries of the log"
     )
-    return Check("exactly once", says, _few(wrong))
+    return Check("exactly once", says, _abridged(wrong))
 
 
 def same_state(digests: Mapping[str, str | None], divergences: Sequence[object]) -> Check:
@@ -169,32 +169,32 @@ def same_state(digests: Mapping[str, str | None], divergences: Sequence[object])
     wrong += [f"{id} did not return a digest" for id, digest in digests.items() if digest is None]
     if len(set(digests.values())) != 1:
         wrong.append(", ".join(f"{id}: {str(digest)[:16]}" for id, digest in digests.items()))
-    return Check("same state", f"the states of {len(digests)} citizens", _few(wrong))
+    return Check("same state", f"the states of {len(digests)} citizens", _abridged(wrong))
 
 
-def healed(troubles: Sequence[str]) -> Check:
+def healed(errors: Sequence[str]) -> Check:
     """Whether the island has recovered after each round of faults, and after the run."""
-    return Check("healed", "the status after each round and after the run", _few(troubles))
+    return Check("healed", "the status after each round and after the run", _abridged(errors))
 
 
-def tried(asked: Iterable[str], took_place: Mapping[str, int]) -> Check:
+def tried(requested: Iterable[str], took_place: Mapping[str, int]) -> Check:
     """Whether each requested kind of fault took place. Otherwise the run says nothing about it."""
-    kinds = list(asked)
+    kinds = list(requested)
     wrong = [
         f"{kind} was requested, but never took place" for kind in kinds if not took_place[kind]
     ]
-    return Check("all tried", f"{len(kinds)} kinds of fault", _few(wrong))
+    return Check("all tried", f"{len(kinds)} kinds of fault", _abridged(wrong))
 
 
-def undisturbed(troubles: Sequence[str], answered: int) -> Check:
+def undisturbed(errors: Sequence[str], answered: int) -> Check:
     """Whether clients got answers, and no errors that the faults do not explain."""
-    same = Counter(troubles)
-    wrong = [f"{error} ({count} times)" for error, count in same.most_common()]
+    counts = Counter(errors)
+    wrong = [f"{error} ({count} times)" for error, count in counts.most_common()]
     if not answered:
         wrong.append("no call was answered")
-    return Check("no other errors", f"{answered:,} answers", _few(wrong))
+    return Check("no other errors", f"{answered:,} answers", _abridged(wrong))
 
 
-def _few(wrong: Sequence[str]) -> tuple[str, ...]:
-    more = len(wrong) - MOST
-    return (*wrong[:MOST], *([f"and {more:,} more"] if more > 0 else []))
+def _abridged(wrong: Sequence[str]) -> tuple[str, ...]:
+    more = len(wrong) - MAX_LISTED
+    return (*wrong[:MAX_LISTED], *([f"and {more:,} more"] if more > 0 else []))

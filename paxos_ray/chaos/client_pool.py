@@ -3,38 +3,40 @@
 from __future__ import annotations
 
 import threading
-import time
 from contextlib import suppress
 from random import Random
 
 from paxos_ray.chaos import client
-from paxos_ray.chaos.checks import Book
-from paxos_ray.chaos.random_calls import HOME, PATIENCE_S, Load
+from paxos_ray.chaos.checks import CallHistory
+from paxos_ray.chaos.random_calls import CALL_TIMEOUT_S, HOME, Load
 from paxos_ray.chaos.ray_support import Ledger, nodes
 from paxos_ray.island.island import Island
 from paxos_ray.island.ray_cluster import Task, TaskFailed, start
+from paxos_ray.retry import Deadline
 from paxos_ray.wire.errors import TimedOut
 
-_LOOK_S = 0.5
-_END_S = PATIENCE_S + 30.0
+_POLL_INTERVAL_S = 0.5
+_FINISH_TIMEOUT_S = CALL_TIMEOUT_S + 30.0
 
 
-class Crew:
+class ClientPool:
     """Runs a number of `clients`. Every second one is on the node `home`, that of this process,
     which no fault hits. The others are on other nodes, if there are any, and can be killed or cut
     off."""
 
-    def __init__(self, island: Island, load: Load, clients: int, home: str, book: Book) -> None:
-        self._entry = (island.name, island.credentials)
+    def __init__(
+        self, island: Island, load: Load, clients: int, home: str, history: CallHistory
+    ) -> None:
+        self._connection = (island.name, island.credentials)
         self._load = load
         self._home = home
-        self._book = book
+        self._history = history
         self._ledger = Ledger.open()
         self._random = Random(f"crew {load.seed}")
         self._tasks: dict[int, Task[None]] = {}
         self._incarnations = dict.fromkeys(range(clients), 0)
         self._stop = threading.Event()
-        self._thread = threading.Thread(target=self._keep, name="crew", daemon=True)
+        self._thread = threading.Thread(target=self._supervise, name="crew", daemon=True)
 
     def begin(self) -> None:
         """Start all clients, and a thread that replaces those that are lost."""
@@ -49,19 +51,19 @@ class Crew:
             self._thread.join()
         with suppress(TimedOut):  # without it, clients end by themselves later
             self._ledger.close()
-        deadline = time.monotonic() + _END_S
+        deadline = Deadline(_FINISH_TIMEOUT_S)
         for task in self._tasks.values():
-            self._result(task, max(0.1, deadline - time.monotonic()))
-        self._take(10.0)
+            self._await_client(task, deadline.left_s(at_least=0.1))
+        self._collect_reports(10.0)
 
-    def _keep(self) -> None:
-        while not self._stop.wait(_LOOK_S):
-            self._take(_LOOK_S)
+    def _supervise(self) -> None:
+        while not self._stop.wait(_POLL_INTERVAL_S):
+            self._collect_reports(_POLL_INTERVAL_S)
             for slot, task in list(self._tasks.items()):
                 if task.ready():
                     with suppress(TimedOut):  # then it is tried again the next time
                         self._start(slot)
-                        self._result(task, 0.1)
+                        self._await_client(task, 0.1)
 
     def _start(self, slot: int) -> None:
         others = [node.id for node in nodes() if node.id != self._home]
@@ -69,17 +71,17 @@ class Crew:
         node = self._home if at_home else self._random.choice(others)
         name = f"{HOME if at_home else 'away'}-{slot}.{self._incarnations[slot]}"
         self._incarnations[slot] += 1
-        arguments = (*self._entry, name, self._load, self._ledger)
+        arguments = (*self._connection, name, self._load, self._ledger)
         self._tasks[slot] = start(client.run, *arguments, node_id=node, num_cpus=0)
 
-    def _take(self, timeout_s: float) -> None:
+    def _collect_reports(self, timeout_s: float) -> None:
         with suppress(TimedOut):
-            self._book.add(self._ledger.take(timeout_s))
+            self._history.add(self._ledger.take(timeout_s))
 
-    def _result(self, task: Task[None], timeout_s: float) -> None:
+    def _await_client(self, task: Task[None], timeout_s: float) -> None:
         try:
             task.result(timeout_s)
         except (TaskFailed, TimedOut):
-            return  # a fault has killed it; its calls are in the book
+            return  # a fault has killed it; its calls are in the history
         except Exception as error:  # noqa: BLE001 - the checks at the end report it
-            self._book.add([f"{type(error).__name__}: {error}"])
+            self._history.add([f"{type(error).__name__}: {error}"])

@@ -18,9 +18,11 @@ import subprocess
 from collections.abc import Iterable
 from typing import Protocol
 
+from typing_extensions import override
+
 from paxos_ray.chaos.errors import DriverFailed
 
-LIMIT_S = 60.0
+TIMEOUT_S = 60.0
 
 
 class Driver(Protocol):
@@ -44,7 +46,7 @@ class Driver(Protocol):
         """Start Ray on the node again."""
 
 
-class Program:
+class Program(Driver):
     """A driver that runs a program, as described in this module. `command` is the command line, to
     which `hosts`, `block` and so on are added."""
 
@@ -53,24 +55,24 @@ class Program:
         if not self._command:
             raise DriverFailed("the driver's command is empty")
 
+    @override
     def hosts(self) -> list[str]:
-        """See `Driver.hosts`."""
         return self._run("hosts").split()
 
+    @override
     def block(self, pairs: Iterable[tuple[str, str]]) -> None:
-        """See `Driver.block`."""
         self._run("block", *(address for pair in pairs for address in pair))
 
+    @override
     def heal(self) -> None:
-        """See `Driver.heal`."""
         self._run("heal")
 
+    @override
     def kill(self, address: str) -> None:
-        """See `Driver.kill`."""
         self._run("kill", address)
 
+    @override
     def start(self, address: str) -> None:
-        """See `Driver.start`."""
         self._run("start", address)
 
     def _run(self, *words: str) -> str:
@@ -81,12 +83,14 @@ class Program:
                 stdin=subprocess.DEVNULL,
                 capture_output=True,
                 text=True,
-                timeout=LIMIT_S,
+                timeout=TIMEOUT_S,
                 check=False,
             )
         except (OSError, subprocess.TimeoutExpired) as error:
             raise DriverFailed(f"{line}: {error}") from None
         if ran.returncode:
-            why = (ran.stderr.strip() or ran.stdout.strip()).splitlines()
-            raise DriverFailed(f"{line}: exit code {ran.returncode}: {why[-1] if why else ''}")
+            output = (ran.stderr.strip() or ran.stdout.strip()).splitlines()
+            raise DriverFailed(
+                f"{line}: exit code {ran.returncode}: {output[-1] if output else ''}"
+            )
         return ran.stdout

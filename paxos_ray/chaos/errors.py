@@ -13,6 +13,6 @@ class DriverFailed(PaxosError, RuntimeError):
     """The driver, which breaks the network and nodes, has failed."""
 
 
-class NotNow(PaxosError, RuntimeError):
+class FaultSkipped(PaxosError, RuntimeError):
     """A fault is not possible in the present state of the island. It is skipped, and the report
     says why."""

@@ -77,7 +77,7 @@ def page(findings: Findings) -> str:
 def _checks(findings: Findings) -> Iterable[str]:
     for check in findings.checks:
         mark = '<span class="good">✓</span>' if check.good else '<span class="bad">✗</span>'
-        wrong = "".join(f"<pre>{html.escape(each)}</pre>" for each in check.wrong)
+        wrong = "".join(f"<pre>{html.escape(error)}</pre>" for error in check.wrong)
         name, says = html.escape(check.name), html.escape(check.says)
         yield f"<tr><td>{mark}</td><td>{name}</td><td>{says}</td><td>{wrong}</td></tr>\n"
 
@@ -90,8 +90,8 @@ def _pauses(findings: Findings) -> Iterable[str]:
 
 def _row(event: Event) -> str:
     cells = "".join(map(_number, (str(event.round or ""), *event.times)))
-    what = html.escape(str(event))
-    return f"<tr>{cells}<td>{html.escape(event.kind)}</td><td>{what}</td></tr>\n"
+    description = html.escape(str(event))
+    return f"<tr>{cells}<td>{html.escape(event.kind)}</td><td>{description}</td></tr>\n"
 
 
 def _number(text: str) -> str:

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from statistics import median
 from typing import NamedTuple
 
-from paxos_ray.chaos.checks import Told
+from paxos_ray.chaos.checks import CallReport
 from paxos_ray.chaos.random_calls import HOME
 
 
@@ -53,19 +53,19 @@ class Pauses(NamedTuple):
 
 
 class Wait(NamedTuple):
-    """When a client began and ended to wait for a call, in seconds since the run began."""
+    """The start and the end of a client's wait for a call, in seconds since the run began."""
 
     began_s: float
     ended_s: float
 
 
-def waits(calls: Sequence[Told], began_ns: int) -> list[Wait]:
+def waits(calls: Sequence[CallReport], began_ns: int) -> list[Wait]:
     """The waits of the clients on a node that no fault hits: only the island can have caused
     them."""
     chosen = [
-        Wait((told.operation.invoked - began_ns) / 1e9, (told.ended - began_ns) / 1e9)
-        for told in calls
-        if told.ended is not None and told.operation.client.startswith(HOME)
+        Wait((report.operation.invoked - began_ns) / 1e9, (report.ended - began_ns) / 1e9)
+        for report in calls
+        if report.ended is not None and report.operation.client.startswith(HOME)
     ]
     return sorted(chosen)
 
@@ -98,8 +98,8 @@ def _pause_ms(event: Event, waits: Sequence[Wait]) -> float:
 
 def by_kind(events: Sequence[Event]) -> dict[str, Pauses]:
     """The pauses of the faults that took place, by kind."""
-    found: dict[str, list[float]] = {}
+    pauses_ms: dict[str, list[float]] = {}
     for event in events:
         if event.happened:
-            found.setdefault(event.kind, []).append(event.pause_ms)
-    return {kind: Pauses(len(ms), median(ms), max(ms)) for kind, ms in found.items()}
+            pauses_ms.setdefault(event.kind, []).append(event.pause_ms)
+    return {kind: Pauses(len(ms), median(ms), max(ms)) for kind, ms in pauses_ms.items()}

@@ -5,6 +5,8 @@ from __future__ import annotations
 from random import Random
 from typing import NamedTuple
 
+from paxos_ray.simulation.workloads.counter_calls import random_counter_write
+
 EPOCH_S = 10.0
 """After this time, clients use new objects. So the history of each object stays short, and calls
 with an unknown outcome do not make the check of later ones harder."""
@@ -12,18 +14,21 @@ with an unknown outcome do not make the check of later ones harder."""
 KEYS = 4
 """The number of objects that all clients share in each epoch."""
 
-PATIENCE_S = 30.0
-HASTE_S = 0.01
-"""How long clients wait for a few of the calls, so that some outcomes are unknown."""
+CALL_TIMEOUT_S = 30.0
+SHORT_TIMEOUT_S = 0.01
+"""The timeout of a few calls, so that some outcomes are unknown."""
 
-HASTY = 0.03
+SHORT_TIMEOUT_SHARE = 0.03
 """The share of these calls."""
+
+READ_SHARE = 0.3
+"""The share of reads among the calls of shared objects."""
 
 BURST = 10
 """How many increments of its own counter a client sends together."""
 
 HOME = "home"
-"""How the names of the clients begin that run on the node of the command, which no fault hits."""
+"""The name prefix of the clients on the node of the command, which no fault hits."""
 
 _OWN = "own"
 
@@ -48,13 +53,13 @@ class Load(NamedTuple):
     seconds: float
 
 
-class Wish(NamedTuple):
-    """A call that a client is about to make. It will wait for `patience_s` seconds."""
+class PlannedCall(NamedTuple):
+    """A call that a client is about to make. It will wait for `timeout_s` seconds."""
 
     object: str
     method: str
     arguments: tuple[int, ...]
-    patience_s: float
+    timeout_s: float
 
     @property
     def writes(self) -> bool:
@@ -62,53 +67,49 @@ class Wish(NamedTuple):
         return self.method != "value"
 
 
-class Habit:
-    """Chooses the calls of one thread. The value that it has last seen of an object is the one that
-    its next `compare_and_set` expects there."""
+class RandomCalls:
+    """Chooses the calls of one thread. A `compare_and_set` expects the last value that this thread
+    has seen of its object."""
 
     def __init__(self, run: str, name: str, seed: int) -> None:
         self._run = run
         self._random = Random(f"{seed} {name}")
         self._seen: dict[str, int] = {}
 
-    def next(self, elapsed_s: float) -> Wish:
+    def next(self, elapsed_s: float) -> PlannedCall:
         """The next call, `elapsed_s` seconds after the run began."""
         random = self._random
         epoch = int(max(0.0, elapsed_s) / EPOCH_S)
         object = f"{self._run}/{epoch}/{random.randrange(KEYS)}"
-        drawn = random.random()
-        patience_s = HASTE_S if random.random() < HASTY else PATIENCE_S
-        if drawn < 0.45:
-            return Wish(object, "increment", (random.choice((1, 2, 3)),), patience_s)
-        if drawn < 0.75:
-            return Wish(object, "value", (), patience_s)
-        expected = self._seen.get(object, 0)
-        arguments = (expected, expected + random.choice((-2, 4)))
-        return Wish(object, "compare_and_set", arguments, patience_s)
+        timeout_s = SHORT_TIMEOUT_S if random.random() < SHORT_TIMEOUT_SHARE else CALL_TIMEOUT_S
+        if random.random() < READ_SHARE:
+            return PlannedCall(object, "value", (), timeout_s)
+        method, arguments = random_counter_write(random, self._seen.get(object, 0))
+        return PlannedCall(object, method, arguments, timeout_s)
 
-    def read(self, elapsed_s: float) -> Wish:
+    def read(self, elapsed_s: float) -> PlannedCall:
         """A call that changes nothing, for when a write must not be made."""
-        wish = self.next(elapsed_s)
-        return wish._replace(method="value", arguments=())
+        call = self.next(elapsed_s)
+        return call._replace(method="value", arguments=())
 
-    def told(self, wish: Wish, result: int | bool) -> None:
+    def remember(self, call: PlannedCall, result: int | bool) -> None:
         """Remember the result of a call."""
         if type(result) is int:
-            if wish.object not in self._seen and len(self._seen) >= 2 * KEYS:
+            if call.object not in self._seen and len(self._seen) >= 2 * KEYS:
                 self._seen.clear()  # they are from earlier epochs
-            self._seen[wish.object] = result
+            self._seen[call.object] = result
 
     def pause_s(self, rate: float) -> float:
         """How many seconds to wait before the next call, for `rate` calls per second on average."""
         return self._random.uniform(0.5, 1.5) / rate
 
 
-def own(run: str, client: str) -> str:
+def private_counter(run: str, client: str) -> str:
     """The name of the counter that only this client uses. It increments it by a different amount
     each time, so that each increment can be identified in the log."""
     return f"{run}/{_OWN}/{client}"
 
 
-def is_own(run: str, object: str) -> bool:
+def is_private_counter(run: str, object: str) -> bool:
     """Whether only one client uses this object."""
-    return object.startswith(own(run, ""))
+    return object.startswith(private_counter(run, ""))

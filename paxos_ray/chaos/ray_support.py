@@ -1,4 +1,4 @@
-"""The parts of fault injection that use Ray: a ledger for reports, and processes on each node.
+"""The parts of fault injection that use Ray: a ledger for reports, and an agent on each node.
 
 The ledger is an actor that stores the reports of clients. So reports survive when their client is
 killed. It runs on the node of the process that opened it, and ends with that process.
@@ -16,6 +16,7 @@ from ray.exceptions import RayError, RayTaskError
 from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 
 from paxos_ray.coordinator.membership.placement import living_nodes
+from paxos_ray.retry import Deadline
 from paxos_ray.system import boot_id
 from paxos_ray.transport.ray_calls import call_ray, named
 from paxos_ray.wire.errors import TimedOut
@@ -24,11 +25,11 @@ from paxos_ray.wire.settings import DEPUTY
 
 T = TypeVar("T")
 
-_AGAIN_S = 0.05
-_STEP_S = 2.0
+_RETRY_DELAY_S = 0.05
+_ATTEMPT_TIMEOUT_S = 2.0
 
 
-class Moment(NamedTuple):
+class ClockReading(NamedTuple):
     """A time of a machine's monotonic clock, in ns. `boot` identifies the start of the machine: two
     moments can be compared if it is equal."""
 
@@ -36,21 +37,21 @@ class Moment(NamedTuple):
     boot: str
 
 
-def moment() -> Moment:
-    """The present time on this machine."""
-    return Moment(time.monotonic_ns(), _boot())
+def read_clock() -> ClockReading:
+    """Read the monotonic clock of this machine."""
+    return ClockReading(time.monotonic_ns(), _boot())
 
 
 class _Ledger:
     """The actor of a `Ledger`."""
 
     def __init__(self) -> None:
-        self._told: list[Any] = []
+        self._reports: list[Any] = []
         self._taken = 0
         self._closed = False
 
-    def tell(self, told: Sequence[Any]) -> bool:
-        self._told += told
+    def append(self, reports: Sequence[Any]) -> bool:
+        self._reports += reports
         return self._closed
 
     def close(self) -> None:
@@ -58,12 +59,12 @@ class _Ledger:
 
     def take(self, taken: int) -> tuple[int, list[Any]]:
         # A repeated call may arrive late, after newer ones. Then it must not delete anything.
-        del self._told[: max(0, taken - self._taken)]
+        del self._reports[: max(0, taken - self._taken)]
         self._taken = max(taken, self._taken)
-        return self._taken + len(self._told), list(self._told)
+        return self._taken + len(self._reports), list(self._reports)
 
-    def moment(self) -> Moment:
-        return moment()
+    def read_clock(self) -> ClockReading:
+        return read_clock()
 
 
 class Ledger:
@@ -81,86 +82,92 @@ class Ledger:
         """Start a new ledger on this node."""
         return cls(_start_actor(_Ledger, here()))
 
-    def tell(self, told: Sequence[Any], timeout_s: float) -> bool:
+    def append(self, reports: Sequence[Any], timeout_s: float) -> bool:
         """Store these reports. Returns whether the ledger was closed: then the client should end.
         Raises `TimedOut`: then it is unknown whether the reports are stored."""
-        return bool(self._ask("tell", timeout_s, list(told)))
+        return bool(self._ask("append", timeout_s, list(reports)))
 
     def close(self, timeout_s: float = 10.0) -> None:
-        """Tell all clients to end, by the result of their next `tell`. Raises `TimedOut`."""
+        """Tell all clients to end, by the result of their next `append`. Raises `TimedOut`."""
         self._ask("close", timeout_s)
 
     def take(self, timeout_s: float = 10.0) -> list[Any]:
         """The reports since the last call. Raises `TimedOut`: then the next call returns them."""
-        self._taken, told = self._ask("take", timeout_s, self._taken)
-        return list(told)
+        self._taken, reports = self._ask("take", timeout_s, self._taken)
+        return list(reports)
 
-    def moment(self, timeout_s: float = 10.0) -> Moment:
+    def read_clock(self, timeout_s: float = 10.0) -> ClockReading:
         """The present time on the machine of the ledger. Raises `TimedOut`."""
-        return Moment(*self._ask("moment", timeout_s))
+        return ClockReading(*self._ask("read_clock", timeout_s))
 
     def _ask(self, method: str, timeout_s: float, *arguments: Any) -> Any:
-        called = getattr(self._actor, method)
-        what = f"call {method!r} of the ledger"
-        return _answer(lambda: called.remote(*arguments), timeout_s, _STEP_S, what)
+        remote_method = getattr(self._actor, method)
+        description = f"call {method!r} of the ledger"
+        return _call_with_retries(
+            lambda: remote_method.remote(*arguments), timeout_s, _ATTEMPT_TIMEOUT_S, description
+        )
 
 
-class _Hand:
-    """An actor of `Hands`."""
+class _NodeAgent:
+    """An actor of `NodeAgents`."""
 
-    def do(self, function: Callable[..., Any], arguments: tuple[Any, ...]) -> Any:
+    def run(self, function: Callable[..., Any], arguments: tuple[Any, ...]) -> Any:
         return function(*arguments)
 
 
-class Hands:
+class NodeAgents:
     """Keeps a process ready on each node, to run functions there without delay. A Ray task would
     first have to start its process. Ray restarts those that end."""
 
     def __init__(self) -> None:
-        self._hands: dict[str, Any] = {}
+        self._agents: dict[str, Any] = {}
 
     def ready(self, nodes: Iterable[str]) -> None:
         """Start a process on each of these nodes that has none yet. Does not wait for them."""
         for node in nodes:
-            if node not in self._hands:
-                self._hands[node] = _start_actor(_Hand, node, max_restarts=-1)
+            if node not in self._agents:
+                self._agents[node] = _start_actor(_NodeAgent, node, max_restarts=-1)
 
     def on(self, node: str, function: Callable[..., T], *arguments: Any, timeout_s: float) -> T:
         """Run `function(*arguments)` on a node, and return its result. If a call is lost, the
         function is called again. Raises `TimedOut`, and the errors of the function."""
         self.ready([node])
-        called, what = self._hands[node].do, f"{function.__name__} on node {node[:8]}"
+        remote_method, description = (
+            self._agents[node].run,
+            f"{function.__name__} on node {node[:8]}",
+        )
         try:
-            done: T = _answer(
-                lambda: called.remote(function, arguments), timeout_s, timeout_s, what
+            result: T = _call_with_retries(
+                lambda: remote_method.remote(function, arguments), timeout_s, timeout_s, description
             )
         except TimedOut:
-            del self._hands[node]  # it may hang: the next call starts another
+            del self._agents[node]  # it may hang: the next call starts another
             raise
-        return done
+        return result
 
 
 def _start_actor(cls: type, node: str, max_restarts: int = 0) -> Any:
     """Start an actor on a node. Does not wait for it."""
-    place = NodeAffinitySchedulingStrategy(node, soft=False)
+    strategy = NodeAffinitySchedulingStrategy(node, soft=False)
     options = {"num_cpus": 0, "max_restarts": max_restarts, "enable_task_events": False}
-    return ray.remote(cls).options(scheduling_strategy=place, **options).remote()
+    return ray.remote(cls).options(scheduling_strategy=strategy, **options).remote()
 
 
-def _answer(call: Callable[[], Any], timeout_s: float, step_s: float, what: str) -> Any:
+def _call_with_retries(
+    call: Callable[[], Any], timeout_s: float, attempt_s: float, description: str
+) -> Any:
     """The result of a call of an actor. The call is repeated if it is lost, or not answered within
-    `step_s` seconds. Raises `TimedOut`, and the errors of the called method."""
-    deadline = time.monotonic() + timeout_s
+    `attempt_s` seconds. Raises `TimedOut`, and the errors of the called method."""
+    deadline = Deadline(timeout_s)
     while True:
-        left_s = deadline - time.monotonic()
         try:
-            return ray.get(call(), timeout=max(0.01, min(left_s, step_s)))
+            return ray.get(call(), timeout=deadline.left_s(0.01, attempt_s))
         except RayTaskError as error:
             raise error.cause from None
         except RayError as error:
-            if time.monotonic() > deadline:
-                raise TimedOut(f"{what}: no answer ({type(error).__name__})") from None
-            time.sleep(_AGAIN_S)
+            if deadline.expired:
+                raise TimedOut(f"{description}: no answer ({type(error).__name__})") from None
+            time.sleep(_RETRY_DELAY_S)
 
 
 def here() -> str:

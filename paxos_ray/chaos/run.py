@@ -14,18 +14,19 @@ from typing import Any, NamedTuple
 
 from paxos_ray.chaos import checks as verdict
 from paxos_ray.chaos import faults
-from paxos_ray.chaos.checks import Book, Check, Tale
-from paxos_ray.chaos.client_pool import Crew
+from paxos_ray.chaos.checks import CallHistory, Check, ObservedLog
+from paxos_ray.chaos.client_pool import ClientPool
 from paxos_ray.chaos.driver import Driver
-from paxos_ray.chaos.errors import DriverFailed, NotNow
+from paxos_ray.chaos.errors import DriverFailed, FaultSkipped
 from paxos_ray.chaos.faults import FAULTS
 from paxos_ray.chaos.pauses import Event, Pauses, Wait, by_kind, measure, usual_ms, waits
 from paxos_ray.chaos.random_calls import Load
 from paxos_ray.chaos.schedule import KINDS, LASTING, Round, Strike, check_kinds, rounds
-from paxos_ray.chaos.target import Scene
+from paxos_ray.chaos.target import Target
 from paxos_ray.core.errors import InvalidArgument
 from paxos_ray.island.island import Island
 from paxos_ray.machines.errors import UnknownObject
+from paxos_ray.retry import Deadline
 from paxos_ray.simulation.histories.history import Operation
 from paxos_ray.wire.errors import IslandError, TimedOut
 
@@ -36,14 +37,14 @@ restarting nodes can take minutes. If the island has not recovered by then, the 
 EXTRA_S = 120.0
 """How many seconds a run is extended, at most, if a requested fault has not taken place yet."""
 
-_RETIRED_AT_ONCE = 32
+_CLEANUP_THREADS = 32
 _CALLERS = 2
-_LOOK_S = 0.1
-_READ_S = 60.0
-_END_S = 90.0
-_STAND_S = 30.0
-_TRIES = 3
-_FIRST = ("partition", "oneway")  # undone first: undoing the others may need the network
+_POLL_INTERVAL_S = 0.1
+_READ_TIMEOUT_S = 60.0
+_LOG_END_TIMEOUT_S = 90.0
+_END_MARKER_TIMEOUT_S = 30.0
+_UNDO_ATTEMPTS = 3
+_UNDONE_FIRST = ("partition", "oneway")  # undone first: undoing the others may need the network
 
 
 class Plan(NamedTuple):
@@ -116,97 +117,97 @@ class Chaos:
         _validate(plan)
         self._island = island
         self._plan = plan
-        self._says = says
+        self._progress = says
         self._name = f"chaos-{secrets.token_hex(3)}"
-        self._scene = Scene(island, island.status().population, plan.driver)
-        faults.check(plan.kinds, self._scene)
+        self._target = Target(island, island.status().population, plan.driver)
+        faults.check(plan.kinds, self._target)
         says("waiting until the island is complete")
-        wrong = self._scene.await_rest(HEAL_S)
-        if wrong is not None:
+        problem = self._target.await_recovery(HEAL_S)
+        if problem is not None:
             raise TimedOut(
-                f"island {island.name!r} is incomplete, so the run did not begin: {wrong}"
+                f"island {island.name!r} is incomplete, so the run did not begin: {problem}"
             )
         self._began_ns = 0
-        self._book = Book(self._name)
-        self._tale = Tale(self._name)
-        self._last: list[Operation] = []
+        self._history = CallHistory(self._name)
+        self._log = ObservedLog(self._name)
+        self._final_reads: list[Operation] = []
         self._unhealed: list[str] = []
         self.findings = Findings(island.name, plan)
 
     def run(self) -> Findings:
-        """Run it, and return the findings. Even after an error or Ctrl-C, the current fault is
-        undone, the clients end, and their objects are deleted, as far as possible."""
+        """Inject the faults, and return the findings. Even after an error or Ctrl-C, the current
+        fault is undone, the clients end, and their objects are deleted, as far as possible."""
         try:
-            with self._observed() as read_to_the_end:
-                self._disturb()
+            with self._reading_log() as read_to_the_end:
+                self._run_clients()
                 self.findings.seconds = self._elapsed_s()
-                self._says("reading the final values")
-                self._read_last()
+                self._progress("reading the final values")
+                self._read_final_values()
                 read_to_the_end()
-            self._judge()
+            self._check_results()
         finally:
-            self._clear()
+            self._delete_objects()
         return self.findings
 
     # -- breaking -----------------------------------------------------------------------------
 
-    def _disturb(self) -> None:
+    def _run_clients(self) -> None:
         """Run the clients, and inject faults meanwhile."""
         self._began_ns = time.monotonic_ns()
         per_thread = self._plan.rate / self._plan.clients / (_CALLERS + 1)
         seed, most_s = self._plan.seed, self._plan.seconds + self._plan.extra_s + 3 * HEAL_S
         load = Load(self._name, seed, _CALLERS, per_thread, self._began_ns, most_s)
-        crew = Crew(self._island, load, self._plan.clients, self._scene.here, self._book)
+        pool = ClientPool(self._island, load, self._plan.clients, self._target.here, self._history)
         try:
-            crew.begin()
+            pool.begin()
             self._await_answers()
-            self._break()
+            self._inject_faults()
         finally:
-            self._says("waiting for the last calls of the clients")
-            crew.end()
+            self._progress("waiting for the last calls of the clients")
+            pool.end()
 
     def _await_answers(self) -> None:
-        """Wait until a client was answered, before the first fault. Ray may take long to start the
-        clients. Raises `TimedOut`."""
-        self._says("waiting for the clients")
-        deadline = time.monotonic() + HEAL_S
-        while not self._book.answered:
-            if time.monotonic() > deadline:
+        """Wait for the first answer to a client, before the first fault. Ray may take long to start
+        the clients. Raises `TimedOut`."""
+        self._progress("waiting for the clients")
+        deadline = Deadline(HEAL_S)
+        while not self._history.answered:
+            if deadline.expired:
                 raise TimedOut(f"no client was answered in {HEAL_S:g} s; no fault was injected")
-            time.sleep(_LOOK_S)
+            time.sleep(_POLL_INTERVAL_S)
 
-    def _break(self) -> None:
+    def _inject_faults(self) -> None:
         plan, from_s = self._plan, self._elapsed_s()
         for kind in plan.kinds:
             if kind in LASTING:
-                what = f"Ray loses calls during the whole run, as set in {faults.RPC}"
+                description = f"Ray loses calls during the whole run, as set in {faults.RPC}"
                 until_s = from_s + plan.seconds
-                self.findings.events.append(Event(0, kind, what, from_s, until_s, until_s))
-        for each in rounds(plan.seed, plan.kinds, plan.majority):
+                self.findings.events.append(Event(0, kind, description, from_s, until_s, until_s))
+        for planned in rounds(plan.seed, plan.kinds, plan.majority):
             happened = {event.kind for event in self.findings.events if event.happened}
             extra_s = 0.0 if happened.issuperset(plan.kinds) else plan.extra_s
-            ends_s = self._elapsed_s() + each.calm_s + each.lasts_s
+            ends_s = self._elapsed_s() + planned.calm_s + planned.lasts_s
             if ends_s > from_s + plan.seconds + extra_s:
                 break
-            time.sleep(each.calm_s)
-            self._round(each)
+            time.sleep(planned.calm_s)
+            self._run_round(planned)
             if self._unhealed:
                 break
         time.sleep(max(0.0, from_s + plan.seconds - self._elapsed_s()))
 
-    def _round(self, each: Round) -> None:
-        self._scene.begin_round()
+    def _run_round(self, planned: Round) -> None:
+        self._target.begin_round()
         # The faults are undone in the opposite order: first those of the network.
-        strikes = sorted(each.strikes, key=lambda strike: strike.kind in _FIRST)
+        strikes = sorted(planned.strikes, key=lambda strike: strike.kind in _UNDONE_FIRST)
         with ExitStack() as stack:
-            begun = [self._begin(strike, each.number, stack) for strike in strikes]
+            begun = [self._begin(strike, planned.number, stack) for strike in strikes]
             if any(event.happened for event in begun):
-                time.sleep(each.lasts_s)
+                time.sleep(planned.lasts_s)
         ended_s = self._elapsed_s()
-        wrong = self._scene.await_rest(HEAL_S)
+        problem = self._target.await_recovery(HEAL_S)
         over_s = self._elapsed_s()
-        if wrong is not None:
-            self._unhealed.append(f"{HEAL_S:g} s after round {each.number}: {wrong}")
+        if problem is not None:
+            self._unhealed.append(f"{HEAL_S:g} s after round {planned.number}: {problem}")
         events = [event._replace(ended_s=ended_s, over_s=over_s) for event in begun]
         self.findings.events += events
 
@@ -217,50 +218,54 @@ class Chaos:
         began_s = self._elapsed_s()
         why: str | None = None
         try:
-            what = FAULTS[strike.kind](self._scene, strike, undo)
-        except NotNow as error:
-            what, why = str(strike), str(error)
+            description = FAULTS[strike.kind](self._target, strike, undo)
+        except FaultSkipped as error:
+            description, why = str(strike), str(error)
         except (IslandError, DriverFailed) as error:
-            what, why = str(strike), f"{type(error).__name__}: {error}"
-        self._says(f"{number}: {what}" if why is None else f"{number}: skipped {what}: {why}")
-        return Event(number, strike.kind, what, began_s, began_s, began_s, why)
+            description, why = str(strike), f"{type(error).__name__}: {error}"
+        self._progress(
+            f"{number}: {description}" if why is None else f"{number}: skipped {description}: {why}"
+        )
+        return Event(number, strike.kind, description, began_s, began_s, began_s, why)
 
     def _undo(self, kind: str, function: Callable[..., object], *arguments: Any) -> None:
-        """Undo a part of a fault. If that fails and matters, `await_rest` will report it."""
-        for _ in range(_TRIES):
+        """Undo a part of a fault. If that fails and matters, `await_recovery` will report it."""
+        for _ in range(_UNDO_ATTEMPTS):
             try:
                 function(*arguments)
                 return
-            except (IslandError, DriverFailed, NotNow) as error:
-                self._says(f"{kind} could not be undone: {error}")
+            except (IslandError, DriverFailed, FaultSkipped) as error:
+                self._progress(f"{kind} could not be undone: {error}")
 
     # -- checking -----------------------------------------------------------------------------
 
     @contextmanager
-    def _observed(self) -> Iterator[Callable[[], None]]:
+    def _reading_log(self) -> Iterator[Callable[[], None]]:
         """A context in which the log is read. No entry from its beginning on is missed.
 
         Yields a function that reads up to the present end of the log, and stops. It increments a
         counter: that operation marks the end. If it fails, the log counts as wrong."""
-        island, tale, last = self._island, self._tale, f"{self._name}/end"
+        island, log, end_marker = self._island, self._log, f"{self._name}/end"
 
         def read() -> None:
             try:
                 for entry in stream:
-                    tale.add(entry)
-                    if any(operation.object == last for operation in entry.operations):
+                    log.add(entry)
+                    if any(operation.object == end_marker for operation in entry.operations):
                         break
             except IslandError as error:
-                tale.wrong.append(f"reading the log failed: {error}")
+                log.wrong.append(f"reading the log failed: {error}")
 
         def finish() -> None:
             try:
-                island.counter(last).increment(1, timeout_s=_STAND_S)
+                island.counter(end_marker).increment(1, timeout_s=_END_MARKER_TIMEOUT_S)
             except IslandError as error:
-                tale.wrong.append(f"the last increment failed: {error}")
-            reader.join(_END_S)
+                log.wrong.append(f"the last increment failed: {error}")
+            reader.join(_LOG_END_TIMEOUT_S)
             if reader.is_alive():
-                tale.wrong.append(f"the log could not be read to its end within {_END_S:g} s")
+                log.wrong.append(
+                    f"the log could not be read to its end within {_LOG_END_TIMEOUT_S:g} s"
+                )
             stream.close()
 
         with island.log(timeout_s=None) as stream:
@@ -268,28 +273,28 @@ class Chaos:
             reader.start()
             yield finish
 
-    def _read_last(self) -> None:
+    def _read_final_values(self) -> None:
         """Read the final value of each shared object. In the history, this is one more client."""
-        objects = sorted({operation.object for operation in self._book.shared()})
+        objects = sorted({operation.object for operation in self._history.shared()})
         began = time.monotonic_ns()
         try:
-            values = self._island.values(objects, _READ_S)
+            values = self._island.values(objects, _READ_TIMEOUT_S)
         except TimedOut as error:
             self._unhealed.append(f"the counters could not be read after the run: {error}")
             return
         ended = time.monotonic_ns()
         for object, value in values.items():
-            self._last.append(Operation("last", object, "value", (), began, ended, value))
+            self._final_reads.append(Operation("last", object, "value", (), began, ended, value))
 
-    def _judge(self) -> None:
-        findings, book = self.findings, self._book
-        calls = book.calls()
+    def _check_results(self) -> None:
+        findings, history = self.findings, self._history
+        calls = history.calls()
         findings.waits = waits(calls, self._began_ns)
         findings.usual_ms = usual_ms(findings.waits)
         findings.events = measure(findings.events, findings.waits)
-        findings.calls = Counter(told.operation.method for told in calls)
-        findings.answered = book.answered
-        self._says("comparing the citizens' states")
+        findings.calls = Counter(report.operation.method for report in calls)
+        findings.answered = history.answered
+        self._progress("comparing the citizens' states")
         digests: dict[str, str | None] = {}
         divergences: Sequence[object] = ()
         try:
@@ -300,29 +305,29 @@ class Chaos:
             digests = {citizen.id: citizen.digest for citizen in settled.citizens}
             divergences = settled.divergences
             findings.governments = len(settled.governments)
-        self._says("checking whether the calls are linearizable")
+        self._progress("checking whether the calls are linearizable")
         happened = Counter(event.kind for event in findings.events if event.happened)
         findings.checks = [
-            verdict.linearizable([*book.shared(), *self._last]),
-            verdict.exactly_once(book.owned(), self._tale),
+            verdict.linearizable([*history.shared(), *self._final_reads]),
+            verdict.exactly_once(history.owned(), self._log),
             verdict.same_state(digests, divergences),
             verdict.healed(self._unhealed),
             verdict.tried(self._plan.kinds, happened),
-            verdict.undisturbed(book.troubles, book.answered),
+            verdict.undisturbed(history.errors, history.answered),
         ]
 
-    def _clear(self) -> None:
+    def _delete_objects(self) -> None:
         """Delete the objects of this run, since the island may have other users."""
-        self._says("deleting the objects of this run")
+        self._progress("deleting the objects of this run")
 
         def retire(name: str) -> None:
             with suppress(UnknownObject):
                 self._island.retire(name)
 
         # In parallel, since each call can take more than a second while Ray loses calls.
-        with suppress(IslandError), ThreadPoolExecutor(_RETIRED_AT_ONCE) as threads:
-            mine = [name for name in self._island.objects() if name.startswith(f"{self._name}/")]
-            list(threads.map(retire, mine))
+        with suppress(IslandError), ThreadPoolExecutor(_CLEANUP_THREADS) as threads:
+            names = [name for name in self._island.objects() if name.startswith(f"{self._name}/")]
+            list(threads.map(retire, names))
 
     def _elapsed_s(self) -> float:
         return (time.monotonic_ns() - self._began_ns) / 1e9

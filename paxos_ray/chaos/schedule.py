@@ -65,16 +65,16 @@ class Round(NamedTuple):
     strikes: tuple[Strike, ...]
 
     def __str__(self) -> str:
-        what = " and ".join(map(str, self.strikes))
-        return f"{self.number}: {what}, for {self.lasts_s:g} s, after {self.calm_s:.1f} s"
+        description = " and ".join(map(str, self.strikes))
+        return f"{self.number}: {description}, for {self.lasts_s:g} s, after {self.calm_s:.1f} s"
 
 
 def check_kinds(kinds: Sequence[str]) -> None:
-    """Raise `InvalidArgument` if these are no kinds of faults, or none are given."""
+    """Raise `InvalidArgument` if `kinds` is empty or has an unknown kind."""
     unknown = [kind for kind in kinds if kind not in KINDS]
     if unknown or not kinds:
-        what = f"unknown faults: {', '.join(unknown)}" if unknown else "no faults are given"
-        raise InvalidArgument(f"{what}; the known ones are {', '.join(KINDS)}")
+        description = f"unknown faults: {', '.join(unknown)}" if unknown else "no faults are given"
+        raise InvalidArgument(f"{description}; the known ones are {', '.join(KINDS)}")
 
 
 def rounds(seed: int, kinds: Sequence[str], majority: bool = False) -> Iterator[Round]:
@@ -92,15 +92,15 @@ def rounds(seed: int, kinds: Sequence[str], majority: bool = False) -> Iterator[
         return
     deck = _shuffled(order, random)
     parts = {kind: _shuffled(_PARTS[kind], random) for kind in order}
-    crowds = random.random() < 0.5
+    hits_majority = random.random() < 0.5
     for number in count(1):
         strikes = [_strike(next(deck), parts, random)]
         if len(order) > 1 and random.random() < TOGETHER:
             second = random.choice([kind for kind in order if kind != strikes[0].kind])
             strikes.append(_strike(second, parts, random))
         if majority and strikes[0].kind in ("freeze", "partition"):
-            crowds = not crowds
-            if crowds:
+            hits_majority = not hits_majority
+            if hits_majority:
                 strikes = [strikes[0]._replace(majority=True)]
         calm_s = round(random.uniform(0.5, 2.0), 1)
         yield Round(number, calm_s, random.choice(_LASTS_S), tuple(strikes))

@@ -10,11 +10,12 @@ from signal import SIGKILL, Signals
 from typing import Any, TypeVar
 
 from paxos_ray.chaos.driver import Driver
-from paxos_ray.chaos.errors import DriverFailed, NotNow
-from paxos_ray.chaos.ray_support import Hands, here, nodes
+from paxos_ray.chaos.errors import DriverFailed, FaultSkipped
+from paxos_ray.chaos.ray_support import NodeAgents, here, nodes
 from paxos_ray.chaos.schedule import Strike
 from paxos_ray.island.island import Island
 from paxos_ray.island.status import CitizenStatus, IslandStatus
+from paxos_ray.retry import Deadline
 from paxos_ray.system import command_line
 from paxos_ray.wire.errors import IslandError
 
@@ -27,17 +28,17 @@ SEATS = {
 }
 """The seats of the citizens that a fault can hit, by `Strike.part`."""
 
-STATUS_S = 20.0
-_HAND_S = 30.0
-_LOOK_S = 0.25
-_MISSED_S = 3.0  # a node that Ray has not listed for this long is started again
-_AGAIN_S = 75.0  # until the next attempt: a busy machine may need long to start a node
-_SURE_S = 10.0  # a node that is listed so long after its start is the one that was started
+_STATUS_TIMEOUT_S = 20.0
+_AGENT_TIMEOUT_S = 30.0
+_POLL_INTERVAL_S = 0.25
+_RESTART_AFTER_S = 3.0  # a node that Ray has not listed for this long is restarted
+_RESTART_INTERVAL_S = 75.0  # between attempts: a busy machine is slow to start a node
+_STARTED_AFTER_S = 10.0  # if a node is listed this long after its start, it is the new one
 
 
-class Scene:
-    """What a fault needs: the island, the nodes, the driver, and which citizens this round has
-    already hit. `population` is the number of citizens that the island should have."""
+class Target:
+    """The target of the faults: the island, its nodes, the driver, and the citizens that this round
+    has already hit. `population` is the number of citizens that the island should have."""
 
     def __init__(self, island: Island, population: int, driver: Driver | None = None) -> None:
         self.island = island
@@ -48,26 +49,26 @@ class Scene:
         self.breakable = () if driver is None else tuple(driver.hosts())
         self._hit: set[str] = set()
         self._started: dict[str, float] = {}
-        self._hands = Hands()
-        self._look()
+        self._agents = NodeAgents()
+        self._refresh_nodes()
 
     def status(self) -> IslandStatus:
         """The status of the island. Raises `TimedOut`."""
-        return self.island.status(timeout_s=STATUS_S)
+        return self.island.status(timeout_s=_STATUS_TIMEOUT_S)
 
     def on(self, node: str, function: Callable[..., T], *arguments: Any) -> T:
-        """See `Hands.on`."""
-        return self._hands.on(node, function, *arguments, timeout_s=_HAND_S)
+        """Run `function(*arguments)` on a node. Raises `TimedOut`, and the function's errors."""
+        return self._agents.on(node, function, *arguments, timeout_s=_AGENT_TIMEOUT_S)
 
-    def living(self, node: str | None) -> bool:
+    def is_alive(self, node: str | None) -> bool:
         """Whether the node is alive according to Ray."""
-        return node in [each.id for each in nodes()]
+        return node in [listed.id for listed in nodes()]
 
-    def _look(self) -> None:
+    def _refresh_nodes(self) -> None:
         """Find new nodes, and start a process on each."""
-        there = nodes()
-        self.addresses.update((node.id, node.address) for node in there)
-        self._hands.ready(node.id for node in there)
+        alive = nodes()
+        self.addresses.update((node.id, node.address) for node in alive)
+        self._agents.ready(node.id for node in alive)
 
     # -- victims ------------------------------------------------------------------------------
 
@@ -77,58 +78,60 @@ class Scene:
 
     def victim(self, strike: Strike, status: IslandStatus) -> CitizenStatus:
         """The citizen that a fault hits, by `strike.part`: the leader, a voter, or any. Raises
-        `NotNow` if no such citizen answers, or too few voters would be left."""
-        among = [c for c in status.citizens if c.alive and c.pid and c.node_id]
-        among = [c for c in among if c.seat in SEATS[strike.part] and c.id not in self._hit]
-        if not among:
-            raise NotNow(f"no {strike.part} answers")
-        chosen = among[strike.pick(len(among))]
+        `FaultSkipped` if no such citizen answers, or too few voters would be left."""
+        candidates = [c for c in status.citizens if c.alive and c.pid and c.node_id]
+        candidates = [
+            c for c in candidates if c.seat in SEATS[strike.part] and c.id not in self._hit
+        ]
+        if not candidates:
+            raise FaultSkipped(f"no {strike.part} answers")
+        chosen = candidates[strike.pick(len(candidates))]
         self.hit(status, [chosen.id])
         return chosen
 
-    def crowd(self, strike: Strike, status: IslandStatus) -> list[CitizenStatus]:
-        """A majority of the voters. Raises `NotNow` if too few of them answer, or if citizens have
-        been hit already."""
+    def majority_victims(self, strike: Strike, status: IslandStatus) -> list[CitizenStatus]:
+        """A majority of the voters. Raises `FaultSkipped` if too few of them answer, or if citizens
+        have been hit already."""
         voters = [c for c in _voters(status) if c.alive and c.pid]
         wanted = len(_voters(status)) // 2 + 1
         if len(voters) < wanted or self._hit:
-            raise NotNow("too few voters answer")
+            raise FaultSkipped("too few voters answer")
         first = strike.pick(len(voters))
         chosen = [*voters[first:], *voters[:first]][:wanted]
         self._hit.update(citizen.id for citizen in chosen)
         return chosen
 
     def hit(self, status: IslandStatus, citizens: Sequence[str]) -> None:
-        """Note that these citizens are hit in this round. Raises `NotNow` if no majority of the
-        voters would be left; then they must not be hit."""
+        """Note that these citizens are hit in this round. Raises `FaultSkipped` if no majority of
+        the voters would be left; then they must not be hit."""
         hit = self._hit | set(citizens) | {c.id for c in status.citizens if not c.alive}
         voters = [citizen.id for citizen in _voters(status)]
         if 2 * len(hit.intersection(voters)) >= len(voters):
-            raise NotNow("it would leave no majority of the voters")
+            raise FaultSkipped("it would leave no majority of the voters")
         self._hit.update(citizens)
 
     # -- recovery -----------------------------------------------------------------------------
 
-    def await_rest(self, limit_s: float) -> str | None:
+    def await_recovery(self, limit_s: float) -> str | None:
         """Wait until all nodes are alive, and the island has its size and all citizens answer.
-        Nodes that Ray has given up are started again. Returns None, or what is still wrong after
-        `limit_s` seconds."""
-        deadline = time.monotonic() + limit_s
+        Nodes that Ray has given up are started again. Returns None, or the problem that remains
+        after `limit_s` seconds."""
+        deadline = Deadline(limit_s)
         missed: dict[str, float] = {}
         while True:
             try:
-                wrong = self._unrest(missed)
+                problem = self._find_problem(missed)
             except (IslandError, DriverFailed) as error:
-                wrong = str(error)
-            if wrong is None or time.monotonic() > deadline:
-                return wrong
-            time.sleep(_LOOK_S)
+                problem = str(error)
+            if problem is None or deadline.expired:
+                return problem
+            time.sleep(_POLL_INTERVAL_S)
 
-    def _unrest(self, missed: dict[str, float]) -> str | None:
-        gone = self._gone(missed)
+    def _find_problem(self, missed: dict[str, float]) -> str | None:
+        gone = self._restart_dead_nodes(missed)
         if gone:
             return f"these nodes are not alive: {', '.join(gone)}"
-        self._look()
+        self._refresh_nodes()
         status = self.status()
         silent = [citizen.id for citizen in status.citizens if not citizen.alive]
         if silent:
@@ -137,7 +140,7 @@ class Scene:
             return f"the target is {status.population} citizens, not {self.population}"
         return None if status.shaped else "; ".join(status.underway) or "citizens are missing"
 
-    def _gone(self, missed: dict[str, float]) -> list[str]:
+    def _restart_dead_nodes(self, missed: dict[str, float]) -> list[str]:
         """The addresses of the breakable nodes that are not alive. Starts them again after a
         while."""
         living, now = {node.address for node in nodes()}, time.monotonic()
@@ -145,12 +148,12 @@ class Scene:
         for address in missed.keys() - set(gone):
             del missed[address]
         for address, at in list(self._started.items()):
-            if address in living and now - at > _SURE_S:
+            if address in living and now - at > _STARTED_AFTER_S:
                 del self._started[address]  # it may be lost and started again
         for address in gone:
             since = missed.setdefault(address, now)
-            again = now - self._started.get(address, float("-inf")) > _AGAIN_S
-            if now - since > _MISSED_S and again:
+            may_retry = now - self._started.get(address, float("-inf")) > _RESTART_INTERVAL_S
+            if now - since > _RESTART_AFTER_S and may_retry:
                 self.start(address)
         return gone
 
@@ -167,11 +170,11 @@ def _voters(status: IslandStatus) -> list[CitizenStatus]:
 
 def kill(pid: int, signal: Signals = SIGKILL) -> None:
     """Kill the process of a Ray actor on this node, or send it another signal. Does nothing if it
-    has ended already. Raises `NotNow` if the process is no Ray actor: its id may have been given to
-    another one."""
+    has ended already. Raises `FaultSkipped` if the process is no Ray actor: its id may have been
+    given to another one."""
     with suppress(ProcessLookupError):
         title = command_line(pid)
         if title.startswith("ray::"):
             os.kill(pid, signal)
         elif title:  # it is empty if the process has ended or is just starting
-            raise NotNow(f"process {pid} is no longer a Ray actor")
+            raise FaultSkipped(f"process {pid} is no longer a Ray actor")

@@ -6,6 +6,9 @@ from typing import Any
 
 from paxos_ray.core.errors import PaxosError
 from paxos_ray.machines.errors import MachineError
+from paxos_ray.machines.values.reprs import safe_repr
+
+_MAX_ARGUMENT_TEXT = 100
 
 
 class UnheardError(UserWarning):
@@ -14,11 +17,12 @@ class UnheardError(UserWarning):
 
 
 class Diverged(PaxosError, AssertionError):
-    """The two copies of an object differ after the same calls. So would replicas.
+    """The two copies of an object differ after the same calls, so its replicas would differ, too.
 
     `object` is the class's name, `call` the number of the call (0 is the deployment), and `method`
-    what was called, with `args` and `kwargs`. `what` differs: the result, the state, …; `path` is
-    where in it, for example `.items['a'].left`; `first` and `second` are the two values as text.
+    the called method, with `args` and `kwargs`. `what` says whether the result, the state or
+    something else differs. `path` locates the difference, for example `.items['a'].left`; `first`
+    and `second` are the two values as text.
     """
 
     def __init__(
@@ -39,13 +43,18 @@ class Diverged(PaxosError, AssertionError):
         self.what, self.path, self.first, self.second = what, path, first, second
 
     def __str__(self) -> str:
-        given = [_short(each) for each in self.args_of_call]
-        given += [f"{name}={_short(value)}" for name, value in self.kwargs_of_call.items()]
+        arguments = [safe_repr(value, _MAX_ARGUMENT_TEXT) for value in self.args_of_call]
+        arguments += [
+            f"{name}={safe_repr(value, _MAX_ARGUMENT_TEXT)}"
+            for name, value in self.kwargs_of_call.items()
+        ]
         where = f" at {self.path}" if self.path else ""
-        told = f"call {self.call}, {self.object}.{self.method}({', '.join(given)}): {self.what}"
+        summary = (
+            f"call {self.call}, {self.object}.{self.method}({', '.join(arguments)}): {self.what}"
+        )
         if not self.first and not self.second:
-            return told + where
-        return f"{told}{where}\n  one copy:  {self.first}\n  the other: {self.second}"
+            return summary + where
+        return f"{summary}{where}\n  one copy:  {self.first}\n  the other: {self.second}"
 
 
 class NotCheckedFirst(MachineError, AssertionError):
@@ -55,8 +64,3 @@ class NotCheckedFirst(MachineError, AssertionError):
 
 class CopyLost(PaxosError, RuntimeError):
     """The process of a copy has ended, or has not answered in time."""
-
-
-def _short(value: Any) -> str:
-    text = repr(value)
-    return text if len(text) <= 100 else text[:97] + "…"

@@ -1,4 +1,4 @@
-"""The verdict on invented histories: it must find each planted error."""
+"""The checks on invented histories: they must find each planted error."""
 
 from __future__ import annotations
 
@@ -6,15 +6,15 @@ from collections import Counter
 from collections.abc import Sequence
 
 from paxos_ray.chaos import checks
-from paxos_ray.chaos.checks import MOST, Book, Tale, Told
-from paxos_ray.chaos.random_calls import own
+from paxos_ray.chaos.checks import MAX_LISTED, CallHistory, CallReport, ObservedLog
+from paxos_ray.chaos.random_calls import private_counter
 from paxos_ray.core.position import Position
 from paxos_ray.machines.replica.log_entries import LogEntry, LogOperation
 from paxos_ray.simulation.histories.history import Operation
 
 RUN = "chaos-x"
 SESSION = Position(1, 2)
-MINE = own(RUN, "home-0.0")
+PRIVATE = private_counter(RUN, "home-0.0")
 
 
 def increment(
@@ -28,22 +28,22 @@ def read(at: int, result: int) -> Operation:
     return Operation("away-1.0/0", f"{RUN}/0/1", "value", (), at, at + 1, result)
 
 
-def told(entries: Sequence[tuple[int, Sequence[int]]]) -> Tale:
+def log_of(entries: Sequence[tuple[int, Sequence[int]]]) -> ObservedLog:
     """A log with one entry for each batch of increments, given as its first sequence number and the
     amounts. The results in the log are correct."""
-    tale, value = Tale(RUN), 0
+    log, value = ObservedLog(RUN), 0
     for number, (first, amounts) in enumerate(entries, 1):
         operations = []
         for sequence, n in enumerate(amounts, first):
             value += n
-            operations.append(LogOperation(sequence, MINE, "increment", (n,), value))
-        tale.add(LogEntry(Position(3, number), number, None, SESSION, tuple(operations)))
-    return tale
+            operations.append(LogOperation(sequence, PRIVATE, "increment", (n,), value))
+        log.add(LogEntry(Position(3, number), number, None, SESSION, tuple(operations)))
+    return log
 
 
-def mine(*results: tuple[int, int | None]) -> list[Operation]:
+def private_calls(*results: tuple[int, int | None]) -> list[Operation]:
     return [
-        increment(10 * at, n, result, MINE, "home-0.0/own")
+        increment(10 * at, n, result, PRIVATE, "home-0.0/own")
         for at, (n, result) in enumerate(results)
     ]
 
@@ -87,60 +87,60 @@ def test_a_history_with_an_unknown_method_is_not_decided() -> None:
 
 
 def test_operations_that_are_applied_once_are_good() -> None:
-    tale = told([(1, (1, 2)), (3, (3,)), (4, ())])
-    check = checks.exactly_once(mine((1, 1), (2, 3), (3, None), (4, None)), tale)
+    log = log_of([(1, (1, 2)), (3, (3,)), (4, ())])
+    check = checks.exactly_once(private_calls((1, 1), (2, 3), (3, None), (4, None)), log)
     assert check.good, check.wrong
     assert check.says == "2 acknowledged and 2 other operations compared with 3 entries of the log"
 
 
 def test_a_lost_operation_is_found() -> None:
-    check = checks.exactly_once(mine((1, 1), (2, 3)), told([(1, (1,))]))
-    assert any("acknowledged and is not applied" in each for each in check.wrong)
+    check = checks.exactly_once(private_calls((1, 1), (2, 3)), log_of([(1, (1,))]))
+    assert any("acknowledged and is not applied" in error for error in check.wrong)
 
 
 def test_an_operation_applied_twice_with_different_numbers_is_found() -> None:
-    check = checks.exactly_once(mine((1, 1)), told([(1, (1,)), (2, (1,))]))
-    assert any("applied 2 times" in each for each in check.wrong)
+    check = checks.exactly_once(private_calls((1, 1)), log_of([(1, (1,)), (2, (1,))]))
+    assert any("applied 2 times" in error for error in check.wrong)
 
 
 def test_an_operation_applied_twice_with_the_same_number_is_found() -> None:
-    check = checks.exactly_once(mine((1, 1)), told([(1, (1,)), (1, (1,))]))
-    assert any("and again at" in each for each in check.wrong)
+    check = checks.exactly_once(private_calls((1, 1)), log_of([(1, (1,)), (1, (1,))]))
+    assert any("and again at" in error for error in check.wrong)
 
 
 def test_an_operation_with_an_unknown_outcome_is_applied_at_most_once() -> None:
-    check = checks.exactly_once(mine((1, None)), told([(1, (1,)), (2, (1,))]))
+    check = checks.exactly_once(private_calls((1, None)), log_of([(1, (1,)), (2, (1,))]))
     assert not check.good
 
 
 def test_an_operation_that_no_client_has_made_is_found() -> None:
-    check = checks.exactly_once(mine((1, 1)), told([(1, (1, 7))]))
-    assert any("is of nobody" in each for each in check.wrong)
+    check = checks.exactly_once(private_calls((1, 1)), log_of([(1, (1, 7))]))
+    assert any("is of nobody" in error for error in check.wrong)
 
 
 def test_a_wrong_answer_is_found() -> None:
-    check = checks.exactly_once(mine((1, 1), (2, 2)), told([(1, (1, 2))]))
-    assert any("2 was told, 3 is right" in each for each in check.wrong)
+    check = checks.exactly_once(private_calls((1, 1), (2, 2)), log_of([(1, (1, 2))]))
+    assert any("2 was told, 3 is right" in error for error in check.wrong)
 
 
 def test_results_in_the_log_are_checked() -> None:
-    tale = Tale(RUN)
-    operation = LogOperation(1, MINE, "increment", (1,), 2)
-    tale.add(LogEntry(Position(3, 1), 1, None, SESSION, (operation,)))
-    assert "returned 2 instead of 1" in checks.exactly_once(mine((1, 1)), tale).wrong[0]
+    log = ObservedLog(RUN)
+    operation = LogOperation(1, PRIVATE, "increment", (1,), 2)
+    log.add(LogEntry(Position(3, 1), 1, None, SESSION, (operation,)))
+    assert "returned 2 instead of 1" in checks.exactly_once(private_calls((1, 1)), log).wrong[0]
 
 
 def test_a_log_with_a_repeated_position_is_found() -> None:
-    tale = told([(1, (1,)), (2, (2,))])
-    tale.add(LogEntry(Position(3, 2), 3))
-    assert tale.wrong == ["the log has 3/2 after 3/2"]
+    log = log_of([(1, (1,)), (2, (2,))])
+    log.add(LogEntry(Position(3, 2), 3))
+    assert log.wrong == ["the log has 3/2 after 3/2"]
 
 
 def test_operations_on_other_objects_are_ignored() -> None:
-    tale = Tale(RUN)
+    log = ObservedLog(RUN)
     operation = LogOperation(1, "sold", "increment", (1,), 17)
-    tale.add(LogEntry(Position(3, 1), 1, None, SESSION, (operation,)))
-    assert checks.exactly_once([], tale).good
+    log.add(LogEntry(Position(3, 1), 1, None, SESSION, (operation,)))
+    assert checks.exactly_once([], log).good
 
 
 # -- the rest -------------------------------------------------------------------------------------
@@ -163,34 +163,34 @@ def test_a_fault_that_was_not_tried_is_bad() -> None:
 def test_errors_that_no_fault_explains() -> None:
     assert checks.undisturbed([], 1).good
     assert not checks.undisturbed([], 0).good
-    troubles = ["KeyError: 7"] * 3
-    assert checks.undisturbed(troubles, 1).wrong == ("KeyError: 7 (3 times)",)
+    errors = ["KeyError: 7"] * 3
+    assert checks.undisturbed(errors, 1).wrong == ("KeyError: 7 (3 times)",)
 
 
 def test_only_some_of_many_errors_are_shown() -> None:
-    check = checks.healed([f"round {number}" for number in range(MOST + 5)])
-    assert len(check.wrong) == MOST + 1
+    check = checks.healed([f"round {number}" for number in range(MAX_LISTED + 5)])
+    assert len(check.wrong) == MAX_LISTED + 1
     assert check.wrong[-1] == "and 5 more"
 
 
 # -- reports of clients ---------------------------------------------------------------------------
 
 
-def test_a_book_counts_repeated_reports_once_in_any_order() -> None:
-    begun = Told(1, increment(5, 2, None))
-    ended = Told(1, increment(5, 2, 2), 6)
+def test_a_history_counts_repeated_reports_once_in_any_order() -> None:
+    begun = CallReport(1, increment(5, 2, None))
+    ended = CallReport(1, increment(5, 2, 2), 6)
     for order in ([begun, ended], [ended, begun], [begun, ended, begun, ended]):
-        book = Book(RUN)
-        book.add(order)
-        assert book.shared() == [ended.operation]
-        assert book.answered == 1
+        history = CallHistory(RUN)
+        history.add(order)
+        assert history.shared() == [ended.operation]
+        assert history.answered == 1
 
 
-def test_a_book_keeps_unfinished_calls() -> None:
-    book = Book(RUN)
-    book.add([Told(1, increment(5, 2, None)), Told(2, *mine((3, None)))])
-    book.add(["KeyError: 1"])
-    assert [operation.arguments for operation in book.shared()] == [(2,)]
-    assert [operation.arguments for operation in book.owned()] == [(3,)]
-    assert book.answered == 0
-    assert len(book.troubles) == 1
+def test_a_history_keeps_unfinished_calls() -> None:
+    history = CallHistory(RUN)
+    history.add([CallReport(1, increment(5, 2, None)), CallReport(2, *private_calls((3, None)))])
+    history.add(["KeyError: 1"])
+    assert [operation.arguments for operation in history.shared()] == [(2,)]
+    assert [operation.arguments for operation in history.owned()] == [(3,)]
+    assert history.answered == 0
+    assert len(history.errors) == 1

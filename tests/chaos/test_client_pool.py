@@ -8,19 +8,19 @@ from typing import Any, NamedTuple
 import pytest
 
 from paxos_ray.chaos import client, client_pool
-from paxos_ray.chaos.checks import Book
-from paxos_ray.chaos.client_pool import Crew
+from paxos_ray.chaos.checks import CallHistory
+from paxos_ray.chaos.client_pool import ClientPool
 from paxos_ray.chaos.random_calls import Load
 from paxos_ray.wire.errors import TimedOut
 from paxos_ray.wire.signing import Credentials, credentials_of
 
 LOAD = Load("chaos-x", 1, 2, 10.0, 0, 600.0)
-AUTHORITY = credentials_of("shop", "correct horse battery staple")
+CREDENTIALS = credentials_of("shop", "correct horse battery staple")
 
 
 class FakeIsland(NamedTuple):
     name: str = "shop"
-    credentials: Credentials = AUTHORITY
+    credentials: Credentials = CREDENTIALS
 
 
 class FakeLedger:
@@ -46,7 +46,7 @@ class FakeTask:
         return self.ledger.closed
 
     def result(self, timeout_s: float) -> None:
-        assert self.ledger.closed, "nobody has told it to end"
+        assert self.ledger.closed, "the client was not asked to end"
         self.awaited = True
 
 
@@ -71,24 +71,24 @@ class FakeCluster:
 
 @pytest.fixture
 def cluster(monkeypatch: pytest.MonkeyPatch) -> FakeCluster:
-    made = FakeCluster()
-    monkeypatch.setattr(client_pool.Ledger, "open", lambda: made.ledger)
-    monkeypatch.setattr(client_pool, "nodes", made.nodes)
-    monkeypatch.setattr(client_pool, "start", made.start)
-    return made
+    fake = FakeCluster()
+    monkeypatch.setattr(client_pool.Ledger, "open", lambda: fake.ledger)
+    monkeypatch.setattr(client_pool, "nodes", fake.nodes)
+    monkeypatch.setattr(client_pool, "start", fake.start)
+    return fake
 
 
-def made() -> Crew:
+def make_pool() -> ClientPool:
     island: Any = FakeIsland()
-    return Crew(island, LOAD, 3, "home", Book("chaos-x"))
+    return ClientPool(island, LOAD, 3, "home", CallHistory("chaos-x"))
 
 
 def test_clients_get_the_credentials_of_the_island(
     cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    own = made()
-    own.begin()
-    own.end()
+    pool = make_pool()
+    pool.begin()
+    pool.end()
     assert len(cluster.tasks) == 3
     asked: list[tuple[str, Credentials]] = []
 
@@ -103,20 +103,20 @@ def test_clients_get_the_credentials_of_the_island(
         raise Entered
 
     monkeypatch.setattr(client, "connect", enter)
-    monkeypatch.setattr(client, "Client", no_client)
+    monkeypatch.setattr(client, "ChaosClient", no_client)
     for task in cluster.tasks:
         with pytest.raises(Entered):
             client.run(*task.arguments)
-    assert asked == [("shop", AUTHORITY)] * 3
+    assert asked == [("shop", CREDENTIALS)] * 3
 
 
 def test_started_clients_end_if_others_cannot_be_started(
     cluster: FakeCluster,
 ) -> None:
     cluster.room = 2
-    own = made()
+    pool = make_pool()
     with pytest.raises(TimedOut):
-        own.begin()
-    own.end()
+        pool.begin()
+    pool.end()
     assert cluster.ledger.closed
     assert [task.awaited for task in cluster.tasks] == [True, True]

@@ -11,10 +11,10 @@ from typing import Any
 import pytest
 
 from paxos_ray.chaos import faults
-from paxos_ray.chaos.errors import FaultRefused, NotNow
+from paxos_ray.chaos.errors import FaultRefused, FaultSkipped
 from paxos_ray.chaos.faults import FAULTS, RPC, RPC_EXAMPLE
 from paxos_ray.chaos.schedule import KINDS, LASTING, Strike
-from paxos_ray.chaos.target import Scene, kill
+from paxos_ray.chaos.target import Target, kill
 from paxos_ray.island.status import CitizenStatus, CoordinatorStatus, IslandStatus, NodeStatus
 from paxos_ray.wire.errors import NotEnoughCitizens, TimedOut
 from paxos_ray.wire.settings import Limits
@@ -30,13 +30,13 @@ def citizen(number: int, alive: bool = True) -> CitizenStatus:
 
 def status(citizens: int = 6, dead: tuple[int, ...] = ()) -> IslandStatus:
     """A status with citizen n on node n, and the coordinator on a node without citizens."""
-    everybody = tuple(citizen(number, number not in dead) for number in range(citizens))
+    members = tuple(citizen(number, number not in dead) for number in range(citizens))
     nodes = tuple(
         NodeStatus(f"node{n}", f"10.0.0.{n}", "", True, (), n == 9, False) for n in (*range(6), 9)
     )
     coordinator = CoordinatorStatus(99, "node9")
     return IslandStatus(
-        "shop", "r", citizens, True, None, (), coordinator, everybody, (), Limits(), (), nodes
+        "shop", "r", citizens, True, None, (), coordinator, members, (), Limits(), (), nodes
     )
 
 
@@ -73,14 +73,14 @@ class FakeDriver:
         self.done.append(f"start {address}")
 
 
-class FakeScene(Scene):
-    def __init__(self, seen: IslandStatus, driver: FakeDriver | None = None) -> None:
+class FakeTarget(Target):
+    def __init__(self, current: IslandStatus, driver: FakeDriver | None = None) -> None:
         self.island: Any = FakeIsland()
         self.population = 3
         self.driver = driver
         self.breakable = () if driver is None else tuple(driver.hosts())
-        self.addresses = {node.id: node.address for node in seen.nodes}
-        self.seen = seen
+        self.addresses = {node.id: node.address for node in current.nodes}
+        self.current = current
         self.done: list[tuple[str, str, tuple[Any, ...]]] = []
         self.lost: set[str] = set()
         self._hit = set()
@@ -88,13 +88,13 @@ class FakeScene(Scene):
         self.undo = ExitStack()
 
     def status(self) -> IslandStatus:
-        return self.seen
+        return self.current
 
     def begin(self, kind: str, part: str, draw: float = 0.0, majority: bool = False) -> str:
         """Begin a fault. `undo.close` ends all that were begun."""
         return FAULTS[kind](self, Strike(kind, part, draw, majority), self.undo.callback)
 
-    def living(self, node: str | None) -> bool:
+    def is_alive(self, node: str | None) -> bool:
         return node not in self.lost
 
     def on(self, node: str, function: Callable[..., Any], *arguments: Any) -> Any:
@@ -103,133 +103,134 @@ class FakeScene(Scene):
 
 
 def test_the_leader_is_killed() -> None:
-    scene = FakeScene(status())
-    assert scene.begin("kill", "leader") == "c0, leader killed"
-    assert scene.done == [("node0", kill.__name__, (100,))]
+    target = FakeTarget(status())
+    assert target.begin("kill", "leader") == "c0, leader killed"
+    assert target.done == [("node0", kill.__name__, (100,))]
 
 
 def test_a_voter_is_any_voting_citizen_except_the_leader() -> None:
     drawn = set()
     for number in range(20):
-        scene = FakeScene(status())
-        drawn.add(scene.victim(Strike("kill", "voter", number / 20), scene.seen).id)
+        target = FakeTarget(status())
+        drawn.add(target.victim(Strike("kill", "voter", number / 20), target.current).id)
     assert drawn == {"c1", "c2", "c3", "c4"}
 
 
 def test_a_frozen_citizen_is_continued_unless_its_node_is_gone() -> None:
-    scene = FakeScene(status())
-    scene.begin("freeze", "voter")
-    scene.undo.close()
-    scene.undo.close()
-    assert scene.done == [
+    target = FakeTarget(status())
+    target.begin("freeze", "voter")
+    target.undo.close()
+    target.undo.close()
+    assert target.done == [
         ("node1", kill.__name__, (101, SIGSTOP)),
         ("node1", kill.__name__, (101, SIGCONT)),
     ]
-    scene.lost.add("node1")
-    scene.begin_round()
-    scene.begin("freeze", "leader")
-    scene.begin("freeze", "voter")
-    scene.undo.close()
-    assert [node for node, _, done in scene.done if SIGCONT in done] == ["node1", "node0"]
+    target.lost.add("node1")
+    target.begin_round()
+    target.begin("freeze", "leader")
+    target.begin("freeze", "voter")
+    target.undo.close()
+    assert [node for node, _, done in target.done if SIGCONT in done] == ["node1", "node0"]
 
 
 def test_never_more_than_a_minority_is_hit_in_one_round() -> None:
-    scene = FakeScene(status())
-    scene.begin("kill", "leader")
-    scene.begin("kill", "voter")
-    with pytest.raises(NotNow, match="majority"):
-        scene.begin("kill", "voter")
-    assert len(scene.done) == 2
-    scene.begin_round()
-    scene.begin("kill", "leader")
+    target = FakeTarget(status())
+    target.begin("kill", "leader")
+    target.begin("kill", "voter")
+    with pytest.raises(FaultSkipped, match="majority"):
+        target.begin("kill", "voter")
+    assert len(target.done) == 2
+    target.begin_round()
+    target.begin("kill", "leader")
 
 
 def test_dead_citizens_count_as_hit() -> None:
-    scene = FakeScene(status(dead=(3, 4)))
-    with pytest.raises(NotNow, match="majority"):
-        scene.begin("kill", "leader")
-    scene = FakeScene(status(citizens=3, dead=(1,)))
-    with pytest.raises(NotNow):
-        scene.begin("freeze", "voter")
-    assert scene.done == []
+    target = FakeTarget(status(dead=(3, 4)))
+    with pytest.raises(FaultSkipped, match="majority"):
+        target.begin("kill", "leader")
+    target = FakeTarget(status(citizens=3, dead=(1,)))
+    with pytest.raises(FaultSkipped):
+        target.begin("freeze", "voter")
+    assert target.done == []
 
 
 def test_a_constituent_may_be_hit_in_addition() -> None:
-    scene = FakeScene(status(dead=(3, 4)))
-    assert scene.begin("kill", "any", 0.999) == "c5, constituent killed"
+    target = FakeTarget(status(dead=(3, 4)))
+    assert target.begin("kill", "any", 0.999) == "c5, constituent killed"
 
 
 def test_a_majority_is_frozen_on_request() -> None:
-    scene = FakeScene(status())
-    scene.begin("freeze", "leader", majority=True)
-    assert [node for node, _, _ in scene.done] == ["node0", "node1", "node2"]
-    with pytest.raises(NotNow):
-        scene.begin("freeze", "leader", majority=True)
+    target = FakeTarget(status())
+    target.begin("freeze", "leader", majority=True)
+    assert [node for node, _, _ in target.done] == ["node0", "node1", "node2"]
+    with pytest.raises(FaultSkipped):
+        target.begin("freeze", "leader", majority=True)
 
 
 def test_the_coordinator_is_killed() -> None:
-    scene = FakeScene(status())
-    scene.begin("coordinator", "coordinator")
-    assert scene.done == [("node9", kill.__name__, (99,))]
+    target = FakeTarget(status())
+    target.begin("coordinator", "coordinator")
+    assert target.done == [("node9", kill.__name__, (99,))]
 
 
 def test_the_island_scales_and_comes_back_to_its_size() -> None:
-    scene = FakeScene(status())
-    assert scene.begin("scale", "up", 0.9) == "scaled from 3 to 5"
-    scene.undo.close()
-    assert scene.begin("scale", "down") == "scaled from 3 to 4"
-    assert scene.island.scaled == [5, 3, 2, 4]
+    target = FakeTarget(status())
+    assert target.begin("scale", "up", 0.9) == "scaled from 3 to 5"
+    target.undo.close()
+    assert target.begin("scale", "down") == "scaled from 3 to 4"
+    assert target.island.scaled == [5, 3, 2, 4]
 
 
 def test_a_node_is_cut_off() -> None:
-    scene = FakeScene(status(), driver := FakeDriver())
-    what = scene.begin("partition", "voter")
-    assert what == "10.0.0.1 cut off, with c1, majority"
+    target = FakeTarget(status(), driver := FakeDriver())
+    description = target.begin("partition", "voter")
+    assert description == "10.0.0.1 cut off, with c1, majority"
     (pairs,) = driver.done
     others = [f"10.0.0.{n}" for n in (0, 2, 3, 4, 5, 9)]
     assert pairs == sorted([(o, "10.0.0.1") for o in others] + [("10.0.0.1", o) for o in others])
-    scene.undo.close()
+    target.undo.close()
     assert driver.done[-1] == "heal"
 
 
 @pytest.mark.parametrize("draw", [0.25, 0.251])
 def test_a_node_is_cut_off_one_way(draw: float) -> None:
-    scene = FakeScene(status(), driver := FakeDriver())
-    what = scene.begin("oneway", "coordinator", draw)
+    target = FakeTarget(status(), driver := FakeDriver())
+    description = target.begin("oneway", "coordinator", draw)
     (pairs,) = driver.done
     assert len(pairs) == 6
     (mute,) = {pair[0] == "10.0.0.9" for pair in pairs}
     assert (
-        what == f"10.0.0.9 {'can only receive' if mute else 'can only send'}, with the coordinator"
+        description
+        == f"10.0.0.9 {'can only receive' if mute else 'can only send'}, with the coordinator"
     )
 
 
 def test_a_node_dies_and_is_started_again() -> None:
-    scene = FakeScene(status(), driver := FakeDriver())
-    scene.begin("node", "voter", 0.999)
-    scene.undo.close()
+    target = FakeTarget(status(), driver := FakeDriver())
+    target.begin("node", "voter", 0.999)
+    target.undo.close()
     assert driver.done == ["kill 10.0.0.4", "start 10.0.0.4"]
 
 
 def test_only_nodes_of_the_driver_are_broken() -> None:
-    scene = FakeScene(status(), driver := FakeDriver())
+    target = FakeTarget(status(), driver := FakeDriver())
     for kind in ("partition", "oneway", "node"):
-        with pytest.raises(NotNow, match="may be broken"):
-            scene.begin(kind, "leader")  # on 10.0.0.0, unknown to the driver
-        scene.undo.close()
+        with pytest.raises(FaultSkipped, match="may be broken"):
+            target.begin(kind, "leader")  # on 10.0.0.0, unknown to the driver
+        target.undo.close()
     assert set(driver.done) <= {"heal"}
 
 
 def test_unavailable_faults_are_refused_with_their_requirements() -> None:
     with pytest.raises(FaultRefused) as refused:
-        faults.check(("kill", "partition", "node", "rpc"), FakeScene(status()))
-    told = str(refused.value)
-    assert "\npartition: " in told
-    assert "\nnode: " in told
-    assert "--driver" in told
-    assert RPC in told
-    assert "is not set on 10.0.0.1, " in told  # it is set on node 0
-    assert "kill: " not in told
+        faults.check(("kill", "partition", "node", "rpc"), FakeTarget(status()))
+    message = str(refused.value)
+    assert "\npartition: " in message
+    assert "\nnode: " in message
+    assert "--driver" in message
+    assert RPC in message
+    assert "is not set on 10.0.0.1, " in message  # it is set on node 0
+    assert "kill: " not in message
 
 
 def test_every_kind_can_begin_or_lasts_for_the_whole_run() -> None:
@@ -237,15 +238,15 @@ def test_every_kind_can_begin_or_lasts_for_the_whole_run() -> None:
 
 
 def test_available_faults_are_not_refused() -> None:
-    scene = FakeScene(status(citizens=1), FakeDriver())
-    faults.check(KINDS, scene)
+    target = FakeTarget(status(citizens=1), FakeDriver())
+    faults.check(KINDS, target)
 
 
 def test_a_driver_of_another_cluster_is_refused() -> None:
-    scene = FakeScene(status(), FakeDriver())
-    scene.breakable = ("192.168.0.1",)
+    target = FakeTarget(status(), FakeDriver())
+    target.breakable = ("192.168.0.1",)
     with pytest.raises(FaultRefused, match="no node of this cluster"):
-        faults.check(("partition",), scene)
+        faults.check(("partition",), target)
 
 
 def test_the_document_and_the_refusal_show_the_same_variable() -> None:

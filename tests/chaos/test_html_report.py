@@ -16,7 +16,7 @@ from paxos_ray.cli.commands.chaos import findings_json, show
 HOSTILE = "<script>alert('&')</script>"
 
 
-def made(*, wrong: tuple[str, ...] = ()) -> Findings:
+def make_findings(*, wrong: tuple[str, ...] = ()) -> Findings:
     findings = Findings("shop", Plan(("kill", "node", "rpc"), 60.0, 17))
     findings.seconds = 61.0
     findings.calls = Counter(increment=1_200, value=34)
@@ -57,7 +57,7 @@ class Tags(HTMLParser):
 
 
 def test_the_page_is_complete_and_has_no_scripts() -> None:
-    text = page(made(wrong=(f"{HOSTILE} was lost",)))
+    text = page(make_findings(wrong=(f"{HOSTILE} was lost",)))
     tags = Tags()
     tags.feed(text)
     assert tags.open == []
@@ -70,8 +70,8 @@ def test_the_page_is_complete_and_has_no_scripts() -> None:
 
 
 def test_the_page_shows_the_verdict() -> None:
-    assert re.search(r'class="verdict good">Good<', page(made()))
-    assert re.search(r'class="verdict bad">BAD<', page(made(wrong=("lost",))))
+    assert re.search(r'class="verdict good">Good<', page(make_findings()))
+    assert re.search(r'class="verdict bad">BAD<', page(make_findings(wrong=("lost",))))
 
 
 def test_a_page_of_a_run_in_which_nothing_happened() -> None:
@@ -80,22 +80,22 @@ def test_a_page_of_a_run_in_which_nothing_happened() -> None:
 
 
 def test_json() -> None:
-    told = json.loads(json.dumps(findings_json(made(wrong=("lost",)))))
-    assert told["good"] is False
-    assert told["seed"] == 17
-    assert told["calls"] == {"increment": 1200, "value": 34}
-    assert told["pauses"] == {"kill": {"times": 1, "median_ms": 750.4, "worst_ms": 750.4}}
-    assert told["checks"][1]["wrong"] == ["lost"]
-    assert [fault["left_out"] for fault in told["faults"]] == [None, None, "no leader answers"]
+    report = json.loads(json.dumps(findings_json(make_findings(wrong=("lost",)))))
+    assert report["good"] is False
+    assert report["seed"] == 17
+    assert report["calls"] == {"increment": 1200, "value": 34}
+    assert report["pauses"] == {"kill": {"times": 1, "median_ms": 750.4, "worst_ms": 750.4}}
+    assert report["checks"][1]["wrong"] == ["lost"]
+    assert [fault["left_out"] for fault in report["faults"]] == [None, None, "no leader answers"]
 
 
 def test_on_the_terminal(capsys: pytest.CaptureFixture[str]) -> None:
-    show(made())
+    show(make_findings())
     out = capsys.readouterr().out
     assert "All checks passed." in out
     assert "750 ms" in out
     assert "seed 17" in out
-    show(made(wrong=("[3] was lost",)))
+    show(make_findings(wrong=("[3] was lost",)))
     out = capsys.readouterr().out
     assert "exactly once: [3] was lost" in out
     assert "BAD" in out

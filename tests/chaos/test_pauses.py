@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from paxos_ray.chaos.checks import Told
+from paxos_ray.chaos.checks import CallReport
 from paxos_ray.chaos.html_report import longest
 from paxos_ray.chaos.pauses import Event, Pauses, Wait, by_kind, measure, usual_ms, waits
 from paxos_ray.simulation.histories.history import Operation
@@ -23,9 +23,9 @@ def test_a_pause_is_the_longest_wait_from_the_fault_on() -> None:
 
 
 def test_a_skipped_fault_has_no_pause() -> None:
-    left_out = event("node", 10.0, 12.0, 13.0)._replace(why="no node")
-    assert measure([left_out], [Wait(10.0, 12.0)]) == [left_out]
-    assert by_kind([left_out]) == {}
+    skipped = event("node", 10.0, 12.0, 13.0)._replace(why="no node")
+    assert measure([skipped], [Wait(10.0, 12.0)]) == [skipped]
+    assert by_kind([skipped]) == {}
 
 
 def test_median_and_worst_by_kind() -> None:
@@ -39,10 +39,10 @@ def test_the_usual_wait_is_the_median_of_all_waits() -> None:
 
 
 def test_only_finished_calls_of_clients_at_home_count() -> None:
-    def told(client: str, ended: int | None) -> Told:
-        return Told(1, Operation(client, "x", "value", (), 2 * S, ended, 0), ended)
+    def report(client: str, ended: int | None) -> CallReport:
+        return CallReport(1, Operation(client, "x", "value", (), 2 * S, ended, 0), ended)
 
-    calls = [told("home-0.0/1", 3 * S), told("home-0.0/1", None), told("away-1.0/1", 9 * S)]
+    calls = [report("home-0.0/1", 3 * S), report("home-0.0/1", None), report("away-1.0/1", 9 * S)]
     assert waits(calls, S) == [Wait(1.0, 2.0)]
 
 

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from paxos_ray.chaos import run
-from paxos_ray.chaos.checks import Book
+from paxos_ray.chaos.checks import CallHistory
 from paxos_ray.chaos.faults import FAULTS, Undo
 from paxos_ray.chaos.run import Chaos, Plan
 from paxos_ray.chaos.schedule import Round, Strike
@@ -20,8 +20,8 @@ class FakeIsland:
     name = "shop"
     population = 3
 
-    def __init__(self, told: list[str]) -> None:
-        self.told = told
+    def __init__(self, actions: list[str]) -> None:
+        self.actions = actions
         self.left = ["sold"]
 
     def status(self) -> Any:
@@ -31,10 +31,10 @@ class FakeIsland:
         return self.left
 
     def retire(self, name: str) -> None:
-        self.told.append(f"{name.rpartition('/')[2]} retired")
+        self.actions.append(f"{name.rpartition('/')[2]} retired")
 
 
-class FakeScene:
+class FakeTarget:
     here = "home"
 
     def __init__(self, *_: object) -> None:
@@ -43,65 +43,65 @@ class FakeScene:
     def begin_round(self) -> None:
         pass
 
-    def await_rest(self, limit_s: float) -> str | None:
+    def await_recovery(self, limit_s: float) -> str | None:
         return None
 
 
 @contextmanager
-def observed(chaos: Chaos) -> Iterator[None]:
+def reading_log(chaos: Chaos) -> Iterator[None]:
     island: Any = chaos._island
-    island.told.append("log read")
+    island.actions.append("log read")
     try:
         yield
     finally:
-        island.told.append("log closed")
+        island.actions.append("log closed")
 
 
-class FakeCrew:
+class FakeClientPool:
     """Clients of one object. A test can set that they do not start, or get no answers."""
 
     starts = True
     answers = True
 
     def __init__(
-        self, island: FakeIsland, load: Any, _clients: int, _home: str, book: Book
+        self, island: FakeIsland, load: Any, _clients: int, _home: str, history: CallHistory
     ) -> None:
         self.island = island
         self.object = f"{load.run}/count"
-        self.book = book
+        self.history = history
 
     def begin(self) -> None:
-        self.island.told.append("clients started")
+        self.island.actions.append("clients started")
         self.island.left.append(self.object)
         if not self.starts:
             raise TimedOut("Ray does not list its nodes")
-        self.book.answered = int(self.answers)
+        self.history.answered = int(self.answers)
 
     def end(self) -> None:
-        self.island.told.append("clients ended")
+        self.island.actions.append("clients ended")
 
 
-def interrupted(scene: Any, strike: Strike, undo: Undo) -> str:
+def interrupted(target: Any, strike: Strike, undo: Undo) -> str:
     """A fault during which the user presses Ctrl-C."""
-    undo(scene.island.told.append, "fault ended")
+    undo(target.island.actions.append, "fault ended")
     raise KeyboardInterrupt
 
 
 @pytest.fixture
-def told(monkeypatch: pytest.MonkeyPatch) -> list[str]:
+def actions(monkeypatch: pytest.MonkeyPatch) -> list[str]:
     """The actions of the run, in order."""
     monkeypatch.setattr(run, "HEAL_S", 0.0)
-    monkeypatch.setattr(Chaos, "_observed", observed)
-    monkeypatch.setattr(run, "Crew", FakeCrew)
-    monkeypatch.setattr(run, "Scene", FakeScene)
+    monkeypatch.setattr(Chaos, "_reading_log", reading_log)
+    monkeypatch.setattr(run, "ClientPool", FakeClientPool)
+    monkeypatch.setattr(run, "Target", FakeTarget)
     return []
 
 
-def made(told: list[str]) -> Chaos:
-    island: Any = FakeIsland(told)
-    chaos = Chaos(island, Plan(("freeze",)), lambda what: None)
-    scene: Any = chaos._scene
-    scene.island = island
+def make_chaos(actions: list[str]) -> Chaos:
+    island: Any = FakeIsland(actions)
+    chaos = Chaos(island, Plan(("freeze",)), lambda message: None)
+    target: Any = chaos._target
+    target.island = island
     return chaos
 
 
@@ -110,30 +110,32 @@ END = ["clients ended", "log closed", "count retired"]
 
 @pytest.mark.parametrize("trouble", ["starts", "answers"])
 def test_clients_that_cannot_start_leave_nothing_behind(
-    told: list[str], monkeypatch: pytest.MonkeyPatch, trouble: str
+    actions: list[str], monkeypatch: pytest.MonkeyPatch, trouble: str
 ) -> None:
-    monkeypatch.setattr(FakeCrew, trouble, False)
+    monkeypatch.setattr(FakeClientPool, trouble, False)
     with pytest.raises(TimedOut):
-        made(told).run()
-    assert told == ["log read", "clients started", *END]
+        make_chaos(actions).run()
+    assert actions == ["log read", "clients started", *END]
 
 
 def test_after_an_interrupt_the_current_fault_is_undone(
-    told: list[str], monkeypatch: pytest.MonkeyPatch
+    actions: list[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     strikes = (Strike("freeze", "leader", 0.0),)
     monkeypatch.setattr(run, "rounds", lambda *_: [Round(1, 0.0, 0.0, strikes)])
     monkeypatch.setitem(FAULTS, "freeze", interrupted)
     with pytest.raises(KeyboardInterrupt):
-        made(told).run()
-    assert told == ["log read", "clients started", "fault ended", *END]
+        make_chaos(actions).run()
+    assert actions == ["log read", "clients started", "fault ended", *END]
 
 
-def test_without_the_log_no_client_starts(told: list[str], monkeypatch: pytest.MonkeyPatch) -> None:
+def test_without_the_log_no_client_starts(
+    actions: list[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
     def refuse(*_: object) -> None:
-        raise TimedOut("the log does not stand")
+        raise TimedOut("the log cannot be read")
 
-    monkeypatch.setattr(Chaos, "_observed", refuse)
+    monkeypatch.setattr(Chaos, "_reading_log", refuse)
     with pytest.raises(TimedOut):
-        made(told).run()
-    assert told == []
+        make_chaos(actions).run()
+    assert actions == []

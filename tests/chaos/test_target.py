@@ -10,7 +10,7 @@ from types import SimpleNamespace
 import pytest
 
 from paxos_ray.chaos import kill, target
-from paxos_ray.chaos.errors import NotNow
+from paxos_ray.chaos.errors import FaultSkipped
 
 
 def started(title: str) -> subprocess.Popen[bytes]:
@@ -30,7 +30,7 @@ def test_an_actor_is_killed_and_an_ended_process_is_ignored() -> None:
 def test_other_processes_are_not_killed() -> None:
     with started("sleep") as process:
         try:
-            with pytest.raises(NotNow, match="no longer a Ray actor"):
+            with pytest.raises(FaultSkipped, match="no longer a Ray actor"):
                 kill(process.pid)
             assert process.poll() is None
         finally:
@@ -50,15 +50,15 @@ def test_a_node_is_started_again_each_time_it_is_lost(monkeypatch: pytest.Monkey
     now, living = [1000.0], {"10.0.0.1"}
     monkeypatch.setattr(target, "time", SimpleNamespace(monotonic=lambda: now[0]))
     monkeypatch.setattr(target, "nodes", lambda: [SimpleNamespace(address=a) for a in living])
-    place = target.Scene.__new__(target.Scene)
-    place.driver, place._started = Driver(), {}  # type: ignore[assignment]
-    place.breakable = ["10.0.0.1", "10.0.0.2"]
+    instance = target.Target.__new__(target.Target)
+    instance.driver, instance._started = Driver(), {}  # type: ignore[assignment]
+    instance.breakable = ["10.0.0.1", "10.0.0.2"]
     missed: dict[str, float] = {}
 
     def after(seconds: float) -> list[str]:
         now[0] += seconds
-        gone = place._gone(missed)
-        return place.driver.started if gone else []  # type: ignore[union-attr]
+        gone = instance._restart_dead_nodes(missed)
+        return instance.driver.started if gone else []  # type: ignore[union-attr]
 
     assert [len(after(s)) for s in (0, 2, 2, 20, 20)] == [0, 0, 1, 1, 1]
     living.add("10.0.0.2")

@@ -1,4 +1,4 @@
-"""What a program does with an island: the same on a real one and on one in this process."""
+"""Programs that must behave the same on a real island and on one in this process."""
 
 from __future__ import annotations
 

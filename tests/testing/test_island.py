@@ -1,4 +1,4 @@
-"""An island in this process does what a real one does, and what a test asks for."""
+"""An island in this process behaves like a real one, and lets a test control time and faults."""
 
 from __future__ import annotations
 
@@ -29,8 +29,8 @@ from tests.testing.both import LIMIT_S, PROGRAMS
 
 @pytest.fixture
 def island() -> Iterator[testing.LocalIsland]:
-    with testing.island() as made:
-        yield made
+    with testing.island() as local:
+        yield local
 
 
 @pytest.mark.parametrize("program", PROGRAMS, ids=lambda program: program.__name__)
@@ -86,7 +86,9 @@ def test_a_call_without_an_answer_leaves_no_request(island: testing.LocalIsland)
     until(lambda: jobs.outcome(1) == jobs.outcome(2) == ("gone", None))
 
 
-def test_what_is_free_is_had_at_once_after_a_session_has_ended(island: testing.LocalIsland) -> None:
+def test_a_ready_item_is_taken_at_once_after_a_session_has_ended(
+    island: testing.LocalIsland,
+) -> None:
     island.queue("jobs").put("sum")
     island.end_session()
     assert island.queue("jobs").take(timeout_s=0).value == "sum"
@@ -122,7 +124,7 @@ def test_pytest_has_a_fixture(paxos_island: testing.LocalIsland) -> None:
     assert paxos_island.counter("visits").increment(1) == 1
 
 
-def test_it_ends(island: testing.LocalIsland) -> None:
+def test_an_island_that_is_shut_down_refuses_calls(island: testing.LocalIsland) -> None:
     other = island.another_client()
     with pytest.raises(TypeError, match="cannot be pickled"):
         pickle.dumps(island.counter("visits"))
@@ -195,30 +197,30 @@ class Clocks:
     def ring(self, what: str) -> None:
         self.rung.append((what, paxos_ray.context().stamp))
 
-    def told(self) -> list[tuple[str, int]]:
+    def history(self) -> list[tuple[str, int]]:
         return self.rung
 
 
-def test_what_is_due_already_delays_no_other_timer(island: testing.LocalIsland) -> None:
+def test_an_overdue_timer_delays_no_other_timer(island: testing.LocalIsland) -> None:
     rung = [("now", 0), ("often", 10), ("often", 20), ("often", 30)]
     clocks = island.deploy("clocks", Clocks)
     clocks.start()
     island.advance(35)
-    assert clocks.told() == rung
+    assert clocks.history() == rung
     with testing.twice(Clocks) as copies:
         copies.start()
         copies.advance(35)
-        assert copies.told() == rung
+        assert copies.history() == rung
 
 
 def test_time_passes_though_something_is_always_due(island: testing.LocalIsland) -> None:
     clocks = island.deploy("clocks", Clocks)
     clocks.again("ring")
     island.advance(100)
-    assert 5 < len({stamp for _, stamp in clocks.told()}) < 20
+    assert 5 < len({stamp for _, stamp in clocks.history()}) < 20
 
 
-async def _in_line(jobs: paxos_ray.Queue) -> asyncio.Task[Any]:
+async def _waiting_take(jobs: paxos_ray.Queue) -> asyncio.Task[Any]:
     """A task that waits for an item, and whose request was answered."""
     waiting = asyncio.create_task(jobs.take_async())
     while not await jobs.waiters.remote():
@@ -232,12 +234,12 @@ async def _give_up(waiting: asyncio.Task[Any]) -> None:
         await waiting
 
 
-def test_a_request_in_line_is_withdrawn_before_the_next_call(island: testing.LocalIsland) -> None:
+def test_a_waiting_request_is_withdrawn_before_the_next_call(island: testing.LocalIsland) -> None:
     jobs = island.queue("jobs")
 
     async def give_up() -> None:
         for number in range(20):
-            waiting = await _in_line(jobs)
+            waiting = await _waiting_take(jobs)
             with _client_stands_still():
                 await _give_up(waiting)
                 jobs.offer.remote(number)
@@ -250,13 +252,13 @@ def test_a_request_in_line_is_withdrawn_before_the_next_call(island: testing.Loc
 @contextmanager
 def _client_stands_still() -> Iterator[None]:
     """Meanwhile calls are neither sent nor answered, as on a busy machine."""
-    stands, goes_on = threading.Event(), threading.Event()
-    shared_loop().call_soon_threadsafe(lambda: (stands.set(), goes_on.wait(LIMIT_S)))
-    assert stands.wait(LIMIT_S)
+    stopped, resume = threading.Event(), threading.Event()
+    shared_loop().call_soon_threadsafe(lambda: (stopped.set(), resume.wait(LIMIT_S)))
+    assert stopped.wait(LIMIT_S)
     try:
         yield
     finally:
-        goes_on.set()
+        resume.set()
 
 
 @pytest.mark.parametrize("answered", [True, False])
@@ -266,7 +268,7 @@ def test_an_item_that_nobody_got_had_no_attempt(
     jobs = island.queue("jobs", attempts=1)
 
     async def give_up_too_late() -> None:
-        waiting = await _in_line(jobs)
+        waiting = await _waiting_take(jobs)
         jobs.put("late")  # the task does not learn that it has this one
         await _give_up(waiting)
 

@@ -26,8 +26,8 @@ from paxos_ray import (
     UnknownMethod,
 )
 from paxos_ray.testing import CopyLost, Diverged, NotCheckedFirst, Twice, twice, upgrade
-from paxos_ray.testing.determinism.fork_server import nursery
-from paxos_ray.testing.determinism.pair import NURSERIES, RENEWED_EVERY
+from paxos_ray.testing.determinism.fork_server import fork_server
+from paxos_ray.testing.determinism.pair import FORK_SERVERS, RENEWED_EVERY
 from tests.machines.users import Careful, Cellar, Inventory, Item, OutOfStock
 from tests.testing.flawed import (
     Alarm,
@@ -145,17 +145,22 @@ def test_a_flaw_is_reported_at_the_call_that_has_it(
         assert len(flawed.fine(n)) == n + 1
     with pytest.raises(Diverged) as caught:
         getattr(flawed, method)(*args)
-    told = caught.value
-    assert (told.object, told.call, told.method, told.args_of_call) == ("Flawed", 4, method, args)
-    assert told.path == path
-    assert told.first != told.second
-    assert f"Flawed.{method}(" in str(told)
+    diverged = caught.value
+    assert (diverged.object, diverged.call, diverged.method, diverged.args_of_call) == (
+        "Flawed",
+        4,
+        method,
+        args,
+    )
+    assert diverged.path == path
+    assert diverged.first != diverged.second
+    assert f"Flawed.{method}(" in str(diverged)
     with pytest.raises(Diverged) as again:
         flawed.looks()
-    assert again.value is told, "whoever goes on is told again"
+    assert again.value is diverged, "later calls raise the same error"
     with pytest.raises(Diverged):
         flawed.close()
-    assert str(pickle.loads(pickle.dumps(told))) == str(told)
+    assert str(pickle.loads(pickle.dumps(diverged))) == str(diverged)
 
 
 def test_an_exception_at_one_copy_only_is_found() -> None:
@@ -194,7 +199,7 @@ def test_an_incomplete_snapshot_is_found() -> None:
 def test_a_snapshot_that_restores_another_state_is_found() -> None:
     strange = twice(Strange)
     caught = until_diverged(lambda _: strange.add(1))
-    assert "newcomer" in caught.what
+    assert "saved and restored" in caught.what
     assert (caught.call, caught.path) == (RENEWED_EVERY, ".total")
 
 
@@ -234,11 +239,11 @@ def test_time_passes_only_by_calls_of_advance() -> None:
 def test_each_client_has_a_session_that_ends() -> None:
     with twice(Alarm, 10_000) as alarm:
         other = alarm.client(lifetime_ms=500)
-        mine, its = alarm.start(), other.start()
-        assert mine != its
+        mine, others = alarm.start(), other.start()
+        assert mine != others
         alarm.advance(501)
         assert alarm.state() == ([], False), "the owner's session has ended"
-        assert other.start() not in (mine, its), "it has another one now"
+        assert other.start() not in (mine, others), "it has another one now"
 
 
 def test_the_creation_of_the_object_is_compared() -> None:
@@ -254,7 +259,7 @@ def test_a_lost_copy_is_reported() -> None:
     with pytest.raises(CopyLost):
         ends.leave()
     with twice(Inventory, "a") as shop:
-        assert shop.left("a") == 0, "others live on"
+        assert shop.left("a") == 0, "other objects are not affected"
 
 
 def test_objects_cannot_be_pickled_or_called_after_close() -> None:
@@ -266,9 +271,9 @@ def test_objects_cannot_be_pickled_or_called_after_close() -> None:
         shop.add("a")
 
 
-def test_a_nursery_that_has_died_is_replaced() -> None:
-    for number in range(NURSERIES + 1):
-        nursery(number).close()
+def test_a_fork_server_that_has_died_is_replaced() -> None:
+    for number in range(FORK_SERVERS + 1):
+        fork_server(number).close()
     with twice(Inventory, "a", each=1) as shop:
         shop.renew()
         assert shop.left("a") == 1
@@ -317,8 +322,8 @@ def test_arguments_may_have_any_name() -> None:
         assert desk.names(1, 2) == ("", 1, 2)
 
 
-def test_an_upgrade_needs_what_twice_returned() -> None:
-    with pytest.raises(InvalidArgument, match="takes what `twice` returned"):
+def test_an_upgrade_needs_a_result_of_twice() -> None:
+    with pytest.raises(InvalidArgument, match="takes a result of `twice`"):
         upgrade(Alarm, Alarm)  # type: ignore[arg-type]
 
 
@@ -329,8 +334,8 @@ def test_an_upgrade_is_tried_on_both_copies() -> None:
             stock.items = len(stock.items)
 
         assert stock.left("a") == 2
-        diary = upgrade(stock, Counted, count)
-        assert diary.count() == 1
+        counted = upgrade(stock, Counted, count)
+        assert counted.count() == 1
 
     def order(stock: Any) -> None:
         stock.items = list({"rope", "sail", "mast", "keel", "deck"})

@@ -1,4 +1,4 @@
-"""Finds where two values differ, by looking into them part by part.
+"""Finds where two values differ, by comparing them part by part.
 
 The values are in different processes and may be large, so only digests of the parts are compared,
 one level at a time. A *route* identifies a part: the index of a part at each level.
@@ -11,13 +11,14 @@ from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
 
 from paxos_ray.machines.pickling.structural_digest import structural_digest
+from paxos_ray.machines.values.reprs import safe_repr
 
 Route = tuple[int, ...]
 
-DEEP = 64
+MAX_DEPTH = 64
 """The maximum depth, as a value may contain itself."""
 
-_MOST_TEXT = 300
+_MAX_TEXT = 300
 
 
 class Part(NamedTuple):
@@ -28,36 +29,36 @@ class Part(NamedTuple):
     value: bytes
 
 
-class View(NamedTuple):
+class ValueView(NamedTuple):
     """The value at a route: as text, and its parts in order."""
 
     text: str
     parts: list[Part]
 
 
-def view(value: Any, route: Route) -> View:
-    """Look at the part of `value` at that route."""
-    for place in route:
-        value = _parts(value)[place][2]
-    return View(
-        _text(value),
+def view(value: Any, route: Route) -> ValueView:
+    """A view of the part of `value` at that route."""
+    for index in route:
+        value = _parts(value)[index][2]
+    return ValueView(
+        safe_repr(value, _MAX_TEXT),
         [Part(label, digest(key), digest(part)) for label, key, part in _parts(value)],
     )
 
 
 def difference(
-    first: Callable[[Route], View], second: Callable[[Route], View]
+    first: Callable[[Route], ValueView], second: Callable[[Route], ValueView]
 ) -> tuple[str, str, str]:
     """The path to the smallest part in which two values differ, and both versions of it as text."""
     path = ""
     route: Route = ()
     while True:
         one, other = first(route), second(route)
-        place = _differing(one.parts, other.parts) if len(route) < DEEP else None
-        if place is None:
+        index = _differing(one.parts, other.parts) if len(route) < MAX_DEPTH else None
+        if index is None:
             return path, one.text, other.text
-        path += one.parts[place].label
-        route = (*route, place)
+        path += one.parts[index].label
+        route = (*route, index)
 
 
 def _differing(one: Sequence[Part], other: Sequence[Part]) -> int | None:
@@ -74,8 +75,8 @@ def _parts(value: Any) -> list[tuple[str, Any, Any]]:
     if kind in (list, tuple):
         return [(f"[{n}]", n, part) for n, part in enumerate(value)]
     if kind is dict:
-        return [(f"[{_text(key)}]", key, part) for key, part in value.items()]
-    if kind in _WHOLE or isinstance(value, type):
+        return [(f"[{safe_repr(key, _MAX_TEXT)}]", key, part) for key, part in value.items()]
+    if kind in _ATOMS or isinstance(value, type):
         return []
     try:
         reduce = copyreg.dispatch_table.get(kind)
@@ -83,13 +84,13 @@ def _parts(value: Any) -> list[tuple[str, Any, Any]]:
         if isinstance(reduced, str):
             return []
         _, arguments, state, items, pairs = (*reduced, None, None, None)[:5]
-        found = [(f"({n})", n, each) for n, each in enumerate(arguments)]
-        found += _attributes(state)
-        found += [(f"[{n}]", n, each) for n, each in enumerate(items or ())]
-        found += [(f"[{_text(key)}]", key, part) for key, part in pairs or ()]
-    except Exception:  # noqa: BLE001 - a user's class: it is looked at as a whole, then
+        parts = [(f"({n})", n, item) for n, item in enumerate(arguments)]
+        parts += _attributes(state)
+        parts += [(f"[{n}]", n, item) for n, item in enumerate(items or ())]
+        parts += [(f"[{safe_repr(key, _MAX_TEXT)}]", key, part) for key, part in pairs or ()]
+    except Exception:  # noqa: BLE001 - a user's class: it is then compared as a whole
         return []
-    return found
+    return parts
 
 
 def _attributes(state: Any) -> list[tuple[str, Any, Any]]:
@@ -100,7 +101,7 @@ def _attributes(state: Any) -> list[tuple[str, Any, Any]]:
     return [] if state is None else [("(state)", "", state)]
 
 
-_WHOLE = frozenset((type(None), bool, int, float, complex, str, bytes, bytearray, set, frozenset))
+_ATOMS = frozenset((type(None), bool, int, float, complex, str, bytes, bytearray, set, frozenset))
 
 
 def digest(value: Any) -> bytes:
@@ -109,11 +110,3 @@ def digest(value: Any) -> bytes:
         return structural_digest(value)
     except Exception:  # noqa: BLE001 - a user's class
         return b""
-
-
-def _text(value: Any) -> str:
-    try:
-        text = repr(value)
-    except Exception as error:  # noqa: BLE001 - a user's class
-        text = f"<{type(value).__qualname__}, whose repr raises {type(error).__name__}>"
-    return text if len(text) <= _MOST_TEXT else text[: _MOST_TEXT - 1] + "…"

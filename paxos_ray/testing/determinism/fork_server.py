@@ -1,7 +1,7 @@
 """Processes from which copies are forked. They never load the user's code themselves.
 
-Each nursery has its own hash seed, addresses, random numbers and clock, so a class that depends on
-any of these behaves differently in each.
+Each fork server has its own hash seed, addresses, random numbers and clock, so a class that depends
+on any of these behaves differently in each.
 """
 
 from __future__ import annotations
@@ -22,21 +22,21 @@ from weakref import finalize
 
 from paxos_ray.testing.errors import CopyLost
 
-PATIENCE_S = 180.0
+CALL_TIMEOUT_S = 180.0
 """The time limit for one call of a copy."""
 
-ENDING_S = 10.0
-"""The time limit for the end of a nursery."""
+EXIT_TIMEOUT_S = 10.0
+"""The time limit for the exit of a fork server."""
 
-ASTRAY_S = 400 * 86_400
-"""The difference between the clocks of one nursery and the next."""
+CLOCK_SKEW_S = 400 * 86_400
+"""The difference between the clocks of one fork server and the next."""
 
-_CODE = "from paxos_ray.testing.determinism.fork_server import nurse; nurse()"
-_nurseries: dict[tuple[int, int, str], Nursery] = {}
+_CODE = "from paxos_ray.testing.determinism.fork_server import serve_forks; serve_forks()"
+_servers: dict[tuple[int, int, str], ForkServer] = {}
 _ballast: list[bytearray] = []
 
 
-class Remote:
+class CopyConnection:
     """The test's connection to a copy. Raises `CopyLost`."""
 
     def __init__(self, connection: Connection) -> None:
@@ -44,32 +44,32 @@ class Remote:
         self.close = finalize(self, connection.close)
         """Let the copy end."""
 
-    def ask(self, verb: str, *arguments: Any) -> Callable[[], Any]:
+    def ask(self, method: str, *arguments: Any) -> Callable[[], Any]:
         """Start a call of a method of `Copy`. Returns a function that waits for the result."""
         try:
-            self._connection.send((verb, *arguments))
+            self._connection.send((method, *arguments))
         except OSError as error:
             raise CopyLost(f"the process of a copy has ended: {error}") from error
         return self._result
 
     def _result(self) -> Any:
         try:
-            if not self._connection.poll(PATIENCE_S):
-                raise CopyLost(f"a copy has not answered within {PATIENCE_S:g} s")
-            done, answer = self._connection.recv()
+            if not self._connection.poll(CALL_TIMEOUT_S):
+                raise CopyLost(f"a copy has not answered within {CALL_TIMEOUT_S:g} s")
+            succeeded, answer = self._connection.recv()
         except (EOFError, OSError) as error:
             raise CopyLost("the process of a copy has ended during a call") from error
-        if not done:
+        if not succeeded:
             raise CopyLost(f"a copy has failed:\n{answer}")
         return answer
 
 
-class Nursery:
-    """A process from which copies are forked. The clock of `number` 0 is right. `modules` are
-    loaded in advance."""
+class ForkServer:
+    """A process from which copies are forked. Only that of `number` 0 has the real time. `modules`
+    are loaded in advance."""
 
     def __init__(self, number: int, modules: str = "") -> None:
-        here, there = socket.socketpair()
+        parent_end, child_end = socket.socketpair()
         environment = {
             **os.environ,
             "PYTHONHASHSEED": str(number + 1),
@@ -77,27 +77,27 @@ class Nursery:
         }
         if number:
             environment["TZ"] = f"XXX{-6 - number}"
-        with there:
+        with child_end:
             self._process = subprocess.Popen(
-                [sys.executable, "-c", _CODE, str(there.fileno()), str(number), modules],
+                [sys.executable, "-c", _CODE, str(child_end.fileno()), str(number), modules],
                 env=environment,
-                pass_fds=(there.fileno(),),
+                pass_fds=(child_end.fileno(),),
                 stdin=subprocess.DEVNULL,
                 stdout=subprocess.DEVNULL,
                 stderr=subprocess.DEVNULL if number else None,
             )
-        self._control = here
-        self._of = os.getpid()
+        self._control = parent_end
+        self._owner_pid = os.getpid()
         atexit.register(self.close)
 
     def close(self) -> None:
         """End the process. Its copies remain while they are in use."""
-        if os.getpid() != self._of:
+        if os.getpid() != self._owner_pid:
             return  # a fork of the process that owns it
         with suppress(OSError), self._control:
             self._control.shutdown(socket.SHUT_RDWR)  # a forked process may hold it open
         try:
-            self._process.wait(ENDING_S)
+            self._process.wait(EXIT_TIMEOUT_S)
         except subprocess.TimeoutExpired:
             self._process.kill()
             self._process.wait()
@@ -107,31 +107,31 @@ class Nursery:
         """Whether the process is running."""
         return self._process.poll() is None
 
-    def copy(self) -> Remote:
+    def copy(self) -> CopyConnection:
         """Fork a new copy. Raises `CopyLost`."""
-        here, there = socket.socketpair()
-        with there:
+        parent_end, child_end = socket.socketpair()
+        with child_end:
             try:
-                socket.send_fds(self._control, [b"."], [there.fileno()])
+                socket.send_fds(self._control, [b"."], [child_end.fileno()])
             except OSError as error:
-                here.close()
-                raise CopyLost(f"no process for a copy: {error}") from error
-        return Remote(Connection(here.detach()))
+                parent_end.close()
+                raise CopyLost(f"the process of a copy could not be started:  {error}") from error
+        return CopyConnection(Connection(parent_end.detach()))
 
 
-def nursery(number: int) -> Nursery:
-    """The nursery with that number. It is started at the first call."""
+def fork_server(number: int) -> ForkServer:
+    """The fork server with that number. It is started at the first call."""
     # Each process has its own, since a fork must not use the pipes of its parent. If this process
     # uses Ray, classes are pickled with Ray's cloudpickle, which each copy would have to import.
     modules = "ray.cloudpickle" if "paxos_ray.transport" in sys.modules else ""
     key = (os.getpid(), number, modules)
-    if key not in _nurseries or not _nurseries[key].alive:
-        _nurseries[key] = Nursery(number, modules)
-    return _nurseries[key]
+    if key not in _servers or not _servers[key].alive:
+        _servers[key] = ForkServer(number, modules)
+    return _servers[key]
 
 
-def nurse() -> None:
-    """Run in a nursery: fork a copy for each request."""
+def serve_forks() -> None:
+    """The main function of a fork server: fork a copy for each request."""
     from paxos_ray.testing.determinism.replica_process import (
         serve,  # loaded before a copy is forked
     )
@@ -140,15 +140,14 @@ def nurse() -> None:
     number = int(sys.argv[2])
     for module in sys.argv[3].split():
         import_module(module)
-    _go_astray(number * ASTRAY_S)
-    _ballast.extend(
-        bytearray(n % 512) for n in range(1_000 * number)
-    )  # changes the addresses of objects
+    _skew_clocks(number * CLOCK_SKEW_S)
+    # This shifts the addresses of later objects.
+    _ballast.extend(bytearray(n % 512) for n in range(1_000 * number))
     signal.signal(signal.SIGCHLD, signal.SIG_IGN)
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     while True:
-        asked, handles, _, _ = socket.recv_fds(control, 1, 1)
-        if not asked:
+        request, handles, _, _ = socket.recv_fds(control, 1, 1)
+        if not request:
             return
         if not os.fork():
             control.close()
@@ -159,13 +158,13 @@ def nurse() -> None:
         os.close(handles[0])
 
 
-def _go_astray(shift_s: int) -> None:
+def _skew_clocks(shift_s: int) -> None:
     """Set the clocks of this process ahead."""
 
-    def astray(read: Callable[[], Any], shift: int) -> Callable[[], Any]:
+    def skewed(read: Callable[[], Any], shift: int) -> Callable[[], Any]:
         return lambda: read() + shift
 
     for name in ("time", "monotonic", "perf_counter"):
-        setattr(time, name, astray(getattr(time, name), shift_s))
+        setattr(time, name, skewed(getattr(time, name), shift_s))
         nanoseconds = f"{name}_ns"
-        setattr(time, nanoseconds, astray(getattr(time, nanoseconds), shift_s * 10**9))
+        setattr(time, nanoseconds, skewed(getattr(time, nanoseconds), shift_s * 10**9))

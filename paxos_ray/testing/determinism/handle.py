@@ -23,7 +23,7 @@ from paxos_ray.machines.classes.deployed_class import pack_arguments, pack_for_d
 from paxos_ray.machines.classes.upgrade import successor_of
 from paxos_ray.machines.standard.base import REGISTRY
 from paxos_ray.machines.values.checks import Duration, milliseconds
-from paxos_ray.testing.determinism.pair import FOR_EVER_MS, Call, Pair, Session
+from paxos_ray.testing.determinism.pair import FOREVER_MS, CallDescription, Pair, PairSession
 from paxos_ray.testing.determinism.replica_process import NAME
 
 T = TypeVar("T")
@@ -37,7 +37,7 @@ class TwiceMethod:
 
     __slots__ = ("_cls", "_key", "_method", "_pair", "_session")
 
-    def __init__(self, pair: Pair, session: Session, cls: type, method: str) -> None:
+    def __init__(self, pair: Pair, session: PairSession, cls: type, method: str) -> None:
         self._pair = pair
         self._session = session
         self._cls = cls
@@ -68,12 +68,12 @@ class TwiceMethod:
         Raises `InvalidArguments` and `TooLarge` as a deployed object does; `Diverged` if the copies
         differ now or have before; `CopyLost`.
         """
-        what, limit = (
+        name, limit = (
             f"{self._cls.__qualname__}.{self._method}",
             options_of(self._cls).argument_bytes,
         )
-        payload = pack_arguments(what, args, kwargs, limit)
-        call = Call(self._method, args, kwargs)
+        payload = pack_arguments(name, args, kwargs, limit)
+        call = CallDescription(self._method, args, kwargs)
         if methods_of(self._cls)[self._method]:
             reply = self._pair.read(self._method, payload, call)
         else:
@@ -107,7 +107,7 @@ class Twice(Generic[T]):
 
     __slots__ = ("_cls", "_pair", "_session")
 
-    def __init__(self, cls: type[T], pair: Pair, session: Session) -> None:
+    def __init__(self, cls: type[T], pair: Pair, session: PairSession) -> None:
         self._cls = cls
         self._pair = pair
         self._session = session
@@ -124,7 +124,9 @@ class Twice(Generic[T]):
         return f"Twice({self._cls.__qualname__})"
 
     def __reduce__(self) -> Any:
-        raise TypeError(f"{self!r} is of this process: it cannot be passed to tasks and actors")
+        raise TypeError(
+            f"{self!r} exists only in this process: it cannot be passed to tasks and actors"
+        )
 
     def __enter__(self) -> Self:
         return self
@@ -145,15 +147,15 @@ class Twice(Generic[T]):
     @overload
     def call(self, /, *, method: Callable[..., R], **kwargs: Any) -> Answer[R]: ...
     def call(self, /, *args: Any, **kwargs: Any) -> Answer[Any]:
-        """See `Handle.call`."""
+        """Call a method that is given as a function of the class, like `Handle.call`."""
         method, *rest = args or (kwargs.pop("method"),)
         return self._method(method.__name__).remote(*rest, **kwargs)
 
-    def client(self, lifetime_ms: Duration = FOR_EVER_MS) -> Twice[T]:
+    def client(self, lifetime_ms: Duration = FOREVER_MS) -> Twice[T]:
         """The same object for another client, which has its own session. The session ends if it is
         not used for `lifetime_ms` of log time. Raises `InvalidArgument`."""
         lifetime_ms = milliseconds("lifetime_ms", lifetime_ms, least=1)
-        return Twice(self._cls, self._pair, Session(lifetime_ms))
+        return Twice(self._cls, self._pair, PairSession(lifetime_ms))
 
     def advance(self, ms: Duration) -> None:
         """Let `ms` of log time pass, with all ticks that are due. Raises `InvalidArgument`,
@@ -178,7 +180,11 @@ class Twice(Generic[T]):
     def _upgraded(self, cls: type[Any], migrate: object) -> Twice[Any]:
         present, successor = pack_for_deployment(self._cls)[0], successor_of(cls, migrate)
         operation = (REGISTRY, "upgrade", (NAME, present, *successor))
-        value_of(self._pair.write(self._session, operation, Call("upgrade", (cls, migrate), {})))
+        value_of(
+            self._pair.write(
+                self._session, operation, CallDescription("upgrade", (cls, migrate), {})
+            )
+        )
         return Twice(cls, self._pair, self._session)
 
     def _method(self, name: str) -> TwiceMethod:
@@ -200,25 +206,25 @@ def twice(*args: Any, **kwargs: Any) -> Twice[Any]:
     the snapshot of the other. Raises what `__init__` raises, `InvalidClass`, `InvalidArguments` and
     `TooLarge`; `Diverged` and `CopyLost`.
     """
-    cls, *given = args or (kwargs.pop("cls", None),)
-    args = tuple(given)
+    cls, *rest = args or (kwargs.pop("cls", None),)
+    args = tuple(rest)
     fingerprint, packed = pack_for_deployment(cls)
     name = cls.__qualname__
     payload = pack_arguments(f"{name}.__init__", args, kwargs, options_of(cls).argument_bytes)
-    pair, session = Pair(name), Session(FOR_EVER_MS)
+    pair, session = Pair(name), PairSession(FOREVER_MS)
     operation = (REGISTRY, "deploy", (NAME, fingerprint, packed, payload))
-    value_of(pair.write(session, operation, Call("__init__", args, kwargs)))
+    value_of(pair.write(session, operation, CallDescription("__init__", args, kwargs)))
     return Twice(cls, pair, session)
 
 
 def upgrade(
     object: Twice[Any], cls: type[T], migrate: Callable[[Any], T | None] | None = None
 ) -> Twice[T]:
-    """Give an object under test another class, as `Island.upgrade` does, and return it. Raises what
-    that raises, `InvalidArgument`, `Diverged` and `CopyLost`."""
+    """Give an object under test another class, as `Island.upgrade` does, and return it. Raises the
+    same errors, and `InvalidArgument`, `Diverged` and `CopyLost`."""
     if not isinstance(object, Twice):
         raise InvalidArgument(
-            f"upgrade takes what `twice` returned, not {object!r}; for an object of an island, use "
+            f"upgrade takes a result of `twice`, not {object!r}; for an object of an island, use "
             "island.upgrade"
         )
     return object._upgraded(cls, migrate)  # noqa: SLF001

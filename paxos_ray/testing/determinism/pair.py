@@ -9,9 +9,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any, NamedTuple
 
-from paxos_ray.core.changes import found
-from paxos_ray.core.government import Citizen
-from paxos_ray.core.log import NOTHING, Entry
+from paxos_ray.core.log import Entry
 from paxos_ray.core.position import Position
 from paxos_ray.machines import (
     EXPIRED,
@@ -29,22 +27,22 @@ from paxos_ray.machines import (
 from paxos_ray.machines.operations import SEED_BYTES, encode_clock
 from paxos_ray.machines.pickling.structural_digest import structural_digest
 from paxos_ray.machines.replies import deterministic_part as of_reply
-from paxos_ray.testing.determinism.diff import Route, View, difference
-from paxos_ray.testing.determinism.fork_server import nursery
-from paxos_ray.testing.determinism.replica_process import Told
+from paxos_ray.testing.determinism.diff import Route, ValueView, difference
+from paxos_ray.testing.determinism.fork_server import fork_server
+from paxos_ray.testing.determinism.replica_process import CopyOutput
 from paxos_ray.testing.errors import CopyLost, Diverged
-from paxos_ray.testing.time_steps import Moments
+from paxos_ray.testing.local_log import LocalLog
 
 RENEWED_EVERY = 5
-"""After this many calls, one copy is replaced by a new one made from the snapshot of the other."""
+"""The number of calls after which one copy is restored from the snapshot of the other."""
 
-NURSERIES = 3
-"""New copies come from this many nurseries in turn. Each has a different hash seed."""
+FORK_SERVERS = 3
+"""The number of fork servers that make new copies in turn. Each has a different hash seed."""
 
-FOR_EVER_MS = 1 << 50
+FOREVER_MS = 1 << 50
 
 
-class Call(NamedTuple):
+class CallDescription(NamedTuple):
     """A call, for the error message if the copies differ."""
 
     method: str
@@ -52,7 +50,7 @@ class Call(NamedTuple):
     kwargs: dict[str, Any]
 
 
-class Session:
+class PairSession:
     """A client's session: its name in the log, and the sequence number of its last call."""
 
     def __init__(self, lifetime_ms: int) -> None:
@@ -62,25 +60,22 @@ class Session:
 
 
 class Pair:
-    """Two copies of one object; `name` is that of its class."""
+    """Two copies of one object; `object` is the name of its class."""
 
     def __init__(self, object: str) -> None:
-        self.stamp = 0
-        """Log time, ms."""
         self.events: list[Event] = []
-        """What was published since that was last asked."""
+        """The published events that the test has not fetched yet."""
         self._object = object
         self._lock = threading.RLock()
         self._calls = -1
-        self._newcomers = 0
+        self._renewals = 0
         self._failed: Exception | None = None
         self._due: int | None = None
         self._digests: dict[str, str] = {}
-        self._copies = [nursery(0).copy(), nursery(1).copy()]
-        self._call = Call("__init__", (), {})
-        self._top = NOTHING
-        government = found(Citizen(id="citizen", properties={}, cookie=0))
-        self._write(government.position, government)
+        self._copies = [fork_server(0).copy(), fork_server(1).copy()]
+        self._call = CallDescription("__init__", (), {})
+        self._log = LocalLog("citizen")
+        self._apply(self._log.founding)
         self._append(encode_raise(LEVEL, ("citizen",)))
         self._append(encode_clock(time.time_ns() // 1_000_000, os.urandom(SEED_BYTES)))
 
@@ -90,9 +85,9 @@ class Pair:
             copy.close()
         if self._failed is not None:
             raise self._failed
-        self._failed = CopyLost(f"the test of {self._object} is closed")
+        self._failed = CopyLost(f"the copies of {self._object} are closed")
 
-    def write(self, session: Session, operation: Operation, call: Call) -> Reply:
+    def write(self, session: PairSession, operation: Operation, call: CallDescription) -> Reply:
         """Apply one operation of a session. Returns the reply. Raises `Diverged` and `CopyLost`."""
         with self._calling(call):
             while True:
@@ -109,36 +104,31 @@ class Pair:
                 self.renew()
             return replies[-1]
 
-    def read(self, method: str, payload: bytes, call: Call) -> Reply:
+    def read(self, method: str, payload: bytes, call: CallDescription) -> Reply:
         """Make a query. Returns the reply. Raises `Diverged` and `CopyLost`."""
         with self._calling(call):
             return self._compare(self._both("ask", method, payload)).replies[-1]
 
     def advance(self, ms: int) -> None:
-        """Let log time pass, with everything that becomes due, at its time."""
-        with self._calling(Call("advance", (ms,), {}), count=False):
-            target = self.stamp + ms
-            moments = Moments(target)
-            while True:
-                self.stamp = moments.next(self.stamp, self._due)
+        """Let log time pass. Each timer fires at its own time."""
+        with self._calling(CallDescription("advance", (ms,), {}), count=False):
+            for _ in self._log.advance(ms, lambda: self._due):
                 self._append(encode_pass())
-                if self.stamp == target:
-                    return
 
     def renew(self) -> None:
         """Replace the second copy by a new one made from the snapshot of the first."""
         with self._calling(self._call, count=False):
             snapshot = self._copies[0].ask("snapshot")()
             self._copies[1].close()
-            self._newcomers += 1
-            self._copies[1] = nursery(1 + self._newcomers % NURSERIES).copy()
+            self._renewals += 1
+            self._copies[1] = fork_server(1 + self._renewals % FORK_SERVERS).copy()
             if self._copies[1].ask("restore", snapshot)() != self._digests:
-                self._differ("what a newcomer makes of the snapshot is another state", "state")
+                self._diverge("the state differs after it was saved and restored", "state")
 
     # -- the log ------------------------------------------------------------------------------
 
     @contextmanager
-    def _calling(self, call: Call, count: bool = True) -> Iterator[None]:
+    def _calling(self, call: CallDescription, count: bool = True) -> Iterator[None]:
         """Hold the lock during a call. Raises the error that has occurred before, if any: after a
         `CopyLost`, all later calls raise it, too."""
         with self._lock:
@@ -152,54 +142,54 @@ class Pair:
                 self._failed = error
                 raise
 
-    def _append(self, body: object) -> tuple[Position, Told]:
-        position = Position(self._top.government, self._top.entry + 1)
-        return position, self._write(position, body)
+    def _append(self, body: bytes) -> tuple[Position, CopyOutput]:
+        entry = self._log.append(body)
+        return entry.position, self._apply(entry)
 
-    def _write(self, position: Position, body: object) -> Told:
-        entry = Entry(position, self._top, self.stamp, body)
-        told = self._compare(self._both("apply", entry))
-        self._top = position
-        self.events += told.events
-        return told
+    def _apply(self, entry: Entry) -> CopyOutput:
+        output = self._compare(self._both("apply", entry))
+        self.events += output.events
+        return output
 
-    def _both(self, verb: str, *arguments: Any) -> tuple[Told, Told]:
-        first, second = [copy.ask(verb, *arguments) for copy in self._copies]
+    def _both(self, method: str, *arguments: Any) -> tuple[CopyOutput, CopyOutput]:
+        first, second = [copy.ask(method, *arguments) for copy in self._copies]
         return first(), second()
 
     # -- comparing ----------------------------------------------------------------------------
 
-    def _compare(self, told: tuple[Told, Told]) -> Told:
-        one, other = told
-        replies, others = [[_comparable(reply) for reply in each.replies] for each in (one, other)]
+    def _compare(self, outputs: tuple[CopyOutput, CopyOutput]) -> CopyOutput:
+        one, other = outputs
+        replies, others = [
+            [_comparable(reply) for reply in output.replies] for output in (one, other)
+        ]
         if replies != others:
-            self._differ("the copies answer differently", "reply")
+            self._diverge("the copies answer differently", "reply")
         if structural_digest(list(one.events)) != structural_digest(list(other.events)):
-            self._differ("the copies publish different events", "", one.events, other.events)
+            self._diverge("the copies publish different events", "", one.events, other.events)
         if one.digests != other.digests:
-            self._differ("the copies are in different states", "state")
+            self._diverge("the copies are in different states", "state")
         if one.due != other.due:
-            self._differ("the copies are due at different times", "", one.due, other.due)
-        for each in told:
-            if each.wrong is not None:
-                self._failed = each.wrong
-                raise each.wrong
+            self._diverge("the copies are due at different times", "", one.due, other.due)
+        for output in outputs:
+            if output.error is not None:
+                self._failed = output.error
+                raise output.error
         self._digests, self._due = one.digests, one.due
         return one
 
-    def _differ(self, what: str, at: str, first: Any = "", second: Any = "") -> None:
+    def _diverge(self, what: str, at: str, first: Any = "", second: Any = "") -> None:
         path, one, other = "", first and str(first), second and str(second)
         if at:
-            path, one, other = difference(self._looking(0, at), self._looking(1, at))
+            path, one, other = difference(self._viewer(0, at), self._viewer(1, at))
         self._failed = Diverged(self._object, self._calls, *self._call, what, path, one, other)
         raise self._failed
 
-    def _looking(self, copy: int, at: str) -> Callable[[Route], View]:
-        def look(route: Route) -> View:
-            seen: View = self._copies[copy].ask("look", at, route)()
-            return seen
+    def _viewer(self, copy: int, at: str) -> Callable[[Route], ValueView]:
+        def view(route: Route) -> ValueView:
+            result: ValueView = self._copies[copy].ask("view", at, route)()
+            return result
 
-        return look
+        return view
 
 
 def _comparable(reply: Reply) -> Reply:

@@ -12,25 +12,25 @@ from paxos_ray.core.log import Entry
 from paxos_ray.machines import RAISED, RESULT, Event, Replica, Reply, value_of
 from paxos_ray.machines.classes.deployed_object import DeployedObject
 from paxos_ray.machines.errors import MachineError, QueryWrites
-from paxos_ray.testing.determinism.diff import Route, View, digest, view
+from paxos_ray.testing.determinism.diff import Route, ValueView, digest, view
 from paxos_ray.testing.errors import NotCheckedFirst
 
 NAME = "twice"
 """The object's name in its replica."""
 
 
-class Told(NamedTuple):
-    """What a copy returns for an entry: replies, events, the digests of its replica, and when
-    something is due next.
+class CopyOutput(NamedTuple):
+    """The output of a copy for one entry: replies, events, the digests of its replica, and the time
+    of its next timer.
 
-    `wrong` is an error that a replica on Ray would detect later or not at all.
+    `error` is an error that a replica on Ray would detect later or not at all.
     """
 
     replies: list[Reply]
     events: Sequence[Event]
     digests: dict[str, str]
     due: int | None
-    wrong: MachineError | None
+    error: MachineError | None
 
 
 class Copy:
@@ -38,7 +38,7 @@ class Copy:
 
     def __init__(self) -> None:
         self._replica = Replica()
-        self._replied: Reply | None = None
+        self._last_reply: Reply | None = None
 
     def restore(self, snapshot: bytes) -> dict[str, str]:
         """Load a snapshot. Returns the digests."""
@@ -49,57 +49,59 @@ class Copy:
         """Make a snapshot."""
         return pickle.dumps(self._replica.snapshot(), protocol=5)
 
-    def apply(self, entry: Entry) -> Told:
+    def apply(self, entry: Entry) -> CopyOutput:
         """Apply the next entry of the log."""
-        careful = self._careful()
-        before = b"" if careful is None else digest(careful.state())
+        checked = self._checks_first_object()
+        before = b"" if checked is None else digest(checked.state())
         applied = self._replica.apply(entry)
         replies = [] if applied is None else applied.replies
-        self._replied = replies[-1] if replies else None
-        wrong = self._kept()
-        failed = self._replied is not None and self._replied.status is RAISED
-        if not wrong and failed and careful is not None and digest(careful.state()) != before:
-            wrong = NotCheckedFirst("the method has changed the object, and raised")
+        self._last_reply = replies[-1] if replies else None
+        error = self._state_error()
+        failed = self._last_reply is not None and self._last_reply.status is RAISED
+        if not error and failed and checked is not None and digest(checked.state()) != before:
+            error = NotCheckedFirst("the method changed the object before it raised")
         events = () if applied is None else applied.events
-        return Told(replies, events, self._replica.digests(), self._replica.due(), wrong)
+        return CopyOutput(replies, events, self._replica.digests(), self._replica.due(), error)
 
-    def ask(self, method: str, payload: bytes) -> Told:
+    def ask(self, method: str, payload: bytes) -> CopyOutput:
         """Make a query, and check that it changes nothing. On Ray that is not checked for large
         objects."""
-        hosted = self._replica.deployed(NAME)
-        before = digest(hosted.state())
-        self._replied = self._replica.ask(NAME, method, (payload,))
-        wrong = None
-        if digest(hosted.state()) != before:
-            wrong = QueryWrites(f"{method} is marked as a query and changes the object")
-        return Told([self._replied], (), self._replica.digests(), self._replica.due(), wrong)
+        deployed = self._replica.deployed(NAME)
+        before = digest(deployed.state())
+        self._last_reply = self._replica.ask(NAME, method, (payload,))
+        error = None
+        if digest(deployed.state()) != before:
+            error = QueryWrites(f"{method} is marked as a query and changes the object")
+        return CopyOutput(
+            [self._last_reply], (), self._replica.digests(), self._replica.due(), error
+        )
 
-    def look(self, at: str, route: Route) -> View:
-        """Look into the `state`, or into the `reply` to the last call."""
+    def view(self, at: str, route: Route) -> ValueView:
+        """A view of the part at `route`. `at` is `state`, or `reply` for that of the last call."""
         if at == "state":
             return view(self._replica.deployed(NAME).state(), route)
-        reply = self._replied
+        reply = self._last_reply
         if reply is not None and reply.status is RESULT:
             return view(value_of(reply), route)
         if reply is not None and reply.status is RAISED:
-            return View(f"raised {reply.value[1]}: {reply.value[2]}", [])
-        return View("nothing" if reply is None else str(reply.value), [])
+            return ValueView(f"raised {reply.value[1]}: {reply.value[2]}", [])
+        return ValueView("nothing" if reply is None else str(reply.value), [])
 
-    def _careful(self) -> DeployedObject | None:
+    def _checks_first_object(self) -> DeployedObject | None:
         """The object, if its class is marked with `checks_first`."""
         if NAME not in self._replica.objects():
             return None
-        hosted = self._replica.deployed(NAME)
-        return hosted if hosted.code.options.checks_first else None
+        deployed = self._replica.deployed(NAME)
+        return deployed if deployed.code.options.checks_first else None
 
-    def _kept(self) -> MachineError | None:
+    def _state_error(self) -> MachineError | None:
         """The error if the state cannot be pickled, or if a constant has changed. On Ray that is
         not checked after each call for large objects."""
         try:
             if NAME in self._replica.objects():
-                hosted = self._replica.deployed(NAME)
-                hosted.pack_state()
-                constants = hosted.code.constants
+                deployed = self._replica.deployed(NAME)
+                deployed.pack_state()
+                constants = deployed.code.constants
                 return None if constants is None else constants.changed()
         except MachineError as error:
             return error
@@ -111,11 +113,11 @@ def serve(connection: Connection) -> None:
     copy = Copy()
     while True:
         try:
-            verb, *arguments = connection.recv()
+            method, *arguments = connection.recv()
         except EOFError:
             return
         try:
-            answer = True, getattr(copy, verb)(*arguments)
-        except Exception:  # noqa: BLE001 - who asked is told
+            answer = True, getattr(copy, method)(*arguments)
+        except Exception:  # noqa: BLE001 - the test process reports it
             answer = False, traceback.format_exc()
         connection.send(answer)

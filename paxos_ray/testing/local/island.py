@@ -17,13 +17,14 @@ from paxos_ray.core.government import Government
 from paxos_ray.handles.island_objects import IslandObjects
 from paxos_ray.machines.classes.results import unreported_errors
 from paxos_ray.machines.values.checks import Duration, milliseconds, text
+from paxos_ray.retry import Deadline
 from paxos_ray.testing.errors import UnheardError
 from paxos_ray.testing.local.link import LocalLink
-from paxos_ray.testing.local.server import Server
+from paxos_ray.testing.local.server import LocalServer
 from paxos_ray.wire.errors import shut_down_error
 from paxos_ray.wire.settings import SESSION_MS, Limits
 
-_APPLIED_S = 10.0  # how long to wait for writes that were in progress
+_PENDING_WRITES_TIMEOUT_S = 10.0  # how long to wait for writes that were in progress
 
 
 class LocalIsland(IslandObjects):
@@ -33,7 +34,7 @@ class LocalIsland(IslandObjects):
     Log time stands still until `advance` is called. Use it in a `with`, or end it with
     `shutdown`."""
 
-    def __init__(self, name: str, server: Server) -> None:
+    def __init__(self, name: str, server: LocalServer) -> None:
         self.name = name
         self._server = server
         self._client = Client(LocalLink(name, server))
@@ -57,7 +58,7 @@ class LocalIsland(IslandObjects):
         """Let `ms` of log time pass, with everything that expires meanwhile. Clients keep their
         sessions alive. Warns with `UnheardError` if a timer's method or a hook raises an exception.
         Raises `InvalidArgument`."""
-        _hear(partial(self._server.advance, milliseconds("ms", ms)))
+        _warn_of_errors(partial(self._server.advance, milliseconds("ms", ms)))
 
     def end_session(self) -> None:
         """End this client's session, as if its process had been silent for too long: its locks and
@@ -66,26 +67,26 @@ class LocalIsland(IslandObjects):
         an exception."""
         session = self._client.session
         if session is not None:
-            _hear(partial(self._server.close_session, session.name))
+            _warn_of_errors(partial(self._server.close_session, session.name))
 
     def lose_answer(self) -> None:
-        """Have the next write applied, and its answer get lost together with the session: the call
-        raises `OutcomeUnknown`."""
+        """Apply the next write, but lose its answer together with the session: the call raises
+        `OutcomeUnknown`."""
         self._server.loses_answer = True
 
     @contextmanager
     def without_quorum(self) -> Iterator[None]:
-        """Meanwhile there is no majority: calls raise `NoQuorum`. As on a real island, writes stay
-        in progress, and are applied once afterwards: at the latest when the `with` block has
-        ended."""
+        """A context in which the island has no majority: calls raise `NoQuorum`. As on a real
+        island, writes stay in progress, and are applied once afterwards: at the latest when the
+        `with` block has ended."""
         self._server.has_quorum = False
         try:
             yield
         finally:
             self._server.has_quorum = True
-            until = time.monotonic() + _APPLIED_S
+            deadline = Deadline(_PENDING_WRITES_TIMEOUT_S)
             while any(client.writing for client in self._server.clients):
-                if time.monotonic() > until:
+                if deadline.expired:
                     break
                 time.sleep(0.001)
 
@@ -95,19 +96,19 @@ class LocalIsland(IslandObjects):
 
     def shutdown(self) -> None:
         """End the island. Further calls of all its clients raise `IslandShutDown`."""
-        self._server.runs = False
+        self._server.running = False
         for client in self._server.clients:
             client.close(shut_down_error(self.name))
 
 
-def _hear(work: Callable[[], None]) -> None:
-    """Do this, and warn of the exceptions that timers' methods and hooks raise meanwhile."""
+def _warn_of_errors(work: Callable[[], None]) -> None:
+    """Call `work`, and warn of the exceptions that timers' methods and hooks raise meanwhile."""
     errors: list[str] = []
     before = unreported_errors.set(errors)
     try:
         if sys.exception() is None:
             work()
-        else:  # in another thread, as this exception would seem to be the origin of a timer's
+        else:  # in another thread, or the present exception would be chained to a timer's
             with ThreadPoolExecutor(1) as thread:
                 thread.submit(copy_context().run, work).result()
     finally:
@@ -119,8 +120,8 @@ def _hear(work: Callable[[], None]) -> None:
 def island(
     name: str = "test", *, session_ms: Duration = SESSION_MS, limits: Limits | None = None
 ) -> LocalIsland:
-    """A new, empty island in this process, without Ray and in milliseconds. Sessions expire after
-    `session_ms` of log time without use, and `limits` are as for `paxos_ray.launch`. Raises
-    `InvalidArgument`."""
+    """A new, empty island in this process. It needs no Ray, and starts in milliseconds. Sessions
+    expire after `session_ms` of log time without use, and `limits` are as for `paxos_ray.launch`.
+    Raises `InvalidArgument`."""
     session_ms = milliseconds("session_ms", session_ms, least=1)
-    return LocalIsland(text("name", name), Server(session_ms, limits or Limits()))
+    return LocalIsland(text("name", name), LocalServer(session_ms, limits or Limits()))

@@ -6,49 +6,53 @@ from collections.abc import Sequence
 from concurrent.futures import Future
 from typing import Any
 
-from paxos_ray.client.interfaces import RemoteCall
+from typing_extensions import override
+
+from paxos_ray.client.interfaces import RemoteCall, ValueStores
 from paxos_ray.wire.large_values import Content
 
 
-class CompletedCall:
-    """See `client.interfaces.RemoteCall`. It has its result already."""
+class CompletedCall(RemoteCall):
+    """A call that already has its result, or its error."""
 
-    def __init__(self, result: Any) -> None:
-        self._result = result
+    def __init__(self, result: Any, error: Exception | None = None) -> None:
+        self._future: Future[Any] = Future()
+        if error is None:
+            self._future.set_result(result)
+        else:
+            self._future.set_exception(error)
 
+    @override
     def future(self) -> Future[Any]:
-        """See `RemoteCall`."""
-        made: Future[Any] = Future()
-        made.set_result(self._result)
-        return made
+        return self._future
 
+    @override
     def wait(self, timeout_s: float | None = None) -> Any:
-        """See `RemoteCall`."""
-        return self._result
+        return self._future.result(timeout_s)
 
 
-class LocalKeepers:
-    """See `client.interfaces.ValueStores`. All values are kept as long as the island."""
+class LocalValueStores(ValueStores):
+    """Holds large values in memory. All values are kept as long as the island."""
 
     def __init__(self, citizen: str) -> None:
         self._citizens = (citizen,)
         self._pieces: dict[str, dict[int, bytes]] = {}
 
+    @override
     def voters(self, limit_s: float) -> tuple[tuple[str, ...], tuple[str, ...]]:
-        """See `Keepers`."""
         return self._citizens, self._citizens
 
+    @override
     def keep(
         self, ids: Sequence[str], content: Content, number: int, piece: bytes
     ) -> dict[str, RemoteCall]:
-        """See `Keepers`."""
         self._pieces.setdefault(content.id, {})[number] = piece
         return {id: self.has(id, content) for id in ids}
 
+    @override
     def has(self, id: str, content: Content) -> RemoteCall:
-        """See `Keepers`."""
         return CompletedCall(len(self._pieces.get(content.id, ())) == content.pieces)
 
+    @override
     def read(self, id: str, content: Content, number: int) -> RemoteCall:
-        """See `Keepers`."""
         return CompletedCall(self._pieces.get(content.id, {}).get(number))

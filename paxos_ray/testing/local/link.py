@@ -5,40 +5,42 @@ from __future__ import annotations
 import asyncio
 import threading
 from collections.abc import Callable
-from concurrent.futures import Future
 from typing import Any
 
+from typing_extensions import override
+
 from paxos_ray.client.event_loop import in_thread
-from paxos_ray.client.interfaces import ValueStores
-from paxos_ray.testing.local.server import CITIZEN, Server
+from paxos_ray.client.interfaces import Link, References, RemoteProcess, ValueStores
+from paxos_ray.retry import spawn
+from paxos_ray.testing.local.large_values import CompletedCall
+from paxos_ray.testing.local.server import CITIZEN, LocalServer
 from paxos_ray.wire.errors import IslandShutDown
 from paxos_ray.wire.messages import ReplicaRoster
 from paxos_ray.wire.signing import NO_SECRET, Credentials
 
 _WAITING = {"watch", "holders", "look"}
-"""The methods that can wait for something."""
+"""The methods that can block."""
 
 
-class LocalProcess:
-    """Calls the methods of the island's server; see `client.interfaces.RemoteProcess`."""
+class LocalProcess(RemoteProcess):
+    """Calls the methods of the island's server."""
 
     credentials = NO_SECRET
 
-    def __init__(self, server: Server) -> None:
+    def __init__(self, server: LocalServer) -> None:
         self._server = server
 
+    @override
     def ask(
         self, method: str, arguments: tuple[Any, ...], done: Callable[[Any, Exception | None], None]
     ) -> None:
-        """See `client.interfaces.RemoteProcess`."""
         loop, call = asyncio.get_running_loop(), getattr(self._server, method)
 
         async def wait() -> None:
             done(*await in_thread(_outcome, call, arguments))
 
         if method in _WAITING:
-            task = loop.create_task(wait())
-            task.add_done_callback(lambda _: task)  # the loop does not keep it alive
+            spawn(wait())
         else:
             loop.call_soon(done, *_outcome(call, arguments))
 
@@ -59,124 +61,117 @@ class _Method:
     def __init__(self, call: Callable[..., Any]) -> None:
         self._call = call
 
-    def remote(self, *arguments: Any) -> _Made:
-        result, error = _outcome(self._call, arguments)
-        made: Future[Any] = Future()
-        if error is None:
-            made.set_result(result)
-        else:
-            made.set_exception(error)
-        return _Made(made)
+    def remote(self, *arguments: Any) -> CompletedCall:
+        return CompletedCall(*_outcome(self._call, arguments))
 
 
-class _Made:
-    """See `client.interfaces.RemoteCall`. It has its result already."""
-
-    def __init__(self, made: Future[Any]) -> None:
-        self._made = made
-
-    def future(self) -> Future[Any]:
-        return self._made
-
-    def wait(self, timeout_s: float | None = None) -> Any:
-        return self._made.result(timeout_s)
-
-
-class NoReferences:
-    """Arguments are never references here; see `client.interfaces.References`."""
+class NoReferences(References):
+    """Without Ray, no argument is a reference."""
 
     advice = ""
 
+    @override
     def among(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> bool:
-        """See `References`."""
         return False
 
+    @override
     def resolved(
         self, args: tuple[Any, ...], kwargs: dict[str, Any], limit_s: float | None = None
     ) -> tuple[tuple[Any, ...], dict[str, Any]]:
-        """See `References`."""
         return args, kwargs
 
+    @override
     async def resolved_async(
         self, args: tuple[Any, ...], kwargs: dict[str, Any], limit_s: float | None = None
     ) -> tuple[tuple[Any, ...], dict[str, Any]]:
-        """See `References`."""
         return args, kwargs
 
+    @override
     def warn_of_nested(
         self, what: str, packed: bytes, args: tuple[Any, ...], kwargs: dict[str, Any]
     ) -> None:
-        """See `References`."""
+        pass
 
+    @override
     def place(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> str | None:
-        """See `References`."""
         return None
 
 
-class LocalLink:
-    """See `client.interfaces.Link`."""
+class LocalLink(Link):
+    """The link to an island in this process. Its server is both coordinator and citizen."""
 
     references = NoReferences()
     credentials: Credentials = NO_SECRET
 
-    def __init__(self, island: str, server: Server) -> None:
+    def __init__(self, island: str, server: LocalServer) -> None:
         self.island = island
         self.known = threading.Event()
         self.known.set()
         self._server = server
-        self.value_stores: ValueStores = server.value_stores
-        self.coordinator: Any = LocalProcess(server)
-        self.relay = self.coordinator
+        self._process = LocalProcess(server)
 
+    @property
+    @override
+    def value_stores(self) -> ValueStores:
+        return self._server.value_stores
+
+    @property
+    @override
+    def coordinator(self) -> Any:
+        return self._process
+
+    relay = coordinator
+
+    @override
     def end(self) -> Exception | None:
-        """See `Link`."""
-        return None if self._server.runs else IslandShutDown(f"island {self.island!r} has ended")
+        return None if self._server.running else IslandShutDown(f"island {self.island!r} has ended")
 
+    @override
     def check(self) -> None:
-        """See `Link`."""
         error = self.end()
         if error is not None:
             raise error
 
+    @override
     def identify(self) -> Exception | None:
-        """See `Link`."""
         return self.end()
 
+    @override
     def follow(self) -> Exception | None:
-        """See `Link`."""
         return self.end()
 
+    @override
     def switch_to(self, coordinator: Any, root: str) -> Exception | None:
-        """See `Link`."""
         return self.end()
 
+    @override
     def fail_over(self, silent_s: float, lost: bool) -> bool:
-        """See `Link`."""
         return False
 
+    @override
     async def keep_line(self, lost: Callable[[], None]) -> None:
-        """See `Link`."""
+        pass
 
+    @override
     def roster(self) -> ReplicaRoster | None:
-        """See `Link`."""
         return ReplicaRoster(1, (CITIZEN,))
 
+    @override
     def citizens(self) -> tuple[str, ...]:
-        """See `Link`."""
         return (CITIZEN,)
 
+    @override
     def citizen(self, id: str) -> Any | None:
-        """See `Link`."""
         return self.coordinator
 
+    @override
     def is_idle(self) -> bool:
-        """See `Link`."""
         return False
 
+    @override
     def pinned(self) -> LocalLink:
-        """See `Link`."""
         return self
 
+    @override
     def pickled(self) -> tuple[Any, ...]:
-        """See `Link`."""
-        raise TypeError(f"island {self.island!r} is of this process: it cannot be pickled")
+        raise TypeError(f"island {self.island!r} exists only in this process: it cannot be pickled")

@@ -10,9 +10,7 @@ from collections.abc import Sequence
 from paxos_ray.client.client import Client
 from paxos_ray.client.interfaces import ConnectionLost
 from paxos_ray.client.leader_calls import KEEPALIVES
-from paxos_ray.core.changes import found
-from paxos_ray.core.government import Citizen, Government
-from paxos_ray.core.log import NOTHING, Entry
+from paxos_ray.core.log import Entry
 from paxos_ray.core.position import Position
 from paxos_ray.machines import (
     LEVEL,
@@ -31,8 +29,8 @@ from paxos_ray.serving.event_feed import EventFeed
 from paxos_ray.serving.leader_reads import ReplicaAccess, answer_queries, encode_answers
 from paxos_ray.serving.log_tail import LogTail
 from paxos_ray.serving.queries import ReplicaQueries
-from paxos_ray.testing.local.large_values import LocalKeepers
-from paxos_ray.testing.time_steps import Moments
+from paxos_ray.testing.local.large_values import LocalValueStores
+from paxos_ray.testing.local_log import LocalLog
 from paxos_ray.wire.codec import reply_version, seal, unseal
 from paxos_ray.wire.errors import NoQuorum
 from paxos_ray.wire.messages import ClientAnswer, SessionOpened
@@ -43,32 +41,31 @@ CITIZEN = "local"
 """The id of the only citizen."""
 
 
-class Server:
-    """Has the methods that clients call at the coordinator and at citizens of a real island. They
-    can be called by any thread."""
+class LocalServer:
+    """Serves the methods that clients call on the coordinator and the citizens of a real island.
+    Thread-safe."""
 
     def __init__(self, session_ms: int, limits: Limits) -> None:
         self._lock = threading.RLock()
         self._grown = threading.Condition(self._lock)
         self._limits = limits
         self._session_ms = session_ms
-        self._stamp = 0  # log time, ms
         self._began_ms = time.time_ns() // 1_000_000  # the wall clock at log time 0
-        self._top = NOTHING
+        self._log = LocalLog(CITIZEN)
         self._replica = Replica()
-        tail, board = LogTail(limits.stream_bytes), EventFeed(limits.event_bytes)
-        self._applied = AppliedLog(self._replica, tail, board, lambda: None)
-        self.government: Government = found(Citizen(id=CITIZEN, properties={}, cookie=0))
+        tail, event_feed = LogTail(limits.stream_bytes), EventFeed(limits.event_bytes)
+        self._applied = AppliedLog(self._replica, tail, event_feed, lambda: None)
+        self.government = self._log.government
         state = ReplicaAccess(self._lock, lambda: self._replica, lambda: True, limits.answer_bytes)
         self._queries = ReplicaQueries(state, lambda: self.government)
-        self.value_stores = LocalKeepers(CITIZEN)
-        self.runs = True
+        self.value_stores = LocalValueStores(CITIZEN)
+        self.running = True
         self.clients: list[Client] = []
         self.has_quorum = True
         """Whether writes and linearizable reads are answered."""
         self.loses_answer = False
         """Whether the answer to the next write gets lost, and its session ends."""
-        self._write(self.government.position, self.government)
+        self._apply(self._log.founding)
         self.append(encode_raise(LEVEL, (CITIZEN,)))
 
     # -- the log ------------------------------------------------------------------------------
@@ -76,32 +73,25 @@ class Server:
     def append(self, body: bytes) -> ClientAnswer:
         """Write an entry to the log, and apply it."""
         with self._lock:
-            return self._write(Position(self._top.government, self._top.entry + 1), body)
+            return self._apply(self._log.append(body))
 
-    def _write(self, position: Position, body: object) -> ClientAnswer:
+    def _apply(self, entry: Entry) -> ClientAnswer:
         with self._lock:
-            entry = Entry(position, self._top, self._stamp, body)
             replies = self._applied.note(entry, self._replica.apply(entry))
-            self._top = position
             self._grown.notify_all()
             self._queries.applied()
-            return ClientAnswer(position, replies or b"", self._replica.level)
+            return ClientAnswer(entry.position, replies or b"", self._replica.level)
 
     def advance(self, ms: int) -> None:
-        """Let log time pass, with everything that becomes due, at its time. Clients keep their
+        """Let log time pass. Each timer fires at its own time. Clients keep their
         sessions alive, as they do in real time."""
         with self._lock:
-            target = self._stamp + ms
-            moments = Moments(target)
-            while True:
-                alive_until = self._stamp + max(1, self._session_ms // KEEPALIVES)
-                self._stamp = min(moments.next(self._stamp, self._replica.due()), alive_until)
+            keepalive_ms = max(1, self._session_ms // KEEPALIVES)
+            for _ in self._log.advance(ms, self._replica.due, keepalive_ms):
                 self.append(encode_pass())
                 for session in [client.session for client in self.clients]:
                     if session is not None:
                         self.append(session.encode(session.keepalive()))
-                if self._stamp == target:
-                    return
 
     # -- methods of the coordinator -----------------------------------------------------------
 
@@ -111,7 +101,7 @@ class Server:
 
     def open(self) -> bytes:
         """Open a session."""
-        self._check()
+        self._check_quorum()
         answer = self.append(encode_open(self._session_ms))
         return seal(
             SessionOpened(answer.position, self._session_ms, answer.level), version=reply_version()
@@ -119,7 +109,7 @@ class Server:
 
     def write(self, body: bytes) -> bytes:
         """Write an entry. Returns the sealed `ClientAnswer`."""
-        self._check()
+        self._check_quorum()
         with self._lock:
             if self._replica.clock is None and self._replica.needs_clock(body):
                 self.append(encode_clock(self._began_ms, os.urandom(SEED_BYTES)))
@@ -133,21 +123,21 @@ class Server:
 
     def read(self, queries: bytes) -> bytes:
         """Answer sealed queries. Returns the sealed `ClientAnswer`."""
-        self._check()
-        asked: Sequence[Operation] = unseal(queries)
+        self._check_quorum()
+        operations: Sequence[Operation] = unseal(queries)
         replies: list[Reply | LongAnswer] = []
         with self._lock:
-            while len(replies) < len(asked):
-                answer_queries(self._replica, asked, replies)
+            while len(replies) < len(operations):
+                answer_queries(self._replica, operations, replies)
             position, level = self._replica.applied, self._replica.level
         return seal(
             ClientAnswer(position, encode_answers(replies, self._limits.answer_bytes), level),
             long=True,
         )
 
-    def _check(self) -> None:
+    def _check_quorum(self) -> None:
         if not self.has_quorum:
-            raise NoQuorum("the test says that there is no majority")
+            raise NoQuorum("there is no majority inside `without_quorum`")
 
     def progress(self) -> Progress:
         """The shape of the island, which never changes."""
@@ -155,23 +145,23 @@ class Server:
         return Progress("", Settings(), target, True, self.government, (CITIZEN,), (), 0)
 
     def holders(self, since: Position, _: str | None, limit_s: float) -> tuple[str, ...]:
-        """Wait until there are entries after `since`. Returns who has them."""
+        """Wait until there are entries after `since`. Returns the citizens that have them."""
         with self._lock:
-            there = self._grown.wait_for(lambda: self._top > since, limit_s)
-        return (CITIZEN,) if there else ()
+            has_grown = self._grown.wait_for(lambda: self._log.top > since, limit_s)
+        return (CITIZEN,) if has_grown else ()
 
     # -- methods of the citizen ---------------------------------------------------------------
 
     def look(self, request: bytes) -> bytes:
-        """See `ReplicaQueries.look`."""
+        """Answer a read from the replica, like `ReplicaQueries.look`."""
         return self._queries.look(request)
 
-    def watch(self, who: str, wants: bytes, limit_s: float) -> bytes:
-        """See `AppliedLog.watch`."""
-        return self._applied.watch(who, wants, limit_s)
+    def watch(self, watcher: str, wants: bytes, limit_s: float) -> bytes:
+        """Wait for events, like `AppliedLog.watch`."""
+        return self._applied.watch(watcher, wants, limit_s)
 
     def extract(self, since: Position, entries: int, size: int) -> bytes:
-        """See `AppliedLog.extract`."""
+        """Return entries of the log, like `AppliedLog.extract`."""
         with self._lock:
             return self._applied.extract(since, entries, size)
 
