@@ -34,7 +34,7 @@ from paxos_ray.core.messages import (
     Write,
 )
 from paxos_ray.recording import decoding
-from paxos_ray.recording.encoding import DEEPEST, Encoder, Foreign
+from paxos_ray.recording.encoding import MAX_DEPTH, Encoder, Foreign
 
 numbers = st.integers(min_value=0, max_value=1 << 70)
 texts = st.text(max_size=8)
@@ -230,7 +230,7 @@ def test_a_value_that_cannot_be_recorded_is_named_by_its_type() -> None:
 
 def test_a_value_that_is_nested_too_deeply_cannot_be_recorded() -> None:
     deep: list[Any] = []
-    for _ in range(DEEPEST - 1):
+    for _ in range(MAX_DEPTH - 1):
         deep = [deep]
     assert there_and_back(deep) == deep
     for wrapped in ([[deep]], {"a": {"b": deep}}):

@@ -117,7 +117,7 @@ class SimulatedClient:
         calls, now_s, profile = self._calls, self._now_s, self._group.profile
         for call in [call for call in calls.open if now_s - call.began > profile.retry_ms / 1000]:
             calls.failed(call, TimedOut("no answer"), now_s, pauses=False)
-        if calls.waits or (profile.keepalives and self._group.active):
+        if calls.has_waiting or (profile.keepalives and self._group.active):
             self._send_due()
 
     def _begin(self, call: Operation) -> OpenCall:
