@@ -142,7 +142,7 @@ class LargeMap:
     def get(self, key: str, default: Any = None, *, timeout_s: Duration | None = None) -> Any:
         """The key's value, or `default` if it is absent: a new copy for each call.
 
-        Raises `ValueLost` if no citizen has it any more, and what unpickling raises."""
+        Raises `ValueLost` if no citizen has it any more, and the errors of unpickling."""
         deadline = CallDeadline(f"getting {key!r}", limit_of(timeout_s))
         map_key = self._map_key(key)
         patience = Deadline(PATIENCE_S)

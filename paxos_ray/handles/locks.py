@@ -37,9 +37,9 @@ class EnterableHandle(GrantingHandle):
         self,
         kind: type[BaseException] | None,
         error: BaseException | None,
-        traceback: TracebackType | None,
+        at: TracebackType | None,
     ) -> None:
-        self._holding.__exit__(kind, error, traceback)
+        self._holding.__exit__(kind, error, at)
 
     async def __aenter__(self) -> int:
         return await self._holding.__aenter__()
@@ -48,9 +48,9 @@ class EnterableHandle(GrantingHandle):
         self,
         kind: type[BaseException] | None,
         error: BaseException | None,
-        traceback: TracebackType | None,
+        at: TracebackType | None,
     ) -> None:
-        await self._holding.__aexit__(kind, error, traceback)
+        await self._holding.__aexit__(kind, error, at)
 
 
 class Lock(EnterableHandle):

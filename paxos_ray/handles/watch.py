@@ -248,10 +248,10 @@ def _watched_keys(
     key: Any, keys: Iterable[Any] | None, prefix: str | None, encode: Callable[[Any], Any]
 ) -> Keys | None:
     """The keys to watch; None for all. Raises `InvalidArgument`."""
-    given = [candidate is not None for candidate in (key, keys, prefix)]
-    if not any(given):
+    is_given = [option is not None for option in (key, keys, prefix)]
+    if not any(is_given):
         return None
-    if sum(given) > 1:
+    if sum(is_given) > 1:
         raise InvalidArgument("watch takes only one of key, keys and prefix")
     if prefix is not None:
         text = native(prefix)
@@ -262,8 +262,7 @@ def _watched_keys(
         raise InvalidArgument(f"keys must be a collection of keys, not {keys!r}")
     try:
         wanted = tuple(
-            converted(encode(candidate), "key")[0]
-            for candidate in ((key,) if keys is None else keys)
+            converted(encode(one), "key")[0] for one in ((key,) if keys is None else keys)
         )
     except InvalidArguments as error:
         raise InvalidArgument(f"a key must be a plain value: {error}") from None

@@ -361,6 +361,3 @@ def within(current: Context | Reading) -> Iterator[None]:
         yield
     finally:
         _current.reset(token)
-
-
-TIMERS = Feature.TIMERS

@@ -261,7 +261,7 @@ def test_a_stream_can_be_used_after_a_timeout(island: Island) -> None:
                 await task
 
         asyncio.run(wait())
-        assert not stream._calls._calls
+        assert not stream._notifier._callbacks
         counter.increment(3, timeout_s=SOON_S)
         assert values_of(stream, counter.name, 3) == [3]
 

@@ -184,7 +184,7 @@ def test_in_a_loop_a_watch_gets_the_events_of_all_later_calls(ticker: Any) -> No
         task.cancel()
         with pytest.raises(asyncio.CancelledError):
             await task
-        assert not watch._calls._calls
+        assert not watch._notifier._callbacks
         asyncio.get_running_loop().call_later(0.05, watch.close)
         assert await watch.anext() is None
         return [change.event for change in events if change]

@@ -11,8 +11,8 @@ if TYPE_CHECKING:
     from typing_extensions import TypeVar
 
     V = TypeVar("V", default=Any)
-    """The type of the values in a collection. In the signature of a machine's method, it marks what
-    a handle with `of` converts; the machine itself only sees plain values."""
+    """The type of the values in a collection. In the signature of a machine's method, it marks the
+    values that a handle with `of` converts; the machine itself only sees plain values."""
 else:  # a default needs Python 3.13, and only type checkers use it
     from typing import TypeVar
 

@@ -136,6 +136,3 @@ def _read_columns(stored: Any) -> Iterator[tuple[Sequence[Any], list[tuple[Any, 
             yield keys, columns
     else:
         raise TypeError(f"a mapping of a snapshot cannot be a {type(stored).__name__}")
-
-
-PAGED = Feature.PAGED_STATE
