@@ -40,7 +40,8 @@ UNSEEN = {
     r"`paxos_ray\.procession\.(Shifter|Walk)\b.*(queue|node)": (
         "both take what they took; a base class of the queue is named where the queue was"
     ),
-    r"`paxos_ray\.machines\.\w+\.(changes|queries)` gives no Method": (
+    r"`paxos_ray\.machines\.\w+\.(changes|queries)(` (gives no Method|is no `typing\.Generic`)"
+    r"|\.(consistency|options|options_of|patience_s)` is gone)": (
         "another class of the same name was described"
     ),
     r"`paxos_ray\.machines\.(Election|Lock|Semaphore)\.load_single` is gone": (
