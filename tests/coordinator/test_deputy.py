@@ -1,4 +1,4 @@
-"""What an idle deputy knows of its island, and where it runs."""
+"""An idle deputy's knowledge of its island, and its placement."""
 
 from __future__ import annotations
 

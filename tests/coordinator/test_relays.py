@@ -27,7 +27,7 @@ from tests.support.fake_cluster import (
 )
 
 SOON_S = 1.0
-AGAIN_S = 0.25  # share of the timeout after which a leader repeats an unanswered pulse
+RESEND_SHARE = 0.25  # share of the timeout after which a leader repeats an unanswered pulse
 LONG_S = 5.0
 
 Play = Callable[[FakeCluster], Coroutine[Any, Any, None]]
@@ -96,7 +96,7 @@ def test_a_relay_that_hangs_with_a_pulse_of_the_leader_delays_others_only_briefl
             stood = asyncio.ensure_future(longest_write(second, 0.4 + number * CALL_S * 5 / 6))
             await stood
             stands_until = loop.time() + 1.5
-            patience_s = AGAIN_S * cluster.settings.timeout_ms / 1000
+            patience_s = RESEND_SHARE * cluster.settings.timeout_ms / 1000
             assert await longest_write(second, 1.5) < patience_s + 40 * CALL_S < SOON_S
         asked.cancel()
         assert second.known == known, "that costs no election"
@@ -245,10 +245,10 @@ def test_a_relay_has_a_leader_replaced_that_ray_has_given_up(
     """The leader goes on with another relay, on a node that only Ray's control service cannot
     reach."""
 
-    async def nobody(*_: object) -> None:
+    async def no_actor(*_: object) -> None:
         pass
 
-    monkeypatch.setattr(discovery_module.asyncio, "to_thread", nobody)
+    monkeypatch.setattr(discovery_module.asyncio, "to_thread", no_actor)
 
     async def play(cluster: FakeCluster) -> None:
         first, second = await cluster.enter(), await cluster.enter()
@@ -268,13 +268,13 @@ def test_a_follower_is_replaced_that_ray_has_given_up(
     """The follower still answers a relay on its node, which only Ray's control service cannot
     reach."""
 
-    async def nobody(*_: object) -> None:
+    async def no_actor(*_: object) -> None:
         pass
 
     async def silence(_: str) -> None:
         await asyncio.get_running_loop().create_future()
 
-    monkeypatch.setattr(discovery_module.asyncio, "to_thread", nobody)
+    monkeypatch.setattr(discovery_module.asyncio, "to_thread", no_actor)
 
     async def play(cluster: FakeCluster) -> None:
         cut_off, other = await cluster.enter(), await cluster.enter()

@@ -59,7 +59,7 @@ class CitizenCalls:
             return
         now, limit_s = self._loop.time(), self._limit_s
         if member.hung_at is not None:
-            # Unanswered requests stay in memory, and grow with what the citizen lacks.
+            # Unanswered requests stay in memory, and grow with the citizen's backlog.
             if now - member.probed_at < HUNG_REQUEST_INTERVAL_S:
                 done(LOST)
                 return

@@ -51,7 +51,7 @@ def test_a_snapshot_in_one_piece_can_be_read_too(credentials: Credentials) -> No
     writer = SnapshotWriter(credentials, in_pieces=False)
     seal_into(writer, STATE)
     writer.finish()
-    (reference,) = writer.followed_by("is not told")
+    (reference,) = writer.followed_by("is left out")
     assert SnapshotReader([reference], credentials).next() == STATE
 
 

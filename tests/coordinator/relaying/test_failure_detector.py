@@ -127,9 +127,9 @@ def test_an_unreachable_citizen_is_suspected_if_another_one_is_reachable() -> No
     async def scenario() -> None:
         setup = Setup("away", "there")
         await setup.play(lambda: bool(setup.suspected))
-        nobody = Setup("away", "away", "silent")
-        await nobody.play(lambda: nobody.probed() >= 3)
-        assert nobody.suspected == []
+        isolated = Setup("away", "away", "silent")
+        await isolated.play(lambda: isolated.probed() >= 3)
+        assert isolated.suspected == []
 
     run(scenario)
 
