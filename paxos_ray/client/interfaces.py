@@ -11,6 +11,7 @@ from concurrent.futures import Future
 from threading import Event
 from typing import Any, Protocol
 
+from paxos_ray.released_names import keep_names
 from paxos_ray.wire.large_values import Content
 from paxos_ray.wire.messages import ReplicaRoster
 from paxos_ray.wire.signing import Credentials
@@ -198,3 +199,6 @@ class Link(Protocol):
     def pickled(self) -> tuple[Any, ...]:
         """How to pickle a client of the island, see `object.__reduce__`. Another process gets its
         own client."""
+
+
+keep_names(__name__)  # lines send `CallFailed` as a pickle, also to earlier releases

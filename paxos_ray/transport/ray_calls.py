@@ -44,8 +44,8 @@ def call_ray(function: Callable[..., T], *arguments: Any, **options: Any) -> T:
 def as_remote(
     definition: Callable[..., Any], concurrency_groups: tuple[tuple[str, int], ...] = ()
 ) -> Any:
-    """A function or class as Ray calls it. It is made once: each time, Ray would store another copy
-    on the cluster, and spend up to 0.1 s of processor time on it.
+    """A function or class as Ray calls it. It is cached: for each new wrapper, Ray would store
+    another copy on the cluster, and spend up to 0.1 s of processor time on it.
 
     Without a scheduling strategy it would join the caller's placement group, if that captures child
     tasks as those of Tune do, and be killed with the group."""

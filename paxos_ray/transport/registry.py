@@ -66,7 +66,7 @@ def client(island: str, credentials: Credentials, launched: Any | None = None) -
 
 def connect(island: str, credentials: Credentials) -> Client:
     """This process's client of the island that these credentials are for, used when a handle is
-    unpickled. This may happen in the thread in which Ray takes in all answers, so nothing is asked
+    unpickled. This may happen in the thread in which Ray receives all answers, so no call is made
     here. The coordinator is looked up before the first call. That raises `IslandShutDown` if no
     island has the name, and `IslandReplaced` if another one has.
 

@@ -1,19 +1,22 @@
-"""When a client closes its line to the coordinator, or to the deputy."""
+"""When a client opens and closes its line to the coordinator, or to the deputy."""
 
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
 from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
+from paxos_ray.client.interfaces import ProcessEnded
 from paxos_ray.lines.line import connect
 from paxos_ray.lines.server import LineServer, Respond
 from paxos_ray.transport import relay_lines
-from paxos_ray.transport.line_rpc import ECHO
+from paxos_ray.transport.line_rpc import ECHO, line_methods
 from paxos_ray.transport.link import RayLink
 from paxos_ray.transport.peer import Peer
+from paxos_ray.transport.relay_lines import RelayLines
 from paxos_ray.wire.reports import DeputyReport, LineAddress
 from paxos_ray.wire.signing import NO_SECRET
 
@@ -62,5 +65,71 @@ def test_a_line_is_closed_if_it_is_silent_or_leads_to_another_process(to: str, f
         server.close()
         while server.lines or not line.closed.done():  # noqa: ASYNC110 - there is no event for this
             await asyncio.sleep(0.001)
+
+    asyncio.run(scenario())
+
+
+class ServingRelay(Peer):
+    """A relay with a real port. By Ray it reports the port's address, unless it has `ended`."""
+
+    def __init__(self) -> None:
+        super().__init__(SimpleNamespace(), NO_SECRET)
+        self.ended = False
+        self.progress = self.known = SimpleNamespace(remote=self._report)
+
+    async def start(self) -> ServingRelay:
+        self.server = LineServer(line_methods(NO_SECRET, {}))
+        self.address = await self.server.listen("127.0.0.1")
+        return self
+
+    async def _report(self) -> DeputyReport:
+        if self.ended:
+            raise ProcessEnded
+        return DeputyReport((), self.address)
+
+
+async def until(condition: Callable[[], object]) -> None:
+    async with asyncio.timeout(SOON_S):
+        while not condition():  # noqa: ASYNC110 - there is no event for this
+            await asyncio.sleep(0.001)
+
+
+def test_lines_follow_the_relays_and_a_lost_coordinator_is_reported(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(relay_lines, "POLL_INTERVAL_S", 0.01)
+    losses: list[None] = []
+
+    async def scenario() -> None:
+        first, successor, deputy = [await ServingRelay().start() for _ in range(3)]
+        failover: Any = SimpleNamespace(coordinator=first, relay=first, deputy=None)
+        lines = RelayLines(lambda: failover, lambda: True)
+        keeping = asyncio.create_task(lines.keep(lambda: losses.append(None)))
+        await until(lambda: first.line)
+        failover.deputy = deputy
+        await until(lambda: deputy.line)
+
+        cut = {first.line, deputy.line}
+        for line in (*first.server.lines, *deputy.server.lines):
+            line.close()
+        await until(lambda: {first.line, deputy.line}.isdisjoint({None, *cut}))
+        assert not losses, "only the lines were lost"
+
+        first.server.close()
+        await until(lambda: losses)
+        await first.start()  # Ray has restarted it, on another port
+        await until(lambda: first.line and first.line.address == first.address)
+
+        first.ended = True
+        first.server.close()
+        await until(lambda: len(losses) == 2)
+        failover.coordinator = successor
+        await until(lambda: successor.line)
+
+        keeping.cancel()
+        await until(lambda: not successor.server.lines and not deputy.server.lines)
+        assert (successor.line, deputy.line) == (None, None)
+        successor.server.close()
+        deputy.server.close()
 
     asyncio.run(scenario())

@@ -120,7 +120,7 @@ class ReplicaReads:
         return [read.response for batch in batches for read in batch.reads]
 
     def close(self, error: Exception) -> None:
-        """Let all present and future reads fail with this error."""
+        """Fail all present and future reads with this error."""
         self._closed = error
         batches = [call.batch for call in self._calls.values()]
         batches += () if self._at_leader is None else (self._at_leader,)

@@ -117,7 +117,7 @@ class EventReader:
         self._dispatch()
 
     def _dispatch(self) -> None:
-        """Make all calls that can be made now."""
+        """Start all polls that can be started now, and set the timer."""
         if self._timer is not None:
             self._timer.cancel()
         self._buffers = [buffer for buffer in self._buffers if not buffer.over]
