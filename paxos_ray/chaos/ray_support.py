@@ -80,7 +80,7 @@ class Ledger:
     @classmethod
     def open(cls) -> Ledger:
         """Start a new ledger on this node."""
-        return cls(_start_actor(_Ledger, here()))
+        return cls(_start_actor(_Ledger, own_node_id()))
 
     def append(self, reports: Sequence[Any], timeout_s: float) -> bool:
         """Store these reports. Returns whether the ledger was closed: then the client should end.
@@ -170,7 +170,7 @@ def _call_with_retries(
             time.sleep(_RETRY_DELAY_S)
 
 
-def here() -> str:
+def own_node_id() -> str:
     """The id of this process's node."""
     return str(ray.get_runtime_context().get_node_id())
 

@@ -157,7 +157,9 @@ class Chaos:
         per_thread = self._plan.rate / self._plan.clients / (_CALLERS + 1)
         seed, most_s = self._plan.seed, self._plan.seconds + self._plan.extra_s + 3 * HEAL_S
         load = Load(self._name, seed, _CALLERS, per_thread, self._began_ns, most_s)
-        pool = ClientPool(self._island, load, self._plan.clients, self._target.here, self._history)
+        pool = ClientPool(
+            self._island, load, self._plan.clients, self._target.own_node_id, self._history
+        )
         try:
             pool.begin()
             self._await_answers()

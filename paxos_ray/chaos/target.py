@@ -11,7 +11,7 @@ from typing import Any, TypeVar
 
 from paxos_ray.chaos.driver import Driver
 from paxos_ray.chaos.errors import DriverFailed, FaultSkipped
-from paxos_ray.chaos.ray_support import NodeAgents, here, nodes
+from paxos_ray.chaos.ray_support import NodeAgents, nodes, own_node_id
 from paxos_ray.chaos.schedule import Strike
 from paxos_ray.island.island import Island
 from paxos_ray.island.status import CitizenStatus, IslandStatus
@@ -44,7 +44,7 @@ class Target:
         self.island = island
         self.population = population
         self.driver = driver
-        self.here = here()
+        self.own_node_id = own_node_id()
         self.addresses: dict[str, str] = {}
         self.breakable = () if driver is None else tuple(driver.hosts())
         self._hit: set[str] = set()

@@ -1,4 +1,4 @@
-"""The nodes under a queue: each is held until all tracked consumers have passed it."""
+"""The linked nodes of a queue: each is held until all tracked consumers have passed it."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from paxos_ray.procession.node import Node
 from paxos_ray.procession.waiting import Future, new_future, wake
 
 T = TypeVar("T")
-P = TypeVar("P", bound="Place[Any]")
+P = TypeVar("P", bound="Cursor[Any]")
 
 NOTHING: Final[deque[Any]] = deque(maxlen=0)
 
@@ -29,15 +29,15 @@ class Alarm:
 
 @dataclass(slots=True, eq=False)
 class Subscription(Generic[T]):
-    """A listener, and how many nodes are still to be shifted that were pushed before it listened:
-    it is not told of those."""
+    """A listener, and the number of held nodes that were pushed before it was added. It is not
+    notified when those are shifted."""
 
     listener: Listener[T]
-    unknown: int
+    to_skip: int
 
 
-class Place(Generic[T]):
-    """Where a consumer is in the chain; `Shifter` adds its methods."""
+class Cursor(Generic[T]):
+    """A consumer's position in the chain; `Shifter` adds its methods."""
 
     __slots__ = ("_at", "_ready", "_taken")
 
@@ -55,8 +55,9 @@ class Chain(Generic[T]):
     from `_fresh`, which makes it as fast as a `deque`.
 
     `push` has nothing to do beyond appending while `_fresh` has at most `_unchecked` values, and
-    `shift` nothing beyond `popleft` while the consumer's `_ready` is `_fresh`. `_arrange` sets both
-    whenever something changes that they depend on: listeners, alarms, the limit, waiting consumers.
+    `shift` nothing beyond `popleft` while the consumer's `_ready` is `_fresh`. `_update_fast_paths`
+    sets both whenever something changes that they depend on: listeners, alarms, the limit, waiting
+    consumers.
     """
 
     __slots__ = (
@@ -69,39 +70,39 @@ class Chain(Generic[T]):
     limit: int
     _mask: int
 
-    def _begin(self, sequence: int, values: Iterable[T]) -> None:
+    def _reset(self, sequence: int, values: Iterable[T]) -> None:
         self._fresh: deque[T] = deque(values)
         self._head: Node[T] = Node(sequence)  # the open node
         self._tail: Node[T] = self._head  # the first node that is not shifted
-        self._shifters: list[Place[T]] = []
+        self._shifters: list[Cursor[T]] = []
         self._subscriptions: list[Subscription[T]] = []
         self._alarms: list[Alarm] = []
         self._fired = False  # whether some alarm is not armed
         self._threshold = self.limit + 1  # at this many held, an alarm rings or a push is refused
-        self._peak = 0  # the most that was held before the last shift
+        self._peak = 0  # the most nodes that were held before the last shift
         self._exposed = False  # nodes were handed out, and all later ones are reached from them
         self._ended = False
         self._waiters: list[Future] = []
         self._unchecked = -1
 
     def _pushed(self, count: int) -> None:
-        """Do what a push has to do beyond appending its `count` values to `_fresh`. Removes them
-        again where the push is refused."""
+        """The slow path of a push, after its `count` values were appended to `_fresh`. Removes them
+        again if the push is refused."""
         if self._ended:
-            self._take_back(count)
+            self._undo_push(count)
             raise Ended("the stream has ended: nothing can be pushed")
         first = self._head
         if not self._shifters:
             if self._exposed:
                 self._link()
-                self._tell(first)
+                self._notify_pushed(first)
             self._shift_all()
             return
         held = ((first.sequence - self._tail.sequence) & self._mask) + len(self._fresh)
         ringing: tuple[Alarm, ...] = ()
         if held >= self._threshold:
             if held > self.limit:
-                self._take_back(count)
+                self._undo_push(count)
                 raise Full(
                     f"the queue holds {held - count} nodes, its limit is {self.limit}", self.limit
                 )
@@ -113,12 +114,12 @@ class Chain(Generic[T]):
         if self._subscriptions:
             self._link()
         if ringing or not self._subscriptions:
-            self._arrange()
-        self._tell(first)
+            self._update_fast_paths()
+        self._notify_pushed(first)
         for alarm in ringing:
             alarm.ring(held, self.limit)
 
-    def _take_back(self, count: int) -> None:
+    def _undo_push(self, count: int) -> None:
         for _ in range(count):
             self._fresh.pop()
 
@@ -127,22 +128,22 @@ class Chain(Generic[T]):
         destroyed."""
         future = new_future()
         self._waiters.append(future)
-        self._arrange()
+        self._update_fast_paths()
         return future
 
     def _stop_waiting(self, future: Future) -> None:
         if future in self._waiters:
             self._waiters.remove(future)
-        self._arrange()
+        self._update_fast_paths()
 
     def _wake(self) -> None:
-        """Finish the futures of all that wait."""
+        """Wake all waiting consumers."""
         waiters, self._waiters = self._waiters, []
         for future in waiters:
             wake(future)
 
-    def _tell(self, node: Node[T]) -> None:
-        """Tell the listeners of all nodes that were pushed, from `node` on."""
+    def _notify_pushed(self, node: Node[T]) -> None:
+        """Notify the listeners of all nodes that were pushed, from `node` on."""
         subscriptions, head = self._subscriptions, self._head
         if subscriptions:
             while node is not head:
@@ -179,13 +180,13 @@ class Chain(Generic[T]):
             first._taken = 0
 
     def _expose(self) -> None:
-        """From now on make every value a node at once, as nodes are looked at from outside."""
+        """From now on make every value a node at once, because callers have access to nodes."""
         if not self._exposed:
             self._exposed = True
             self._link()
-            self._arrange()
+            self._update_fast_paths()
 
-    def _arrange(self) -> None:
+    def _update_fast_paths(self) -> None:
         """Set the fast paths of `push` and `shift` (see the class)."""
         shifters, fresh = self._shifters, self._fresh
         for shifter in shifters:
@@ -211,10 +212,10 @@ class Chain(Generic[T]):
         shifter._at = node
         node._consumers += 1
         self._shifters.append(shifter)
-        self._arrange()
+        self._update_fast_paths()
         return shifter
 
-    def _untrack(self, shifter: Place[T], node: Node[T]) -> None:
+    def _untrack(self, shifter: Cursor[T], node: Node[T]) -> None:
         """Remove a consumer whose next value was that of `node`."""
         self._count_taken()
         self._note_peak()
@@ -225,16 +226,16 @@ class Chain(Generic[T]):
             self._shift_all()
         elif node is self._tail:
             self._advance()
-        self._arrange()
+        self._update_fast_paths()
 
-    def _take(self, shifter: Place[T]) -> T:
+    def _take(self, shifter: Cursor[T]) -> T:
         """Shift a fresh value for a lone consumer, on the slow path."""
         self._note_peak()
         shifter._taken += 1
         value = self._fresh.popleft()
         if self._fired:
             self._rearm()
-        self._arrange()
+        self._update_fast_paths()
         return value
 
     def _advance(self) -> None:
@@ -247,8 +248,8 @@ class Chain(Generic[T]):
             self._tail = following
             tail.shifted = True
             for subscription in subscriptions:
-                if subscription.unknown:
-                    subscription.unknown -= 1
+                if subscription.to_skip:
+                    subscription.to_skip -= 1
                 else:
                     subscription.listener.shifted(tail)
             tail = self._tail
@@ -268,16 +269,16 @@ class Chain(Generic[T]):
                 self._rearm()
 
     def _note_peak(self) -> None:
-        """Called before something is shifted."""
+        """Update the peak. Must be called before a node is shifted."""
         held = ((self._head.sequence - self._tail.sequence) & self._mask) + len(self._fresh)
         if held > self._peak:
             self._peak = held
 
     def _rearm(self) -> None:
-        """Arm the alarms that have rung and whose number is no longer held."""
+        """Arm the alarms that have rung once fewer nodes than their threshold are held."""
         held = ((self._head.sequence - self._tail.sequence) & self._mask) + len(self._fresh)
-        again = [alarm for alarm in self._alarms if not alarm.armed and held < alarm.at]
-        for alarm in again:
+        rearmed = [alarm for alarm in self._alarms if not alarm.armed and held < alarm.at]
+        for alarm in rearmed:
             alarm.armed = True
-        if again:
-            self._arrange()
+        if rearmed:
+            self._update_fast_paths()

@@ -1,4 +1,4 @@
-"""What the consumers of a queue have in common: iterating, and being closed by `with`."""
+"""The base class of a queue's consumers: iteration, and use as a context manager."""
 
 from __future__ import annotations
 

@@ -16,7 +16,7 @@ class Ended(ProcessionError, RuntimeError):
 
 
 class Full(ProcessionError, RuntimeError):
-    """A push beyond a limit; `limit` is the limit: a number of nodes, or a weight."""
+    """A push beyond a limit; `limit` is a number of nodes, or a weight."""
 
     def __init__(self, message: str, limit: float) -> None:
         super().__init__(message, limit)

@@ -1,4 +1,4 @@
-"""The weight of what a queue holds."""
+"""The total weight of the values in a queue."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ class Heft(Generic[T]):
     far.
 
     `weigh(value)` is called once per value and returns a number of at least 0. Only `Heft.push`
-    keeps to `limit`, which is above 0; `queue.push` does not. Values that were pushed before it was
+    enforces `limit`, which is above 0; `queue.push` does not. Values that were pushed before it was
     made are not counted. Raises `InvalidSetting`.
     """
 
@@ -31,7 +31,7 @@ class Heft(Generic[T]):
     ) -> None:
         limit = native(limit)
         if type(limit) not in (int, float) or not limit > 0:
-            raise InvalidSetting(f"limit: must be a number above 0, not {limit!r}")
+            raise InvalidSetting(f"limit must be a number above 0, not {limit!r}")
         self.queue = queue
         self.weigh = weigh
         self.limit = limit

@@ -1,4 +1,4 @@
-"""Listeners: objects that a queue tells of each push and shift."""
+"""Listeners: objects that a queue notifies of each push and shift."""
 
 from __future__ import annotations
 

@@ -9,7 +9,7 @@ T = TypeVar("T")
 
 
 class Absent(Enum):
-    """What `shift` and `peek` return when there is no value. Both are false."""
+    """The results of `shift` and `peek` when there is no value. Both are false."""
 
     EMPTY = "nothing there yet"
     END = "nothing there, nor will there be"

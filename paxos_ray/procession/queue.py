@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable, Iterator
 from math import ceil
 from typing import Any, TypeVar
 
-from paxos_ray.procession.chain import Alarm, Chain, Place, Subscription
+from paxos_ray.procession.chain import Alarm, Chain, Cursor, Subscription
 from paxos_ray.procession.errors import InvalidSetting
 from paxos_ray.procession.listener import Listener
 from paxos_ray.procession.native import native
@@ -37,14 +37,14 @@ class Procession(Chain[T]):
     def __init__(self, *, bits: int | None = BITS, limit: int | None = None) -> None:
         bits, limit = native(bits), native(limit)
         if bits is not None and not (type(bits) is int and 1 <= bits <= 64):
-            raise InvalidSetting(f"bits: from 1 to 64, or None, not {bits!r}")
+            raise InvalidSetting(f"bits must be from 1 to 64, or None, not {bits!r}")
         most = sys.maxsize if bits is None else (1 << bits) - 1
         if limit is not None and not (type(limit) is int and 1 <= limit <= most):
-            raise InvalidSetting(f"limit: from 1 to {most}, not {limit!r}")
+            raise InvalidSetting(f"limit must be from 1 to {most}, not {limit!r}")
         self.bits = bits
         self.limit = most if limit is None else limit
         self._mask = -1 if bits is None else (1 << bits) - 1
-        self._begin(0, ())
+        self._reset(0, ())
 
     def push(self, value: T) -> None:
         """Append a value. Raises `Ended`, and `Full` when `limit` nodes are held."""
@@ -65,7 +65,7 @@ class Procession(Chain[T]):
         """End the stream: `push` raises `Ended`; the values that are held can still be shifted."""
         self._ended = True
         self._wake()
-        self._arrange()
+        self._update_fast_paths()
 
     @property
     def ended(self) -> bool:
@@ -99,11 +99,12 @@ class Procession(Chain[T]):
         return self._track(Shifter(self), self._head)
 
     def listen(self, listener: Listener[T]) -> None:
-        """Tell `listener` of each node pushed from now on, and later when that node is shifted."""
+        """Notify `listener` of each node pushed from now on, and later when that node is
+        shifted."""
         self._expose()
         self._link()
         self._subscriptions.append(Subscription(listener, len(self)))
-        self._arrange()
+        self._update_fast_paths()
 
     def silence(self, listener: Listener[T]) -> None:
         """Remove a listener. Does nothing if it does not listen."""
@@ -112,7 +113,7 @@ class Procession(Chain[T]):
             for subscription in self._subscriptions
             if subscription.listener is not listener
         ]
-        self._arrange()
+        self._update_fast_paths()
 
     def alarm(self, share: float, ring: Callable[[int, int], None]) -> None:
         """Call `ring(held, limit)` after the push with which this share of `limit` (above 0, below
@@ -121,9 +122,9 @@ class Procession(Chain[T]):
         """
         share = native(share)
         if type(share) not in (int, float) or not 0 < share < 1:
-            raise InvalidSetting(f"share: above 0 and below 1, not {share!r}")
+            raise InvalidSetting(f"share must be above 0 and below 1, not {share!r}")
         self._alarms.append(Alarm(ceil(share * self.limit), ring))
-        self._arrange()
+        self._update_fast_paths()
 
     def __copy__(self) -> Procession[T]:
         raise TypeError(
@@ -134,7 +135,7 @@ class Procession(Chain[T]):
         # A flat list of values: pickling linked nodes would recurse once per node.
         self._count_taken()
         values: list[T] = []
-        places: list[tuple[Place[T], int]] = []
+        places: list[tuple[Cursor[T], int]] = []
         node, first = self._tail, self._tail.sequence
         for shifter in self._shifters:
             assert shifter._at is not None
@@ -149,17 +150,17 @@ class Procession(Chain[T]):
     def __setstate__(self, state: tuple[Any, ...]) -> None:
         bits, limit, first, values, places, peak, ended = state
         Procession.__init__(self, bits=bits, limit=limit)
-        self._begin(first, values)
+        self._reset(first, values)
         self._peak, self._ended = peak, ended
         self._link()
         node, at = self._tail, 0
-        for shifter, place in sorted(places, key=lambda each: each[1]):
+        for shifter, place in sorted(places, key=lambda pair: pair[1]):
             while at < place:
                 assert node._next is not None
                 node, at = node._next, at + 1
             shifter._taken = 0
             self._track(shifter, node)
-        self._arrange()
+        self._update_fast_paths()
 
 
 def _blank(kind: type[Procession[Any]]) -> Procession[Any]:

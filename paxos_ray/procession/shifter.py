@@ -1,10 +1,10 @@
-"""A tracked consumer of a queue: the queue holds all that it has not shifted."""
+"""A tracked consumer of a queue: the queue holds all values that it has not shifted."""
 
 from __future__ import annotations
 
 from typing import TypeVar
 
-from paxos_ray.procession.chain import NOTHING, Chain, Place
+from paxos_ray.procession.chain import NOTHING, Chain, Cursor
 from paxos_ray.procession.consumer import Consumer
 from paxos_ray.procession.errors import Destroyed, InvalidSetting, Shifted
 from paxos_ray.procession.native import native
@@ -13,7 +13,7 @@ from paxos_ray.procession.node import EMPTY, END, Absent, Node
 T = TypeVar("T")
 
 
-class Shifter(Place[T], Consumer[T]):
+class Shifter(Cursor[T], Consumer[T]):
     """A tracked consumer, made by `Procession.shifter`, `Shifter.shifter` or `Walk.promote`.
 
     The queue holds every value that it has not shifted. `for` shifts the values that are there;
@@ -36,7 +36,7 @@ class Shifter(Place[T], Consumer[T]):
         return self._shift()
 
     def peek(self) -> T | Absent:
-        """What `shift` would return, without passing it."""
+        """Return the next value without passing it; `EMPTY` or `END` if there is none."""
         node = self._node()
         if node._next is not None:
             return node.value
@@ -51,7 +51,7 @@ class Shifter(Place[T], Consumer[T]):
         """
         left = self._node()
         if type(node) is not Node:
-            raise InvalidSetting(f"node: must be a node of this queue, not {node!r}")
+            raise InvalidSetting(f"node must be a node of this queue, not {node!r}")
         if node.shifted:
             raise Shifted(f"node {node.sequence} is not held any more: all consumers passed it")
         self._at = node
@@ -64,11 +64,11 @@ class Shifter(Place[T], Consumer[T]):
         """Pass `count` values. Raises `InvalidSetting`, and passes none, if fewer are there."""
         count = native(count)
         if type(count) is not int:
-            raise InvalidSetting(f"count: must be a whole number, not {count!r}")
+            raise InvalidSetting(f"count must be a whole number, not {count!r}")
         ready = self._ready
         if not 0 < count <= len(ready):
             if not 0 <= count <= self.lag:
-                raise InvalidSetting(f"count: from 0 to {self.lag}, the values left, not {count}")
+                raise InvalidSetting(f"cannot skip {count} values: {self.lag} are left")
             while count and not self._ready:
                 self._shift()
                 count -= 1

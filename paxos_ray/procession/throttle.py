@@ -22,13 +22,13 @@ T = TypeVar("T")
 
 
 @dataclass(slots=True, eq=False)
-class Entrant(Generic[T]):
-    """A value that waits for room. Once `settled`, it is in the queue, or `error` says why not."""
+class WaitingPush(Generic[T]):
+    """A value that waits for room. Once `done`, it is in the queue, or `error` is the refusal."""
 
     value: T
     weight: float
-    call: Callable[[], object]  # called when it is settled
-    settled: bool = False
+    notify: Callable[[], object]  # called when it is done
+    done: bool = False
     error: Exception | None = None
 
 
@@ -48,9 +48,9 @@ class Throttle(Generic[T]):
     ) -> None:
         self._lock = threading.RLock()
         self._queue: Procession[T] = Procession(bits=bits)
-        self._keeper = self._queue.shifter()  # holds the values while there is no consumer
+        self._placeholder = self._queue.shifter()  # holds the values while there is no consumer
         self._heft = Heft(self._queue, weigh, limit)
-        self._waiting: deque[Entrant[T]] = deque()
+        self._waiting: deque[WaitingPush[T]] = deque()
 
     def enqueue(self, value: T, timeout_s: float | None = None) -> None:
         """Append a value, and wait up to `timeout_s` seconds for room. Do not call it in an event
@@ -61,12 +61,12 @@ class Throttle(Generic[T]):
         """
         # `SimpleQueue.put` is reentrant: garbage collection may call it in the middle of any call
         # here.
-        called: SimpleQueue[None] = SimpleQueue()
-        entrant = self._enter(value, lambda: called.put(None))
-        if entrant is not None:
+        wakeups: SimpleQueue[None] = SimpleQueue()
+        waiter = self._enter(value, lambda: wakeups.put(None))
+        if waiter is not None:
             with contextlib.suppress(Empty):
-                called.get(timeout=None if timeout_s is None else max(0.0, timeout_s))
-            self._conclude(entrant, timeout_s)
+                wakeups.get(timeout=None if timeout_s is None else max(0.0, timeout_s))
+            self._raise_unless_pushed(waiter, timeout_s)
 
     async def enqueue_async(self, value: T, timeout_s: float | None = None) -> None:
         """Async version of `enqueue`. If it is cancelled while it waits, the value is not pushed,
@@ -74,23 +74,23 @@ class Throttle(Generic[T]):
         import asyncio  # programs with threads only do not import asyncio
 
         future = asyncio.get_running_loop().create_future()
-        entrant = self._enter(value, lambda: wake(future))
-        if entrant is not None:
+        waiter = self._enter(value, lambda: wake(future))
+        if waiter is not None:
             try:
                 await asyncio.wait([future], timeout=timeout_s)
             except asyncio.CancelledError:
-                self._withdraw(entrant)
+                self._withdraw(waiter)
                 raise
-            self._conclude(entrant, timeout_s)
+            self._raise_unless_pushed(waiter, timeout_s)
 
     def shifter(self) -> Outlet[T]:
         """A new consumer. It gets the values pushed from now on; if there is no other consumer,
         also those that are held."""
         with self._lock:
-            if self._keeper.destroyed:
+            if self._placeholder.destroyed:
                 return Outlet(self, self._queue.shifter())
-            outlet = Outlet(self, self._keeper.shifter())
-            self._keeper.destroy()
+            outlet = Outlet(self, self._placeholder.shifter())
+            self._placeholder.destroy()
             return outlet
 
     def end(self) -> None:
@@ -124,9 +124,9 @@ class Throttle(Generic[T]):
         with self._lock:
             return len(self._queue)
 
-    def _enter(self, value: T, call: Callable[[], object]) -> Entrant[T] | None:
-        """Push a value and return None, or queue it and return its entrant, which calls `call` once
-        it is settled."""
+    def _enter(self, value: T, notify: Callable[[], object]) -> WaitingPush[T] | None:
+        """Push a value and return None, or let it wait and return the waiter, which calls `notify`
+        once it is done."""
         with self._lock:
             if self._queue.ended:
                 raise Ended("the stream has ended: nothing can be pushed")
@@ -134,37 +134,37 @@ class Throttle(Generic[T]):
             if not self._waiting and self._heft.fits(weight):
                 self._heft.push_weighed(value, weight)
                 return None
-            entrant = Entrant(value, weight, call)
-            self._waiting.append(entrant)
-            return entrant
+            waiter = WaitingPush(value, weight, notify)
+            self._waiting.append(waiter)
+            return waiter
 
-    def _conclude(self, entrant: Entrant[T], timeout_s: float | None) -> None:
-        """Raise what the entrant's value was refused with, or `TimedOut` if it is not settled."""
-        if not self._withdraw(entrant):
+    def _raise_unless_pushed(self, waiter: WaitingPush[T], timeout_s: float | None) -> None:
+        """Raise the waiter's error, or `TimedOut` if it is still waiting."""
+        if not self._withdraw(waiter):
             raise TimedOut(f"there was no room within {timeout_s} s: the value was not pushed")
-        if entrant.error is not None:
-            raise entrant.error
+        if waiter.error is not None:
+            raise waiter.error
 
-    def _withdraw(self, entrant: Entrant[T]) -> bool:
-        """Return whether the entrant is settled. If not, withdraw its value and push those behind
+    def _withdraw(self, waiter: WaitingPush[T]) -> bool:
+        """Return whether the waiter is done. If not, withdraw its value and push those behind
         it that fit now."""
         with self._lock:
-            if not entrant.settled:
-                self._waiting.remove(entrant)
+            if not waiter.done:
+                self._waiting.remove(waiter)
                 self._admit()
-            return entrant.settled
+            return waiter.done
 
     def _admit(self) -> None:
         """Push waiting values, in order, as long as they fit. After the end, all are refused."""
         waiting, heft = self._waiting, self._heft
         while waiting and (self._queue.ended or heft.fits(waiting[0].weight)):
-            entrant = waiting.popleft()
+            waiter = waiting.popleft()
             try:
-                heft.push_weighed(entrant.value, entrant.weight)
+                heft.push_weighed(waiter.value, waiter.weight)
             except ProcessionError as refused:
-                entrant.error = refused
-            entrant.settled = True
-            entrant.call()
+                waiter.error = refused
+            waiter.done = True
+            waiter.notify()
 
 
 class Outlet(Consumer[T]):
@@ -198,7 +198,7 @@ class Outlet(Consumer[T]):
         with throttle._lock:
             if not self._shifter.destroyed:
                 if len(throttle._queue._shifters) == 1:
-                    throttle._keeper = self._shifter.shifter()
+                    throttle._placeholder = self._shifter.shifter()
                 self._shifter.destroy()
                 throttle._admit()
 

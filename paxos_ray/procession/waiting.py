@@ -23,10 +23,10 @@ def wake(future: Future) -> None:
 
     loop = future.get_loop()
     try:
-        here = get_running_loop() is loop
+        in_own_loop = get_running_loop() is loop
     except RuntimeError:
-        here = False
-    if here:
+        in_own_loop = False
+    if in_own_loop:
         _finish(future)
     elif not loop.is_closed():
         loop.call_soon_threadsafe(_finish, future)

@@ -9,7 +9,7 @@ import pytest
 
 from paxos_ray import TimedOut, start
 from paxos_ray.chaos import ray_support
-from paxos_ray.chaos.ray_support import Ledger, NodeAgents, here
+from paxos_ray.chaos.ray_support import Ledger, NodeAgents, own_node_id
 
 SOON_S = 60.0
 
@@ -65,13 +65,13 @@ def test_the_ledger_uses_the_clock_of_this_machine(cluster: str) -> None:
 
 def test_an_agent_runs_functions_and_is_replaced_if_it_dies(cluster: str) -> None:
     agents = NodeAgents()
-    first = agents.on(here(), os.getpid, timeout_s=SOON_S)
+    first = agents.on(own_node_id(), os.getpid, timeout_s=SOON_S)
     assert first != os.getpid()
-    assert agents.on(here(), os.getpid, timeout_s=SOON_S) == first
+    assert agents.on(own_node_id(), os.getpid, timeout_s=SOON_S) == first
     os.kill(first, signal.SIGKILL)
-    assert agents.on(here(), os.getpid, timeout_s=SOON_S) != first
+    assert agents.on(own_node_id(), os.getpid, timeout_s=SOON_S) != first
     with pytest.raises(ValueError, match="invalid literal"):
-        agents.on(here(), int, "three", timeout_s=SOON_S)
+        agents.on(own_node_id(), int, "three", timeout_s=SOON_S)
 
 
 def test_an_unknown_node_has_no_agent(cluster: str) -> None:
@@ -81,4 +81,4 @@ def test_an_unknown_node_has_no_agent(cluster: str) -> None:
 
 def test_an_island_without_a_deputy_has_none_to_restart(cluster: str) -> None:
     assert ray_support.restart_deputy("no such island") is False
-    assert here() in [node.id for node in ray_support.nodes()]
+    assert own_node_id() in [node.id for node in ray_support.nodes()]

@@ -35,7 +35,7 @@ class FakeIsland:
 
 
 class FakeTarget:
-    here = "home"
+    own_node_id = "home"
 
     def __init__(self, *_: object) -> None:
         pass

@@ -142,7 +142,7 @@ class Island:
         """Store the outcomes that this citizen reports."""
         for outcome in self[id].outcomes():
             key = (id, outcome.ticket)
-            assert key not in self.outcomes, "an outcome is told once"
+            assert key not in self.outcomes, "an outcome is reported once"
             self.outcomes[key] = outcome.position
             if key in self._bodies and outcome.position is not None:
                 self.acknowledged[outcome.position] = self._bodies[key]
@@ -191,21 +191,21 @@ class Island:
 
     def head(self, sender: str, to: str, ballot: Ballot | None = None) -> dict[str, Any]:
         """Return the fields that every request has, as `sender` would now set them for `to`."""
-        seen = self[sender].inspect()
-        assert seen.government is not None
+        state = self[sender].inspect()
+        assert state.government is not None
         return {
             "republic": REPUBLIC,
             "sender": sender,
-            "sender_cookie": seen.cookie,
+            "sender_cookie": state.cookie,
             "to": to,
-            "cookie": seen.government.citizens[to].cookie,
-            "ballot": ballot or seen.government.ballot,
-            "top": seen.top,
-            "minimum": seen.minimum,
+            "cookie": state.government.citizens[to].cookie,
+            "ballot": ballot or state.government.ballot,
+            "top": state.top,
+            "minimum": state.minimum,
             "entries": (),
             "start": None,
             "written": None,
-            "stateful": seen.stateful,
+            "stateful": state.stateful,
         }
 
     # -- faults --------------------------------------------------------------------------
@@ -317,13 +317,14 @@ class Island:
     def describe(self) -> str:
         lines = []
         for id in self.alive():
-            seen = self[id].inspect()
-            register = seen.register and [str(entry.position) for entry in seen.register.entries]
-            ruling = seen.government
-            seats = ruling and (ruling.majority, ruling.minority, ruling.constituents)
+            state = self[id].inspect()
+            register = state.register and [str(entry.position) for entry in state.register.entries]
+            current = state.government
+            seats = current and (current.majority, current.minority, current.constituents)
             lines.append(
-                f"{id}: {seen.role} top {seen.top} minimum {seen.minimum} promised {seen.promised}"
-                f" register {register} seats {seats} stateful {seen.stateful}"
+                f"{id}: {state.role} top {state.top} minimum {state.minimum} "
+                f"promised {state.promised} register {register} seats {seats} "
+                f"stateful {state.stateful}"
             )
         return "\n".join(["", *lines])
 

@@ -21,7 +21,7 @@ from paxos_ray.simulation.world.monitor import Violation
 
 PLACE = st.integers(0, 11)  # selects one of several, counted from the last
 ASIDE = st.sampled_from((0, 0, 1, 2, 4, 8, 3, 5, 6))  # bit mask of those to leave out
-WHAT = st.sampled_from(("nothing", "entry", "change"))
+WRITE_KIND = st.sampled_from(("nothing", "entry", "change"))
 MILLISECONDS = st.sampled_from((1, 25, 100, 400))
 RECENT = 12  # how many of the latest flights can still be delivered
 CROWD = 7  # no citizen joins an island of this size
@@ -56,10 +56,10 @@ class IslandMachine(RuleBasedStateMachine):
         try:
             self.script.do(command)
         except Exception as error:
-            self.tell(error)
+            self.add_scenario_note(error)
             raise
 
-    def tell(self, error: Exception) -> None:
+    def add_scenario_note(self, error: Exception) -> None:
         """Add the commands so far to the error, in the format of `tests/scenarios`."""
         self.failed = True
         what = str(error).splitlines()[0] if str(error) else type(error).__name__
@@ -75,20 +75,20 @@ class IslandMachine(RuleBasedStateMachine):
     @property
     def leaders(self) -> list[SimulatedCitizen]:
         """Living citizens that consider themselves leader, the newest government last."""
-        leading = [who for who in self.living if who.leads]
-        return sorted(leading, key=lambda who: next(known_governments(who)).number)
+        leading = [citizen for citizen in self.living if citizen.leads]
+        return sorted(leading, key=lambda citizen: next(known_governments(citizen)).number)
 
     @property
     def stateless(self) -> list[SimulatedCitizen]:
         """Living citizens that lack the application's state."""
-        return [who for who in self.living if not who.stateful]
+        return [citizen for citizen in self.living if not citizen.stateful]
 
     @property
     def unused(self) -> list[str]:
         """Ids of dead citizens, and the first id that was never used."""
-        there = self.script.world.citizens
-        free = [id for id in NAMES if id not in there]
-        return [*(id for id, who in there.items() if not who.alive), *free[:1]]
+        known = self.script.world.citizens
+        free = [id for id in NAMES if id not in known]
+        return [*(id for id, citizen in known.items() if not citizen.alive), *free[:1]]
 
     @property
     def under_way(self) -> list[PulseFlight]:
@@ -101,7 +101,7 @@ class IslandMachine(RuleBasedStateMachine):
         """The latest completed flights. Their messages can be delivered again."""
         return [self.script.world.flights[name] for name in self.finished[-RECENT // 2 :]]
 
-    def may_stop(self, who: SimulatedCitizen) -> bool:
+    def may_stop(self, citizen: SimulatedCitizen) -> bool:
         """Whether the island survives the loss of this citizen. See the simulator's nemesis."""
         world = self.script.world
 
@@ -117,7 +117,7 @@ class IslandMachine(RuleBasedStateMachine):
             durable_government=lambda _: None,
             network=SimpleNamespace(in_flight=under_way),
         )
-        return may_stop(place, who)
+        return may_stop(place, citizen)
 
     # -- the founding --------------------------------------------------------------------
 
@@ -182,10 +182,10 @@ class IslandMachine(RuleBasedStateMachine):
     @precondition(lambda self: self.leaders)
     @rule(place=PLACE, leader=PLACE)
     def emigrate(self, place: int, leader: int) -> None:
-        who = pick(self.living, place)
-        if who.listed and (who.leaving or self.may_stop(who)):
-            who.leaving = True
-            self.do(f"emigrate {pick(self.leaders, leader)} {who}")
+        citizen = pick(self.living, place)
+        if citizen.listed and (citizen.leaving or self.may_stop(citizen)):
+            citizen.leaving = True
+            self.do(f"emigrate {pick(self.leaders, leader)} {citizen}")
 
     # -- the application's state ---------------------------------------------------------
 
@@ -193,17 +193,17 @@ class IslandMachine(RuleBasedStateMachine):
     @rule(place=PLACE, donor=PLACE)
     def load(self, place: int, donor: int) -> None:
         """Let a citizen install the present state of another one, or an earlier snapshot."""
-        who = pick(self.stateless, place)
+        citizen = pick(self.stateless, place)
         sources = [*self.script.world.snapshots, *(w.id for w in self.living if w.stateful)]
         if sources:
             source = pick(sources, donor)
             verb = "restore" if source in self.script.world.snapshots else "load"
-            self.do(f"{verb} {who} {source}")
+            self.do(f"{verb} {citizen} {source}")
 
     @precondition(lambda self: self.stateless and len(self.script.world.snapshots) < 3)
     @rule(place=PLACE)
     def snapshot(self, place: int) -> None:
-        having = [who for who in self.living if who.stateful]
+        having = [citizen for citizen in self.living if citizen.stateful]
         if having:
             self.do(f"snapshot {pick(having, place)}")
 
@@ -211,9 +211,9 @@ class IslandMachine(RuleBasedStateMachine):
     @rule(place=PLACE)
     def idle(self, place: int) -> None:
         """Keep a new citizen from installing a snapshot by itself."""
-        who = pick(self.stateless, place)
-        if who.id not in self.script.world.idle:
-            self.do(f"idle {who}")
+        citizen = pick(self.stateless, place)
+        if citizen.id not in self.script.world.idle:
+            self.do(f"idle {citizen}")
 
     # -- messages ------------------------------------------------------------------------
 
@@ -236,9 +236,9 @@ class IslandMachine(RuleBasedStateMachine):
     @rule(place=PLACE, lost=st.integers(0, 7))
     def answer(self, place: int, lost: int) -> None:
         flight = pick(self.under_way, place)
-        here = without(list(flight.replies), lost)
+        answered = without(list(flight.replies), lost)
         self.finished.append(flight.name)
-        self.do(f"answer {flight.name} {words(here)}" if here else f"lose {flight.name}")
+        self.do(f"answer {flight.name} {words(answered)}" if answered else f"lose {flight.name}")
 
     @precondition(lambda self: self.under_way)
     @rule(place=PLACE, lost=ASIDE)
@@ -262,10 +262,10 @@ class IslandMachine(RuleBasedStateMachine):
     def run(self, ms: int, aside: int) -> None:
         """Exchange messages for `ms`. The citizens that `aside` selects take no part."""
         others = without(self.living, aside)
-        self.run_without(ms, [who for who in self.living if who not in others])
+        self.run_without(ms, [citizen for citizen in self.living if citizen not in others])
 
     def run_without(self, ms: int, aside: Sequence[SimulatedCitizen]) -> None:
-        others = [who for who in self.living if who not in aside]
+        others = [citizen for citizen in self.living if citizen not in aside]
         self.do(f"run {ms} only {words(others)}" if aside and others else f"run {ms}")
 
     # -- faults --------------------------------------------------------------------------
@@ -284,12 +284,12 @@ class IslandMachine(RuleBasedStateMachine):
                 self.carry_without(flight, lost)
 
     @precondition(lambda self: self.leaders and len(self.living) > 2)
-    @rule(place=PLACE, ms=st.sampled_from((100, 0, 400)), what=WHAT, lost=ASIDE)
+    @rule(place=PLACE, ms=st.sampled_from((100, 0, 400)), what=WRITE_KIND, lost=ASIDE)
     def depose(self, place: int, ms: int, what: str, lost: int) -> None:
         """Let the others elect a new leader while the old one receives nothing."""
         leader = self.leaders[-1]
         self.half_done(leader, what, lost)
-        others = [who for who in self.living if who is not leader]
+        others = [citizen for citizen in self.living if citizen is not leader]
         self.do(f"hint {pick(others, place)} {leader}")
         if ms:
             self.run_without(ms, [leader])
@@ -307,31 +307,32 @@ class IslandMachine(RuleBasedStateMachine):
     @precondition(lambda self: len(self.living) > 1)
     @rule(place=PLACE, dead=PLACE)
     def hint(self, place: int, dead: int) -> None:
-        who, other = pick(self.living, place), pick(list(self.script.world.citizens), dead)
-        if other != who.id:
-            self.do(f"hint {who} {other}")
+        citizen, other = pick(self.living, place), pick(list(self.script.world.citizens), dead)
+        if other != citizen.id:
+            self.do(f"hint {citizen} {other}")
 
-    @rule(place=PLACE, told=st.booleans(), what=WHAT, lost=ASIDE)
-    def crash(self, place: int, told: bool, what: str, lost: int) -> None:
-        """Crash a citizen that the island can do without. With `told`, the others learn of it."""
-        who = pick(self.living, place)
-        if who.leads:
-            self.half_done(who, what, lost)
-        if self.may_stop(who):
-            self.do(f"crash {who}")
-            for other in self.living if told else ():
-                self.do(f"hint {other} {who}")
+    @rule(place=PLACE, announced=st.booleans(), what=WRITE_KIND, lost=ASIDE)
+    def crash(self, place: int, announced: bool, what: str, lost: int) -> None:
+        """Crash a citizen that the island can do without. With `announced`, the others learn of
+        it."""
+        citizen = pick(self.living, place)
+        if citizen.leads:
+            self.half_done(citizen, what, lost)
+        if self.may_stop(citizen):
+            self.do(f"crash {citizen}")
+            for other in self.living if announced else ():
+                self.do(f"hint {other} {citizen}")
 
     @rule(place=PLACE, way=st.sampled_from(("heal", "|", "->")))
     def cut(self, place: int, way: str) -> None:
         """Cut a citizen off from all others, or lose only the messages that it sends, or heal all
         cuts."""
-        who = pick(self.living, place)
-        others = [other for other in self.living if other is not who]
+        citizen = pick(self.living, place)
+        others = [other for other in self.living if other is not citizen]
         if way == "heal":
             self.do("heal")
         elif others:
-            self.do(f"cut {who} {way} {words(others)}")
+            self.do(f"cut {citizen} {way} {words(others)}")
 
     # -- without faults ------------------------------------------------------------------
 
@@ -355,9 +356,9 @@ class IslandMachine(RuleBasedStateMachine):
             self.do(f"run {PING}")
             if self.acknowledged_since(first):
                 return
-        who = ", ".join(f"{leader} leads" for leader in self.leaders) or "nobody leads"
-        violation = Violation(LivenessChecker.name, f"nothing is acknowledged; {who}")
-        self.tell(violation)
+        leaders = ", ".join(f"{leader} leads" for leader in self.leaders) or "nobody leads"
+        violation = Violation(LivenessChecker.name, f"nothing is acknowledged; {leaders}")
+        self.add_scenario_note(violation)
         raise violation
 
     def teardown(self) -> None:
@@ -380,26 +381,26 @@ class IslandMachine(RuleBasedStateMachine):
         citizen with a vote. An island without such a majority may be blocked, by design
         (docs/protocol.md)."""
         world = self.script.world
-        living = {who.id: who.cookie for who in self.living}
+        living = {citizen.id: citizen.cookie for citizen in self.living}
         binding: list[Government] = world.global_log.governments[-1:]
-        for who in self.living:
-            bound = list(known_governments(who))
-            if any(who.id in government.parliament for government in bound):
+        for citizen in self.living:
+            bound = list(known_governments(citizen))
+            if any(citizen.id in government.parliament for government in bound):
                 binding += bound
         return all(
             sum(g.lists(id, living.get(id)) for id in g.parliament) >= g.quorum for g in binding
         )
 
 
-def pick(those: Sequence[Item], place: int) -> Item:
-    """Return one of `those`, counted from the last."""
-    return those[-1 - place % len(those)]
+def pick(items: Sequence[Item], place: int) -> Item:
+    """Return one of `items`, counted from the last."""
+    return items[-1 - place % len(items)]
 
 
-def without(those: Sequence[Item], aside: int) -> list[Item]:
+def without(items: Sequence[Item], aside: int) -> list[Item]:
     """Return those whose bit in `aside` is not set."""
-    return [each for at, each in enumerate(those) if not aside >> at & 1]
+    return [item for at, item in enumerate(items) if not aside >> at & 1]
 
 
-def words(those: Iterable[object]) -> str:
-    return " ".join(map(str, those))
+def words(items: Iterable[object]) -> str:
+    return " ".join(map(str, items))

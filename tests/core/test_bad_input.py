@@ -36,14 +36,14 @@ from paxos_ray.core.messages import (
 from tests.core.harness import PING, REPUBLIC, Island, citizen, government
 
 
-def island() -> Island:
-    made = Island("abc", "de", "f")
-    made.enqueue("a", "x")
-    made.exhaust()
-    return made
+def make_island() -> Island:
+    island = Island("abc", "de", "f")
+    island.enqueue("a", "x")
+    island.exhaust()
+    return island
 
 
-def seen(legislator: Legislator) -> tuple[Any, ...]:
+def observed(legislator: Legislator) -> tuple[Any, ...]:
     """Return everything that can be observed of a Legislator, and its current time."""
     now = legislator._state.now
     return (legislator.inspect(), list(legislator.log), legislator.wakeup, legislator.donor, now)
@@ -63,8 +63,8 @@ def _promised(ballot: Any, *entries: Entry) -> Promised:
     return Promised(STANDING, Position(6, 1), Register(ballot, entries), REPORT)
 
 
-def _head(made: Island, to: str = "b") -> dict[str, Any]:
-    return made.head("a", to)
+def _head(island: Island, to: str = "b") -> dict[str, Any]:
+    return island.head("a", to)
 
 
 # -- local calls: typed errors, and refusals that name the leader -------------------------------
@@ -76,168 +76,189 @@ WRONG_NOW: list[Any] = [1.5, "1", None, True, -0.0]
 @pytest.mark.parametrize(
     "call",
     [
-        lambda it, now: it.bootstrap(now, REPUBLIC, {}),
-        lambda it, now: it.join(now, REPUBLIC, "x"),
+        lambda legislator, now: legislator.bootstrap(now, REPUBLIC, {}),
+        lambda legislator, now: legislator.join(now, REPUBLIC, "x"),
     ],
 )
 def test_the_time_of_a_founding_must_be_an_integer(
     call: Callable[[Legislator, Any], Any], now: Any
 ) -> None:
     fresh = Legislator("z")
-    before = seen(fresh)
+    before = observed(fresh)
     with pytest.raises(InvalidArgument, match="now must be a whole number"):
         call(fresh, now)
-    assert seen(fresh) == before
+    assert observed(fresh) == before
 
 
 @pytest.mark.parametrize(
     ("error", "call"),
     [
-        (InvalidCitizen, lambda it: it.bootstrap(9_000, REPUBLIC, None)),
-        (InvalidCitizen, lambda it: it.bootstrap(9_000, REPUBLIC, {1: "a"})),
-        (InvalidArgument, lambda it: it.bootstrap(9_000, 1.5, {})),
-        (InvalidCitizen, lambda it: it.refound(9_000, "new", None, Position(7, 5), 0, 8)),
-        (InvalidArgument, lambda it: it.refound(9_000, "new", {}, (7, 5), 0, 8)),
-        (InvalidArgument, lambda it: it.refound(9_000, "new", {}, Position(7, -1), 0, 8)),
-        (InvalidArgument, lambda it: it.refound(9_000, "new", {}, Position(7, 5), -1, 8)),
-        (InvalidArgument, lambda it: it.refound(9_000, "new", {}, Position(7, 5), 0, 7)),
-        (InvalidArgument, lambda it: it.join(9_000, REPUBLIC, None)),
-        (InvalidArgument, lambda it: it.join(9_000, None, "x")),
+        (InvalidCitizen, lambda legislator: legislator.bootstrap(9_000, REPUBLIC, None)),
+        (InvalidCitizen, lambda legislator: legislator.bootstrap(9_000, REPUBLIC, {1: "a"})),
+        (InvalidArgument, lambda legislator: legislator.bootstrap(9_000, 1.5, {})),
+        (
+            InvalidCitizen,
+            lambda legislator: legislator.refound(9_000, "new", None, Position(7, 5), 0, 8),
+        ),
+        (InvalidArgument, lambda legislator: legislator.refound(9_000, "new", {}, (7, 5), 0, 8)),
+        (
+            InvalidArgument,
+            lambda legislator: legislator.refound(9_000, "new", {}, Position(7, -1), 0, 8),
+        ),
+        (
+            InvalidArgument,
+            lambda legislator: legislator.refound(9_000, "new", {}, Position(7, 5), -1, 8),
+        ),
+        (
+            InvalidArgument,
+            lambda legislator: legislator.refound(9_000, "new", {}, Position(7, 5), 0, 7),
+        ),
+        (InvalidArgument, lambda legislator: legislator.join(9_000, REPUBLIC, None)),
+        (InvalidArgument, lambda legislator: legislator.join(9_000, None, "x")),
     ],
 )
 def test_a_founding_that_is_refused_changes_nothing(
     error: type[PaxosError], call: Callable[[Any], Any]
 ) -> None:
     fresh = Legislator("z")
-    before = seen(fresh)
+    before = observed(fresh)
     with pytest.raises(error):
         call(fresh)
-    assert seen(fresh) == before
+    assert observed(fresh) == before
 
 
 @pytest.mark.parametrize("now", WRONG_NOW)
 @pytest.mark.parametrize(
     "call",
     [
-        lambda it, now: it.embark(now, REPUBLIC, citizen("z")),
-        lambda it, now: it.acclimate(now),
-        lambda it, now: it.emigrate(now, "b"),
-        lambda it, now: it.enqueue(now, REPUBLIC, "y"),
-        lambda it, now: it.confirm(now),
-        lambda it, now: it.sent(now, Pulse("a/1", "a", ()), {}),
-        lambda it, now: it.receive(now, None),
-        lambda it, now: it.unreachable(now, "b"),
-        lambda it, now: it.hand_over(now, "b"),
-        lambda it, now: it.tick(now),
+        lambda legislator, now: legislator.embark(now, REPUBLIC, citizen("z")),
+        lambda legislator, now: legislator.acclimate(now),
+        lambda legislator, now: legislator.emigrate(now, "b"),
+        lambda legislator, now: legislator.enqueue(now, REPUBLIC, "y"),
+        lambda legislator, now: legislator.confirm(now),
+        lambda legislator, now: legislator.sent(now, Pulse("a/1", "a", ()), {}),
+        lambda legislator, now: legislator.receive(now, None),
+        lambda legislator, now: legislator.unreachable(now, "b"),
+        lambda legislator, now: legislator.hand_over(now, "b"),
+        lambda legislator, now: legislator.tick(now),
     ],
 )
 def test_the_time_must_be_an_integer(call: Callable[[Legislator, Any], Any], now: Any) -> None:
-    leader = island()["a"]
-    before = seen(leader)
+    leader = make_island()["a"]
+    before = observed(leader)
     with pytest.raises(InvalidArgument, match="now must be a whole number"):
         call(leader, now)
-    assert seen(leader) == before
+    assert observed(leader) == before
     assert leader.outcomes() == ()
 
 
 @pytest.mark.parametrize(
     ("error", "call"),
     [
-        (AlreadyFounded, lambda it: it.bootstrap(9_000, REPUBLIC, {})),
-        (AlreadyFounded, lambda it: it.join(9_000, REPUBLIC, "again")),
-        (InvalidArgument, lambda it: it.bootstrap(9_000, 1.5, {})),
-        (InvalidArgument, lambda it: it.join(9_000, REPUBLIC, None)),
-        (InvalidArgument, lambda it: it.join(9_000, True, "again")),
-        (InvalidCitizen, lambda it: it.embark(9_000, REPUBLIC, {"id": "z"})),
-        (InvalidCitizen, lambda it: it.embark(9_000, REPUBLIC, "z")),
-        (InvalidArgument, lambda it: it.emigrate(9_000, ["b"])),
-        (InvalidArgument, lambda it: it.unreachable(9_000, ["b"])),
-        (InvalidArgument, lambda it: it.hand_over(9_000, None)),
-        (InvalidArgument, lambda it: it.enqueue(9_000, REPUBLIC, government("z"))),
-        (InvalidArgument, lambda it: it.sent(9_000, "a pulse", {})),
-        (InvalidArgument, lambda it: it.sent(9_000, Pulse("a/1", "a", ()), [])),
-        (InvalidArgument, lambda it: it.sent(9_000, ("a/1", "a", ()), {})),
+        (AlreadyFounded, lambda legislator: legislator.bootstrap(9_000, REPUBLIC, {})),
+        (AlreadyFounded, lambda legislator: legislator.join(9_000, REPUBLIC, "again")),
+        (InvalidArgument, lambda legislator: legislator.bootstrap(9_000, 1.5, {})),
+        (InvalidArgument, lambda legislator: legislator.join(9_000, REPUBLIC, None)),
+        (InvalidArgument, lambda legislator: legislator.join(9_000, True, "again")),
+        (InvalidCitizen, lambda legislator: legislator.embark(9_000, REPUBLIC, {"id": "z"})),
+        (InvalidCitizen, lambda legislator: legislator.embark(9_000, REPUBLIC, "z")),
+        (InvalidArgument, lambda legislator: legislator.emigrate(9_000, ["b"])),
+        (InvalidArgument, lambda legislator: legislator.unreachable(9_000, ["b"])),
+        (InvalidArgument, lambda legislator: legislator.hand_over(9_000, None)),
+        (InvalidArgument, lambda legislator: legislator.enqueue(9_000, REPUBLIC, government("z"))),
+        (InvalidArgument, lambda legislator: legislator.sent(9_000, "a pulse", {})),
+        (InvalidArgument, lambda legislator: legislator.sent(9_000, Pulse("a/1", "a", ()), [])),
+        (InvalidArgument, lambda legislator: legislator.sent(9_000, ("a/1", "a", ()), {})),
     ],
 )
 def test_misuse_raises_and_changes_nothing(
     error: type[PaxosError], call: Callable[[Any], Any]
 ) -> None:
-    leader = island()["a"]
-    before = seen(leader)
+    leader = make_island()["a"]
+    before = observed(leader)
     with pytest.raises(error):
         call(leader)
-    assert seen(leader) == before
+    assert observed(leader) == before
     assert leader.outcomes() == ()
 
 
 @pytest.mark.parametrize(
     ("why", "call"),
     [
-        ("does not belong to republic", lambda it, now: it.enqueue(now, "carthage", "y")),
-        ("does not belong to republic", lambda it, now: it.embark(now, "carthage", citizen("z"))),
-        ("b is still a citizen", lambda it, now: it.embark(now, REPUBLIC, citizen("b", "new"))),
+        (
+            "does not belong to republic",
+            lambda legislator, now: legislator.enqueue(now, "carthage", "y"),
+        ),
+        (
+            "does not belong to republic",
+            lambda legislator, now: legislator.embark(now, "carthage", citizen("z")),
+        ),
+        (
+            "b is still a citizen",
+            lambda legislator, now: legislator.embark(now, REPUBLIC, citizen("b", "new")),
+        ),
     ],
 )
 def test_a_leader_refuses_and_changes_nothing(
     why: str, call: Callable[[Legislator, int], Any]
 ) -> None:
-    made = island()
-    before = seen(made["a"])
-    receipt = call(made["a"], made.now)
+    island = make_island()
+    before = observed(island["a"])
+    receipt = call(island["a"], island.now)
     assert not receipt.accepted
     assert receipt.ticket is None
     assert receipt.leader == "a"
     assert why in receipt.why
-    assert seen(made["a"]) == before
-    assert made["a"].outbox() is None
+    assert observed(island["a"]) == before
+    assert island["a"].outbox() is None
 
 
 @pytest.mark.parametrize(
     "call",
     [
-        lambda it, now: it.enqueue(now, REPUBLIC, "y"),
-        lambda it, now: it.embark(now, REPUBLIC, citizen("z")),
-        lambda it, now: it.emigrate(now, "c"),
-        lambda it, now: it.confirm(now),
+        lambda legislator, now: legislator.enqueue(now, REPUBLIC, "y"),
+        lambda legislator, now: legislator.embark(now, REPUBLIC, citizen("z")),
+        lambda legislator, now: legislator.emigrate(now, "c"),
+        lambda legislator, now: legislator.confirm(now),
     ],
 )
 @pytest.mark.parametrize("id", ["b", "d", "f"])
 def test_a_follower_refuses_and_names_the_leader(
     id: str, call: Callable[[Legislator, int], Any]
 ) -> None:
-    made = island()
-    before = seen(made[id])
-    receipt = call(made[id], made.now)
+    island = make_island()
+    before = observed(island[id])
+    receipt = call(island[id], island.now)
     assert (receipt.accepted, receipt.ticket, receipt.leader) == (False, None, "a")
     assert receipt.why == f"{id} does not lead"
-    assert seen(made[id]) == before
+    assert observed(island[id]) == before
 
 
 def test_a_candidate_refuses_and_says_why() -> None:
-    made = island()
-    made["a"].unreachable(made.now, "b")
-    receipt = made["a"].enqueue(made.now, REPUBLIC, "y")
+    island = make_island()
+    island["a"].unreachable(island.now, "b")
+    receipt = island["a"].enqueue(island.now, REPUBLIC, "y")
     assert not receipt.accepted
     assert receipt.why == "there is no leader at present"
     assert receipt.leader != "a"
 
 
 def test_the_last_citizen_does_not_emigrate() -> None:
-    made = Island("a")
-    made.tick("a")
-    before = seen(made["a"])
-    receipt = made["a"].emigrate(made.now, "a")
+    island = Island("a")
+    island.tick("a")
+    before = observed(island["a"])
+    receipt = island["a"].emigrate(island.now, "a")
     assert not receipt.accepted
     assert receipt.why == "a cannot be removed: no other citizen would be left"
-    assert seen(made["a"]) == before
-    made = Island("ab")
-    assert made["a"].emigrate(made.now, "b").accepted
-    assert not made["a"].emigrate(made.now, "a").accepted
+    assert observed(island["a"]) == before
+    island = Island("ab")
+    assert island["a"].emigrate(island.now, "b").accepted
+    assert not island["a"].emigrate(island.now, "a").accepted
 
 
 def test_the_receipt_says_so_if_a_removal_must_wait() -> None:
-    made = Island("ab", "c")
-    receipt = made["a"].emigrate(made.now, "c")
+    island = Island("ab", "c")
+    receipt = island["a"].emigrate(island.now, "c")
     assert receipt.accepted
     assert receipt.why is not None
     assert "stays until" in receipt.why
@@ -245,7 +266,7 @@ def test_the_receipt_says_so_if_a_removal_must_wait() -> None:
 
 def test_a_call_before_the_founding() -> None:
     fresh = Legislator("z")
-    before = seen(fresh)
+    before = observed(fresh)
     for call in (fresh.acclimate, fresh.retire):
         with pytest.raises(NotFounded):
             call(1)
@@ -261,7 +282,7 @@ def test_a_call_before_the_founding() -> None:
     fresh.unreachable(0, "y")
     fresh.hand_over(0, "y")
     assert fresh.outbox() is None
-    assert seen(fresh) == before
+    assert observed(fresh) == before
 
 
 @pytest.mark.parametrize(
@@ -294,7 +315,7 @@ def test_a_legislator_checks_its_limits(arguments: dict[str, Any]) -> None:
 
 
 def test_pulses_of_different_incarnations_have_different_ids() -> None:
-    told: dict[str, tuple[str, str | int]] = {}
+    senders: dict[str, tuple[str, str | int]] = {}
     for id, cookie in [
         *(("a", cookie) for cookie in (1, "1", -1, "-1", 10**5_000, hex(10**5_000), "'1'", "")),
         *(("a/b", "c"), ("a", "b/c"), ("a", "b"), ("a/'b'", "c"), ("'a", "b"), ("1", "c")),
@@ -304,21 +325,21 @@ def test_pulses_of_different_incarnations_have_different_ids() -> None:
         legislator.embark(0, cookie, citizen("z"))
         pulse = legislator.outbox()
         assert pulse is not None
-        assert pulse.id not in told, (told[pulse.id], (id, cookie))
-        told[pulse.id] = (id, cookie)
-    assert told["a/b/1"] == ("a", "b")  # usual ids and cookies appear unchanged
-    assert told["1/c/1"] == ("1", "c")
+        assert pulse.id not in senders, (senders[pulse.id], (id, cookie))
+        senders[pulse.id] = (id, cookie)
+    assert senders["a/b/1"] == ("a", "b")  # usual ids and cookies appear unchanged
+    assert senders["1/c/1"] == ("1", "c")
 
 
 def test_a_hint_about_an_unknown_citizen_is_ignored() -> None:
     """Otherwise a new citizen with that id would be considered dead."""
-    made = island()
-    before = seen(made["a"])
-    made["a"].unreachable(made.now, "z")
-    assert made["a"]._state.dead == []
-    assert seen(made["a"]) == before
-    made["a"].unreachable(made.now, "f")
-    assert made["a"]._state.dead == ["f"]
+    island = make_island()
+    before = observed(island["a"])
+    island["a"].unreachable(island.now, "z")
+    assert island["a"]._state.dead == []
+    assert observed(island["a"]) == before
+    island["a"].unreachable(island.now, "f")
+    assert island["a"]._state.dead == ["f"]
 
 
 def test_a_body_stays_as_it_was_proposed() -> None:
@@ -343,48 +364,48 @@ def test_properties_are_a_mapping() -> None:
 
 
 def test_the_citizens_mapping_is_read_only() -> None:
-    made = island()
+    island = make_island()
     with pytest.raises(TypeError):
-        made["a"].citizens["a"]["name"] = "other"  # type: ignore[index]
+        island["a"].citizens["a"]["name"] = "other"  # type: ignore[index]
     with pytest.raises(TypeError):
-        made["a"].citizens["z"] = {}  # type: ignore[index]
+        island["a"].citizens["z"] = {}  # type: ignore[index]
 
 
 def test_time_never_goes_back() -> None:
-    made = island()
-    made["a"].tick(made.now + 500)
-    wakeup = made["a"].wakeup
-    made["a"].tick(0)
-    assert made["a"].wakeup == wakeup
+    island = make_island()
+    island["a"].tick(island.now + 500)
+    wakeup = island["a"].wakeup
+    island["a"].tick(0)
+    assert island["a"].wakeup == wakeup
 
 
 # -- pulses: only the first results count, and only those of pulses that were sent ---------------
 
 
 def test_results_of_an_unknown_pulse_are_ignored() -> None:
-    made = island()
-    made.enqueue("a", "y")
-    pulse = made.take("a")
-    before = seen(made["a"])
-    made["a"].sent(made.now, Pulse("a/none/7", "a", pulse.envelopes), made.deliver(pulse))
-    assert seen(made["a"]) == before
-    assert made["a"].outcomes() == ()
+    island = make_island()
+    island.enqueue("a", "y")
+    pulse = island.take("a")
+    before = observed(island["a"])
+    island["a"].sent(island.now, Pulse("a/none/7", "a", pulse.envelopes), island.deliver(pulse))
+    assert observed(island["a"]) == before
+    assert island["a"].outcomes() == ()
 
 
 def test_a_reply_of_a_wrong_type_counts_as_lost() -> None:
-    for senseless in ("yes", 7, {}, Denied("no"), object()):
-        made = island()
-        key = made.enqueue("a", "y")
-        pulse = made.take("a")
-        replies: dict[str, Any] = {**made.deliver(pulse), "b": senseless}
-        made["a"].sent(made.now, pulse, replies)
-        made.collect("a")
-        assert made["a"].collapsed
-        assert made.outcomes[key] is None
+    for malformed in ("yes", 7, {}, Denied("no"), object()):
+        island = make_island()
+        key = island.enqueue("a", "y")
+        pulse = island.take("a")
+        replies: dict[str, Any] = {**island.deliver(pulse), "b": malformed}
+        island["a"].sent(island.now, pulse, replies)
+        island.collect("a")
+        assert island["a"].collapsed
+        assert island.outcomes[key] is None
 
 
 TOP = Position(6, 1)
-SENSELESS: dict[str, Any] = {
+MALFORMED_REPLIES: dict[str, Any] = {
     "received nowhere": Received(None, REPORT),  # type: ignore[arg-type]
     "received at a text": Received("6/1", REPORT),  # type: ignore[arg-type]
     "received at a pair": Received((6, 1), REPORT),  # type: ignore[arg-type]
@@ -434,27 +455,27 @@ for _name, _field in {
     "of silent ids": {"silent": ("d",)},
     "of silence in text": {"silent": (("d", "long"),)},
 }.items():
-    SENSELESS[f"a report {_name}"] = Received(TOP, REPORT._replace(**_field))
+    MALFORMED_REPLIES[f"a report {_name}"] = Received(TOP, REPORT._replace(**_field))
 
 
 @pytest.mark.parametrize("stands", [False, True])
-@pytest.mark.parametrize("name", SENSELESS)
+@pytest.mark.parametrize("name", MALFORMED_REPLIES)
 def test_a_malformed_reply_counts_as_lost(name: str, stands: bool) -> None:
     """For a leader and for a candidate. Afterwards the island makes progress."""
     after = []
-    for reply in (None, SENSELESS[name]):
-        made = island()
+    for reply in (None, MALFORMED_REPLIES[name]):
+        island = make_island()
         if stands:
-            made["a"].unreachable(made.now, "b")
+            island["a"].unreachable(island.now, "b")
         else:
-            made.enqueue("a", "y")
-        pulse = made.take("a")
+            island.enqueue("a", "y")
+        pulse = island.take("a")
         assert (pulse.envelopes[0].request.ballot == STANDING) is stands
-        replies: dict[str, Any] = made.deliver(pulse)
+        replies: dict[str, Any] = island.deliver(pulse)
         replies[pulse.envelopes[0].to] = reply
-        made.answer(pulse, replies)
-        after.append(seen(made["a"]))
-        made.write_through()
+        island.answer(pulse, replies)
+        after.append(observed(island["a"]))
+        island.write_through()
     assert after[0] == after[1]
 
 
@@ -471,153 +492,156 @@ def test_valid_replies_are_accepted() -> None:
         Promised(STANDING, TOP, register, REPORT),
         Received(TOP, Report(5, TOP, ("z",), ("y",), (("x", 5),))),
     ):
-        made = island()
-        assert is_reply(reply, Prepare(**_head(made)), made["a"].log.last)
+        island = make_island()
+        assert is_reply(reply, Prepare(**_head(island)), island["a"].log.last)
 
 
 def test_a_reply_of_a_citizen_that_was_not_asked_is_ignored() -> None:
-    made = island()
-    key = made.enqueue("a", "y")
-    pulse = made.take("a")
-    replies = made.deliver(pulse)
-    made["a"].sent(made.now, pulse, {"b": replies["b"], "z": replies["c"]})
-    made.collect("a")
-    assert made.outcomes[key] is None
+    island = make_island()
+    key = island.enqueue("a", "y")
+    pulse = island.take("a")
+    replies = island.deliver(pulse)
+    island["a"].sent(island.now, pulse, {"b": replies["b"], "z": replies["c"]})
+    island.collect("a")
+    assert island.outcomes[key] is None
 
 
 # -- malformed requests are denied and change nothing --------------------------------------------
 
 
-def _bringing(made: Island, *entries: Any, **fields: Any) -> Synchronize:
+def _bringing(island: Island, *entries: Any, **fields: Any) -> Synchronize:
     """Return a request with these entries, from a sender whose log ends at 9/9."""
-    return Synchronize(**{**_head(made), "top": Position(9, 9), "entries": entries, **fields})
+    return Synchronize(**{**_head(island), "top": Position(9, 9), "entries": entries, **fields})
 
 
 MALFORMED: dict[str, Callable[[Island], Any]] = {
     "no request": lambda _: "a request",
     "none": lambda _: None,
     "a reply": lambda _: Denied("no"),
-    "another republic": lambda made: Synchronize(**{**_head(made), "republic": "carthage"}),
-    "for another citizen": lambda made: Synchronize(**_head(made, "c")),
-    "for an earlier incarnation": lambda made: Synchronize(**{**_head(made), "cookie": "old"}),
-    "sent by itself": lambda made: Synchronize(**{**_head(made), "sender": "b"}),
-    "no ballot": lambda made: Synchronize(**{**_head(made), "ballot": (6, "a")}),
-    "a top of another type": lambda made: Synchronize(**{**_head(made), "top": (6, 1)}),
-    "no minimum": lambda made: Synchronize(**{**_head(made), "minimum": None}),
-    "entries in a list": lambda made: Synchronize(
-        **{**_head(made), "top": Position(9, 9), "entries": [ENTRY]}
+    "another republic": lambda island: Synchronize(**{**_head(island), "republic": "carthage"}),
+    "for another citizen": lambda island: Synchronize(**_head(island, "c")),
+    "for an earlier incarnation": lambda island: Synchronize(**{**_head(island), "cookie": "old"}),
+    "sent by itself": lambda island: Synchronize(**{**_head(island), "sender": "b"}),
+    "no ballot": lambda island: Synchronize(**{**_head(island), "ballot": (6, "a")}),
+    "a top of another type": lambda island: Synchronize(**{**_head(island), "top": (6, 1)}),
+    "no minimum": lambda island: Synchronize(**{**_head(island), "minimum": None}),
+    "entries in a list": lambda island: Synchronize(
+        **{**_head(island), "top": Position(9, 9), "entries": [ENTRY]}
     ),
-    "entries that are none": lambda made: Synchronize(
-        **{**_head(made), "top": Position(9, 9), "entries": ("y",)}
+    "entries that are none": lambda island: Synchronize(
+        **{**_head(island), "top": Position(9, 9), "entries": ("y",)}
     ),
-    "entries with a gap": lambda made: Synchronize(
+    "entries with a gap": lambda island: Synchronize(
         **{
-            **_head(made),
+            **_head(island),
             "top": Position(9, 9),
             "entries": (ENTRY, ENTRY._replace(position=Position(6, 4))),
         }
     ),
-    "an entry before its previous": lambda made: Synchronize(
+    "an entry before its previous": lambda island: Synchronize(
         **{
-            **_head(made),
+            **_head(island),
             "top": Position(9, 9),
             "entries": (ENTRY._replace(previous=Position(6, 3)),),
         }
     ),
-    "an entry whose position is none": lambda made: Synchronize(
-        **{**_head(made), "top": Position(9, 9), "entries": (ENTRY._replace(position="6/2"),)}  # type: ignore[arg-type]
+    "an entry whose position is none": lambda island: Synchronize(
+        **{**_head(island), "top": Position(9, 9), "entries": (ENTRY._replace(position="6/2"),)}  # type: ignore[arg-type]
     ),
-    "a stamp that is none": lambda made: Synchronize(
-        **{**_head(made), "top": Position(9, 9), "entries": (ENTRY._replace(stamp="now"),)}  # type: ignore[arg-type]
+    "a stamp that is none": lambda island: Synchronize(
+        **{**_head(island), "top": Position(9, 9), "entries": (ENTRY._replace(stamp="now"),)}  # type: ignore[arg-type]
     ),
-    "a government that is none": lambda made: Synchronize(
-        **{**_head(made), "top": Position(9, 9), "entries": (PENDING._replace(body="y"),)}
+    "a government that is none": lambda island: Synchronize(
+        **{**_head(island), "top": Position(9, 9), "entries": (PENDING._replace(body="y"),)}
     ),
-    "a government where none is": lambda made: Synchronize(
-        **{**_head(made), "top": Position(9, 9), "entries": (ENTRY._replace(body=PENDING.body),)}
+    "a government where none is": lambda island: Synchronize(
+        **{**_head(island), "top": Position(9, 9), "entries": (ENTRY._replace(body=PENDING.body),)}
     ),
-    "a start that is none": lambda made: Synchronize(
-        **{**_head(made), "top": Position(9, 9), "entries": (ENTRY,), "start": "x"}
+    "a start that is none": lambda island: Synchronize(
+        **{**_head(island), "top": Position(9, 9), "entries": (ENTRY,), "start": "x"}
     ),
-    "a start without entries": lambda made: Synchronize(
-        **{**_head(made), "start": made["a"].government}
+    "a start without entries": lambda island: Synchronize(
+        **{**_head(island), "start": island["a"].government}
     ),
-    "a written that is none": lambda made: Synchronize(**{**_head(made), "written": "x"}),
-    "another leader's ballot": lambda made: Synchronize(
-        **{**_head(made), "ballot": Ballot(7, "z")}
+    "a written that is none": lambda island: Synchronize(**{**_head(island), "written": "x"}),
+    "another leader's ballot": lambda island: Synchronize(
+        **{**_head(island), "ballot": Ballot(7, "z")}
     ),
-    "a write at another ballot": lambda made: Write(
-        **{**_head(made), "ballot": Ballot(7, "z"), "proposals": (ENTRY,)}
+    "a write at another ballot": lambda island: Write(
+        **{**_head(island), "ballot": Ballot(7, "z"), "proposals": (ENTRY,)}
     ),
-    "a write of nothing": lambda made: Write(**_head(made), proposals=()),
-    "a write beyond a gap": lambda made: Write(
-        **_head(made), proposals=(ENTRY._replace(position=Position(6, 3), previous=Position(6, 2)),)
+    "a write of nothing": lambda island: Write(**_head(island), proposals=()),
+    "a write beyond a gap": lambda island: Write(
+        **_head(island),
+        proposals=(ENTRY._replace(position=Position(6, 3), previous=Position(6, 2)),),
     ),
-    "a write of what is no entry": lambda made: Write(
-        **_head(made),
+    "a write of what is no entry": lambda island: Write(
+        **_head(island),
         proposals=("y",),  # type: ignore[arg-type]
     ),
-    "an accept that was not promised": lambda made: Accept(
-        **{**_head(made), "ballot": Ballot(9, "c")}, chain=(PENDING,)
+    "an accept that was not promised": lambda island: Accept(
+        **{**_head(island), "ballot": Ballot(9, "c")}, chain=(PENDING,)
     ),
-    "a chain of nothing": lambda made: Accept(**_head(made), chain=()),
-    "a prepare without a ballot": lambda made: Prepare(**{**_head(made), "ballot": None}),
-    "a sender that is no text": lambda made: Synchronize(**{**_head(made), "sender": ["a"]}),
-    "a sender without a cookie": lambda made: Synchronize(**{**_head(made), "sender_cookie": None}),
-    "a sender's cookie that is none": lambda made: Synchronize(
-        **{**_head(made), "sender_cookie": 1.5}
+    "a chain of nothing": lambda island: Accept(**_head(island), chain=()),
+    "a prepare without a ballot": lambda island: Prepare(**{**_head(island), "ballot": None}),
+    "a sender that is no text": lambda island: Synchronize(**{**_head(island), "sender": ["a"]}),
+    "a sender without a cookie": lambda island: Synchronize(
+        **{**_head(island), "sender_cookie": None}
     ),
-    "a stateful that is none": lambda made: Synchronize(**{**_head(made), "stateful": 1}),
-    "a start that is another's": lambda made: _bringing(
-        made, PENDING, start=government("abc", "d", "ef", number=7)
+    "a sender's cookie that is none": lambda island: Synchronize(
+        **{**_head(island), "sender_cookie": 1.5}
     ),
-    "a minimum beyond what its sender has": lambda made: Synchronize(
-        **{**_head(made), "minimum": Position(10**30, 0)}
+    "a stateful that is none": lambda island: Synchronize(**{**_head(island), "stateful": 1}),
+    "a start that is another's": lambda island: _bringing(
+        island, PENDING, start=government("abc", "d", "ef", number=7)
     ),
-    "entries beyond what their sender has": lambda made: Synchronize(
-        **{**_head(made), "entries": (ENTRY,)}
+    "a minimum beyond what its sender has": lambda island: Synchronize(
+        **{**_head(island), "minimum": Position(10**30, 0)}
     ),
-    "a write after another top": lambda made: Write(
-        **{**_head(made), "top": Position(6, 0)}, proposals=(ENTRY,)
+    "entries beyond what their sender has": lambda island: Synchronize(
+        **{**_head(island), "entries": (ENTRY,)}
+    ),
+    "a write after another top": lambda island: Write(
+        **{**_head(island), "top": Position(6, 0)}, proposals=(ENTRY,)
     ),
 }
 for _number in (None, "9", 9.5, 9.0, True, -1):
-    MALFORMED[f"a ballot of {_number!r}"] = lambda made, number=_number: Prepare(
-        **{**_head(made), "ballot": Ballot(number, "a")}
+    MALFORMED[f"a ballot of {_number!r}"] = lambda island, number=_number: Prepare(
+        **{**_head(island), "ballot": Ballot(number, "a")}
     )
-    MALFORMED[f"a written of {_number!r}"] = lambda made, number=_number: Synchronize(
-        **{**_head(made), "written": Ballot(number, "a")}
+    MALFORMED[f"a written of {_number!r}"] = lambda island, number=_number: Synchronize(
+        **{**_head(island), "written": Ballot(number, "a")}
     )
     for _field in ("top", "minimum"):
-        MALFORMED[f"a {_field} of {_number!r}"] = lambda made, field=_field, number=_number: (
-            Synchronize(**{**_head(made), field: Position(number, 0)})
+        MALFORMED[f"a {_field} of {_number!r}"] = lambda island, field=_field, number=_number: (
+            Synchronize(**{**_head(island), field: Position(number, 0)})
         )
         MALFORMED[f"a {_field} with entry {_number!r}"] = (
-            lambda made, field=_field, number=_number: Synchronize(
-                **{**_head(made), field: Position(6, number)}
+            lambda island, field=_field, number=_number: Synchronize(
+                **{**_head(island), field: Position(6, number)}
             )
         )
-    MALFORMED[f"an entry of government {_number!r}"] = lambda made, number=_number: _bringing(
-        made, ENTRY._replace(position=Position(number, 2))
+    MALFORMED[f"an entry of government {_number!r}"] = lambda island, number=_number: _bringing(
+        island, ENTRY._replace(position=Position(number, 2))
     )
 for _id in (None, 7, b"a"):
-    MALFORMED[f"a ballot of {_id!r}'s"] = lambda made, id=_id: Prepare(
-        **{**_head(made), "ballot": Ballot(9, id)}
+    MALFORMED[f"a ballot of {_id!r}'s"] = lambda island, id=_id: Prepare(
+        **{**_head(island), "ballot": Ballot(9, id)}
     )
 
 
 def test_valid_requests_are_accepted() -> None:
     """This shows that each malformed request is denied for one reason only."""
     for entries in ((ENTRY, NEXT), (ENTRY, PENDING._replace(previous=ENTRY.position))):
-        made = island()
-        last = made["b"].log.last
+        island = make_island()
+        last = island["b"].log.last
         assert last is not None
         assert 0 < last.stamp < 900
-        assert not isinstance(made["b"].receive(made.now, _bringing(made, *entries)), Denied)
-        assert tuple(made["b"].log)[-2:] == entries
-        made = island()
-        made["b"].receive(made.now, Write(**_head(made), proposals=entries))
-        assert made["b"].register == (Ballot(6, "a"), entries)
+        assert not isinstance(island["b"].receive(island.now, _bringing(island, *entries)), Denied)
+        assert tuple(island["b"].log)[-2:] == entries
+        island = make_island()
+        island["b"].receive(island.now, Write(**_head(island), proposals=entries))
+        assert island["b"].register == (Ballot(6, "a"), entries)
 
 
 CHAINS: dict[str, tuple[Any, ...]] = {
@@ -654,62 +678,64 @@ CHAINS: dict[str, tuple[Any, ...]] = {
 def test_entries_that_do_not_follow_each_other_are_denied(name: str) -> None:
     """Neither committed nor proposed entries are accepted then, not even some of them."""
     entries = CHAINS[name]
-    made = island()
-    made["b"].receive(made.now, Prepare(**{**_head(made), "ballot": Ballot(9, "a")}))
-    head = {**_head(made), "ballot": Ballot(9, "a")}
-    before = seen(made["b"])
-    assert made["b"].receive(made.now, _bringing(made, *entries)) == Denied("malformed")
-    assert made["b"].receive(made.now, Accept(**head, chain=entries)) == Denied("malformed")
-    assert seen(made["b"]) == before
-    made = island()
-    before = seen(made["b"])
-    request = Write(**_head(made), proposals=entries)
-    assert made["b"].receive(made.now, request) == Denied("malformed")
-    head = {**_head(made), "entries": (ENTRY,), "top": ENTRY.position}
+    island = make_island()
+    island["b"].receive(island.now, Prepare(**{**_head(island), "ballot": Ballot(9, "a")}))
+    head = {**_head(island), "ballot": Ballot(9, "a")}
+    before = observed(island["b"])
+    assert island["b"].receive(island.now, _bringing(island, *entries)) == Denied("malformed")
+    assert island["b"].receive(island.now, Accept(**head, chain=entries)) == Denied("malformed")
+    assert observed(island["b"]) == before
+    island = make_island()
+    before = observed(island["b"])
+    request = Write(**_head(island), proposals=entries)
+    assert island["b"].receive(island.now, request) == Denied("malformed")
+    head = {**_head(island), "entries": (ENTRY,), "top": ENTRY.position}
     for proposals in ((), ("y",), (ENTRY,), (NEXT._replace(stamp=899),)):
-        assert made["b"].receive(made.now, Write(**head, proposals=proposals)) == Denied(
+        assert island["b"].receive(island.now, Write(**head, proposals=proposals)) == Denied(
             "malformed"
         )
-    assert seen(made["b"]) == before
+    assert observed(island["b"]) == before
 
 
 @pytest.mark.parametrize("name", MALFORMED)
 def test_a_bad_request_is_denied_and_changes_nothing(name: str) -> None:
-    made = island()
-    request = MALFORMED[name](made)
-    before = seen(made["b"])
-    assert isinstance(made["b"].receive(made.now, request), Denied)
-    assert seen(made["b"]) == before
+    island = make_island()
+    request = MALFORMED[name](island)
+    before = observed(island["b"])
+    assert isinstance(island["b"].receive(island.now, request), Denied)
+    assert observed(island["b"]) == before
 
 
 def test_a_trim_point_beyond_the_own_log_is_not_passed_on() -> None:
     """This occurs when a citizen has returned and catches up in several steps."""
-    made = island()
-    request = Synchronize(**{**_head(made), "top": Position(9, 9), "minimum": Position(9, 0)})
-    assert isinstance(made["b"].receive(made.now, request), Lacks)
-    assert made["b"].minimum == Position(9, 0)
-    made.pass_time(PING)
-    asked = [envelope.request for envelope in made.take("b").envelopes]
-    assert [(request.top, request.minimum) for request in asked] == [(TOP, TOP)]
-    behind = replace(Synchronize(**made.head("d", "b")), top=Position(6, 0), minimum=Position(6, 0))
-    reply = made["b"].receive(made.now, behind)
+    island = make_island()
+    request = Synchronize(**{**_head(island), "top": Position(9, 9), "minimum": Position(9, 0)})
+    assert isinstance(island["b"].receive(island.now, request), Lacks)
+    assert island["b"].minimum == Position(9, 0)
+    island.pass_time(PING)
+    requests = [envelope.request for envelope in island.take("b").envelopes]
+    assert [(request.top, request.minimum) for request in requests] == [(TOP, TOP)]
+    behind = replace(
+        Synchronize(**island.head("d", "b")), top=Position(6, 0), minimum=Position(6, 0)
+    )
+    reply = island["b"].receive(island.now, behind)
     assert isinstance(reply, Behind)
     assert (reply.top, reply.minimum) == (TOP, TOP)
 
 
-def test_a_removed_sender_or_an_earlier_incarnation_is_told_so() -> None:
-    made = island()
-    request = replace(Prepare(**_head(made)), top=Position(6, 0), ballot=Ballot(9, "a"))
-    before = seen(made["b"])
+def test_a_removed_sender_or_an_earlier_incarnation_is_answered_exiled() -> None:
+    island = make_island()
+    request = replace(Prepare(**_head(island)), top=Position(6, 0), ballot=Ballot(9, "a"))
+    before = observed(island["b"])
     for stale in (replace(request, sender="z"), replace(request, sender_cookie="old")):
-        assert made["b"].receive(made.now, stale) == Exiled(6)
-        assert seen(made["b"]) == before
+        assert island["b"].receive(island.now, stale) == Exiled(6)
+        assert observed(island["b"]) == before
 
 
 def test_a_legislator_that_has_not_joined_denies_everything() -> None:
-    made = island()
+    island = make_island()
     fresh = Legislator("b")
-    assert isinstance(fresh.receive(made.now, Synchronize(**_head(made))), Denied)
+    assert isinstance(fresh.receive(island.now, Synchronize(**_head(island))), Denied)
     assert fresh.inspect().republic is None
 
 
@@ -773,6 +799,6 @@ def test_a_government_names_the_rule_that_is_broken(rule: str, changed: dict[str
 
 
 def test_a_government_is_frozen() -> None:
-    ruling = government("abc", "de")
+    current = government("abc", "de")
     with pytest.raises(ValueError, match="frozen"):
-        ruling.majority = ("b",)  # type: ignore[misc]
+        current.majority = ("b",)  # type: ignore[misc]

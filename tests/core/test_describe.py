@@ -51,12 +51,12 @@ def test_entries_show_their_positions_and_governments_in_full() -> None:
 
 def test_requests() -> None:
     bare = ((), None, None, True)
-    told = "a -> b (2,a) top 2/0 min 1/0"
-    assert describe_request(Synchronize(*HEAD, *bare)) == f"Synchronize {told}"
-    assert describe_request(Write(*HEAD, *bare, (ENTRY,))) == f"Write {told}: 2/1"
+    head = "a -> b (2,a) top 2/0 min 1/0"
+    assert describe_request(Synchronize(*HEAD, *bare)) == f"Synchronize {head}"
+    assert describe_request(Write(*HEAD, *bare, (ENTRY,))) == f"Write {head}: 2/1"
     accept = Accept(*HEAD, (GOVERNMENT,), FOUNDED, BALLOT, True, (ENTRY,))
     assert describe_request(accept) == (
-        f"Accept {told}: 2/1, start at [1/0: a |  | ], bringing [2/0: a |  | (b)], written at (2,a)"
+        f"Accept {head}: 2/1, start at [1/0: a |  | ], bringing [2/0: a |  | (b)], written at (2,a)"
     )
 
 

@@ -19,10 +19,10 @@ ROOT = Path(__file__).parents[2]
 def history(seed: int) -> str:
     """Run a busy island. Return a digest of every pulse, reply, outcome and log, as pickled."""
     digest = hashlib.sha256()
-    chance = random.Random(seed)
+    rng = random.Random(seed)
     island = Island("abc", "de", "fg", catch_up_entries=2, batch_entries=3)
     for step in range(90):
-        island.pass_time(chance.randint(1, PING))
+        island.pass_time(rng.randint(1, PING))
         if step == 40:
             island.crash("a")
             for id in "bcdefg":
@@ -31,7 +31,7 @@ def history(seed: int) -> str:
             island.join(f"n{step}")
         for id in island.alive():
             island.tick(id)
-            for number in range(chance.randint(0, 4)):
+            for number in range(rng.randint(0, 4)):
                 island[id].enqueue(island.now, REPUBLIC, {"step": step, "number": number})
             island[id].confirm(island.now)
             if step % 30 == 10:
@@ -39,13 +39,13 @@ def history(seed: int) -> str:
             if step == 70:
                 island[id].emigrate(island.now, "b")
             island.load(id)
-            for _ in range(chance.randint(0, 3)):
+            for _ in range(rng.randint(0, 3)):
                 pulse = island[id].outbox()
                 if pulse is None:
                     break
                 digest.update(pickle.dumps(pulse))
                 replies = island.deliver(pulse)
-                if chance.random() < 0.05:
+                if rng.random() < 0.05:
                     replies[pulse.envelopes[0].to] = None
                 digest.update(pickle.dumps(list(replies.items())))
                 island[id].sent(island.now, pulse, replies)
@@ -57,7 +57,7 @@ def history(seed: int) -> str:
     return digest.hexdigest()
 
 
-def elsewhere(seed: int, hash_seed: str) -> str:
+def in_other_process(seed: int, hash_seed: str) -> str:
     """Return the same digest from another process, in which texts have other hashes."""
     program = f"from tests.core.test_determinism import history; print(history({seed}))"
     environment = {**os.environ, "PYTHONHASHSEED": hash_seed, "PYTHONPATH": str(ROOT)}
@@ -68,21 +68,21 @@ def elsewhere(seed: int, hash_seed: str) -> str:
 
 
 def test_the_same_calls_give_the_same_bytes_in_any_process() -> None:
-    here = history(7)
-    assert history(8) != here
-    assert history(7) == here
+    local = history(7)
+    assert history(8) != local
+    assert history(7) == local
     # In this process the transport may be imported, and may have changed how messages are pickled.
-    assert elsewhere(7, "1") == elsewhere(7, "2") == elsewhere(7, "3")
+    assert in_other_process(7, "1") == in_other_process(7, "2") == in_other_process(7, "3")
 
 
 def test_models_survive_a_pickle() -> None:
     """They are not validated again, and cached values are left out."""
-    ruling = government("abc", "de")
-    bytes_before = pickle.dumps(ruling)
-    assert ruling.quorum == 3
-    assert pickle.dumps(ruling) == bytes_before
+    original = government("abc", "de")
+    bytes_before = pickle.dumps(original)
+    assert original.quorum == 3
+    assert pickle.dumps(original) == bytes_before
     copy = pickle.loads(bytes_before)
-    assert copy == ruling
+    assert copy == original
     assert isinstance(copy, Government)
     assert isinstance(copy.citizens["a"], Citizen)
     assert copy.leader == "a"

@@ -42,7 +42,7 @@ HISTORIES = st.lists(
 ).map(history)
 
 
-def ruling(entries: list[Entry], at: int) -> Government:
+def government_at(entries: list[Entry], at: int) -> Government:
     """The government in force at that entry."""
     return next(e.body for e in reversed(entries[: at + 1]) if e.position.entry == 0)
 
@@ -83,7 +83,7 @@ def agree(log: Log, held: list[Entry], everything: list[Entry], first: int) -> N
     assert log.last == (held[-1] if held else None)
     if held:
         assert log.top == held[-1].position
-        assert log.base == ruling(everything, first)
+        assert log.base == government_at(everything, first)
     for entry in everything if held else ():
         rest = log.after(entry.position)
         expected = since(held, entry.position, MANY, MANY)
@@ -123,7 +123,7 @@ def test_a_log_begins_anywhere(entries: list[Entry], data: st.DataObject) -> Non
     log = Log()
     log.extend(entries)
     first = data.draw(st.integers(0, len(entries) - 1))
-    log.restart(ruling(entries, first), entries[first])
+    log.restart(government_at(entries, first), entries[first])
     assert (len(log), log.heft, log.top) == (0, 0, entries[first].previous)
     log.extend(entries[first:])
     agree(log, entries[first:], entries, first)
@@ -169,13 +169,13 @@ def test_heft_counts_bytes_and_text() -> None:
 @given(HISTORIES, st.booleans(), st.data())
 @settings(max_examples=30, deadline=None)
 def test_a_follower_gets_every_entry_however_the_log_is_trimmed(
-    entries: list[Entry], seen: bool, data: st.DataObject
+    entries: list[Entry], walked: bool, data: st.DataObject
 ) -> None:
     """The queue keeps the entries that the follower has not read yet, even when the log is
     trimmed."""
     log = Log()
     follower = log.queue.shifter()
-    if seen:
+    if walked:
         log.queue.walk()
     taken, followed = 0, []
     while taken < len(entries):
@@ -194,7 +194,7 @@ def test_a_restart_ends_all_followers() -> None:
     log.extend(entries[:2])
     follower = log.queue.shifter()
     before = log.queue
-    log.restart(ruling(entries, 3), entries[3])
+    log.restart(government_at(entries, 3), entries[3])
     with pytest.raises(Ended):
         before.push(entries[0])
     assert follower.shift() is END
@@ -215,16 +215,16 @@ def test_an_alarm_tells_of_a_long_log() -> None:
 
 @given(HISTORIES, st.data())
 @settings(max_examples=30, deadline=None)
-@pytest.mark.parametrize("way", [copy.deepcopy, lambda log: pickle.loads(pickle.dumps(log))])
+@pytest.mark.parametrize("copy_of", [copy.deepcopy, lambda log: pickle.loads(pickle.dumps(log))])
 def test_a_copy_goes_on_like_the_original(
-    way: Callable[[Log], Log], entries: list[Entry], data: st.DataObject
+    copy_of: Callable[[Log], Log], entries: list[Entry], data: st.DataObject
 ) -> None:
     log = Log()
     taken = data.draw(st.integers(0, len(entries)))
     log.extend(entries[:taken])
     place = data.draw(st.integers(0, len(entries) - 1))
     log.trim(entries[place].position)
-    twin = way(log)
+    twin = copy_of(log)
     head = min(place, max(taken - 1, 0))
     agree(twin, entries[head:taken], entries, head)
     twin.extend(entries[taken:])
@@ -238,7 +238,7 @@ def test_a_copy_of_a_log_that_waits_for_its_first_entry() -> None:
     entries = history([(1, [1, 2, 3]), (2, [4])])
     log = Log()
     log.extend(entries[:1])
-    log.restart(ruling(entries, 2), entries[2])
+    log.restart(government_at(entries, 2), entries[2])
     twin = copy.deepcopy(log)
     twin.extend(entries[2:])
     agree(twin, entries[2:], entries, 2)

@@ -49,11 +49,11 @@ def test_ray_sends_positions_by_their_name() -> None:
     ],
 )
 def test_a_field_is_known_by_both_names(cls: type, others: dict[str, object]) -> None:
-    made = cls(promise=AT, **others)
-    assert made.promise is made.position is AT
+    instance = cls(promise=AT, **others)
+    assert instance.promise is instance.position is AT
     assert cls(position=AT, **others).promise is AT
-    if isinstance(made, tuple):
-        assert made._replace(promise=Position(5, 6)).position == Position(5, 6)
+    if isinstance(instance, tuple):
+        assert instance._replace(promise=Position(5, 6)).position == Position(5, 6)
 
 
 def test_positions_in_other_classes_are_read_by_both_names() -> None:

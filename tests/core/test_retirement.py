@@ -87,7 +87,7 @@ def test_newcomers_join_the_heir_and_continue_without_it() -> None:
     assert leader in island
     island[str(leader)].enqueue(now, HEIRS, "y")
     carry(island, now, now + 5 * PING)
-    assert all([e.body for e in each.log][-1] == "y" for each in island.values())
+    assert all([e.body for e in legislator.log][-1] == "y" for legislator in island.values())
 
 
 def test_the_old_and_the_new_cluster_deny_each_others_requests() -> None:
@@ -170,18 +170,18 @@ def test_a_leader_that_retires_answers_retry_and_never_acts_again() -> None:
 def test_nothing_is_committed_after_a_majority_has_retired(seed: int) -> None:
     """Three of five citizens retire, and the others try to go on."""
     island = Island("abc", "de")
-    chance = random.Random(seed)
+    rng = random.Random(seed)
     island.enqueue("a", "x")
-    retired = chance.sample("abcde", 3)
+    retired = rng.sample("abcde", 3)
     for id in retired:
-        island.run(chance.randrange(PING))
+        island.run(rng.randrange(PING))
         island[id].retire(island.now)
     tops = {id: island[id].top for id in "abcde"}
     for id in island.leaders():
         island.enqueue(id, "never")
     for _ in range(20):
         for id in "abcde":
-            island[id].unreachable(island.now, chance.choice(retired))
+            island[id].unreachable(island.now, rng.choice(retired))
         island.run(TIMEOUT)
     assert {id: island[id].top for id in retired} == {id: tops[id] for id in retired}
     island.check()
@@ -262,13 +262,13 @@ def test_pending_governments_are_those_that_are_not_committed() -> None:
     assert [g.number for g in pending(registers, position("8/0"))] == [9]
 
 
-def test_survivors_that_can_go_on_and_survivors_that_keep_everything() -> None:
+def test_survivors_that_can_elect_and_survivors_that_keep_everything() -> None:
     three, five = government("ab", "c"), government("abc", "de")
     four = government("abc", "d")
     assert can_elect([three], "ab") and can_elect([five], "cde") and can_elect([four], "abd")
     assert not can_elect([three], "c") and not can_elect([five], "de")
     assert not can_elect([four], "ab"), "half is no majority"
-    assert not can_elect([three, five], "ab"), "a parliament that is pending has its say"
+    assert not can_elect([three, five], "ab"), "a pending government needs its majority, too"
     assert holds_all_acknowledged([four], "ab"), "neither half could have gone on without the other"
     assert not holds_all_acknowledged([three], "c")
     assert not holds_all_acknowledged([four, three], "ad")

@@ -24,11 +24,11 @@ STEPS = 50
 
 
 @seed(1)
-class Again(IslandMachine):
+class SeededMachine(IslandMachine):
     """The same examples in every run of all tests."""
 
 
-def look(*phases: Phase, steps: int = STEPS, examples: int = EXAMPLES) -> settings:
+def search_settings(*phases: Phase, steps: int = STEPS, examples: int = EXAMPLES) -> settings:
     return settings(
         max_examples=examples,
         phases=phases,
@@ -44,7 +44,9 @@ def test_the_core_under_hypothesis(request: pytest.FixtureRequest) -> None:
     if request.config.getoption("--hypothesis-profile") == "deep":
         run_state_machine_as_test(IslandMachine, settings=settings.get_profile("deep"))
     else:
-        run_state_machine_as_test(Again, settings=look(Phase.generate, Phase.shrink))
+        run_state_machine_as_test(
+            SeededMachine, settings=search_settings(Phase.generate, Phase.shrink)
+        )
 
 
 @pytest.mark.parametrize(
@@ -62,11 +64,13 @@ def test_the_core_under_hypothesis(request: pytest.FixtureRequest) -> None:
     ],
 )
 def test_a_planted_bug_is_found(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(Again, "plant", MUTANTS[name].plant)
+    monkeypatch.setattr(SeededMachine, "plant", MUTANTS[name].plant)
     with bounded(), pytest.raises((Violation, InvalidGovernment)) as raised:
-        run_state_machine_as_test(Again, settings=look(Phase.generate, examples=EXAMPLES_FOR_A_BUG))
-    found = raised.value
-    assert (found.name if isinstance(found, Violation) else INVALID) in MUTANTS[name].checkers
+        run_state_machine_as_test(
+            SeededMachine, settings=search_settings(Phase.generate, examples=EXAMPLES_FOR_A_BUG)
+        )
+    error = raised.value
+    assert (error.name if isinstance(error, Violation) else INVALID) in MUTANTS[name].checkers
 
 
 @pytest.mark.parametrize(
@@ -76,22 +80,24 @@ def test_a_planted_bug_is_found(name: str, monkeypatch: pytest.MonkeyPatch) -> N
 def test_a_failure_shrinks_to_a_scenario(
     name: str, most: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(Again, "plant", MUTANTS[name].plant)
+    monkeypatch.setattr(SeededMachine, "plant", MUTANTS[name].plant)
     # By default, hypothesis goes on for three times as long, and removes little more.
     monkeypatch.setattr("hypothesis.internal.conjecture.engine.MAX_SHRINKS", 60)
     with bounded(), pytest.raises(Violation) as raised:
         run_state_machine_as_test(
-            Again,
-            settings=look(Phase.generate, Phase.shrink, steps=20, examples=EXAMPLES_FOR_A_BUG),
+            SeededMachine,
+            settings=search_settings(
+                Phase.generate, Phase.shrink, steps=20, examples=EXAMPLES_FOR_A_BUG
+            ),
         )
-    (text,) = [each for each in raised.value.__notes__ if each.startswith("Found by hypothesis")]
+    (text,) = [note for note in raised.value.__notes__ if note.startswith("Found by hypothesis")]
     scenario = parse(f"{text}\n")
     assert len(scenario.paragraphs[-1].lines) <= most
     assert perform(scenario).violation is None  # without the bug
     MUTANTS[name].plant(monkeypatch)
-    told = perform(scenario).violation
+    violation = perform(scenario).violation
     if raised.value.name == "progress after healing":  # a scenario does not check for progress
-        assert told is None
+        assert violation is None
     else:
-        assert told is not None
-        assert told.name == raised.value.name
+        assert violation is not None
+        assert violation.name == raised.value.name

@@ -16,7 +16,7 @@ from tests.core.harness import PING, REPUBLIC, TIMEOUT, Island, citizen, cookie_
 def test_wakeup_announces_every_pulse_and_nothing_else(seed: int) -> None:
     """If `wakeup` is None or in the future, `outbox` has no pulse. After a tick, and when the
     outbox is empty, `wakeup` is None or in the future, so no caller spins."""
-    chance = random.Random(seed)
+    rng = random.Random(seed)
     island = Island("abc", "de", "fg", catch_up_entries=2, batch_entries=2)
 
     def drain(id: str) -> bool:
@@ -30,11 +30,11 @@ def test_wakeup_announces_every_pulse_and_nothing_else(seed: int) -> None:
             assert wakeup is not None, f"{id} had a pulse, unannounced"
             assert wakeup <= now, f"{id} had a pulse {wakeup - now} ms before it said"
             carried = True
-            if chance.random() < 0.03:
+            if rng.random() < 0.03:
                 continue  # the relay dies
             replies = island.deliver(pulse)
-            if chance.random() < 0.05:
-                replies[chance.choice(pulse.envelopes).to] = None
+            if rng.random() < 0.05:
+                replies[rng.choice(pulse.envelopes).to] = None
             island.answer(pulse, replies)
         raise AssertionError(f"pulses without end: {island.describe()}")
 
@@ -43,19 +43,19 @@ def test_wakeup_announces_every_pulse_and_nothing_else(seed: int) -> None:
         island.now = max(island.now + 1, min([*waking, island.now + 3 * PING]))
         for id in island.alive():
             legislator = island[id]
-            for _ in range(chance.choice([0, 0, 0, 1, 5])):
+            for _ in range(rng.choice([0, 0, 0, 1, 5])):
                 legislator.enqueue(island.now, REPUBLIC, step)
-            if chance.random() < 0.1:
+            if rng.random() < 0.1:
                 legislator.confirm(island.now)
-            if chance.random() < 0.02:
+            if rng.random() < 0.02:
                 island.join(f"n{step}")
                 legislator.embark(island.now, REPUBLIC, citizen(f"n{step}"))
-            if chance.random() < 0.02:
-                legislator.emigrate(island.now, chance.choice(list(legislator.citizens or "a")))
-            if chance.random() < 0.02:
-                legislator.hand_over(island.now, chance.choice(list(legislator.citizens or "a")))
-            if chance.random() < 0.02:
-                legislator.unreachable(island.now, chance.choice(island.alive()))
+            if rng.random() < 0.02:
+                legislator.emigrate(island.now, rng.choice(list(legislator.citizens or "a")))
+            if rng.random() < 0.02:
+                legislator.hand_over(island.now, rng.choice(list(legislator.citizens or "a")))
+            if rng.random() < 0.02:
+                legislator.unreachable(island.now, rng.choice(island.alive()))
         if step in (40, 80):
             island.crash(island.alive()[0])
         for _ in range(50):
@@ -194,9 +194,9 @@ def test_a_dead_member_of_the_majority_is_moved_to_the_minority_and_departs() ->
     island.run(5 * TIMEOUT)
     leader = island.leaders()[0]
     assert "c" not in island[leader].citizens
-    ruling = island[leader].government
-    assert ruling is not None
-    assert len(ruling.parliament) == 3
+    current = island[leader].government
+    assert current is not None
+    assert len(current.parliament) == 3
     island.write_through()
 
 
@@ -219,10 +219,10 @@ def test_an_island_grows_from_one_to_five_and_lets_two_be_constituents() -> None
         island.embark("a", id)
     island.run_until(lambda: len(island["a"].government.parliament) == 5)  # type: ignore[union-attr]
     island.run(TIMEOUT)
-    ruling = island["a"].government
-    assert ruling is not None
-    assert (len(ruling.majority), len(ruling.minority), len(ruling.constituents)) == (3, 2, 2)
-    assert set(ruling.acclimated) == set("abcdefg")
+    current = island["a"].government
+    assert current is not None
+    assert (len(current.majority), len(current.minority), len(current.constituents)) == (3, 2, 2)
+    assert set(current.acclimated) == set("abcdefg")
     assert all(island[id].top == island["a"].top for id in "bcdefg")
     position = island.write_through()
     island.run(TIMEOUT)
@@ -234,15 +234,15 @@ def test_an_island_grows_from_one_to_five_and_lets_two_be_constituents() -> None
 def test_a_citizen_added_as_acclimated_has_the_state(acclimated: str, has_it: bool) -> None:
     """Otherwise it would have to install a snapshot of what it has, and would get no vote until
     then."""
-    ruling = government("ab", "c", "d", acclimated=acclimated)
-    entry = Entry(ruling.position, Position(ruling.number - 1, 0), 0, ruling)
+    current = government("ab", "c", "d", acclimated=acclimated)
+    entry = Entry(current.position, Position(current.number - 1, 0), 0, current)
     newcomer = Legislator("d")
     newcomer.join(0, REPUBLIC, cookie_of("d"))
-    heard = Synchronize(
-        REPUBLIC, "c", cookie_of("c"), "d", cookie_of("d"), ruling.ballot, ruling.position,
-        Position(0, 0), (entry,), ruling, None, True,
+    request = Synchronize(
+        REPUBLIC, "c", cookie_of("c"), "d", cookie_of("d"), current.ballot, current.position,
+        Position(0, 0), (entry,), current, None, True,
     )  # fmt: skip
-    reply = newcomer.receive(0, heard)
+    reply = newcomer.receive(0, request)
     assert isinstance(reply, Received)
     assert newcomer.stateful is has_it
     assert (newcomer.donor is None) is has_it

@@ -9,7 +9,7 @@ from paxos_ray.core.messages import Write
 from tests.core.harness import PING, TIMEOUT, Island
 
 
-def gone_in(pulse: Pulse) -> set[str]:
+def removed_by(pulse: Pulse) -> set[str]:
     """Return the citizens that are removed by the change of government in a leader's pulse, if
     any."""
     for envelope in pulse.envelopes:
@@ -31,8 +31,8 @@ def test_a_change_is_cancelled_without_waiting_for_silent_citizens(timeout: int)
     island.hung |= {"d", "e"}
 
     def before(pulse: Pulse) -> None:
-        if pulse.sender == "a" and gone_in(pulse) & island.hung:
-            island.hung = {"c", *"de"} - gone_in(pulse)
+        if pulse.sender == "a" and removed_by(pulse) & island.hung:
+            island.hung = {"c", *"de"} - removed_by(pulse)
 
     island.before = before
     island.run_until(lambda: "c" in island.hung, 10 * timeout)

@@ -37,7 +37,7 @@ class Thing:
     """A value whose deletion can be observed."""
 
 
-def fate(queue: Procession[Thing]) -> weakref.ref[Thing]:
+def push_weakly(queue: Procession[Thing]) -> weakref.ref[Thing]:
     thing = Thing()
     queue.push(thing)
     return weakref.ref(thing)
@@ -46,13 +46,13 @@ def fate(queue: Procession[Thing]) -> weakref.ref[Thing]:
 # -- memory: values are freed at once, not only by the garbage collector ---------------------
 
 
-@pytest.mark.parametrize("seen", [False, True])
-def test_a_value_is_freed_when_the_last_consumer_has_passed_it(seen: bool) -> None:
+@pytest.mark.parametrize("walked", [False, True])
+def test_a_value_is_freed_when_the_last_consumer_has_passed_it(walked: bool) -> None:
     queue: Procession[Thing] = Procession()
     one, other = queue.shifter(), queue.shifter()
-    if seen:
+    if walked:
         queue.walk()
-    things = [fate(queue) for _ in range(3)]
+    things = [push_weakly(queue) for _ in range(3)]
     for _ in range(2):
         one.shift()
     assert [thing() is None for thing in things] == [False, False, False]
@@ -67,7 +67,7 @@ def test_a_value_is_freed_when_the_last_consumer_has_passed_it(seen: bool) -> No
 def test_a_single_consumer_keeps_no_shifted_value() -> None:
     queue: Procession[Thing] = Procession()
     shifter = queue.shifter()
-    first, second = fate(queue), fate(queue)
+    first, second = push_weakly(queue), push_weakly(queue)
     shifter.shift()
     assert first() is None
     assert second() is not None
@@ -75,9 +75,9 @@ def test_a_single_consumer_keeps_no_shifted_value() -> None:
 
 def test_without_consumers_nothing_is_held() -> None:
     queue: Procession[Thing] = Procession()
-    assert fate(queue)() is None
+    assert push_weakly(queue)() is None
     shifter = queue.shifter()
-    thing = fate(queue)
+    thing = push_weakly(queue)
     assert thing() is not None
     shifter.destroy()
     assert thing() is None
@@ -86,7 +86,7 @@ def test_without_consumers_nothing_is_held() -> None:
 def test_an_iterator_keeps_only_the_values_from_its_place_on() -> None:
     queue: Procession[Thing] = Procession()
     shifter = queue.shifter()
-    things = [fate(queue) for _ in range(3)]
+    things = [push_weakly(queue) for _ in range(3)]
     walk = queue.walk()
     next(walk)
     next(walk)
@@ -99,13 +99,13 @@ def test_an_iterator_keeps_only_the_values_from_its_place_on() -> None:
     assert [thing() is None for thing in things] == [True, True, True]
 
 
-@pytest.mark.parametrize("seen", [False, True])
-def test_an_unreachable_queue_is_freed(seen: bool) -> None:
+@pytest.mark.parametrize("walked", [False, True])
+def test_an_unreachable_queue_is_freed(walked: bool) -> None:
     queue: Procession[Thing] = Procession()
     shifter = queue.shifter()
-    if seen:
+    if walked:
         queue.walk()
-    thing = fate(queue)
+    thing = push_weakly(queue)
     del queue, shifter
     gc.collect()  # queue and consumer refer to each other
     assert thing() is None
@@ -136,11 +136,11 @@ def test_a_long_queue_is_freed(long: Any) -> None:
     assert last() is None
 
 
-@pytest.mark.parametrize("way", [copy.deepcopy, lambda each: pickle.loads(pickle.dumps(each))])
-def test_a_long_queue_is_copied(long: Any, way: Callable[[Any], Any]) -> None:
+@pytest.mark.parametrize("copy_of", [copy.deepcopy, lambda each: pickle.loads(pickle.dumps(each))])
+def test_a_long_queue_is_copied(long: Any, copy_of: Callable[[Any], Any]) -> None:
     _, one, other = long
     assert [other.shift() for _ in range(5)] == [0, 1, 2, 3, 4]
-    queue, one, other = way(long)
+    queue, one, other = copy_of(long)
     assert list(one) == list(range(LONG))
     assert list(other) == list(range(5, LONG))
     assert len(queue) == 0
@@ -189,12 +189,12 @@ def test_the_end_differs_from_emptiness() -> None:
     assert queue.shifter().shift() is END
 
 
-@pytest.mark.parametrize("seen", [False, True])
-def test_the_limit_counts_only_values_that_are_held(seen: bool) -> None:
+@pytest.mark.parametrize("walked", [False, True])
+def test_the_limit_counts_only_values_that_are_held(walked: bool) -> None:
     queue: Procession[int] = Procession(bits=4)
     assert queue.limit == 15
     shifter = queue.shifter()
-    if seen:
+    if walked:
         queue.listen(Metrics())
     for number in range(1_000):
         queue.push(number)
@@ -287,41 +287,41 @@ def test_an_unbounded_counter_does_not_wrap() -> None:
 # -- listeners -------------------------------------------------------------------------------
 
 
-class Clerk:
+class RecordingListener:
     """A listener that records its calls."""
 
     def __init__(self) -> None:
-        self.told: list[str] = []
+        self.calls: list[str] = []
 
     def pushed(self, node: Node[str]) -> None:
-        self.told.append(f"+{node.value}")
+        self.calls.append(f"+{node.value}")
 
     def shifted(self, node: Node[str]) -> None:
-        self.told.append(f"-{node.value}")
+        self.calls.append(f"-{node.value}")
 
 
 def test_without_consumers_a_node_is_shifted_at_once() -> None:
     queue: Procession[str] = Procession()
-    clerk = Clerk()
-    queue.listen(clerk)
+    listener = RecordingListener()
+    queue.listen(listener)
     queue.push("a")
     queue.extend("bc")
-    assert clerk.told == ["+a", "-a", "+b", "+c", "-b", "-c"]
+    assert listener.calls == ["+a", "-a", "+b", "+c", "-b", "-c"]
     assert len(queue) == queue.peak == 0
 
 
-def test_a_listener_is_told_of_later_pushes_only() -> None:
+def test_a_listener_is_notified_of_later_pushes_only() -> None:
     queue: Procession[str] = Procession()
     shifter = queue.shifter()
     queue.extend("ab")
-    clerk = Clerk()
-    queue.listen(clerk)
+    listener = RecordingListener()
+    queue.listen(listener)
     queue.push("c")
     assert list(shifter) == ["a", "b", "c"]
-    assert clerk.told == ["+c", "-c"]
-    queue.silence(clerk)
+    assert listener.calls == ["+c", "-c"]
+    queue.silence(listener)
     queue.push("d")
-    assert clerk.told == ["+c", "-c"]
+    assert listener.calls == ["+c", "-c"]
     assert shifter.shift() == "d"
 
 

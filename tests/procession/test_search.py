@@ -31,7 +31,7 @@ def test_the_index_finds_what_a_scan_finds(
     search = Search(queue, lambda value: value[0])
     held = [(0, -1)]
     for number, key in enumerate(keys):
-        pushes, shifts, asked = steps[number % len(steps)] if steps else (1, 0, key)
+        pushes, shifts, wanted = steps[number % len(steps)] if steps else (1, 0, key)
         queue.push((key, number))
         held.append((key, number))
         for _ in range(shifts if number % pushes == 0 else 0):
@@ -39,12 +39,12 @@ def test_the_index_finds_what_a_scan_finds(
             held = held[1:]
         known = [value for value in held if value[1] >= 0]
         assert len(search) == len(known)
-        after = sorted(value for value in known if value[0] >= asked)
-        assert values(list(search.walk(asked))) == after
-        found = search.at_or_after(asked)
+        after = sorted(value for value in known if value[0] >= wanted)
+        assert values(list(search.walk(wanted))) == after
+        found = search.at_or_after(wanted)
         assert (found and found.value) == (after[0] if after else None)
-        exact = search.exact(asked)
-        equal = [value for value in after if value[0] == asked]
+        exact = search.exact(wanted)
+        equal = [value for value in after if value[0] == wanted]
         assert (exact and exact.value) == (equal[0] if equal else None)
 
 

@@ -41,7 +41,7 @@ from paxos_ray.procession import (
 PLACE = st.integers(0, 5)
 
 
-class Hearing:
+class RecordingListener:
     """A listener that records its calls, and checks that the node already has the reported
     state."""
 
@@ -59,7 +59,7 @@ class Hearing:
         self.shifts.append(node.value)
 
 
-class Watched:
+class ModelledWalk:
     """A walk, and its position in the model."""
 
     def __init__(self, walk: Walk[int], next: int) -> None:
@@ -80,9 +80,9 @@ class ProcessionMachine(RuleBasedStateMachine):
         self.count = 0  # how many were pushed
         self.shifters: list[Shifter[int]] = []
         self.places: list[int] = []  # for each of these, the number of its next value
-        self.walks: list[Watched] = []
+        self.walks: list[ModelledWalk] = []
         self.nodes: dict[int, Node[int]] = {}
-        self.hearings: list[Hearing] = []
+        self.listeners: list[RecordingListener] = []
         self.peak = 0
         self.ended = False
         self.rung: list[float] = []
@@ -110,13 +110,13 @@ class ProcessionMachine(RuleBasedStateMachine):
     def held(self) -> int:
         return self.count - self.least
 
-    def settle(self) -> None:
+    def after_shift(self) -> None:
         """Update the model after fewer values are held."""
         for share in self.armed:
             if self.held < ceil(share * self.limit):
                 self.armed[share] = True
 
-    def grown(self) -> None:
+    def after_push(self) -> None:
         """Update the model after more values are held."""
         self.peak = max(self.peak, self.held)
         for share, armed in self.armed.items():
@@ -126,9 +126,9 @@ class ProcessionMachine(RuleBasedStateMachine):
 
     # -- pushing -------------------------------------------------------------------------
 
-    @rule(many=st.sampled_from((1, 1, 2, 3)), at_once=st.booleans())
-    def push(self, many: int, at_once: bool) -> None:
-        batches = [range(self.count, self.count + many)]
+    @rule(amount=st.sampled_from((1, 1, 2, 3)), at_once=st.booleans())
+    def push(self, amount: int, at_once: bool) -> None:
+        batches = [range(self.count, self.count + amount)]
         if not at_once:
             batches = [range(number, number + 1) for number in batches[0]]
         for batch in batches:
@@ -147,7 +147,7 @@ class ProcessionMachine(RuleBasedStateMachine):
             else:
                 put()
                 self.count += len(values)
-                self.grown()
+                self.after_push()
 
     @precondition(lambda self: self.count > 12)
     @rule(sure=st.sampled_from((False, False, False, True)))
@@ -171,10 +171,10 @@ class ProcessionMachine(RuleBasedStateMachine):
         self.places.append(self.places[which])
 
     @precondition(lambda self: self.shifters)
-    @rule(which=PLACE, many=st.sampled_from((1, 1, 2, 9)))
-    def shift(self, which: int, many: int) -> None:
+    @rule(which=PLACE, amount=st.sampled_from((1, 1, 2, 9)))
+    def shift(self, which: int, amount: int) -> None:
         which %= len(self.shifters)
-        for _ in range(many):
+        for _ in range(amount):
             expected: Any = self.places[which]
             if expected == self.count:
                 expected = END if self.ended else EMPTY
@@ -182,19 +182,19 @@ class ProcessionMachine(RuleBasedStateMachine):
                 self.places[which] += 1
             assert self.shifters[which].peek() == expected
             assert self.shifters[which].shift() == expected
-            self.settle()
+            self.after_shift()
 
     @precondition(lambda self: self.shifters)
-    @rule(which=PLACE, many=st.integers(-1, 8))
-    def skip(self, which: int, many: int) -> None:
+    @rule(which=PLACE, amount=st.integers(-1, 8))
+    def skip(self, which: int, amount: int) -> None:
         which %= len(self.shifters)
-        if 0 <= many <= self.count - self.places[which]:
-            self.shifters[which].skip(many)
-            self.places[which] += many
-            self.settle()
+        if 0 <= amount <= self.count - self.places[which]:
+            self.shifters[which].skip(amount)
+            self.places[which] += amount
+            self.after_shift()
         else:
             with pytest.raises(InvalidSetting):
-                self.shifters[which].skip(many)
+                self.shifters[which].skip(amount)
 
     @precondition(lambda self: self.shifters and self.nodes)
     @rule(which=PLACE, where=PLACE)
@@ -207,7 +207,7 @@ class ProcessionMachine(RuleBasedStateMachine):
         else:
             self.shifters[which].move(self.nodes[number])
             self.places[which] = number
-            self.settle()
+            self.after_shift()
 
     @precondition(lambda self: self.shifters)
     @rule(which=PLACE)
@@ -215,7 +215,7 @@ class ProcessionMachine(RuleBasedStateMachine):
         which %= len(self.shifters)
         assert list(self.shifters[which]) == list(range(self.places[which], self.count))
         self.places[which] = self.count
-        self.settle()
+        self.after_shift()
 
     @precondition(lambda self: self.shifters)
     @rule(which=PLACE)
@@ -225,73 +225,73 @@ class ProcessionMachine(RuleBasedStateMachine):
         del self.places[which]
         shifter.destroy()
         shifter.destroy()
-        for verb in (shifter.shift, shifter.peek, shifter.shifter, lambda: shifter.skip(0)):
+        for method in (shifter.shift, shifter.peek, shifter.shifter, lambda: shifter.skip(0)):
             with pytest.raises(Destroyed):
-                verb()
-        self.settle()
+                method()
+        self.after_shift()
 
     # -- iterators -----------------------------------------------------------------------
 
     @precondition(lambda self: self.listening)
     @rule(ahead=PLACE)
     def walk(self, ahead: int) -> None:
-        self.walks.append(Watched(self.queue.walk(), self.least))
+        self.walks.append(ModelledWalk(self.queue.walk(), self.least))
         self.go(len(self.walks) - 1, ahead)
 
     @precondition(lambda self: self.nodes)
     @rule(which=PLACE)
     def walk_from(self, which: int) -> None:
         number = list(self.nodes)[-1 - which % len(self.nodes)]
-        self.walks.append(Watched(self.queue.walk(self.nodes[number]), number))
+        self.walks.append(ModelledWalk(self.queue.walk(self.nodes[number]), number))
 
     @precondition(lambda self: self.walks)
-    @rule(which=PLACE, many=PLACE)
-    def go(self, which: int, many: int) -> None:
-        watched = self.walks[which % len(self.walks)]
-        for _ in range(many):
-            node = next(watched.walk, None)
-            if watched.next == self.count:
+    @rule(which=PLACE, amount=PLACE)
+    def go(self, which: int, amount: int) -> None:
+        modelled = self.walks[which % len(self.walks)]
+        for _ in range(amount):
+            node = next(modelled.walk, None)
+            if modelled.next == self.count:
                 assert node is None
             else:
                 assert node is not None
-                assert (node.value, node.sequence) == (watched.next, watched.next & self.mask)
+                assert (node.value, node.sequence) == (modelled.next, modelled.next & self.mask)
                 assert self.nodes.setdefault(node.value, node) is node
-                watched.at = watched.next
-                watched.next += 1
+                modelled.at = modelled.next
+                modelled.next += 1
 
     @precondition(lambda self: self.walks)
     @rule(which=PLACE)
     def promote(self, which: int) -> None:
-        watched = self.walks[which % len(self.walks)]
-        at = watched.next if watched.at is None else watched.at
-        assert watched.walk.shifted == (at < self.least)
+        modelled = self.walks[which % len(self.walks)]
+        at = modelled.next if modelled.at is None else modelled.at
+        assert modelled.walk.shifted == (at < self.least)
         if at < self.least:
             with pytest.raises(Shifted):
-                watched.walk.promote()
+                modelled.walk.promote()
         else:
-            self.shifters.append(watched.walk.promote())
+            self.shifters.append(modelled.walk.promote())
             self.places.append(at)
 
     # -- listeners, copies ---------------------------------------------------------------
 
-    @precondition(lambda self: self.listening and len(self.hearings) < 3)
+    @precondition(lambda self: self.listening and len(self.listeners) < 3)
     @rule()
     def listen(self) -> None:
-        self.hearings.append(Hearing(self.count))
-        self.queue.listen(self.hearings[-1])
+        self.listeners.append(RecordingListener(self.count))
+        self.queue.listen(self.listeners[-1])
 
-    @precondition(lambda self: self.hearings)
+    @precondition(lambda self: self.listeners)
     @rule(which=PLACE)
     def silence(self, which: int) -> None:
-        hearing = self.hearings.pop(which % len(self.hearings))
-        self.queue.silence(hearing)
-        self.queue.silence(hearing)
+        listener = self.listeners.pop(which % len(self.listeners))
+        self.queue.silence(listener)
+        self.queue.silence(listener)
 
-    @rule(way=st.sampled_from((copy.deepcopy, lambda each: pickle.loads(pickle.dumps(each)))))
-    def copied(self, way: Callable[[Any], Any]) -> None:
+    @rule(copy_of=st.sampled_from((copy.deepcopy, lambda each: pickle.loads(pickle.dumps(each)))))
+    def copied(self, copy_of: Callable[[Any], Any]) -> None:
         """Continue with a copy, which must have everything that is copied."""
-        self.queue, self.shifters = way((self.queue, self.shifters))
-        self.walks, self.nodes, self.hearings, self.armed = [], {}, [], {}
+        self.queue, self.shifters = copy_of((self.queue, self.shifters))
+        self.walks, self.nodes, self.listeners, self.armed = [], {}, [], {}
 
     # -- invariants ----------------------------------------------------------------------
 
@@ -311,9 +311,9 @@ class ProcessionMachine(RuleBasedStateMachine):
         for (one, start), (other, end) in pairwise(last):
             if 0 <= other - one <= self.limit:
                 assert queue.distance(start, end) == other - one
-        for hearing in self.hearings:
-            assert hearing.pushes == list(range(hearing.since, self.count))
-            assert hearing.shifts == list(range(hearing.since, self.least))
+        for listener in self.listeners:
+            assert listener.pushes == list(range(listener.since, self.count))
+            assert listener.shifts == list(range(listener.since, self.least))
 
     def teardown(self) -> None:
         """Check that the queue holds what the model holds."""
@@ -322,13 +322,13 @@ class ProcessionMachine(RuleBasedStateMachine):
             assert [node.value for node in self.queue] == list(range(self.least, self.count))
 
 
-class Unseen(ProcessionMachine):
+class WithoutWalks(ProcessionMachine):
     """No test asks for nodes here, so values seldom become nodes."""
 
     listening = False
 
 
-@pytest.mark.parametrize("machine", [ProcessionMachine, Unseen])
+@pytest.mark.parametrize("machine", [ProcessionMachine, WithoutWalks])
 def test_a_procession_is_a_list(machine: type[ProcessionMachine]) -> None:
     run_state_machine_as_test(
         machine,

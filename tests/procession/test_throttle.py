@@ -27,14 +27,14 @@ from paxos_ray.procession import (
 SOON_S = 60
 
 
-def until(true: Callable[[], bool]) -> None:
+def until(condition: Callable[[], bool]) -> None:
     """Let other threads run until the condition holds."""
     pause = threading.Event()
     for _ in range(60_000):
-        if true():
+        if condition():
             return
         pause.wait(0.001)
-    raise AssertionError("it never came to be")
+    raise AssertionError("the condition never held")
 
 
 # -- heft ------------------------------------------------------------------------------------
@@ -44,13 +44,13 @@ def until(true: Callable[[], bool]) -> None:
 @settings(deadline=None)
 def test_heft_is_a_sum(weights: list[int], shifts: list[int], limit: int) -> None:
     queue: Procession[str] = Procession(bits=4)
-    asked: list[str] = []
-    heft = Heft(queue, lambda text: len((asked.append(text), text)[1]), limit)
+    weighed: list[str] = []
+    heft = Heft(queue, lambda text: len((weighed.append(text), text)[1]), limit)
     shifter = queue.shifter()
     held: list[str] = []
     taken: list[str] = []
     peak = 0
-    for weight, many in zip(weights, shifts, strict=False):
+    for weight, count in zip(weights, shifts, strict=False):
         text = "x" * weight
         if held and sum(map(len, held)) + weight > limit:
             with pytest.raises(Full) as raised:
@@ -61,11 +61,11 @@ def test_heft_is_a_sum(weights: list[int], shifts: list[int], limit: int) -> Non
             held.append(text)
             taken.append(text)
         peak = max(peak, sum(map(len, held)))
-        for _ in range(many):
+        for _ in range(count):
             assert shifter.shift() == (held.pop(0) if held else EMPTY)
         assert (heft.current, heft.peak) == (sum(map(len, held)), peak)
         assert heft.full == (heft.current >= limit)
-    assert len(asked) <= len(weights)  # each weighed once
+    assert len(weighed) <= len(weights)  # each weighed once
 
 
 def test_a_value_may_change_its_weight_while_it_is_held() -> None:
@@ -137,8 +137,8 @@ def test_waiting_producers_are_admitted_in_order() -> None:
         waiting[0].result(SOON_S)
         assert (throttle.waiting, throttle.heft) == (2, 4)  # "c" waits behind "bbbb"
         assert outlet.shift() == "bbbb"
-        for each in waiting:
-            each.result(SOON_S)
+        for future in waiting:
+            future.result(SOON_S)
     assert list(outlet) == ["c", "dd"]
     assert (throttle.heft, throttle.heft_peak, throttle.limit, len(throttle)) == (0, 4, 4, 0)
 
@@ -267,31 +267,31 @@ def test_threads_and_loops_together_lose_nothing() -> None:
     """Four threads and two tasks of one loop push values, and a task of another loop takes them."""
     throttle: Throttle[tuple[str, int]] = Throttle(lambda _: 1, 3)
     outlet = throttle.shifter()
-    many = 300
+    count = 300
 
-    def bring(name: str) -> None:
-        for number in range(many):
+    def produce(name: str) -> None:
+        for number in range(count):
             throttle.enqueue((name, number), timeout_s=SOON_S)
 
-    async def bring_async(name: str) -> None:
-        for number in range(many):
+    async def produce_async(name: str) -> None:
+        for number in range(count):
             await throttle.enqueue_async((name, number), timeout_s=SOON_S)
 
-    async def bring_two() -> None:
-        await asyncio.gather(bring_async("e"), bring_async("f"))
+    async def produce_two() -> None:
+        await asyncio.gather(produce_async("e"), produce_async("f"))
 
     async def take(outlet: Outlet[tuple[str, int]]) -> list[tuple[str, int]]:
         return [value async for value in outlet]
 
     with ThreadPoolExecutor(6) as pool:
         taking = pool.submit(asyncio.run, take(outlet))
-        bringing = [pool.submit(bring, name) for name in "abcd"]
-        bringing.append(pool.submit(asyncio.run, bring_two()))
-        for each in bringing:
-            each.result(SOON_S)
+        producers = [pool.submit(produce, name) for name in "abcd"]
+        producers.append(pool.submit(asyncio.run, produce_two()))
+        for future in producers:
+            future.result(SOON_S)
         throttle.end()
         taken = taking.result(SOON_S)
     assert throttle.heft_peak <= 3
     for name in "abcdef":
-        assert [number for who, number in taken if who == name] == list(range(many))
-    assert len(taken) == 6 * many
+        assert [number for producer, number in taken if producer == name] == list(range(count))
+    assert len(taken) == 6 * count

@@ -67,7 +67,17 @@ def explore(
         )
     except ValueError as error:
         raise typer.BadParameter(str(error)) from None
-    began, progress_log, latest = time.monotonic(), ProgressLog(), Exploration(bounds, not plain)
+    exploration = _search_and_print(bounds, limit, not plain, jobs or 1, as_json)
+    if exploration.finding is not None:
+        raise typer.Exit(Exit.WRONG)
+    raise typer.Exit(Exit.OK if exploration.complete else Exit.TIMEOUT)
+
+
+def _search_and_print(
+    bounds: Bounds, limit: int | None, reduced: bool, jobs: int, as_json: bool
+) -> Exploration:
+    """Search with a progress display. The results are printed even after Ctrl-C."""
+    began, progress_log, latest = time.monotonic(), ProgressLog(), Exploration(bounds, reduced)
     columns = (SpinnerColumn(), TextColumn("{task.description}"), TimeElapsedColumn())
     progress = Progress(*columns, shown=sys.stderr.isatty())
     task = progress.add_task("0 states", total=None)
@@ -85,16 +95,14 @@ def explore(
 
     try:
         with progress:
-            search(bounds, limit, not plain, report, jobs or 1)
-    finally:  # also after Ctrl-C
+            search(bounds, limit, reduced, report, jobs)
+    finally:
         summary = _json(latest, time.monotonic() - began)
         if as_json:
             print_json(summary)
         else:
             _show(latest, summary)
-    if latest.finding is not None:
-        raise typer.Exit(Exit.WRONG)
-    raise typer.Exit(Exit.OK if latest.complete else Exit.TIMEOUT)
+    return latest
 
 
 def _json(exploration: Exploration, seconds: float) -> dict[str, Any]:

@@ -86,7 +86,7 @@ def erase(
     say(f"The island {name} was deleted from {storage}: {_amount([erased])}.")
     if erased.missing:
         say(
-            f"These of its voters had no file here: {', '.join(erased.missing)}. If their nodes "
+            f"These voters had no file here: {', '.join(erased.missing)}. If their nodes "
             "come back, run the command again."
         )
     if as_json:
