@@ -19,13 +19,13 @@ from paxos_ray.machines.values import scalar_types
 from paxos_ray.recording.encoding import FORMS, MESSAGES, TUPLES, Foreign
 
 MALFORMED = (ArithmeticError, AttributeError, LookupError, RecursionError, TypeError, ValueError)
-"""What `value` raises for input that `encoding` does not write."""
+"""The exceptions that `value` raises for input that `encoding` does not write."""
 
 
 def value(parsed: Any) -> Any:
     """A value from its general form. Raises one of `MALFORMED`."""
     if type(parsed) is list:
-        return [value(each) for each in parsed]
+        return [value(item) for item in parsed]
     if type(parsed) is dict:
         ((name, content),) = parsed.items()
         return _GENERAL[name](content)
@@ -45,7 +45,7 @@ _position = partial(short, "position")
 def _list(parsed: list[Any]) -> list[Any]:
     if type(parsed) is not list:
         raise TypeError(f"a list is expected, not {parsed!r}")
-    return [value(each) for each in parsed]
+    return [value(item) for item in parsed]
 
 
 def _tuple(parsed: list[Any]) -> tuple[Any, ...]:
@@ -58,8 +58,8 @@ def _government(parsed: dict[str, Any]) -> Government:
     return Government(
         position=_position(parsed["promise"]),
         **{name: _tuple(parsed[name]) for name in seats},
-        arrived={id: _position(each) for id, each in parsed["arrived"].items()},
-        citizens={each.id: each for each in citizens},
+        arrived={id: _position(position) for id, position in parsed["arrived"].items()},
+        citizens={citizen.id: citizen for citizen in citizens},
     )
 
 
@@ -93,7 +93,7 @@ def _named(kind: Callable[..., Any], parsed: list[Any]) -> Any:
 
 
 def _mapping(parsed: dict[str, Any]) -> dict[str, Any]:
-    return {key: value(each) for key, each in parsed.items()}
+    return {key: value(item) for key, item in parsed.items()}
 
 
 _SHORT: dict[str, Callable[[Any], Any]] = {

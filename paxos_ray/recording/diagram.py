@@ -1,8 +1,8 @@
 """A recorded run as a space-time diagram: each citizen is a line, each message an arrow.
 
-A record has the times of one process. Here, the clocks of all processes are brought into line: a
-message arrives, on average, halfway between its departure and the arrival of its answer. What is
-still drawn is never earlier than its cause, but may be some milliseconds off.
+A record has the times of one process. Here, the clocks of all processes are aligned: a
+message arrives, on average, halfway between its departure and the arrival of its answer. An event
+is never drawn earlier than its cause, but may be some milliseconds off.
 """
 
 from __future__ import annotations
@@ -22,23 +22,23 @@ from paxos_ray.recording.files import RecordLine, Torn, read
 
 _STATE = re.compile(r"(leads|stands|follows (.*?)) at (\d+)/(\d+),")
 NEIGHBOURS = 9
-"""So many messages together say how two clocks differ."""
+"""The number of consecutive messages whose median gives the offset between two clocks."""
 
 _QUIET = frozenset(("wakeup", "outcomes"))
-"""Calls that are shown only if they gave something, or changed the state."""
+"""Calls that are shown only if they returned something, or changed the state."""
 
 
 @dataclass(slots=True)
 class Message:
     """A request of one citizen to another, and its answer. Citizens are numbers; times are in ms,
-    and None if the message did not arrive, as far as the records tell."""
+    and None if the message did not arrive, according to the records."""
 
     sender: int
     sent: float
     line: int
     kind: str
     to: str
-    told: str
+    told: str  # a summary of the request
     recipient: int | None = None
     received: float | None = None
     at: int | None = None  # the recipient's line
@@ -48,7 +48,7 @@ class Message:
 
 @dataclass(slots=True)
 class Track:
-    """What the record of one citizen shows."""
+    """The events and states of one citizen, from its record."""
 
     id: str
     file: str
@@ -71,7 +71,7 @@ class Diagram:
     messages: list[Message]
 
     def jsonable(self) -> dict[str, Any]:
-        """The same for a page: short lists instead of objects."""
+        """The diagram as JSON for the viewer, with short lists instead of objects."""
         ends = max((track.ends for track in self.tracks), default=0.0)
         return {
             "duration": ends,
@@ -90,10 +90,23 @@ class Diagram:
             ],
             "messages": [
                 [
-                    *(each.sender, each.sent, each.line, each.kind, each.to, each.told),
-                    *(each.recipient, each.received, each.at, each.answer, each.answered),
+                    *(
+                        message.sender,
+                        message.sent,
+                        message.line,
+                        message.kind,
+                        message.to,
+                        message.told,
+                    ),
+                    *(
+                        message.recipient,
+                        message.received,
+                        message.at,
+                        message.answer,
+                        message.answered,
+                    ),
                 ]
-                for each in self.messages
+                for message in self.messages
             ],
         }
 
@@ -112,13 +125,13 @@ def diagram(files: Sequence[Path], root: Path | None = None) -> Diagram:
         for key, *arrival in reader.arrivals:
             arrivals[key].append((number, *arrival))  # type: ignore[arg-type]
     for message, key in messages:
-        there = arrivals.get(key)
-        if there:
-            message.recipient, message.received, message.at, answer = there.popleft()
+        matching = arrivals.get(key)
+        if matching:
+            message.recipient, message.received, message.at, answer = matching.popleft()
             message.answer = message.answer or answer
     result = Diagram(tracks, [message for message, _ in messages])
     _align(result)
-    result.messages.sort(key=lambda each: each.sent)
+    result.messages.sort(key=lambda message: message.sent)
     return result
 
 
@@ -186,7 +199,8 @@ def _only(value: dict[str, Any]) -> tuple[str, Any]:
 
 
 def _key(kind: str, request: Any) -> tuple[Any, ...]:
-    """What tells a request from others: the same in the sender's and in the recipient's record."""
+    """A key that identifies a request. It is the same in the sender's and in the recipient's
+    record."""
     if type(request) is not dict:
         return kind, str(request)
     names = "sender", "to", "ballot", "top", "minimum", "written"
@@ -210,16 +224,17 @@ def _summary(kind: str, request: Any) -> str:
     if type(request) is not dict:
         return kind
     number, candidate = request["ballot"]
-    what = _ends(request.get("proposals") or request.get("chain") or request.get("entries"))
-    return " ".join(filter(None, (kind, what, f"at {number} by {candidate}")))
+    entries = _ends(request.get("proposals") or request.get("chain") or request.get("entries"))
+    return " ".join(filter(None, (kind, entries, f"at {number} by {candidate}")))
 
 
 class _ClockCorrection:
     """Converts the times of one citizen to common ones.
 
-    `samples` are pairs of a time of the citizen and what to add to it, as single messages suggest.
-    A citizen's clock can run unevenly, as it leaves out times in which the citizen could not work.
-    So the sum changes over time, by the median of neighbouring samples."""
+    `samples` are pairs of a time of the citizen and its offset to the common time, as estimated
+    from one message message. A citizen's clock can run unevenly, as it leaves out times in which
+    the citizen could not work. So the offset changes over time, by the median of neighbouring
+    samples."""
 
     def __init__(self, samples: Iterable[tuple[float, float]] = ()) -> None:
         ordered, medians = sorted(samples), []
@@ -235,13 +250,13 @@ class _ClockCorrection:
         if place in (0, len(self._at)):
             return at + self._offsets[min(place, len(self._at) - 1)]
         (low, high), (one, other) = (
-            each[place - 1 : place + 1] for each in (self._at, self._offsets)
+            series[place - 1 : place + 1] for series in (self._at, self._offsets)
         )
         return at + one + (other - one) * (at - low) / (high - low)
 
 
 def _align(result: Diagram) -> None:
-    """Bring the clocks of all citizens into line, and let the times begin at 0."""
+    """Align the clocks of all citizens, and let the times begin at 0."""
     clocks = _clocks(result)
     begin = min((clocks[n](track.begins) for n, track in enumerate(result.tracks)), default=0.0)
 
@@ -265,11 +280,15 @@ def _align(result: Diagram) -> None:
 def _clocks(result: Diagram) -> dict[int, _ClockCorrection]:
     """The clock of each citizen. The common time is that of the citizen with the most messages."""
     between: dict[tuple[int, int], list[tuple[float, float]]] = defaultdict(list)
-    for each in result.messages:
-        if each.recipient is not None and each.received is not None and each.answered is not None:
-            middle = (each.sent + each.answered) / 2
-            between[each.sender, each.recipient].append((middle, each.received))
-            between[each.recipient, each.sender].append((each.received, middle))
+    for message in result.messages:
+        if (
+            message.recipient is not None
+            and message.received is not None
+            and message.answered is not None
+        ):
+            middle = (message.sent + message.answered) / 2
+            between[message.sender, message.recipient].append((middle, message.received))
+            between[message.recipient, message.sender].append((message.received, middle))
     busy = Counter(one for (one, _), times in between.items() for _ in times)
     clocks: dict[int, _ClockCorrection] = {}
     for first in sorted(range(len(result.tracks)), key=lambda n: -busy[n]):
@@ -279,7 +298,7 @@ def _clocks(result: Diagram) -> dict[int, _ClockCorrection]:
             while waiting:
                 citizen = waiting.pop(0)
                 near = [(pair, times) for pair, times in between.items() if pair[0] == citizen]
-                for (_, other), times in sorted(near, key=lambda each: -len(each[1])):
+                for (_, other), times in sorted(near, key=lambda neighbour: -len(neighbour[1])):
                     if other not in clocks:
                         clock = clocks[citizen]
                         clocks[other] = _ClockCorrection(

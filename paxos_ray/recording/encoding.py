@@ -142,8 +142,8 @@ class Encoder:
         """How a message is written: a text with a `%s` for each field, and the fields with their
         forms."""
         names = [field.name for field in fields(kind)]
-        text = ",".join([f'"{each}":%s' for each in names])
-        forms = [getattr(self, FORMS.get(each, "value")) for each in names]
+        text = ",".join([f'"{field_name}":%s' for field_name in names])
+        forms = [getattr(self, FORMS.get(field_name, "value")) for field_name in names]
         return f'{{"{name}":{{{text}}}}}', list(zip(names, forms, strict=True))
 
     def _message(self, message: object) -> str:
@@ -196,7 +196,7 @@ class Encoder:
 
     def mapping(self, values: Mapping[str, Any], form: Callable[[Any], str]) -> str:
         """A mapping with texts as keys, as a JSON object in the same order."""
-        return f"{{{','.join([f'{quoted(key)}:{form(each)}' for key, each in values.items()])}}}"
+        return f"{{{','.join([f'{quoted(key)}:{form(item)}' for key, item in values.items()])}}}"
 
     def _citizen(self, citizen: Citizen) -> str:
         parts = {"id": citizen.id, "cookie": citizen.cookie, "properties": dict(citizen.properties)}
@@ -219,7 +219,7 @@ class Encoder:
         return f'{{"!":{self.value(value)}}}'
 
     def _optional(self, value: object) -> str:
-        """The same where None is expected, too."""
+        """Like `_other`, for a field that may be None."""
         return "null" if value is None else self._other(value)
 
     def position(self, position: object) -> str:
@@ -310,7 +310,7 @@ class Encoder:
             return self._optional(report)
         number, minimum, acclimated, reached, silent, loading = report
         tuples: tuple[object, ...] = (acclimated, reached, silent, loading, *silent)
-        if type(number) is not int or any(type(each) is not tuple for each in tuples):
+        if type(number) is not int or any(type(item) is not tuple for item in tuples):
             return self._other(report)
         beyond = f',"loading":{self._list(loading)}' if loading else ""
         return (
@@ -328,7 +328,7 @@ class Encoder:
     # -- results of a Legislator -------------------------------------------------------------
 
     def result(self, result: Any) -> str:
-        """What a method of a Legislator has returned, with digests of its entries."""
+        """The result of a method of a Legislator, with digests of its entries."""
         if type(result) in self._templates:
             self._in_result = True
             text = self._message(result)

@@ -116,7 +116,7 @@ def safe_name(text: str) -> str:
 
 
 class RecordLine(NamedTuple):
-    """A line that is whole: its number, its content without the checksum and the closing brace, and
+    """A complete line: its number, its content without the checksum and the closing brace, and
     the same as a dict, which equal lines share."""
 
     number: int
@@ -154,7 +154,7 @@ def _check_format(path: Path, header: bytes) -> None:
         fields.get("version") if type(fields) is dict and fields.get("format") == FORMAT else None
     )
     if version is None:
-        raise NotARecord(path, 1, f"this is no {FORMAT}")
+        raise NotARecord(path, 1, f"the file is not a {FORMAT}")
     if type(version) is not int or version != VERSION:  # true and 1.0 are 1 to Python
         why = f"a record of version {version!r}; only version {VERSION} can be read"
         raise OtherVersion(path, 1, why)

@@ -55,7 +55,7 @@ class Recorder(Legislator):
     those of `Legislator`. Methods raise `Unrecordable` for an argument that is neither a plain
     value (None, a number, text, bytes, list, tuple, dict) nor of the core's own types; then nothing
     has changed. `sent` and `receive` record the type's name instead, as a peer may send anything.
-    What `to` raises is raised after the call has taken effect.
+    An exception of `to` is raised after the call has taken effect.
     """
 
     def __init__(self, id: str, *, to: Sink, **options: Any) -> None:
@@ -106,7 +106,7 @@ class Recorder(Legislator):
 
     @property
     def wakeup(self) -> int | None:
-        """See `Legislator.wakeup`. It is recorded because a leader then decides what is next."""
+        """See `Legislator.wakeup`. It is recorded so that a replay compares it, too."""
         wakeup = super().wakeup
         self._line(f'{{"call":"wakeup","gives":{"null" if wakeup is None else wakeup}')
         return wakeup
@@ -114,7 +114,8 @@ class Recorder(Legislator):
     # -- lines -------------------------------------------------------------------------------
 
     def _call(self, name: str, arguments: tuple[Any, ...]) -> Any:
-        """Call one of the `RECORDED` methods and write its line. Raises what the method raises."""
+        """Call one of the `RECORDED` methods and write its line. Exceptions of the method are
+        recorded and raised."""
         text = self._arguments(name, arguments)
         try:
             result = getattr(Legislator, name)(self, *arguments)
@@ -145,7 +146,7 @@ class Recorder(Legislator):
         return self._encoder.value(plain)
 
     def _pulse(self, pulse: object) -> str:
-        """The pulse whose results are in: by its id if it is this Legislator's own."""
+        """The text of the pulse argument of `sent`: by its id if it is this Legislator's own."""
         if type(pulse) is Pulse and self._open_pulses.get(pulse.id) is pulse:
             del self._open_pulses[pulse.id]
             return quoted(pulse.id)
@@ -218,7 +219,7 @@ class Recording:
         self._recorders: list[tuple[str, Recorder, RecordFile]] = []
 
     def __call__(self, id: str, **options: Any) -> Recorder:
-        """Make a recorder. Raises `OSError`, and what `Legislator` raises."""
+        """Make a recorder. Raises `OSError`, and the exceptions of `Legislator`."""
         incarnation = 1 + sum(id == other for other, _, _ in self._recorders)
         name = safe_name(id) + ("" if incarnation == 1 else f".{incarnation}")
         with self._noting_errors():

@@ -1,4 +1,4 @@
-"""Replay: make the recorded calls to a new Legislator and compare what it records."""
+"""Replay: make the recorded calls to a new Legislator and compare its record with the file."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ from paxos_ray.recording.recorder import RECORDED, Recorder
 from paxos_ray.storage.paths import PathName, local_path
 
 BEFORE = 5
-"""How many lines before a difference are shown with it."""
+"""The number of preceding lines that are shown with a difference."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -118,7 +118,7 @@ class _Replayer:
         self._top = NOTHING
         self._before: deque[tuple[int, str]] = deque(maxlen=BEFORE)
         try:
-            options = {name: value(each) for name, each in header["options"].items()}
+            options = {name: value(encoded) for name, encoded in header["options"].items()}
             self._recorder = Recorder(header["id"], to=self._new_lines.append, **options)
         except (PaxosError, *MALFORMED) as error:
             raise Damaged(path, 1, f"these options are invalid: {error}") from None
@@ -138,7 +138,7 @@ class _Replayer:
             method(*arguments)
         except Unrecordable as error:
             raise Damaged(path, number, str(error)) from None
-        except Exception:  # noqa: BLE001 - the line says what was raised
+        except Exception:  # noqa: BLE001 - the exception is in the new line
             pass
         recorder.flush()
         written = b"".join(came)

@@ -1,7 +1,13 @@
 """A simulator: many Legislators in virtual time, with a random network, injected faults and
 checkers.
 
-It also records and replays Legislators, simulated ones and those on Ray.
+Its packages, each of which imports only those before it: `histories` checks the calls of clients;
+`world` is the simulated island with its invariants; `schedules` injects the faults of a seed;
+`workloads` has the clients and the objects that they call; `scenario` runs an island by commands.
+The modules beside them run many seeds, shrink a failure, and search exhaustively.
+
+This is also the public home of the names in `paxos_ray.recording`, which records and replays
+Legislators, simulated ones and those on Ray.
 """
 
 from paxos_ray.recording.diagram import Diagram, diagram

@@ -1,6 +1,6 @@
-"""An `RandomWorld` that writes a schedule down as the commands of a scenario.
+"""A simulated island that writes its schedule as the commands of a scenario.
 
-So a schedule can be repeated without its seed, step by step, and with some steps left out.
+With them, a schedule can be repeated without its seed, step by step, and with some steps left out.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from paxos_ray.simulation.world.random_world import RandomWorld
 
 
 class ScenarioWriter(RandomWorld):
-    """An `RandomWorld` whose `commands` describe what has happened, in order.
+    """A `RandomWorld` whose `commands` describe what has happened, in order.
 
     A message that was lost is simply not delivered by any command. If a pulse was sent several
     times, the commands refer to the first time: the requests are the same. Flights and snapshots
@@ -29,7 +29,7 @@ class ScenarioWriter(RandomWorld):
         super().__init__(*args, **kwargs)
         self.commands: list[str] = []
         self._at = 0
-        self._sent_by: dict[str, int] = {}  # how many pulses, by sender
+        self._sent_by: dict[str, int] = {}  # the number of pulses, by sender
         self._flights: dict[str, PulseFlight] = {}  # by id of the pulse
         self._requests: dict[int, tuple[Any, PulseFlight]] = {}  # by identity: request and flight
         self._snapshots: dict[int, tuple[object, int]] = {}  # by identity, with its number
@@ -41,7 +41,7 @@ class ScenarioWriter(RandomWorld):
         self.log_command("settings", *(f"{name}={value}" for name, value in settings.items()))
 
     def log_command(self, command: str, *arguments: object) -> None:
-        """Write a command down."""
+        """Append a command, after an `at` if time has passed."""
         super().log_command(command, *arguments)
         if self.clock.now != self._at:
             self._at = self.clock.now

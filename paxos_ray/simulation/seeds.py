@@ -16,18 +16,18 @@ from paxos_ray.simulation.world.base import MakeLegislator
 from paxos_ray.simulation.world.random_world import RandomWorld
 from paxos_ray.storage.paths import PathName, local_path
 
-CUSTOMERS = 0.2
-"""The proportion of seeds whose clients are customers."""
+CUSTOMERS_SHARE = 0.2
+"""The share of the seeds for which `Workload.SEED` chooses `Workload.CUSTOMERS`."""
 
 
 class Workload(StrEnum):
     """What the clients of a schedule do. Everything else depends on the seed only."""
 
     SEED = "seed"  # the seed chooses one of the next two
-    ENTRIES = "entries"  # write entries without a meaning
+    ENTRIES = "entries"  # write opaque entries
     CUSTOMERS = "customers"  # use counters in sessions
     OBJECTS = "objects"  # use locks, queues, maps and other objects in sessions
-    RESTARTS = "restarts"  # write entries, while processes end and start again with their disks
+    RESTARTS = "restarts"  # write entries, while processes crash and restart from their disks
 
 
 _SCHEDULES = {
@@ -48,8 +48,8 @@ def schedule_of(
 ) -> Schedule:
     """The schedule of a seed, not yet started. For the other arguments see `Schedule`."""
     if workload is Workload.SEED:
-        customers = Random(f"workload of {seed}").random() < CUSTOMERS
-        workload = Workload.CUSTOMERS if customers else Workload.ENTRIES
+        sessions = Random(f"workload of {seed}").random() < CUSTOMERS_SHARE
+        workload = Workload.CUSTOMERS if sessions else Workload.ENTRIES
     return _SCHEDULES[workload](seed, make, note, plan, kind)
 
 
@@ -59,7 +59,7 @@ def run_schedule(
     note: Callable[[str], None] | None = None,
     workload: Workload = Workload.SEED,
 ) -> Summary:
-    """Run the schedule of a seed. `make` makes the Legislators, if they are not the core's own;
+    """Run the schedule of a seed. `make` replaces the constructor of the Legislators;
     `note` is called with a line for each event."""
     return schedule_of(seed, make, note, workload=workload).run()
 

@@ -1,7 +1,7 @@
 """Reduces a schedule that fails to a scenario with a few commands.
 
-First it tries to do without each kind of fault. Then the schedule is written as commands, and those
-are removed without which it still fails in the same way (Zeller and Hildebrandt, "Simplifying and
+First it tries to do without each kind of fault. Then the schedule is written as commands, and a
+command is removed if the same failure occurs without it (Zeller and Hildebrandt, "Simplifying and
 Isolating Failure-Inducing Input", 2002: ddmin).
 """
 
@@ -38,8 +38,8 @@ FAULTS: dict[str, dict[str, Any]] = {
     "late alarms": {"late_ms": 0},
     "bursts": {"burst": 1},
 }
-"""The faults that can be removed, the most important first: the fields of a plan or its weather
-that are without them."""
+"""The faults that can be removed, the most important first: for each, the values of a plan or of
+its network conditions that turn it off."""
 
 PATIENCE = 3_000
 """The maximum number of attempts."""
@@ -97,7 +97,7 @@ def shrink(
     commands, epilogue = world.commands, []
     needed: Needed = partial(_violating, failure, make)
     if failure == LivenessChecker.name:
-        # What the island did after the last fault is not the cause.
+        # The events after the last fault are not the cause.
         commands = commands[: _commands_until(commands, schedule.healed_ms)]
         needed = partial(_blocking, make)
         epilogue = [f"run {patience_ms(plan.settings)}", "show"]
@@ -115,7 +115,7 @@ def shrink(
 
 
 class AttemptBudget:
-    """Counts attempts. True while there are some left."""
+    """Counts attempts. It is true while the limit is not reached."""
 
     def __init__(self, limit: int, progress: Callable[[int], None] | None) -> None:
         self._done = 0
@@ -164,11 +164,13 @@ def _needed(without: Sequence[str]) -> tuple[str, ...]:
 # -- fewer commands --------------------------------------------------------------------------
 
 Needed = Callable[[Sequence[str]], int | None]
-"""Returns how many of the commands are needed to fail in the same way, or None if they do not."""
+"""Returns the length of the prefix of the commands that causes the same failure, or None if they do
+not cause it."""
 
 
 class Reduction:
-    """`left` are as few commands as are known to fail in the same way."""
+    """Minimizes a list of commands. `left` is the shortest known list that causes the same
+    failure."""
 
     def __init__(self, commands: list[str], needed: Needed, budget: AttemptBudget) -> None:
         self.left = commands
@@ -218,6 +220,7 @@ def _with_all_replies(line: str) -> str:
 
 
 def _violating(failure: str, make: MakeLegislator, commands: Sequence[str]) -> int | None:
+    """A `Needed` for the violation of the invariant named `failure`."""
     script = Script(None, True, make)
     for number, line in enumerate(commands, 1):
         violation = failure_of(script, line)
@@ -227,8 +230,9 @@ def _violating(failure: str, make: MakeLegislator, commands: Sequence[str]) -> i
 
 
 def _blocking(make: MakeLegislator, commands: Sequence[str]) -> int | None:
-    """All commands are needed if no entry is committed after them, however long the island runs
-    without faults, though a majority of the parliament is alive."""
+    """A `Needed` for a failure of liveness. All commands are needed if no entry is committed after
+    them, however long the island runs without faults, though a majority of the parliament is
+    alive."""
     script = Script(None, True, make)
     if any(failure_of(script, line) for line in commands):
         return None

@@ -20,7 +20,7 @@ from paxos_ray.simulation.schedules.schedule import Summary
 from paxos_ray.simulation.seeds import Workload, record_schedule, run_schedule
 
 QUEUED_PER_PROCESS = 40
-"""Schedules per process that may wait, or whose results may wait for earlier ones."""
+"""The number of schedules per process that are submitted ahead of the one whose result is next."""
 
 STOP_SIGNALS = frozenset({signal.SIGINT, signal.SIGTERM})
 """The signals that end a command early."""
@@ -87,7 +87,7 @@ def run_schedules(
                 if broken is None:
                     running.extend(map(submit, islice(waiting, 1)))
                 summary = running.popleft().result()
-            except BrokenProcessPool as error:  # and so are all others that are not done
+            except BrokenProcessPool as error:  # all unfinished schedules raise it, too
                 broken = error
                 continue
             yield summary

@@ -115,12 +115,12 @@ def test_an_operation_with_an_unknown_outcome_is_applied_at_most_once() -> None:
 
 def test_an_operation_that_no_client_has_made_is_found() -> None:
     check = checks.exactly_once(private_calls((1, 1)), log_of([(1, (1, 7))]))
-    assert any("is of nobody" in error for error in check.wrong)
+    assert any("belongs to no client" in error for error in check.wrong)
 
 
 def test_a_wrong_answer_is_found() -> None:
     check = checks.exactly_once(private_calls((1, 1), (2, 2)), log_of([(1, (1, 2))]))
-    assert any("2 was told, 3 is right" in error for error in check.wrong)
+    assert any("returned 2 instead of 3" in error for error in check.wrong)
 
 
 def test_results_in_the_log_are_checked() -> None:

@@ -59,7 +59,7 @@ def seated_without_its_state(patch: pytest.MonkeyPatch) -> None:
 def seated_after_losing_its_state(patch: pytest.MonkeyPatch) -> None:
     """A citizen that was once listed as caught up gets a vote, although it has lost the state
     since."""
-    BUGS["who was listed once has the state for ever"].plant(patch)
+    BUGS["a citizen listed as acclimated has the state for ever"].plant(patch)
 
 
 @mutant("valid governments", INVALID)
@@ -71,7 +71,7 @@ def shrinks_out_of_an_even_parliament(patch: pytest.MonkeyPatch) -> None:
 @mutant(PROGRESS)
 def emigrants_are_moved_up(patch: pytest.MonkeyPatch) -> None:
     """Two citizens that are to be removed swap seats with each other for ever."""
-    BUGS["who leaves is moved up"].plant(patch)
+    BUGS["a leaving citizen is moved up"].plant(patch)
 
 
 @mutant(PROGRESS)

@@ -21,8 +21,8 @@ def operations_numbered_anew(patch: pytest.MonkeyPatch) -> None:
 def unknown_outcome_tried_again(patch: pytest.MonkeyPatch) -> None:
     """When a session has ended, its unanswered operations are made again in the next one."""
     rule = "session.end(OutcomeUnknown(what))"
-    again = (
+    instead = (
         "[self.waiting.append(each) for batch in session.unanswered if not batch.answered "
         "for each in zip(batch.operations, batch.responses)]"
     )
-    plant(patch, LeaderCalls, "answered", rule, again)
+    plant(patch, LeaderCalls, "answered", rule, instead)

@@ -1,5 +1,5 @@
-"""What a citizen must have on its disk before others rely on it, and how it goes on after its
-process has ended."""
+"""Persistence: the state that must be on a citizen's disk before others rely on it, and
+restarts."""
 
 from __future__ import annotations
 

@@ -35,7 +35,7 @@ def minimum_too_high_after_a_change(patch: pytest.MonkeyPatch) -> None:
 @mutant("minimum", load_ms=3_000, newcomer=3.0, crash=2.0)
 def minimum_too_high_without_state(patch: pytest.MonkeyPatch) -> None:
     """A citizen that has the log, but not the application's state, counts as having both."""
-    BUGS["nobody says that it lacks the state"].plant(patch)
+    BUGS["a missing state is not reported"].plant(patch)
 
 
 @mutant("minimum", witness="a_change_that_takes_long")
@@ -48,7 +48,7 @@ def minimum_moves_under_a_pending_change(patch: pytest.MonkeyPatch) -> None:
 @mutant("minimum", witness="false_words_of_death_before_it_leads")
 def minimum_moves_past_the_majority(patch: pytest.MonkeyPatch) -> None:
     """A new leader that was told of deaths in its majority trims the log past these members."""
-    BUGS["the majority does not hold the minimum when it is said to be dead"].plant(patch)
+    BUGS["a member of the majority that is reported dead does not delay trimming"].plant(patch)
 
 
 @mutant("minimum", "receipts", PROGRESS)
@@ -64,7 +64,7 @@ def yesterdays_reports_count(patch: pytest.MonkeyPatch) -> None:
 def let_go_before_it_is_applied(patch: pytest.MonkeyPatch) -> None:
     """The log is trimmed within the call that committed it, before the application has seen the
     entries."""
-    BUGS["let go of within the call that committed it"].plant(patch)
+    BUGS["trimmed within the call that committed it"].plant(patch)
 
 
 @mutant(UNAPPLIED, "one state", "no stale read", "one log", IN_CORE)
@@ -135,4 +135,4 @@ def refused_without_saying_where_it_stands(patch: pytest.MonkeyPatch) -> None:
 @mutant(PROGRESS)
 def constituency_of_the_dead_left_alone(patch: pytest.MonkeyPatch) -> None:
     """If a citizen dies, the log is not replicated to its children in the tree."""
-    BUGS["nobody below the dead gets the log"].plant(patch)
+    BUGS["the children of a dead citizen get no log"].plant(patch)

@@ -45,7 +45,7 @@ BYTES = 4_000_000_000
 
 
 class Endless(BaseException):
-    """A schedule does not end. This is no `Exception`, because the schedule would handle it."""
+    """A schedule does not end. This is not an `Exception`, because the schedule would handle it."""
 
 
 @dataclass(frozen=True)
@@ -68,7 +68,7 @@ class Mutant:
         return self.plant.__name__
 
     @property
-    def what(self) -> str:
+    def description(self) -> str:
         """The description of the bug, in one sentence."""
         return " ".join((self.plant.__doc__ or "").split())
 

@@ -12,7 +12,7 @@ from tests.core.harness import plant
 from tests.mutants.mutant import customers, mutant
 
 WRONG = ("exactly once", "linearizable", "one state")
-"""What is applied twice, or not at all, or here and not there."""
+"""The checkers for an operation that is applied twice, not at all, or only by some citizens."""
 
 
 @mutant(*WRONG, run=customers)

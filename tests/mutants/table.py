@@ -24,7 +24,7 @@ from tests.mutants.catalogue import AREAS, MUTANTS  # noqa: E402
 from tests.mutants.mutant import Endless, Mutant, schedule  # noqa: E402
 
 LIMIT = 2_000
-"""Schedules after which a mutant counts as not caught by them."""
+"""The number of schedules after which a mutant counts as not caught by them."""
 
 DATA = Path(__file__).with_name("found.json")
 DOCUMENT = Path(__file__).with_name("README.md")
@@ -39,22 +39,24 @@ class Found(NamedTuple):
     checker: str | None
 
 
-class Wrong(Exception):
+class MeasurementError(Exception):
     """A mutant had a wrong effect, or was not detected."""
 
 
 def find(name: str) -> Found:
-    """Run the schedules of a mutant until one is caught. Raises `Wrong`."""
+    """Run the schedules of a mutant until one is caught. Raises `MeasurementError`."""
     mutant = MUTANTS[name]
     with pytest.MonkeyPatch.context() as patch:
         mutant.plant(patch)
         found = _first(mutant)
     if found.seed is None and mutant.witness is None:
-        raise Wrong(f"{name}: nobody noticed in {LIMIT} schedules")
+        raise MeasurementError(f"{name}: not caught in {LIMIT} schedules")
     if found.seed is not None and found.checker not in mutant.checkers:
-        raise Wrong(f"{name}, seed {found.seed}: caught by {found.checker}, of all checkers")
+        raise MeasurementError(
+            f"{name}, seed {found.seed}: caught by an unexpected checker, {found.checker}"
+        )
     if found.seed is not None and (failure := mutant.caught(found.seed)) is not None:
-        raise Wrong(f"{name}, seed {found.seed}: {failure} without it, too")
+        raise MeasurementError(f"{name}, seed {found.seed}: {failure} without it, too")
     return found
 
 
@@ -63,7 +65,7 @@ def _first(mutant: Mutant) -> Found:
         try:
             checker = mutant.caught(seed)
         except Endless as error:
-            raise Wrong(f"{mutant.name}, seed {seed}: {error}") from None
+            raise MeasurementError(f"{mutant.name}, seed {seed}: {error}") from None
         if checker is not None:
             return Found(mutant.name, seed, checker)
     return Found(mutant.name, None, None)
@@ -72,12 +74,12 @@ def _first(mutant: Mutant) -> Found:
 def _try(name: str) -> Found | str:
     try:
         return find(name)
-    except Wrong as error:
+    except MeasurementError as error:
         return str(error)
 
 
 def find_all(names: Sequence[str], jobs: int) -> Iterator[Found | str]:
-    """Yield results, or descriptions of what is wrong, as `jobs` processes find them."""
+    """Yield results, or error messages, as `jobs` processes find them."""
     with ProcessPoolExecutor(max_workers=jobs) as pool:
         for future in as_completed([pool.submit(_try, name) for name in names]):
             yield future.result()
@@ -107,13 +109,17 @@ def _lines(found: dict[str, Found]) -> Iterable[str]:
         yield "|---|---|---|---|"
         for mutant in vars(area).values():
             if isinstance(mutant, Mutant) and mutant.name in found:
-                cells = (f"`{mutant.name}`", mutant.what, *_outcome(mutant, found[mutant.name]))
+                cells = (
+                    f"`{mutant.name}`",
+                    mutant.description,
+                    *_outcome(mutant, found[mutant.name]),
+                )
                 yield f"| {' | '.join(cells)} |"
         yield ""
 
 
 def _outcome(mutant: Mutant, found: Found) -> tuple[str, str]:
-    """Return what detects the mutant, and after how many schedules."""
+    """Return the checker or scenario that detects the mutant, and after how many schedules."""
     if found.seed is None:
         return f"scenario `{mutant.witness}`", f"not in {LIMIT:,}"
     assert found.checker is not None

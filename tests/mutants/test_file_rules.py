@@ -61,6 +61,8 @@ def test_a_broken_rule_is_noticed(name, monkeypatch, request):
     monkeypatch.setattr(
         test_inventory, "plan_restart", inventory.plan_restart
     )  # it was imported by name
-    fixtures = [request.getfixturevalue(each) for each in inspect.signature(test).parameters]
+    fixtures = [
+        request.getfixturevalue(parameter) for parameter in inspect.signature(test).parameters
+    ]
     with pytest.raises((AssertionError, pytest.fail.Exception)):
         test(*fixtures)

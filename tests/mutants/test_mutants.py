@@ -13,10 +13,10 @@ from tests.mutants.mutant import FORK, INVALID, mutant
 
 FOUND = table.load()
 BY_SEED = [name for name, found in FOUND.items() if found.seed is not None]
-BY_STORY = [name for name, found in FOUND.items() if found.seed is None]
+BY_SCENARIO = [name for name, found in FOUND.items() if found.seed is None]
 
 FEW = 20
-"""Schedules that are all run, to see that the one that is named is the first."""
+"""If the recorded seed is below this, all earlier ones are run, to check that it is the first."""
 
 
 def test_the_table_is_what_was_measured() -> None:
@@ -37,16 +37,16 @@ def test_a_mutant_is_caught(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
     assert FOUND[name].checker in planted.checkers
 
 
-@pytest.mark.parametrize("name", BY_STORY)
-def test_a_story_catches_it(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize("name", BY_SCENARIO)
+def test_a_scenario_catches_it(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
     planted = MUTANTS[name]
     path = table.ROOT / "tests" / "scenarios" / f"{planted.witness}.txt"
     scenario = parse(path.read_text(), path.name)
-    told = [block.outcome for block in scenario.paragraphs if block.outcome is not None]
+    recorded = [block.outcome for block in scenario.paragraphs if block.outcome is not None]
     outcome = outcomes(scenario, lenient=True)
-    assert next(outcome)[0] == told[0]  # the island is founded; now the bug is planted
+    assert next(outcome)[0] == recorded[0]  # the island is founded; now the bug is planted
     planted.plant(monkeypatch)
-    assert any(now != before for (now, _), before in zip(outcome, told[1:], strict=True))
+    assert any(now != before for (now, _), before in zip(outcome, recorded[1:], strict=True))
 
 
 def test_the_name_of_an_unknown_mutant_is_wrong_usage() -> None:
@@ -67,5 +67,5 @@ def test_a_harmless_change_is_not_caught(monkeypatch: pytest.MonkeyPatch) -> Non
 
     monkeypatch.setitem(MUTANTS, "harmless", harmless)
     monkeypatch.setattr(table, "LIMIT", 3)
-    with pytest.raises(table.Wrong, match="nobody noticed"):
+    with pytest.raises(table.MeasurementError, match="not caught"):
         table.find("harmless")

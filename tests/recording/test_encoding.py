@@ -143,13 +143,13 @@ every_type = {
 }  # fmt: skip
 
 
-def there_and_back(value: object) -> Any:
+def round_trip(value: object) -> Any:
     """Encode and decode a value. The text must be ASCII, and the same again for the decoded
     value."""
     text = Encoder().value(value)
-    again = decoding.value(json.loads(text.encode("ascii")))
-    assert Encoder().value(again) == text
-    return again
+    decoded = decoding.value(json.loads(text.encode("ascii")))
+    assert Encoder().value(decoded) == text
+    return decoded
 
 
 @pytest.mark.parametrize("kind", every_type, ids=lambda kind: kind.__name__)
@@ -157,9 +157,9 @@ def test_each_type_is_read_back(kind: type) -> None:
     @settings(deadline=None, max_examples=25)
     @given(every_type[kind])
     def read_back(value: object) -> None:
-        again = there_and_back(value)
-        assert again == value
-        assert type(again) is type(value)
+        decoded = round_trip(value)
+        assert decoded == value
+        assert type(decoded) is type(value)
 
     read_back()
 
@@ -184,15 +184,15 @@ MALFORMED: tuple[object, ...] = (
 @pytest.mark.parametrize("value", MALFORMED, ids=repr)
 def test_wrong_fields_from_a_peer_are_read_back(field: str, value: object) -> None:
     wrong = request(**{field: value})
-    again = there_and_back(wrong)
-    assert again == wrong
-    assert type(getattr(again, field)) is type(value)
+    decoded = round_trip(wrong)
+    assert decoded == wrong
+    assert type(getattr(decoded, field)) is type(value)
 
 
 @pytest.mark.parametrize("value", MALFORMED, ids=repr)
 def test_wrong_reports_and_registers_are_read_back(value: object) -> None:
     for reply in (Received(value, value), Promised(value, value, value, value)):
-        assert there_and_back(reply) == reply
+        assert round_trip(reply) == reply
 
 
 def test_equal_values_of_different_types_are_distinguished() -> None:
@@ -208,12 +208,12 @@ def test_equal_values_of_different_types_are_distinguished() -> None:
     ]
     texts = {Encoder().value(value) for value in alike}
     assert len(texts) == len(alike)
-    assert [type(there_and_back(value)) for value in alike] == [type(value) for value in alike]
+    assert [type(round_trip(value)) for value in alike] == [type(value) for value in alike]
 
 
 def test_the_order_of_a_mapping_is_kept() -> None:
-    assert list(there_and_back({"b": 1, "a": 2})) == ["b", "a"]
-    assert list(there_and_back({2: 1, "a": 2})) == [2, "a"]
+    assert list(round_trip({"b": 1, "a": 2})) == ["b", "a"]
+    assert list(round_trip({2: 1, "a": 2})) == [2, "a"]
 
 
 def test_a_value_that_cannot_be_recorded_is_named_by_its_type() -> None:
@@ -222,9 +222,9 @@ def test_a_value_that_cannot_be_recorded_is_named_by_its_type() -> None:
     assert encoder.foreign == "builtins.object"
     read, one = decoding.value(json.loads(text))
     assert (read.name, one) == ("builtins.object", 1)
-    again = Encoder()
-    assert again.value([read, 1]) == text
-    assert again.foreign is None, "a placeholder has a form"
+    other = Encoder()
+    assert other.value([read, 1]) == text
+    assert other.foreign is None, "a placeholder has a form"
     assert isinstance(read, Foreign)
 
 
@@ -232,7 +232,7 @@ def test_a_value_that_is_nested_too_deeply_cannot_be_recorded() -> None:
     deep: list[Any] = []
     for _ in range(MAX_DEPTH - 1):
         deep = [deep]
-    assert there_and_back(deep) == deep
+    assert round_trip(deep) == deep
     for wrapped in ([[deep]], {"a": {"b": deep}}):
         encoder = Encoder()
         encoder.value(wrapped)
@@ -262,7 +262,7 @@ def test_a_digest_is_of_everything_in_the_entries() -> None:
         (first._replace(body="body1"), *rest),
         (first._replace(body=bytearray(b"body1")), *rest),
     )
-    digests = {Encoder().digest(each) for each in (chain, *others)}
+    digests = {Encoder().digest(variant) for variant in (chain, *others)}
     assert len(digests) == 1 + len(others)
     assert json.loads(Encoder().digest(chain)).startswith("7/1..7/3 (3) ")
 
@@ -272,8 +272,8 @@ def test_shared_and_equal_objects_are_encoded_alike() -> None:
     copy = bytes(bytearray(shared))
     encoder = Encoder()
     chain = entries(2, shared)
-    told = [encoder.digest(chain), encoder.digest(chain), encoder.digest(entries(2, copy))]
-    assert len(set(told)) == 1
+    texts = [encoder.digest(chain), encoder.digest(chain), encoder.digest(entries(2, copy))]
+    assert len(set(texts)) == 1
     assert encoder.value([shared, shared]) == encoder.value([shared, copy])
 
 
@@ -290,8 +290,8 @@ def test_cached_texts_are_not_confused() -> None:
 def test_receipts_and_outcomes_are_short() -> None:
     encoder = Encoder()
     assert encoder.result(Receipt(True, 5, "a", None)) == "5"
-    told = json.loads(encoder.result(Receipt(False, None, "b", "does not lead")))
-    assert told == [None, "b", "does not lead"]
+    receipt = json.loads(encoder.result(Receipt(False, None, "b", "does not lead")))
+    assert receipt == [None, "b", "does not lead"]
     rows = [(1, (7, 1)), (2, (7, 2)), (3, (7, 4)), (4, None), (5, None), (7, None), (8, (8, 0))]
     outcomes = tuple(Outcome(at, position and Position(*position)) for at, position in rows)
     assert json.loads(encoder.outcomes(outcomes)) == [
@@ -305,7 +305,7 @@ def test_the_text_is_the_same_in_any_process() -> None:
         "value = {'b': 1, 'a': {3: (b'x', 2.5)}, 'g': request(entries=entries(4))}\n"
         "print(Encoder().value(value), Encoder().digest(entries(4)))"
     )
-    told = {
+    texts = {
         subprocess.run(
             [sys.executable, "-c", code],
             env={**os.environ, "PYTHONHASHSEED": seed, "PYTHONPATH": ":".join(sys.path)},
@@ -314,7 +314,7 @@ def test_the_text_is_the_same_in_any_process() -> None:
         ).stdout
         for seed in ("1", "2")
     }  # fmt: skip
-    assert len(told) == 1
+    assert len(texts) == 1
 
 
 FORGED = (

@@ -114,8 +114,8 @@ def test_errors_are_recorded_and_raised() -> None:
         a.join(3, "r", "c")
     with pytest.raises(InvalidArgument):
         a.tick("now")  # type: ignore[arg-type]
-    told = [(line["call"], line.get("raises")) for line in lines()[1:]]
-    assert told == [
+    calls = [(line["call"], line.get("raises")) for line in lines()[1:]]
+    assert calls == [
         ("acclimate", "NotFounded"), ("bootstrap", None), ("join", "AlreadyFounded"),
         ("tick", "InvalidArgument"),
     ]  # fmt: skip
@@ -179,13 +179,13 @@ def test_a_citizen_may_have_any_id(tmp_path: Path) -> None:
         b.join(0, "r", "c")
         assert a.embark(1, "r", Citizen(id="!", cookie="c")).accepted
         for now in range(2, 400, 5):
-            for each in (a, b):
-                each.tick(now)
-                while (pulse := each.outbox()) is not None:
+            for legislator in (a, b):
+                legislator.tick(now)
+                while (pulse := legislator.outbox()) is not None:
                     others = {"a": a, "!": b}
                     replies = {to: others[to].receive(now, it) for to, it in pulse.envelopes}
-                    each.sent(now, pulse, replies)
-                each.outcomes()
+                    legislator.sent(now, pulse, replies)
+                legislator.outcomes()
         government = a.government
         assert government is not None
         assert "!" in government.citizens
@@ -342,8 +342,8 @@ def test_another_version_is_refused(record: Path) -> None:
 
 @pytest.mark.parametrize("version", [b"true", b"1.0", b'"1"'])
 def test_a_version_that_is_no_integer_is_refused(record: Path, version: bytes) -> None:
-    told = b'"version":' + version
-    resealed(record, lambda lines: [lines[0].replace(b'"version":1', told), *lines[1:]])
+    field = b'"version":' + version
+    resealed(record, lambda lines: [lines[0].replace(b'"version":1', field), *lines[1:]])
     assert refused(record, OtherVersion).line == 1
 
 

@@ -57,11 +57,13 @@ def other_process(hash_seed: str, *arguments: object) -> str:
 
 @pytest.mark.parametrize("hash_seed", ["1", "31337"])
 def test_another_process_replays_the_same(recorded: Path, hash_seed: str) -> None:
-    told = json.loads(other_process(hash_seed, "-m", "paxos_ray.cli", "replay", recorded, "--json"))
-    assert told["identical"] is True
-    here = [replay(path) for path in records(recorded)]
-    assert [(r["inputs"], r["entries"], r["governments"]) for r in told["records"]] == [
-        (each.inputs, each.entries, each.governments) for each in here
+    content = json.loads(
+        other_process(hash_seed, "-m", "paxos_ray.cli", "replay", recorded, "--json")
+    )
+    assert content["identical"] is True
+    local = [replay(path) for path in records(recorded)]
+    assert [(r["inputs"], r["entries"], r["governments"]) for r in content["records"]] == [
+        (replayed.inputs, replayed.entries, replayed.governments) for replayed in local
     ]
 
 
@@ -71,9 +73,9 @@ def test_another_process_records_the_same(recorded: Path, tmp_path: Path) -> Non
         "record_schedule(0, Path(sys.argv[1]))"
     )
     other_process("4711", "-c", code, tmp_path)
-    here, there = records(recorded / "0"), records(tmp_path / "0")
-    assert [path.name for path in here] == [path.name for path in there]
-    assert [path.read_bytes() for path in here] == [path.read_bytes() for path in there]
+    local, remote = records(recorded / "0"), records(tmp_path / "0")
+    assert [path.name for path in local] == [path.name for path in remote]
+    assert [path.read_bytes() for path in local] == [path.read_bytes() for path in remote]
 
 
 # -- differences -----------------------------------------------------------------------------
@@ -108,8 +110,8 @@ def test_another_seed_is_found(recorded: Path) -> None:
     def reseed(lines: list[bytes]) -> list[bytes]:
         header = json.loads(lines[0] + b"}")
         header["options"]["seed"] += 1
-        told = json.dumps(header, separators=(",", ":"))[:-1].encode()
-        return [told, *lines[1:]]
+        changed = json.dumps(header, separators=(",", ":"))[:-1].encode()
+        return [changed, *lines[1:]]
 
     found = []
     for path in records(recorded):

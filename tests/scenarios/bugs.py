@@ -1,7 +1,7 @@
-"""The bugs that scenarios guard against: each is a rule of the core told wrongly.
+"""The bugs that scenarios guard against: each changes one rule in the source of the core.
 
 A scenario names them in its line `guards against:`. `owner` is the class or module whose function
-`name` says `rule`; planted, it says `instead`.
+`name` contains the text `rule`; planting the bug replaces it by `instead`.
 """
 
 from __future__ import annotations
@@ -21,9 +21,9 @@ from tests.core.harness import plant
 
 
 class Bug(NamedTuple):
-    """Where a rule stands, and what stands there instead when the bug is planted.
+    """The location of a rule, and its replacement.
 
-    An `early` one is in how citizens are made, and is planted before there are any.
+    An `early` bug is in the construction of citizens, and is planted before there are any.
     """
 
     owner: Any
@@ -78,7 +78,7 @@ ELECTIONS = {
         "self._unsent",
     ),
     "nobody takes a change back": Bug(Proposer, "_elect", "not retractable:", "True:"),
-    "what was carried on is never taken back": Bug(
+    "a change that was proposed again is never taken back": Bug(
         Proposer,
         "_may_retract",
         "return possible_committers(government, register) <= self._electorate.keys()",
@@ -129,7 +129,7 @@ PROMISES = {
         "request.to != state.id or request.cookie != state.cookie",
         "request.to != state.id",
     ),
-    "another republic is heard": Bug(
+    "requests of another cluster are obeyed": Bug(
         request_handlers, "_reason_to_deny", "request.republic != state.republic", "False"
     ),
     "exiles are not told": Bug(
@@ -138,14 +138,16 @@ PROMISES = {
 }
 
 SEATS = {
-    "who was listed once has the state for ever": Bug(
+    "a citizen listed as acclimated has the state for ever": Bug(
         next_change, "_ready", "id not in view.loading", "True"
     ),
-    "only who is not listed may be stuck": Bug(
+    "only an unlisted citizen may be stuck": Bug(
         Leader, "update_loading", "id in report.loading or", "False or"
     ),
-    "a seat is kept by who never loads": Bug(next_change, "_replace", "id in view.stuck", "False"),
-    "the majority is kept by who never loads": Bug(
+    "a citizen that never loads keeps its seat": Bug(
+        next_change, "_replace", "id in view.stuck", "False"
+    ),
+    "a citizen that never loads stays in the majority": Bug(
         next_change, "_relieve", "id in view.stuck", "False"
     ),
 }
@@ -191,7 +193,7 @@ WRITING = {
         "max(0, state.now - self._stamp)",
     ),
     "a deposed leader stays": Bug(Leader, "deposed", "self.state.succession.collapse()", "pass"),
-    "who leads by what others bring is deposed": Bug(
+    "a role that has just begun is deposed": Bug(
         State,
         "commit_register",
         "if self.role is role:\n        role.deposed()",
@@ -205,7 +207,7 @@ WRITING = {
         "contact.accepted is not None and contact.accepted[1] == top:\n"
         "            written = contact.accepted[0]",
     ),
-    "who the leader cannot reach is seated at once": Bug(
+    "a citizen that the leader cannot reach is seated at once": Bug(
         Leader,
         "_view",
         "(*(id for id, _ in report.silent), *self._unseatable())",
@@ -214,7 +216,7 @@ WRITING = {
 }
 
 CITIZENS = {
-    "nobody says that it lacks the state": Bug(
+    "a missing state is not reported": Bug(
         Census,
         "report",
         "least = top if stateful or not self._in_majority else minimum",
@@ -226,14 +228,16 @@ CITIZENS = {
     "the minimum moves while a government is written": Bug(
         Leader, "_refresh_report", "self.round is None or not self.round.changes", "True"
     ),
-    "the majority does not hold the minimum when it is said to be dead": Bug(
+    "a member of the majority that is reported dead does not delay trimming": Bug(
         Census, "_report", "in_majority or silence", "silence"
     ),
-    "who is heard from stays dead": Bug(State, "heard_from", "id in self.dead", "False"),
+    "a citizen that answers still counts as dead": Bug(
+        State, "heard_from", "id in self.dead", "False"
+    ),
     "the minimum jumps past the unheard": Bug(
         Census, "_report", "least = min(least, self._assumed_position(contact, minimum))", "pass"
     ),
-    "nobody below the dead gets the log": Bug(
+    "the children of a dead citizen get no log": Bug(
         Census,
         "retarget",
         "pending.extend(self.tree.constituency[contact.id])",
@@ -252,7 +256,9 @@ CITIZENS = {
     "the only voter hands over and loses its vote": Bug(
         next_change, "_hand_over", "len(government.minority) > 0", "True"
     ),
-    "who leaves is moved up": Bug(next_change, "may_seat", "and id not in view.emigrants", ""),
+    "a leaving citizen is moved up": Bug(
+        next_change, "may_seat", "and id not in view.emigrants", ""
+    ),
     "a newcomer has been silent since the beginning": Bug(
         Census,
         "retarget",
@@ -277,17 +283,17 @@ CITIZENS = {
         "self.active = self.arrived and listed",
         "self.active = self.id in government.citizens",
     ),
-    "let go of within the call that committed it": Bug(
+    "trimmed within the call that committed it": Bug(
         State,
         "trim",
         "self.minimum if self.minimum < self.top_before_call else self.top_before_call",
         "self.minimum",
     ),
     "an even floor": Bug(Leader, "_view", "limits.parliament_floor | 1", "limits.parliament_floor"),
-    "chance of the seed alone": Bug(
+    "random delays depend on the seed alone": Bug(
         State, "__init__", 'Random(f"{seed}/{id}")', "Random(seed)", early=True
     ),
-    "who is on its way is on its way for ever": Bug(
+    "a pulse counts as in flight for ever": Bug(
         State, "drop_flights", "contact.in_flight = None", "pass"
     ),
 }
@@ -305,7 +311,7 @@ THROTTLES = {
     "an island that takes no proposal any more after a large one": Bug(
         Leader, "enqueue", " and len(state.log) > 1", ""
     ),
-    "a limit of the log that is one of all that was ever written": Bug(
+    "the limit of the log counts trimmed entries": Bug(
         Leader, "enqueue", "state.log.weight", "state.log.weight + 256 * state.log.top.entry"
     ),
 }

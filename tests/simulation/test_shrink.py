@@ -20,7 +20,7 @@ from paxos_ray.simulation.shrink import FAULTS, NotFailing, shrink
 from paxos_ray.simulation.world.network import NetworkConditions
 
 
-def standing(legislator: Legislator) -> tuple[Any, ...]:
+def state_of(legislator: Legislator) -> tuple[Any, ...]:
     """The state of a citizen, without the bodies of entries."""
     register = legislator.register
     return (
@@ -32,8 +32,8 @@ def standing(legislator: Legislator) -> tuple[Any, ...]:
 
 def smallest(failure: str) -> int:
     """Of the first schedules that fail in this way, the one with the fewest inputs."""
-    failing = [each for each in map(run_schedule, range(15)) if each.failure == failure]
-    return min(failing, key=lambda each: each.inputs).seed
+    failing = [summary for summary in map(run_schedule, range(15)) if summary.failure == failure]
+    return min(failing, key=lambda summary: summary.inputs).seed
 
 
 def test_every_rate_of_a_fault_is_tried_without() -> None:
@@ -58,8 +58,8 @@ def test_the_commands_of_a_schedule_repeat_it(seed: int) -> None:
         script.do(command)
     assert script.world.global_log.chain == schedule.global_log.chain
     for name, citizen in world.incarnations.items():
-        again = script.world.incarnations[name].legislator
-        assert standing(again) == standing(citizen.legislator)
+        repeated = script.world.incarnations[name].legislator
+        assert state_of(repeated) == state_of(citizen.legislator)
 
 
 def test_a_schedule_that_does_not_fail_is_refused() -> None:
@@ -79,9 +79,9 @@ def test_a_violation_shrinks_to_its_cause(monkeypatch: pytest.MonkeyPatch) -> No
     assert shrunk.failure == "nothing twice"
     assert shrunk.steps < 10
     assert shrunk.scenario is not None
-    told = perform(parse(shrunk.scenario))
-    assert told.violation is not None
-    assert told.violation.name == "nothing twice"
+    performance = perform(parse(shrunk.scenario))
+    assert performance.violation is not None
+    assert performance.violation.name == "nothing twice"
     # This includes faults that the schedule never had.
     assert "crash" in shrunk.without
     assert "Faults that are needed: none." in shrunk.scenario

@@ -1,10 +1,10 @@
 """Histories of objects, in the form that their models can check.
 
-Clients know when they have made a call and what it returned. The log adds what they do not know:
+Clients know the times and results of their calls. The log adds the rest:
 the session of each call, which calls of unknown outcome were never applied (they are left out), and
-what ended by itself, such as sessions and leases. Each such end is added as a call by "nobody". It
-may have begun as soon as any call that was applied before it, and has returned when a call that was
-applied after it has.
+the ends of sessions and leases. Each such end is added as a call by "nobody". It may have begun as
+soon as any call that was applied before it, and has returned when a call that was applied after it
+has.
 """
 
 from __future__ import annotations
@@ -56,7 +56,7 @@ class Replay(ReferenceReplay):
 
 class AppliedCall(NamedTuple):
     """A call that was applied: its session, where it is in the log, and its result, None if the
-    client was not told."""
+    client did not receive it."""
 
     call: Call
     session: Position

@@ -142,7 +142,7 @@ def _items(
         and call.result not in items | removed
         and not any(n in done or n in perhaps for _, n, _ in deliveries.get(call.result, []))
     ]
-    # The client may not have been told of a delivery, if it had to wait.
+    # The client may not have learned of a delivery, if it had to wait.
     if len(gone) > len(unseen):
         found.append(f"items {gone} are gone, and only {len(unseen)} of them may have been done")
     return found

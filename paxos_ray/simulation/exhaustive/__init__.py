@@ -1,6 +1,6 @@
 """Exhaustive search: every order of events on a small island, within bounds.
 
-`bounds` says what may happen, `states` what a state is and what can follow it, `search` visits all
+`bounds` limits the events, `states` defines the states and their successors, `search` visits all
 states breadth first. `citizens` runs the Legislators, `checks` the simulator's checkers.
 """
 

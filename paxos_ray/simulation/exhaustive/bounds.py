@@ -1,4 +1,4 @@
-"""How much may happen in one run of the search."""
+"""The limits on the events in one run of the search."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ class Amounts(NamedTuple):
 class Bounds:
     """How often each kind of event may happen in one run. Raises `ValueError`.
 
-    `citizens`: how many there are at first: 1, 3 or 5. `entries` and `reads`: writes and reads that
+    `citizens`: their number at the start: 1, 3 or 5. `entries` and `reads`: writes and reads that
     a leader is asked for. `changes`: changes of government that a leader is asked for, all of the
     kind `change`: `emigrate` (a citizen leaves) or `embark` (a newcomer joins). `elections`: how
     often a citizen runs for election because it is told, rightly or wrongly, that another is dead.
@@ -48,13 +48,13 @@ class Bounds:
 
     def __post_init__(self) -> None:
         if self.citizens not in (1, 3, 5):
-            raise ValueError("an island to search has 1, 3 or 5 citizens")
+            raise ValueError(f"the number of citizens must be 1, 3 or 5, not {self.citizens}")
         if self.change not in CHANGES:
-            raise ValueError(f"a change is one of {', '.join(CHANGES)}, not {self.change!r}")
+            raise ValueError(f"the change must be one of {', '.join(CHANGES)}, not {self.change!r}")
         if any(not 0 <= amount <= 100 for amount in self.amounts):
-            raise ValueError("a bound is a number from 0 to 100")
+            raise ValueError("each bound must be a number from 0 to 100")
 
     @property
     def amounts(self) -> Amounts:
-        """What may happen in a whole run."""
+        """The amounts at the start of a run."""
         return Amounts._make(getattr(self, kind) for kind in Amounts._fields)

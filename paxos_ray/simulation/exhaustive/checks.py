@@ -13,7 +13,7 @@ from paxos_ray.simulation.world.monitor import Monitor
 
 
 class CheckerState:
-    """The checkers and all that they remember, for the island on a stage. They are shown each
+    """The checkers of a scripted world, with all their state. They are shown each
     citizen after each input.
 
     Between inputs it holds no Legislator, so it can be copied cheaply.
@@ -22,7 +22,7 @@ class CheckerState:
     def __init__(self, world: ScriptedWorld) -> None:
         self.clock = world.clock
         self._global_log = world.global_log
-        self._inhabitants = world.citizens
+        self._citizens = world.citizens
         self._checkers = invariants(
             world.global_log, world.settings, world.clock, world.incarnations
         )
@@ -34,13 +34,13 @@ class CheckerState:
     ) -> None:
         """Show the checkers a citizen after an input. The subject of the ticket `new_ticket` may be
         the id of a citizen. Raises `Violation`."""
-        citizen = self._inhabitants[legislator.id]
+        citizen = self._citizens[legislator.id]
         if new_ticket is not None:
             subject = new_ticket.subject
             if new_ticket.kind == "read":
                 subject = self._global_log.acknowledged
             elif new_ticket.kind != "write":
-                subject = self._inhabitants[subject]
+                subject = self._citizens[subject]
             citizen.tickets[new_ticket.number] = new_ticket._replace(subject=subject)
         citizen.legislator = legislator
         monitor = Monitor(self._global_log, self._checkers)
@@ -52,7 +52,8 @@ class CheckerState:
         del citizen.legislator
 
     def _apply(self, citizen: SimulatedCitizen) -> None:
-        """Apply what the citizen has committed, or install a snapshot if it has just got one."""
+        """Apply the entries that the citizen has committed, or install a snapshot if it has just
+        got one."""
         application, states = citizen.application, self._global_log.states
         if not citizen.stateful:
             application.restore(states[NOTHING])

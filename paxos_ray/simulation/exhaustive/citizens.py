@@ -1,4 +1,4 @@
-"""What an input does to one citizen.
+"""The transitions of one citizen: the result of each input in each local state.
 
 A Legislator is deterministic: in the same local state, the same input always has the same result.
 So each result is computed once, however many states of the island need it.
@@ -26,14 +26,14 @@ NEWCOMER = Citizen(id="n", properties={}, cookie="n")
 """The citizen that joins when a change is `embark`."""
 
 MAX_PULSES = 50
-"""No rule of the protocol sends more pulses after one input."""
+"""More pulses than this after one input count as an endless loop."""
 
 LOST = -1
 """Stands for the number of a reply that never comes."""
 
 
 class VisibleState(NamedTuple):
-    """What the checkers see of a citizen."""
+    """The part of a citizen's state that the checkers see."""
 
     id: str
     top: Position | None
@@ -51,7 +51,8 @@ VISIBLE_PROPERTIES = VisibleState._fields[:-1]
 
 @dataclass(frozen=True, slots=True)
 class CitizenState:
-    """A citizen between two inputs: its Legislator, frozen, and what the search asks about it."""
+    """A citizen between two inputs: its Legislator, frozen, and the properties that the search
+    needs."""
 
     frozen: bytes
     now: int  # its own clock, ms
@@ -63,7 +64,7 @@ class CitizenState:
 
 
 class Observation(NamedTuple):
-    """What is new to the checkers after an input.
+    """The changes that the checkers must see after an input.
 
     `visible`: number of a local state that looks like the citizen. `elapsed`: ms.
     """
@@ -79,8 +80,8 @@ class Transition:
     """The result of an input.
 
     `after`: number of the next local state. `reply`: number of the reply, if the input was a
-    request. `slots`: for each pulse that was unanswered before, its place among those that are
-    now, or None. `sent`: for each pulse sent, its place likewise, and the recipients with the
+    request. `slots`: for each pulse that was unanswered before, its slot among those that are
+    now, or None. `sent`: for each pulse sent, its slot likewise, and the recipients with the
     numbers of their requests. `observation`: None if nothing is new to the checkers. `error`: the
     exception that was raised instead.
     """
@@ -104,7 +105,7 @@ class CitizenTransitions:
         self._visible: Table[int] = Table()
 
     def step(self, number: int, action: Input) -> Transition | None:
-        """Return what an input does to a citizen in that local state, None if it is refused."""
+        """Return the result of an input in that local state, None if it is refused."""
         key = (number, action)
         if key not in self.steps:
             self.steps[key] = self._step(self.states.values[number], action)
@@ -173,7 +174,7 @@ class CitizenTransitions:
     def _apply_input(
         self, legislator: Legislator, now: int, before: CitizenState, action: Input
     ) -> Any:
-        """Give an input; return the reply or the receipt."""
+        """Pass an input to the Legislator; return the reply or the receipt."""
         messages = self.messages.values
         match action:
             case ("receive", request):

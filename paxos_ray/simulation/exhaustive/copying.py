@@ -1,4 +1,4 @@
-"""Copies of Legislators and checkers, and their normal form, which tells states apart."""
+"""Copies of Legislators and checkers, and their normal form, which distinguishes states."""
 
 from __future__ import annotations
 
@@ -24,9 +24,9 @@ SHARED = frozenset((Entry, Government, Synchronize, Write, Prepare, Accept))
 PLAIN = frozenset((bool, bytes, int, type(None)))
 
 IGNORED = frozenset(("_pulses", "patron", "random"))
-"""Attributes of a Legislator that do not count: how many pulses it has sent; the citizen that it
-would ask for a snapshot, since the search installs snapshots without asking; and random numbers,
-see `ShortestDelay`."""
+"""Attributes of a Legislator that do not count: the number of pulses that it has sent; the citizen
+that it would ask for a snapshot, since the search installs snapshots without asking; and random
+numbers, see `ShortestDelay`."""
 
 _NO_NAMES: Mapping[str, int] = MappingProxyType({})
 
@@ -47,7 +47,7 @@ class Copier:
 
     def __init__(self) -> None:
         self._shared: dict[int, tuple[Any, str]] = {}  # by identity: a value, and its normal form
-        self._forms: dict[str, str] = {}  # by `repr`: short, for there are few
+        self._forms: dict[str, str] = {}  # by `repr`: short names, as there are few
 
     def freeze(self, value: Any) -> bytes:
         """Return a frozen copy, for `thaw`."""
@@ -56,7 +56,7 @@ class Copier:
         return buffer.getvalue()
 
     def thaw(self, frozen: bytes) -> Any:
-        """Return a new copy of what was frozen."""
+        """Return a new copy of a frozen value."""
         return _SharingUnpickler(BytesIO(frozen), self).load()
 
     def normal_form(self, value: Any, names: Mapping[str, int] = _NO_NAMES) -> object:

@@ -1,4 +1,4 @@
-"""The search: breadth first, each state once, so that the way to a violation is a shortest one."""
+"""The search: breadth first, each state once, so that the path to a violation is a shortest one."""
 
 from __future__ import annotations
 
@@ -31,16 +31,18 @@ EVENT_TEXTS = {
 }
 
 RECEIVES = {"": "receives", "late": "receives late", "repeated": "receives one of two copies of"}
-"""Events in words, for the way to a violation."""
+"""The texts of events, for the path to a violation."""
 
 
 class CrewError(RuntimeError):
-    """Is not raised any more: it told that one of several processes had died. One searches now."""
+    """Never raised, and kept for compatibility: the search runs in one process. Earlier releases
+    raised it when a worker process had died."""
 
 
 @dataclass(frozen=True, slots=True)
 class Finding:
-    """A violation: the name of the invariant, what violates it, and the events before, in order."""
+    """A violation: the name of the invariant, how it is violated, and the events before, in
+    order."""
 
     name: str
     detail: str
@@ -60,7 +62,7 @@ class Exploration:
     frontier: int = 0  # states whose successors are not known yet
     postures: int = 0  # different local states of a citizen
     steps: int = 0  # different inputs to these
-    courts: int = 0  # different memories of the checkers
+    courts: int = 0  # different states of the checkers
     complete: bool = False  # no state within the bounds is left
     finding: Finding | None = None
 
@@ -120,7 +122,7 @@ class _BreadthFirstSearch:
         self._report_progress()
 
     def _add_state(self, state: SearchState, origin: SearchState | None) -> None:
-        """Note a new state."""
+        """Add a new state to the frontier."""
         self._origins[state] = origin
         self._waiting.append(state)
         self.exploration.states += 1
@@ -155,7 +157,7 @@ class _BreadthFirstSearch:
 def _describe(
     space: StateSpace, before: SearchState, event: SearchEvent, after: SearchState | Violation
 ) -> str:
-    """Return one line: what happens, and what has changed at that citizen."""
+    """Return one line: the event, and the changes at its citizen."""
     line = f"{space.ids[event.citizen]} {_describe_event(space, before, event)}"
     if isinstance(after, Violation):
         return f"{line}: {after.name}"

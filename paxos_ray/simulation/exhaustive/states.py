@@ -1,4 +1,4 @@
-"""The states of the island, and what can happen next in each."""
+"""The states of the island, and their successors."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ class SentRequest(NamedTuple):
 class PulseInFlight(NamedTuple):
     """A pulse whose replies its sender waits for, and gets all together.
 
-    `slot`: its place among those that the sender waits for.
+    `slot`: its index among those that the sender waits for.
     """
 
     sender: int
@@ -63,8 +63,8 @@ class SearchState(NamedTuple):
     """One state of the search. Everything in it is a value.
 
     `citizens`: the number of each citizen's local state, or `DEAD`. `pulses`: the pulses in flight.
-    `late`: recipient and number of each request in flight that nobody waits for. `left`: what may
-    still happen. `checks`: number of what the checkers remember.
+    `late`: recipient and number of each request in flight that nobody waits for. `left`: the
+    remaining bounds. `checks`: number of the checkers' state.
     """
 
     citizens: tuple[int, ...]
@@ -80,9 +80,9 @@ class SearchState(NamedTuple):
 
 
 class SearchEvent(NamedTuple):
-    """What happens at a citizen: an input, `("dies",)` or `("misses", request)`.
+    """An event at a citizen: an input, `("dies",)` or `("misses", request)`.
 
-    `how` tells a request that arrives `late`, and one of which a copy is `repeated` later.
+    `how` marks a request that arrives `late`, and one of which a copy is `repeated` later.
     """
 
     citizen: int
@@ -94,7 +94,7 @@ Successors = Iterator[tuple[SearchEvent, SearchState | Violation]]
 
 
 class StateSpace:
-    """What is searched: the first state of an island, and the states that can follow each.
+    """The space to search: the first state of an island, and the states that can follow each.
 
     `reduced`: a citizen dies only while somebody waits for its reply. Before that, a death changes
     nothing for the others: a living citizen, too, may do nothing for as long as the search likes.
@@ -110,13 +110,13 @@ class StateSpace:
         world = _found(bounds)
         self.ids = list(world.citizens)
         now = world.clock.now
-        citizens = tuple(self.citizens.add(each.legislator, now) for each in world.living())
+        citizens = tuple(self.citizens.add(member.legislator, now) for member in world.living())
         self.first = SearchState(
             citizens, (), (), bounds.amounts, self._remember(CheckerState(world))
         )
 
     def successors(self, state: SearchState) -> Successors:
-        """Yield everything that can happen next, in a fixed order, and the state after it."""
+        """Yield each possible next event, in a fixed order, with the state after it."""
         for index, pulse in enumerate(state.pulses):
             others = state._replace(pulses=state.pulses[:index] + state.pulses[index + 1 :])
             if pulse.undelivered:
@@ -130,7 +130,7 @@ class StateSpace:
         if state.left.crashes:
             yield from self._kill(state)
 
-    # -- what can happen -----------------------------------------------------------------
+    # -- events --------------------------------------------------------------------------
 
     def _deliver(self, others: SearchState, pulse: PulseInFlight) -> Successors:
         """A request arrives and is answered. For one fault a copy of it arrives later, or its
@@ -166,7 +166,7 @@ class StateSpace:
         return event, self._after(others, pulse.sender, step)
 
     def _external_inputs(self, state: SearchState, citizen: int) -> Successors:
-        """A citizen is asked or told something, or a timer of it expires."""
+        """A citizen gets a request or a hint, or one of its timers expires."""
         number = state.citizens[citizen]
         for kind, action in self._inputs(state.left, self.citizens.states.values[number]):
             step = self.citizens.step(number, action)
@@ -175,7 +175,8 @@ class StateSpace:
                 yield SearchEvent(citizen, action), self._after(after, citizen, step)
 
     def _inputs(self, left: Amounts, citizen: CitizenState) -> Iterator[tuple[str, Input]]:
-        """Yield what a citizen can be asked or told, and the bound that it counts for."""
+        """Yield the possible inputs of a citizen other than messages, each with the bound that it
+        counts for."""
         if citizen.leads and left.entries:
             yield "entries", ("write", b"%d" % (self._bounds.entries - left.entries + 1))
         if citizen.leads and left.reads:
@@ -204,7 +205,7 @@ class StateSpace:
                     _normalized(state._replace(citizens=citizens, left=left)),
                 )
 
-    # -- what comes of it ----------------------------------------------------------------
+    # -- their results -------------------------------------------------------------------
 
     def _input(
         self, state: SearchState, citizen: int, action: Input
@@ -215,7 +216,7 @@ class StateSpace:
         return SearchEvent(citizen, action), step
 
     def _after(self, state: SearchState, citizen: int, step: Transition) -> SearchState | Violation:
-        """Return the state after a citizen has made a step, or what is wrong with it."""
+        """Return the state after a citizen has made a step, or the violation."""
         if step.error is not None:
             return Violation("no exception in the core", step.error)
         checks = self._check(state.checks, step)
@@ -239,7 +240,8 @@ class StateSpace:
         return _normalized(SearchState(citizens, tuple(pulses), tuple(late), state.left, checks))
 
     def _check(self, number: int, step: Transition) -> int | Violation:
-        """Return what the checkers remember after a step, or the violation that they find."""
+        """Return the number of the checkers' state after a step, or the violation that they
+        find."""
         observation = step.observation
         if observation is None:
             return number
@@ -266,9 +268,7 @@ def _found(bounds: Bounds) -> ScriptedWorld:
         parliament_size=bounds.citizens, parliament_floor=min(bounds.citizens, 3)
     )
     world = ScriptedWorld(settings)
-    world.monitor = Monitor(
-        world.global_log, ()
-    )  # what a bug does in the founding has no path to tell
+    world.monitor = Monitor(world.global_log, ())  # a finding here would have no path
     grow(world, "abcde"[: bounds.citizens])
     founder = world.citizens["a"]
     wakeup = founder.legislator.wakeup
@@ -280,8 +280,8 @@ def _found(bounds: Bounds) -> ScriptedWorld:
 
 
 def _normalized(state: SearchState) -> SearchState:
-    """Return the same state with its messages in order. Those that the dead cannot receive, and
-    replies that they cannot give or get, are left out."""
+    """Return the same state with its messages in order. Requests to dead citizens, and replies from
+    or to them, are left out."""
     citizens, pulses, late = state.citizens, [*state.pulses], [*state.late]
     if DEAD in citizens:
         for slot, pulse in enumerate(pulses):

@@ -1,4 +1,4 @@
-"""Shows the part of a history that has no valid order."""
+"""The counterexample for a history that is not linearizable: the calls that have no valid order."""
 
 from __future__ import annotations
 
@@ -28,7 +28,9 @@ class Beginning(NamedTuple):
     def __str__(self) -> str:
         if not self.taken:
             return repr(self.state)
-        shown = ", ".join(f"{each.client}: {each.call}" for each in self.taken[:MAX_TAKEN])
+        shown = ", ".join(
+            f"{operation.client}: {operation.call}" for operation in self.taken[:MAX_TAKEN]
+        )
         more = len(self.taken) - MAX_TAKEN
         return f"{self.state!r} after {shown}{f' and {more} more' if more > 0 else ''}"
 
@@ -48,7 +50,7 @@ class Window:
     its end, with the calls that led there. Of equivalent unknown calls, the first ones are named.
 
     From none of these states is there a valid order of the window's other calls. No shorter window
-    has this property. Nothing is said about later calls. The culprit need not be what went wrong:
+    has this property. Nothing is said about later calls. The culprit need not be the faulty call:
     an earlier answer may be wrong, which only this return contradicts.
     """
 
@@ -70,7 +72,7 @@ class Window:
         end = culprit.returned
         assert end is not None
         spent = set.intersection(
-            *({id(o) for o in each.taken if o.returned is None} for each in beginnings)
+            *({id(o) for o in beginning.taken if o.returned is None} for beginning in beginnings)
         )
         operations = [
             operation

@@ -1,4 +1,4 @@
-"""Whether each operation was applied exactly once, according to the log."""
+"""Checks against the log that each operation was applied exactly once."""
 
 from __future__ import annotations
 
@@ -12,15 +12,12 @@ from paxos_ray.machines.operations import Operation as Call
 OperationId = tuple[Position, int]
 """A session and a sequence number in it, which together identify an operation."""
 
-REFUSED = object()
-"""The result of a call that the model does not know. It has changed nothing."""
-
 
 @dataclass(slots=True, eq=False)
 class Attempt:
     """An operation that a client wants to be applied once.
 
-    `operation_ids` are all places under which it was sent. `acknowledged` is False if the outcome
+    `operation_ids` are all ids under which it was sent. `acknowledged` is False if the outcome
     is unknown; `result` then means nothing.
     """
 
@@ -44,15 +41,15 @@ class ReplayedLog(Protocol):
 
     @property
     def applied(self) -> dict[OperationId, AppliedOperation]:
-        """The operations that were applied, by place."""
+        """The operations that were applied, by id."""
         ...
 
 
 def find_violations(replay: ReplayedLog, attempts: Sequence[Attempt]) -> list[str]:
-    """Compare the log with what clients know. Returns a sentence for each fault.
+    """Compare the log with the clients' results. Returns a sentence for each violation.
 
-    Each acknowledged operation must have been applied once, with the result that the client was
-    told; each operation with an unknown outcome, at most once; and no other operation at all.
+    Each acknowledged operation must have been applied once, with the result that the client
+    received; each operation with an unknown outcome, at most once; and no other operation at all.
     """
     violations: list[str] = []
     expected: dict[OperationId, Attempt] = {}
@@ -80,10 +77,10 @@ def find_violations(replay: ReplayedLog, attempts: Sequence[Attempt]) -> list[st
                     f"{description} is in the log as {applied.call}, at {applied.position}"
                 )
             elif attempt.acknowledged and applied.result != attempt.result:
-                mismatch = f"{attempt.result!r} was told, {applied.result!r} is right"
+                mismatch = f"returned {attempt.result!r} instead of {applied.result!r}"
                 violations.append(f"{description}, at {applied.position}: {mismatch}")
     violations += [
-        f"{applied.call} at {applied.position}, sent as {_name(operation_id)}, is of nobody"
+        f"{applied.call} at {applied.position}, sent as {_name(operation_id)}, belongs to no client"
         for operation_id, applied in replay.applied.items()
         if operation_id not in expected
     ]

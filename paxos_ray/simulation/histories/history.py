@@ -17,8 +17,8 @@ from paxos_ray.core.errors import PaxosError
 
 
 class InvalidHistory(PaxosError, ValueError):
-    """The operations are no history: a time is missing or goes back, a call ends twice, or the
-    model has no such call."""
+    """The operations do not form a history: a time is missing or goes back, a call ends twice, or
+    the model has no such call."""
 
 
 UNKNOWN = object()
@@ -56,7 +56,7 @@ class Operation(NamedTuple):
 
 
 class Effect(NamedTuple):
-    """What a model knows of a call with a certain result in any state. It makes the search shorter.
+    """Properties of a call with a certain result that hold in every state. They shorten the search.
 
     `changes`: whether the call may change the state. `before`: the only states in which it has this
     result, or None if there are too many; for an unknown result, those in which it changes
@@ -194,11 +194,13 @@ def by_object(operations: Iterable[Operation]) -> dict[str, list[Operation]]:
     histories: dict[str, list[Operation]] = {}
     for operation in operations:
         if type(operation.object) is not str:
-            raise InvalidHistory(f"an object is named by a text, not {operation.object!r}")
+            raise InvalidHistory(
+                f"the name of an object must be a string, not {operation.object!r}"
+            )
         if type(operation.invoked) is not int or type(operation.returned) not in (int, NoneType):
-            raise InvalidHistory(f"a time of {operation} is missing, or is no whole number")
+            raise InvalidHistory(f"a time of {operation} is missing, or is not an integer")
         if operation.returned is not None and operation.returned < operation.invoked:
             raise InvalidHistory(f"{operation} returned before it was invoked")
-        # A copy, because the search tells operations apart by identity.
+        # A copy, because the search distinguishes operations by identity.
         histories.setdefault(operation.object, []).append(operation._replace())
     return dict(sorted(histories.items()))

@@ -12,10 +12,11 @@ from paxos_ray.core.errors import PaxosError
 from paxos_ray.simulation.histories.history import Effect, Model, Operation
 
 MAX_SPARE = 8
-"""Up to this number of spare calls, it is examined whether they can replace others."""
+"""The maximum number of spare calls for which the search tries to replace other calls by their
+sums."""
 
 Used = tuple[int, ...]
-"""How many unknown calls of each kind have taken effect."""
+"""For each kind of unknown call, the number that have taken effect."""
 
 Steps = list[tuple[Any, Any]]
 """State changes: pairs of the state before and after."""
@@ -39,13 +40,13 @@ class StepCounter:
         self._done += steps
         if self._done > self._limit:
             unknown = sum(operation.returned is None for operation in self._operations)
-            number = f"{len(self._operations)} calls, {unknown} of them unknown"
-            raise TooManyOrders(f"more than {self._limit} steps: {number}")
+            calls = f"{len(self._operations)} calls, {unknown} of them unknown"
+            raise TooManyOrders(f"more than {self._limit} steps: {calls}")
 
 
 class Reach(NamedTuple):
-    """The least and the most that unknown calls can add to a state, and how many such calls there
-    are."""
+    """The minimum and maximum that unknown calls can add to a state, and the number of these
+    calls."""
 
     low: int
     high: int
@@ -96,12 +97,12 @@ class IndeterminateCalls:
         self._high = max((shift for _, shift in self.shifts if shift > 0), default=0)
 
     def bounds(self, used: Used, counts: list[int]) -> tuple[int, int]:
-        """The least and the most that the unused calls of `counts` can add to a state."""
+        """The minimum and maximum that the unused calls of `counts` can add to a state."""
         left = [(counts[kind] - used[kind]) * shift for kind, shift in self.shifts]
         return sum(d for d in left if d < 0), sum(d for d in left if d > 0)
 
     def reach(self, used: Used) -> Reach:
-        """What the available and unused calls can do that only add."""
+        """The `Reach` of the available and unused calls that only add."""
         left = sum(self.available[kind] - used[kind] for kind, _ in self.shifts)
         return Reach(*self.bounds(used, self.available), left)
 

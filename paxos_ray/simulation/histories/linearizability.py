@@ -52,14 +52,15 @@ LIMIT = 2_000_000
 makes a comparison that takes about as long."""
 
 SLACKS = (0, 1, None)
-"""For each pass: how many more unknown calls than the minimum a configuration may use."""
+"""For each pass, the number of unknown calls that a configuration may use beyond the minimum; None
+is no limit."""
 
 COUNTER: Model = CounterModel()
 
 
 class Configuration(NamedTuple):
     """An explanation of the history so far: the state, a bit for each open call that has taken
-    effect, and how many unknown calls of each kind have."""
+    effect, and the number of unknown calls of each kind that have."""
 
     state: Any
     done: int
@@ -134,7 +135,7 @@ class _OrderSearch:
                 return None
             if not self._pruned:
                 return self._window(unexplained if slack is not None else self._first_unexplained())
-        raise AssertionError("with no slack set, none is left out")
+        raise AssertionError("the pass without a limit has dropped a configuration")
 
     def _attempt(self, slack: int | None, horizon: int) -> int | None:
         """Make a pass through the history. Returns None, or the bit of the first call whose return
@@ -143,7 +144,7 @@ class _OrderSearch:
         self._slack = slack
         self._horizon = horizon
         self._pruned = False
-        self._invoked = 0  # how many known calls
+        self._invoked = 0  # the number of returned calls that were invoked so far
         self._open: dict[int, ReturnedCall] = {}  # by bit
         self._at_start: dict[int, InvocationState] = {}  # by bit
         self._unknown.available = [0] * len(self._unknown.calls)
@@ -326,7 +327,7 @@ class _OrderSearch:
                 done |= bit
         return Configuration(state, done, used)
 
-    # -- what is hopeless ----------------------------------------------------------------
+    # -- pruning -------------------------------------------------------------------------
 
     def _is_feasible(self, configuration: Configuration) -> bool:
         """Whether each open call may still find a state with its result: the present one, or one

@@ -36,11 +36,11 @@ def check_sessions(
     """Returns the first call, in the order of their invocation, whose answer reflects too old a
     state.
 
-    An operation's `client` is its session. Calls of a session may overlap, if they are of several
-    threads; these are not compared with each other. `version` returns the version of the state that
-    an answer reflects, a value of any ordered type, or None if it is unknown. `writes` are the
-    methods that change objects; all others are queries. The methods in `weak` may return old
-    states, but what they have returned counts for later calls.
+    An operation's `client` is its session. Calls of a session may overlap, if several threads make
+    them; these are not compared with each other. `version` returns the version of the state that an
+    answer reflects, a value of any ordered type, or None if it is unknown. `writes` are the methods
+    that change objects; all others are queries. The methods in `weak` may return old states, but
+    their results count for later calls.
 
     Calls of different objects are compared, too. If their versions cannot be compared, check each
     object separately.

@@ -183,7 +183,7 @@ def failure_of(script: Script, line: str) -> Violation | None:
         raise InvalidCommand(str(error)) from None
     except Violation as violation:
         return violation
-    except Exception as error:  # noqa: BLE001 - whatever a broken core raises is an outcome
+    except Exception as error:  # noqa: BLE001 - any exception of a broken core is an outcome
         detail = str(error).splitlines()[0] if str(error) else ""
         return Violation(f"{type(error).__name__} in the core or the simulation", detail)
     return None

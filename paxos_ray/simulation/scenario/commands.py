@@ -49,7 +49,8 @@ def _bound(method: Callable[..., None], script: Script, words: list[str]) -> Bou
     accepted = _signature(method)
     parameters = accepted.parameters
     has_options = any(
-        each.kind in (each.KEYWORD_ONLY, each.VAR_KEYWORD) for each in parameters.values()
+        parameter.kind in (parameter.KEYWORD_ONLY, parameter.VAR_KEYWORD)
+        for parameter in parameters.values()
     )
     options = [word for word in words if has_options and "=" in word]
     plain = [word for word in words if word not in options]
@@ -62,7 +63,7 @@ def _bound(method: Callable[..., None], script: Script, words: list[str]) -> Bou
         if "int" not in str(parameters[name].annotation):
             continue
         if type(value) is dict:
-            bound.arguments[name] = {each: _number(word) for each, word in value.items()}
+            bound.arguments[name] = {option: _number(word) for option, word in value.items()}
         else:
             bound.arguments[name] = _number(value)
     return bound
@@ -72,7 +73,7 @@ def _number(word: str) -> int:
     try:
         return int(word)
     except ValueError:
-        raise InvalidCommand(f"{word} is no whole number") from None
+        raise InvalidCommand(f"{word} is not an integer") from None
 
 
 class Script:
@@ -157,18 +158,18 @@ class Script:
     @command
     def crash(self, id: str, *more: str) -> None:
         """`crash ID …`: kill citizens."""
-        for each in (id, *more):
-            self.world.stop(self.world.alive(each))
+        for name in (id, *more):
+            self.world.stop(self.world.alive(name))
 
     @command
     def pause(self, id: str, *more: str) -> None:
         """`pause ID …`: exclude citizens from runs."""
-        self.world.paused.update(self.world.alive(each).id for each in (id, *more))
+        self.world.paused.update(self.world.alive(name).id for name in (id, *more))
 
     @command
     def resume(self, id: str, *more: str) -> None:
         """`resume ID …`: include them again."""
-        self.world.paused.difference_update(self.world.citizen(each).id for each in (id, *more))
+        self.world.paused.difference_update(self.world.citizen(name).id for name in (id, *more))
 
     # -- time --------------------------------------------------------------------------------
 
@@ -184,17 +185,17 @@ class Script:
 
     @command
     def tick(self, id: str, *more: str) -> None:
-        """`tick ID …`: have citizens do what is due."""
-        for each in (id, *more):
-            self.world.tick(self.world.alive(each))
+        """`tick ID …`: run the timers of citizens that are due."""
+        for name in (id, *more):
+            self.world.tick(self.world.alive(name))
 
     # -- inputs ------------------------------------------------------------------------------
 
     @command
     def enqueue(self, id: str, body: str, *more: str) -> None:
         """`enqueue ID BODY …`: propose entries, one after the other."""
-        for each in (body, *more):
-            self.world.enqueue(self.world.alive(id), each.encode())
+        for text in (body, *more):
+            self.world.enqueue(self.world.alive(id), text.encode())
 
     @command
     def confirm(self, id: str) -> None:
@@ -228,8 +229,8 @@ class Script:
     @command
     def deliver(self, pulse: str, id: str, *more: str) -> None:
         """`deliver PULSE ID …`: deliver the requests for these citizens."""
-        for each in (id, *more):
-            self.world.deliver(self.world.flight(pulse), each)
+        for name in (id, *more):
+            self.world.deliver(self.world.flight(pulse), name)
 
     @command
     def answer(self, pulse: str, *replies: str) -> None:
@@ -248,8 +249,8 @@ class Script:
     @command
     def drop(self, pulse: str, *more: str) -> None:
         """`drop PULSE …`: a run does not deliver these pulses, and the sender gets no results."""
-        for each in (pulse, *more):
-            self.world.withhold(self.world.flight(each))
+        for name in (pulse, *more):
+            self.world.withhold(self.world.flight(name))
 
     @command
     def carry(self, pulse: str, *ids: str) -> None:

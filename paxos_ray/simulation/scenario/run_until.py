@@ -1,4 +1,4 @@
-"""Lets a stage run: citizens do what is due, and messages are delivered at once.
+"""Runs a scripted world without commands: timers fire, and messages are delivered at once.
 
 Scenarios use it where single messages do not matter.
 """
@@ -18,10 +18,10 @@ from paxos_ray.simulation.world.citizen import SimulatedCitizen
 from paxos_ray.simulation.world.monitor import Violation
 
 MAX_PULSES_AT_ONCE = 10_000
-"""If more pulses than this are sent at one moment, they would never end."""
+"""More pulses than this at one moment count as an endless loop."""
 
 PATIENCE = 60
-"""How many timeouts to wait for a condition."""
+"""The time limit of a wait for a condition, in timeouts."""
 
 Condition = Callable[[ScriptedWorld], bool]
 
@@ -100,7 +100,7 @@ def grow(world: ScriptedWorld, ids: Sequence[str]) -> None:
 
 
 def _ignore(line: str) -> None:
-    """Report nothing, but have the stage note what it has reported."""
+    """Drop a line. The world still counts its event as reported."""
 
 
 def _requests(world: ScriptedWorld, id: str) -> Iterator[Request]:
@@ -120,7 +120,8 @@ CONDITIONS: dict[str, Callable[[ScriptedWorld, str], bool]] = {
         for request in _requests(world, id)
     ),
 }
-"""What a run can wait for: that a citizen leads, asks for promises, or writes a government."""
+"""The conditions that a run can wait for: a citizen leads, asks for promises, or writes a
+government."""
 
 
 def _has_state(leader: SimulatedCitizen, id: str) -> Condition:
@@ -141,7 +142,7 @@ def _running_citizens(world: ScriptedWorld, only: Sequence[str] | None) -> list[
 
 
 def _due(world: ScriptedWorld, citizen: SimulatedCitizen) -> int | None:
-    """When the next tick of `citizen` is due, in the stage's time."""
+    """When the next tick of `citizen` is due, in the world's time."""
     wakeup = citizen.legislator.wakeup
     return None if wakeup is None else max(wakeup - citizen.offset, world.clock.now + 1)
 

@@ -57,7 +57,7 @@ class ScriptedWorld(World):
     """Citizens, and the messages between them.
 
     `flights` has all flights by name: the sender and a number (`a1`, `a2`, …; `b7.1` if the id ends
-    in a digit). `untouched` are those that no command has delivered; while the stage is `running`,
+    in a digit). `untouched` are those that no command has delivered; while the world is `running`,
     they are delivered automatically, and only those left at the end get a name. Then `trace` is
     called for important events only: new governments, new roles and outcomes.
 
@@ -89,7 +89,7 @@ class ScriptedWorld(World):
         self._sent = 0
 
     def detail(self, line: str) -> None:
-        """Report an event that is not important enough while the stage is running."""
+        """Report a minor event, unless the world is running."""
         if not self.running:
             self.report(line)
 
@@ -124,7 +124,7 @@ class ScriptedWorld(World):
         return citizen
 
     def stop(self, citizen: SimulatedCitizen) -> None:
-        """See `World.stop`. A run does not deliver what it has sent; commands still can."""
+        """See `World.stop`. A run does not deliver its pulses; commands still can."""
         super().stop(citizen)
         for key in [key for key, f in self.untouched.items() if f.pulse.sender == citizen.id]:
             del self.untouched[key]
@@ -230,7 +230,7 @@ class ScriptedWorld(World):
     # -- after each input --------------------------------------------------------------------
 
     def observe(self, citizen: SimulatedCitizen) -> None:
-        """Run the checkers, and report what is new."""
+        """Run the checkers, and report the citizen's changes."""
         before = len(self.global_log.governments)
         self.monitor.observe(citizen)
         if self.trace:

@@ -1,5 +1,5 @@
-"""Simulated islands whose citizens have disks. A process that ends can start again as the same
-citizen, with what its disk has.
+"""Simulated islands whose citizens have disks. A process that ends can restart as the same citizen,
+from the contents of its disk.
 
 Each citizen writes its changes in order, which takes some time. When its process ends, or the power
 fails, the last ones may be lost.
@@ -15,6 +15,8 @@ from functools import partial
 from operator import attrgetter
 from random import Random
 from typing import Any
+
+from typing_extensions import override
 
 from paxos_ray.core.errors import InvalidArgument
 from paxos_ray.core.government import Cookie, Government
@@ -36,7 +38,7 @@ Action = Callable[[], object]
 
 
 class SimulatedDisk:
-    """The disk of a citizen: `contents`, and what is still to be written, in order. The first
+    """The disk of a citizen: `contents`, and the `pending` writes, in order. The first
     `done` changes are on it; `waiting` are actions, each with the change that it waits for."""
 
     def __init__(self) -> None:
@@ -46,12 +48,12 @@ class SimulatedDisk:
         self.begin()
 
     def begin(self) -> None:
-        """A process has opened the disk."""
+        """Reset the state that belongs to a process, for a new one."""
         self.journal = Journal()
         self.pending: deque[Action] = deque()
         self.waiting: list[tuple[int, Action]] = []
         self.done = 0
-        self.begins_ms = 0  # when the last write begins that is planned, and when it ends
+        self.begins_ms = 0  # when the last scheduled write begins, and when it ends
         self.ends_ms = 0
         self.saving = False  # whether the state is being copied for a checkpoint
 
@@ -96,7 +98,8 @@ class _DurableView:
 
 
 class WorldWithDisks(RandomWorld):
-    """See the top of this file. A write takes up to `write_ms`."""
+    """A world whose citizens persist their changes before others rely on them. A write takes up to
+    `write_ms`."""
 
     write_ms = 1
 
@@ -114,7 +117,7 @@ class WorldWithDisks(RandomWorld):
         return disk
 
     def _write_changes(self, citizen: SimulatedCitizen) -> Journal:
-        """Have everything written that has changed."""
+        """Schedule the write of the citizen's new changes. Returns its journal."""
         disk = self._disk(citizen)
         change = disk.journal.follow(citizen.legislator)
         if change is not None:
@@ -122,7 +125,8 @@ class WorldWithDisks(RandomWorld):
         return disk.journal
 
     def _write(self, citizen: SimulatedCitizen, disk: SimulatedDisk, action: Action) -> None:
-        """Have the disk do this, together with all else that comes before the next write begins."""
+        """Schedule `action` on the disk. All actions until the next write begins are part of that
+        write."""
         disk.pending.append(action)
         now = self.clock.now
         if now >= disk.begins_ms:
@@ -133,7 +137,7 @@ class WorldWithDisks(RandomWorld):
     def _written(self, citizen: SimulatedCitizen, disk: SimulatedDisk, action: Action) -> None:
         if citizen.alive and action in disk.pending:
             while disk.pending.popleft() is not action:
-                raise AssertionError("changes are written in order")
+                raise AssertionError("changes were written out of order")
             action()
             self._observe(citizen)
             self._apply(citizen)
@@ -159,7 +163,7 @@ class WorldWithDisks(RandomWorld):
         else:
             disk.waiting.append((number, action))
 
-    # -- what waits for it -------------------------------------------------------------------
+    # -- steps that wait for the disk --------------------------------------------------------
 
     def _after_input(self, citizen: SimulatedCitizen) -> int | None:
         self._write_changes(citizen)
@@ -226,7 +230,7 @@ class WorldWithDisks(RandomWorld):
     # -- the application's state -------------------------------------------------------------
 
     def _load(self, citizen: SimulatedCitizen, snapshot: Any) -> bool:
-        """Load a snapshot. The citizen says that it has the state when that is on its disk."""
+        """Load a snapshot. The citizen reports that it has the state once that is on its disk."""
         if not citizen.restore(snapshot):
             return False
         load, citizen.loading = super()._load, "its disk"
@@ -241,7 +245,7 @@ class WorldWithDisks(RandomWorld):
 
     def save(self, citizen: SimulatedCitizen, takes_ms: int) -> None:
         """Have a citizen replace its checkpoint, if it has the state and is not doing so already.
-        The copy takes so long that the log goes on meanwhile."""
+        The copy takes `takes_ms`, and the log grows meanwhile."""
         disk, applied = self._disk(citizen), citizen.application.state.applied
         if (
             citizen.alive
@@ -274,10 +278,10 @@ class WorldWithDisks(RandomWorld):
 
         self._write(citizen, disk, save)
 
-    # -- the end of a process, and its return ------------------------------------------------
+    # -- crashes and restarts ----------------------------------------------------------------
 
+    @override
     def durable_government(self, citizen: SimulatedCitizen) -> Government | None:
-        """See `RandomWorld.durable_government`."""
         return self._disk(citizen).contents.government
 
     def stop(self, citizen: SimulatedCitizen) -> None:
@@ -291,7 +295,8 @@ class WorldWithDisks(RandomWorld):
         self._show_disk_contents(citizen, disk.contents)
 
     def _show_disk_contents(self, citizen: SimulatedCitizen, contents: FileContents) -> None:
-        """For the checkers, a citizen has what is on its disk, also while its process is ended."""
+        """Let the checkers see the contents of the disk as the citizen's state, also while its
+        process is down."""
         citizen.top = contents.entries[-1].position if contents.entries else NOTHING
         citizen.register, citizen.promised = contents.register, contents.promised
         citizen.stateful = contents.stateful
@@ -304,14 +309,14 @@ class WorldWithDisks(RandomWorld):
     def found(
         self, id: str, seed: int | None = None, ahead_ms: int | None = None
     ) -> SimulatedCitizen:
-        """See `World.found`. There is an island when its beginning is on the disk."""
+        """See `World.found`. The island exists once its first government is on the disk."""
         citizen = super().found(id, seed, ahead_ms)
         for action in tuple(self._disk(citizen).pending):
             self._written(citizen, self._disk(citizen), action)
         return citizen
 
     def restart(self, citizen: SimulatedCitizen) -> None:
-        """Start the process of a citizen again."""
+        """Restart the process of a citizen from its disk."""
         citizen.will_restart = False
         if citizen.alive or self.citizens[citizen.id] is not citizen or citizen.cookie is None:
             return
@@ -341,7 +346,7 @@ class WorldWithDisks(RandomWorld):
 
 
 class ScheduleWithDisks(Schedule):
-    """A schedule in which processes end and start again: one, some, or all at once."""
+    """A schedule in which processes crash and restart: one, some, or all at once."""
 
     world: WorldWithDisks
 
@@ -368,8 +373,9 @@ class ScheduleWithDisks(Schedule):
         return replace(plan, settings=settings)
 
     def _invariants(self) -> list[Checker]:
-        """Here a citizen may be checked a little later, when it has promised another ballot, or the
-        next change of government is under way."""
+        """All checkers but two, which need each state at once. Here a citizen is checked only after
+        its write, when it may have promised another ballot, or the next change of government may
+        have begun."""
         return [e for e in super()._invariants() if not isinstance(e, Positions | Receipts)]
 
     def _inject_faults(self) -> None:
@@ -399,7 +405,7 @@ class ScheduleWithDisks(Schedule):
             self._schedule(self._save)
 
     def _crash_some(self) -> None:
-        """End one process, some, or all, and start each again a little later."""
+        """Crash one process, some, or all, and restart each a little later."""
         if not self._crashing:
             return
         world, random = self.world, self._disk_random

@@ -1,4 +1,4 @@
-"""The surroundings of the citizens: clients that write and read, and a coordinator."""
+"""The sources of requests to a simulated island: clients that write and read, and a coordinator."""
 
 from __future__ import annotations
 
@@ -12,7 +12,8 @@ from paxos_ray.simulation.world.random_world import RandomWorld
 
 
 class EntryClients:
-    """Write and read at random times, at citizens that consider themselves leader."""
+    """Clients that write opaque entries and read at random times, at citizens that consider
+    themselves leader."""
 
     def __init__(
         self, world: RandomWorld, global_log: GlobalLog, plan: SchedulePlan, random: Random
@@ -106,7 +107,7 @@ class SimulatedCoordinator:
         self._governments_seen = 0
 
     def start(self) -> None:
-        """Begin."""
+        """Begin to maintain the population."""
         self._round()
 
     def arrived(self, citizen: SimulatedCitizen) -> bool:

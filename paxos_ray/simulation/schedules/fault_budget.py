@@ -1,4 +1,4 @@
-"""Whether an island can survive the loss of a citizen."""
+"""The limit on faults: checks whether an island can survive the loss of a citizen."""
 
 from __future__ import annotations
 

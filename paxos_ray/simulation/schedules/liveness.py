@@ -16,7 +16,7 @@ HEALING_PINGS = 400
 
 
 def patience_ms(settings: CitizenSettings) -> int:
-    """How long an island with these settings may take to be at rest after the last fault."""
+    """The time limit for an island with these settings to be at rest after the last fault."""
     return HEALING_PINGS * settings.ping + 20 * settings.timeout
 
 
@@ -76,7 +76,7 @@ class LivenessChecker:
                 raise Violation(self.name, f"the government has changed again, {lines}")
 
     def _why_not_at_rest(self) -> str | None:
-        """Why the island is not at rest, or None."""
+        """The reason why the island is not at rest, or None."""
         world = self._world
         leaders = world.leaders()
         if len(leaders) != 1:
@@ -128,7 +128,7 @@ class LivenessChecker:
         return citizen.alive and not citizen.leaving
 
     def _pending_change(self, government: Government) -> str | None:
-        """Which change of government is still to come, or None."""
+        """A description of a change of government that is still needed, or None."""
         settings, line = self._plan.settings, describe_government(government)
         living = [
             id

@@ -23,7 +23,7 @@ Sides = tuple[Sequence[str], Sequence[str]]
 
 
 class Nemesis:
-    """Injects the faults of one schedule. `deeds` counts them by kind."""
+    """Injects the faults of one schedule. `counts` has their numbers by kind."""
 
     def __init__(
         self,
@@ -33,7 +33,7 @@ class Nemesis:
         plan: SchedulePlan,
         random: Random,
     ) -> None:
-        self.deeds: dict[str, int] = {}
+        self.counts: dict[str, int] = {}
         self._world = world
         self._coordinator = coordinator
         self._clients = clients
@@ -56,7 +56,7 @@ class Nemesis:
         self._storms = 0
 
     def start(self) -> None:
-        """Begin."""
+        """Begin to inject faults."""
         self._active = True
         self._schedule_next()
 
@@ -67,7 +67,7 @@ class Nemesis:
         for citizen in list(self._world.living()):
             self._resume(citizen)
 
-    # -- what the island tells it --------------------------------------------------------
+    # -- events of the island ------------------------------------------------------------
 
     def committed(self, citizen: SimulatedCitizen, before: Government, after: Government) -> None:
         """`citizen` is the first citizen that has committed the government `after`."""
@@ -88,7 +88,7 @@ class Nemesis:
         if self._active and self._plan.blind and self._random.random() < self._plan.blind / 5:
             self._world.clock.after(0, self._cut_relay_tree)
 
-    # -- deeds ---------------------------------------------------------------------------
+    # -- faults --------------------------------------------------------------------------
 
     def _schedule_next(self) -> None:
         delay = 1 + int(self._random.expovariate(1 / self._plan.nemesis_ms))
@@ -107,7 +107,7 @@ class Nemesis:
         self._schedule_next()
 
     def _count(self, kind: str, detail: str = "") -> None:
-        self.deeds[kind] = self.deeds.get(kind, 0) + 1
+        self.counts[kind] = self.counts.get(kind, 0) + 1
         if self._world.trace:
             self._world.trace(f"-- nemesis: {kind} {detail}")
 
@@ -219,8 +219,8 @@ class Nemesis:
             citizen for citizen in self._world.living() if citizen.listed and not citizen.leaving
         ]
         leaving = self._random.choice(staying) if len(staying) > 1 else None
-        # Its seat may be removed before a death is noticed, so it must be as dispensable as one
-        # that is killed.
+        # Its seat may be removed before a death is noticed, so the island must be able to survive
+        # its loss.
         if leaving is not None and may_stop(self._world, leaving):
             leaving.leaving = True
             self._count("emigrate", leaving.id)

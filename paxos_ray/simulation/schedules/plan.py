@@ -37,9 +37,9 @@ class SchedulePlan:
 
     settings: CitizenSettings
     conditions: NetworkConditions
-    population: int  # how many citizens the coordinator maintains
-    founding: int  # how many citizens there are before the faults begin
-    faults_ms: int  # how long there are faults
+    population: int  # the number of citizens that the coordinator maintains
+    founding: int  # the number of citizens before the faults begin
+    faults_ms: int  # the duration of the phase with faults
     write_ms: int
     read_ms: int
     nemesis_ms: int
@@ -47,21 +47,21 @@ class SchedulePlan:
     skew_ms: int
     late_ms: int
     load_ms: int
-    ambush: float  # per new government; a tenth of that per batch of entries
+    ambush: float  # a fault right after a commit: per government, and a tenth of that per batch
     collapse: float  # a majority member runs for election, per pending government
     hints: float  # a death is reported to a living citizen at once
     crash: float  # relative frequencies of the faults
     cut: float
     emigrate: float
     newcomer: float
-    spurious: float
-    coordinator: float
-    coup: float
+    spurious: float  # a false report of the leader's death
+    coordinator: float  # all carriers die
+    coup: float  # the leader is partitioned, and the others elect a new one
     pause: float
-    storm: float
-    burst: int  # writes that sometimes come at once
+    storm: float  # most messages are lost, duplicated or delayed
+    burst: int  # the number of writes in an occasional burst
     checks_stability: bool  # whether to check that the island remains at rest
-    blind: float = 0.0  # relative frequency; and a fifth of that per pending government
+    blind: float = 0.0  # a cut in the replication tree; also a fifth of that per pending government
     hand_over: float = 0.0  # relative frequency
 
 
@@ -86,7 +86,7 @@ def draw(seed: int) -> SchedulePlan:
         catch_up_entries=catch_up,
         catch_up_bytes=catch_up_bytes,
     )
-    # With two entries a pulse, a citizen never catches up with what is written meanwhile.
+    # With two entries a pulse, a citizen never catches up with the entries written meanwhile.
     unbounded = catch_up == catch_up_bytes == PLENTY
     longest = 12 * timeout if unbounded else 2 * timeout
     plan = SchedulePlan(
@@ -106,8 +106,8 @@ def draw(seed: int) -> SchedulePlan:
         burst=pick((1, 1, 5, 20)) if unbounded else 1,
         checks_stability=pick((True, False, False, False)),
     )
-    # A citizen that has no state for so long is removed. But without faults, each must be able to
-    # receive the log and load the state in that time.
+    # A citizen that has no state after `acclimation` ms is removed. But without faults, each must
+    # be able to receive the log and load the state in that time.
     can_load_in_time = catch_up_bytes == PLENTY and plan.load_ms <= 2 * timeout
     if pick((True, False, False)) and can_load_in_time:
         plan = replace(plan, settings=replace(settings, acclimation=6 * timeout))
@@ -150,7 +150,7 @@ def _growing(plan: SchedulePlan, random: Random) -> SchedulePlan:
 
 
 def _long_timeouts(plan: SchedulePlan, random: Random) -> SchedulePlan:
-    """A plan with a timeout of as many pings as on Ray, or more, and with carriers that wait as
+    """A plan whose timeout is ten pings, as on Ray, or more, and whose carriers wait about as
     long."""
     pick = random.choice
     ping = plan.settings.ping

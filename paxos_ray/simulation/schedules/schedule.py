@@ -43,8 +43,8 @@ class Summary:
     read: int = 0
     confirmed: int = 0
     undecided: bool = False  # the search for an order of the clients' calls was too long
-    deeds: dict[str, int] = field(default_factory=dict)
-    changes: dict[str, int] = field(default_factory=dict)
+    deeds: dict[str, int] = field(default_factory=dict)  # injected faults, by kind
+    changes: dict[str, int] = field(default_factory=dict)  # of government, by kind
 
 
 def invariants(
@@ -69,7 +69,7 @@ def invariants(
         checkers.Attached(global_log),
         checkers.Minimum(global_log, incarnations),
         checkers.Receipts(global_log, incarnations),
-        checkers.Stamps(global_log, partial(getattr, clock, "now")),  # which can be copied
+        checkers.Stamps(global_log, partial(getattr, clock, "now")),  # a partial can be pickled
     ]
 
 
@@ -160,7 +160,7 @@ class Schedule:
             self._heal()
         except Violation as violation:
             summary.failure, summary.detail = violation.name, violation.detail
-        except Exception as error:  # noqa: BLE001 - whatever goes wrong is this schedule's failure
+        except Exception as error:  # noqa: BLE001 - any exception is this schedule's failure
             summary.failure = f"{type(error).__name__} in the core or the simulation"
             summary.detail = "".join(traceback.format_exception(error, limit=-4))
         self._fill(summary)
@@ -213,5 +213,5 @@ class Schedule:
         summary.written, summary.acknowledged = clients.written, clients.acknowledged
         summary.read, summary.confirmed = clients.read, clients.confirmed
         summary.undecided = self.undecided
-        summary.deeds = dict(self.nemesis.deeds)
+        summary.deeds = dict(self.nemesis.counts)
         summary.changes = dict(self.global_log.changes)

@@ -1,4 +1,4 @@
-"""A replicated object as a user would write it, for customers: a bank.
+"""A replicated class as a user would write it, for the simulated clients: a bank.
 
 The total amount of money never changes. Earmarked money is in no account; it goes back when the
 hold or its session ends. The class uses everything that a replicated method may use.
@@ -153,7 +153,7 @@ class CarefulBank(Bank):
 
 @replicated
 class TimedBank(Bank):
-    """The same bank, but each hold has a timer. It needs an island that knows them."""
+    """The same bank, but each hold has a timer. It needs a feature level with timers."""
 
     due = tick = None  # type: ignore[assignment]
 
@@ -181,21 +181,23 @@ def collect(bank: Bank) -> None:
 
 def time(bank: Bank) -> None:
     """Adapts a bank to `TimedBank`: each hold gets a timer."""
-    here = context()
+    call_context = context()
     for number, hold in bank.holds.items():
         if hold.expires is not None:
-            here.after(hold.expires - here.stamp, bank.lapse, number, name=f"hold {number}")
+            call_context.after(
+                hold.expires - call_context.stamp, bank.lapse, number, name=f"hold {number}"
+            )
 
 
 MIGRATIONS: dict[str, Callable[[Bank], None] | None] = {"": None, "collect": collect, "time": time}
-"""What customers do to the state when they upgrade a bank."""
+"""The migrations that clients use when they upgrade a bank, by name."""
 
 CLASSES: dict[str, type[Bank]] = {
     "Bank": Bank,
     "CarefulBank": CarefulBank,
     "TimedBank": TimedBank,
 }
-"""The classes that customers deploy."""
+"""The classes that clients deploy."""
 
 PLAIN = ("Bank", "CarefulBank")
-"""Those that need no timers."""
+"""The classes that need no timers."""

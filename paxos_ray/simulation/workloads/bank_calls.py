@@ -1,4 +1,4 @@
-"""Converts customers' calls of the bank to log operations and back.
+"""Converts clients' calls of the bank to log operations and back.
 
 Like the calls of all objects of users' classes, they are pickled.
 """
@@ -18,7 +18,7 @@ from paxos_ray.simulation.workloads.models import BANK, Refusal
 from paxos_ray.simulation.workloads.models.bank import hashable
 
 Call = Operation
-"""A call in the form for customers and models: with plain arguments, and with "deploy", "upgrade"
+"""A call in the form for clients and models: with plain arguments, and with "deploy", "upgrade"
 and "retire" as methods of the bank."""
 
 
@@ -51,7 +51,7 @@ def from_operation(operation: Operation) -> Call:
         return BANK, "deploy", (_class(fingerprint), accounts, named["each"])
     if (name, method) == (REGISTRY, "upgrade"):
         _, present, fingerprint, _, migrate, _ = arguments
-        (migration,) = (each for each in MIGRATIONS if _migration(each) == migrate)
+        (migration,) = (name for name in MIGRATIONS if _migration(name) == migrate)
         return BANK, "upgrade", (_class(present), _class(fingerprint), migration)
     if (name, method) == (REGISTRY, "retire"):
         return BANK, "retire", ()
@@ -65,7 +65,7 @@ def result_of(response: Response[Any]) -> Any:
 
 
 def _class(fingerprint: str) -> str:
-    (cls,) = (each for each in CLASSES if _deployment(each)[0] == fingerprint)
+    (cls,) = (name for name in CLASSES if _deployment(name)[0] == fingerprint)
     return cls
 
 

@@ -1,4 +1,5 @@
-"""A schedule with customers. The faults are the same; the customers' calls are checked, too."""
+"""The workload `customers`: clients use counters in sessions. The faults are those of any schedule;
+in addition, the clients' results are checked."""
 
 from __future__ import annotations
 
@@ -14,7 +15,7 @@ from paxos_ray.machines.context import Event
 from paxos_ray.machines.replica.event_buffer import EventRing
 from paxos_ray.simulation.histories import linearizability
 from paxos_ray.simulation.histories.exactly_once import find_violations
-from paxos_ray.simulation.histories.history import CounterModel, Model, Operation
+from paxos_ray.simulation.histories.history import CounterModel
 from paxos_ray.simulation.schedules.plan import SchedulePlan
 from paxos_ray.simulation.schedules.schedule import Schedule, Summary
 from paxos_ray.simulation.workloads.clients import SessionClients
@@ -27,8 +28,8 @@ from paxos_ray.simulation.world.invariants import NothingTwice
 from paxos_ray.simulation.world.monitor import Checker, Violation
 
 LIMIT = 300_000
-"""Steps of the search for an order of a schedule's calls. If they do not suffice, the schedule does
-not fail, but is `undecided`."""
+"""The maximum number of steps in the search for an order of a schedule's calls. If they do not
+suffice, the schedule does not fail, but is `undecided`."""
 
 
 class CounterClients(SessionClients):
@@ -57,7 +58,7 @@ class CounterSchedule(Schedule):
         return replace(plan, settings=settings)
 
     def _invariants(self) -> list[Checker]:
-        # A retry writes the same body again. It is the sessions that prevent that it is applied.
+        # A retry writes the same body again. The sessions keep it from being applied twice.
         return [
             _TicketsOnce(self.global_log) if isinstance(checker, NothingTwice) else checker
             for checker in super()._invariants()
@@ -71,10 +72,8 @@ class CounterSchedule(Schedule):
         self._check_results()
 
     def _check_results(self) -> None:
-        """Compare what the customers were told, the log, and the state of the citizens."""
-        replay = ReferenceReplay(
-            self.global_log.entries[position] for position in self.global_log.chain
-        )
+        """Compare the clients' results, the log, and the state of the citizens."""
+        replay = ReferenceReplay(self.global_log.entries.values())
         found = find_violations(replay, self.clients.attempts())
         if found:
             raise Violation("exactly once", "; ".join(found[:3]))
@@ -88,9 +87,8 @@ class CounterSchedule(Schedule):
             self._compare(id, application, replay)
         digests = {application.replica.digest() for application in applications.values()}
         if len(digests) > 1:
-            raise Violation(
-                "one state", f"at {self.global_log.tip} there are {len(digests)} states"
-            )
+            detail = f"the citizens have {len(digests)} different states at {self.global_log.tip}"
+            raise Violation("one state", detail)
         _compare_events({id: application.ring for id, application in applications.items()})
         self._check_history(replay)
 
@@ -101,12 +99,11 @@ class CounterSchedule(Schedule):
             raise Violation("one state", f"{id} holds {held}, the log says {replay.states}")
 
     def _check_history(self, replay: ReferenceReplay) -> None:
-        """Check that the customers' calls are linearizable."""
-        self._linearizable(self.clients.recorder.operations(), CounterModel(), LIMIT)
-
-    def _linearizable(self, operations: list[Operation], model: Model, limit: int) -> None:
+        """Check that the clients' calls are linearizable."""
         try:
-            window = linearizability.check(operations, model, limit)
+            window = linearizability.check(
+                self.clients.recorder.operations(), CounterModel(), LIMIT
+            )
         except linearizability.TooManyOrders:
             self.undecided = True
         else:
@@ -140,7 +137,7 @@ class _TicketsOnce(NothingTwice):
 def run_customers(
     seed: int, make: MakeLegislator | None = None, note: Callable[[str], None] | None = None
 ) -> Summary:
-    """Run the schedule of that seed with customers; see `run_schedule`.
+    """Run the schedule of that seed with clients that use counters in sessions; see `run_schedule`.
 
     It also fails if their calls are not linearizable, or an operation was not applied once."""
     return CounterSchedule(seed, make, note).run()

@@ -1,4 +1,4 @@
-"""A schedule whose customers use locks, queues, maps and other objects."""
+"""The workload `objects`: clients use locks, queues, maps and other objects."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ STATE_QUERIES: dict[str, tuple[tuple[Any, ...], ...]] = {
 
 
 class ObjectSchedule(CounterSchedule):
-    """The schedule of a seed, with customers that use objects."""
+    """The schedule of a seed, with clients that use objects."""
 
     def _make_clients(self, random: Random) -> ObjectClients:
         return ObjectClients(self.seed, self.world, self.global_log, self.plan, random)

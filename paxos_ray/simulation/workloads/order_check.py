@@ -17,7 +17,7 @@ from paxos_ray.simulation.workloads.reference_replay import ReferenceReplay
 def find_misplaced_call(
     calls: Iterable[tuple[Operation, int | None]], replay: ReferenceReplay
 ) -> str | None:
-    """Says which call has taken effect too early or too late, or returns None.
+    """Describe a call that has taken effect too early or too late, or return None.
 
     The calls are changes with their moment (see `ReferenceReplay`), and queries with None. A query
     may have seen any state from the latest that an earlier answer has shown.
@@ -33,12 +33,12 @@ def find_misplaced_call(
         if not has_returned:
             since[operation.invoked] = shown
             if moment is not None and moment <= shown:
-                return f"{operation}, which an earlier answer has shown"
+                return f"{operation}: its effect was visible before it was invoked"
             continue
         if moment is None:
             moment = _first_matching_moment(operation, since[operation.invoked], replay)
             if moment is None:
-                return f"{operation}, which was not so at any time since the call"
+                return f"{operation}: no state since its invocation has this result"
         shown = max(shown, moment)
     return None
 

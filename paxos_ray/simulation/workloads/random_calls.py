@@ -1,4 +1,4 @@
-"""Random calls of objects, which depend on what a customer knows."""
+"""Random calls of objects, which depend on a client's earlier results."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ PERMITS = 3
 PARTIES = 2
 LIMIT = 6
 MAX_NUMBERS = 3
-"""A customer remembers this many numbers of an object, the latest ones."""
+"""The number of grants, deliveries or tickets that a client remembers for each object."""
 
 
 _GRANTING = ("acquire", "share", "campaign", "arrive", "take", "claim")
@@ -36,17 +36,17 @@ _RELEASING_RESULTS = (
     ("confirm", "cancelled"),
     ("collect", ("gone", None)),
 )
-"""The same of results of other methods."""
+"""Other methods, each with a result after which a number is used up."""
 
 
 _HIGHEST_LEVEL_QUERIES = {kind: frozenset[str]() for kind in READS}
 _HIGHEST_LEVEL_QUERIES |= {"queue": frozenset(("dead", "outcome")), "lock": frozenset(("holders",))}
-"""The queries that only islands with the highest feature level know."""
+"""The queries that need the highest feature level."""
 
 
 @dataclass(slots=True)
 class ClientKnowledge:
-    """What the customer `client` knows about an object, which may be outdated."""
+    """The numbers and versions that a client has received from one object. They may be outdated."""
 
     client: str
     timeout: int
@@ -76,11 +76,11 @@ class ClientKnowledge:
             self.versions[str(arguments[0])] = result
 
     def forget(self) -> None:
-        """Forget all numbers, because the session has expired."""
+        """Forget all numbers, because the session has ended."""
         self.numbers.clear()
 
     def number(self) -> int:
-        """A number that was given to the customer, mostly the first; sometimes another one."""
+        """A number that was given to the client, mostly the first; sometimes another one."""
         if self.numbers and self.random.random() < 0.95:
             return self.numbers[0] if self.chance(0.7) else self.random.choice(self.numbers)
         return self.random.randrange(1, 6)
@@ -95,7 +95,7 @@ class ClientKnowledge:
 
 
 def setup_calls(kind: str) -> list[Call]:
-    """The calls that each customer makes before it uses an object."""
+    """The calls that each client makes before it uses an object."""
     if kind == BANK:
         return [("deploy", (min(CLASSES), ACCOUNTS, EACH))]
     if kind == "semaphore":
@@ -126,7 +126,7 @@ def random_query(kind: str, knowledge: ClientKnowledge) -> Call:
         return method, (knowledge.random.randrange(-3, 3),)
     if method == "contains":
         return method, (knowledge.random.randrange(6),)
-    if method == "outcome" and knowledge.chance(0.7):  # any customer can ask for a kept result
+    if method == "outcome" and knowledge.chance(0.7):  # any client can ask for a kept result
         return method, (KEPT_FROM + knowledge.random.randrange(1, 6),)
     if method in ("state", "item", "outcome"):
         return method, (int(knowledge.number()),)  # a handle's `item` refuses the type of tickets
@@ -143,8 +143,8 @@ def untimed(method: str, result: Any) -> Any:
         "leader": lambda value: (*value[:2], None, *value[3:]),
         "earmark": lambda value: (*value[:2], None),
         "entry": lambda value: (*value[:3], None, *value[4:]),
-        "holders": lambda value: [(*each[:3], None, *each[4:]) for each in value],
-        "deliveries": lambda value: [(*each[:2], None, *each[3:]) for each in value],
+        "holders": lambda value: [(*row[:3], None, *row[4:]) for row in value],
+        "deliveries": lambda value: [(*row[:2], None, *row[3:]) for row in value],
     }
     return without[method](result) if method in without else result
 
@@ -177,7 +177,8 @@ def _bank(knowledge: ClientKnowledge) -> Call:
 
 
 def _request_or_use(request: Call, knowledge: ClientKnowledge, others: tuple[str, ...]) -> Call:
-    """Ask for something new, or use what was given before."""
+    """The call `request`, or one of the methods `others` with a number that the client has
+    received."""
     if not knowledge.numbers or knowledge.chance(0.3 / len(knowledge.numbers)):
         return request
     method = knowledge.random.choice(others)
@@ -223,7 +224,7 @@ def _barrier(knowledge: ClientKnowledge) -> Call:
 
 
 def _job(knowledge: ClientKnowledge) -> Call:
-    """A call that only the newest queues know."""
+    """A call of a queue that needs the highest feature level."""
     number, later = knowledge.number(), knowledge.lease()
     text = f"{knowledge.client} {knowledge.calls_made}"
     return knowledge.random.choice(

@@ -1,4 +1,4 @@
-"""Replays a log with the models of objects, to know what the correct results and states are.
+"""Replays a log with the models of objects, to compute the correct results and states.
 
 The rules of sessions are implemented here a second time, without using `machines.replica.sessions`,
 so that a mistake there shows as a difference:
@@ -45,8 +45,8 @@ class ReferenceReplay:
     """The result of a replay.
 
     `applied` has the operations that were applied, `states` the state of each object's model at the
-    end. The changes are numbered in the order of the log; `moments` has these numbers by place.
-    `kinds` has the kind of each object that was created explicitly, or by a call that names its
+    end. The changes are numbered in the order of the log; `moments` has these numbers by operation
+    id. `kinds` has the kind of each object that was created explicitly, or by a call that names its
     kind. All other objects are counters.
     """
 
@@ -97,8 +97,8 @@ class ReferenceReplay:
     def _end_by_itself(
         self, entry: Entry, name: str, method: str, session: Position, arguments: tuple[Any, ...]
     ) -> None:
-        """Something of an object ends by itself, before the entry is applied. `method` is
-        `session_ended`, or `over` for leases and times to live; these have no session."""
+        """End a part of an object's state, such as a lease, before the entry is applied. `method`
+        is `session_ended`, or `over` for leases and times to live; these have no session."""
         context = CallContext((session.government, session.entry), entry.stamp)
         model = MODELS[self.kinds[name]]
         self.states[name], _ = model.step(self.states[name], method, (context, *arguments))

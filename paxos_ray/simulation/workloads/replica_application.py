@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Any, NamedTuple
 
+from typing_extensions import override
+
 from paxos_ray.core.log import Entry
 from paxos_ray.core.position import Position
 from paxos_ray.machines import Replica, Reply, UnknownObject
@@ -37,8 +39,8 @@ class ReplicaApplication(Application):
         self.replies: dict[Position, list[Reply]] = {}
         self.ring = EventRing(EVENT_BYTES)
 
+    @override
     def apply(self, entries: Iterable[Entry]) -> Entry | None:
-        """See `Application.apply`."""
         before = self.state.applied
         entries = tuple(entries)
         missing = super().apply(entries)
@@ -50,12 +52,12 @@ class ReplicaApplication(Application):
                     self.replies[applied.position] = applied.replies
         return missing
 
+    @override
     def snapshot(self) -> ReplicaSnapshot:
-        """See `Application.snapshot`."""
         return ReplicaSnapshot(self.state.applied, self.state, self.replica.snapshot())
 
+    @override
     def restore(self, snapshot: Any) -> None:
-        """See `Application.restore`."""
         super().restore(snapshot.entries)
         self.replica.restore(snapshot.replica)
         self.replies = {}

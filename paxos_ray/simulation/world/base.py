@@ -1,8 +1,8 @@
-"""What all simulated islands have in common: citizens, their clocks, and what follows each input.
+"""The base of all simulated islands: citizens, their clocks, and the steps after each input.
 
 `RandomWorld` moves messages by a random network, `ScriptedWorld` by explicit commands. In both, the
-same happens after each input to a citizen: it sends what is due, is checked, applies what it has
-committed, and reports the outcomes of its tickets.
+same happens after each input to a citizen: it sends the pulses that are due, is checked, applies
+its committed entries, and reports the outcomes of its tickets.
 """
 
 from __future__ import annotations
@@ -51,10 +51,10 @@ class CitizenSettings:
 
 
 class Observer(Protocol):
-    """Is informed of what happens in a world. `Monitor`, which runs the checkers, is one."""
+    """Receives the events of a world. `Monitor`, which runs the checkers, is one."""
 
     def observe(self, citizen: SimulatedCitizen) -> None:
-        """`citizen` has received an input and sent what was due."""
+        """`citizen` has received an input and sent the pulses that were due."""
 
     def settled(
         self, citizen: SimulatedCitizen, ticket: OpenTicket, position: Position | None
@@ -115,7 +115,7 @@ class World:
         """Start a citizen that waits to be added to the island, under an id that is free.
 
         `cookie` is its incarnation id, `republic` the cluster id that it expects. Its clock is
-        ahead of the island's by `ahead_ms`. What is not given is chosen by the world."""
+        ahead of the island's by `ahead_ms`. The world chooses the values that are None."""
         seed, ahead_ms = self._seed_and_offset(seed, ahead_ms)
         cookie = f"{id}.{len(self.incarnations)}" if cookie is None else cookie
         self.log_command("join", id, f"cookie={cookie}", f"seed={seed}", f"ahead={ahead_ms}")
@@ -152,7 +152,7 @@ class World:
     # -- inputs ------------------------------------------------------------------------------
 
     def tick(self, citizen: SimulatedCitizen) -> None:
-        """Have `citizen` do what is due."""
+        """Tick `citizen`, unless it is dead or paused."""
         if citizen.alive and not citizen.paused:
             self.log_command("tick", citizen)
             citizen.legislator.tick(citizen.now)
@@ -168,9 +168,8 @@ class World:
     def enqueue(self, citizen: SimulatedCitizen, body: bytes) -> Receipt:
         """Propose an entry at `citizen`."""
         self.log_command("enqueue", citizen, body)
-        return self._submitted(
-            citizen, citizen.legislator.enqueue(citizen.now, REPUBLIC, body), "write", body
-        )
+        receipt = citizen.legislator.enqueue(citizen.now, REPUBLIC, body)
+        return self._submitted(citizen, receipt, "write", body)
 
     def confirm(self, citizen: SimulatedCitizen, floor: Position) -> Receipt:
         """Read at `citizen`. The checkers require an answer that reflects the log up to `floor`."""
@@ -204,14 +203,12 @@ class World:
         self, citizen: SimulatedCitizen, receipt: Receipt, kind: str, subject: object
     ) -> Receipt:
         if receipt.ticket is not None:
-            citizen.tickets[receipt.ticket] = OpenTicket(
-                kind, subject, receipt.ticket, self.clock.now
-            )
+            ticket = OpenTicket(kind, subject, receipt.ticket, self.clock.now)
+            citizen.tickets[ticket.number] = ticket
         if not receipt.accepted:
             other = receipt.leader not in (None, citizen.id)
-            self.report(
-                f"{citizen} refuses: {receipt.why}" + (f"; ask {receipt.leader}" if other else "")
-            )
+            redirect = f"; ask {receipt.leader}" if other else ""
+            self.report(f"{citizen} refuses: {receipt.why}{redirect}")
         elif receipt.why:
             self.report(f"{citizen} says: {receipt.why}")
         self._after_input(citizen)
@@ -228,10 +225,10 @@ class World:
     # -- after each input --------------------------------------------------------------------
 
     def _after_input(self, citizen: SimulatedCitizen) -> int | None:
-        """See the top of this file. Returns when `citizen` wants its next tick, by its own
-        clock."""
+        """Let `citizen` send, check it, apply its entries and report its outcomes. Returns the time
+        of its next tick, by its own clock."""
         legislator, now = citizen.legislator, citizen.now
-        # Only `wakeup` decides whether there is something to send: if it is wrong, a checker sees.
+        # Only `wakeup` decides whether there is something to send, so that its errors show.
         while (wakeup := legislator.wakeup) is not None and wakeup <= now:
             pulse = legislator.outbox()
             if pulse is None:
@@ -248,17 +245,17 @@ class World:
         return wakeup
 
     def _send(self, pulse: Pulse) -> None:
-        """A citizen has sent this pulse."""
+        """Transmit a pulse that a citizen has sent."""
         raise NotImplementedError
 
     def _observe(self, citizen: SimulatedCitizen) -> None:
-        """Have a citizen checked."""
+        """Pass a citizen to the observer."""
         self.observer.observe(citizen)
 
     def _settled(
         self, citizen: SimulatedCitizen, ticket: OpenTicket, position: Position | None
     ) -> None:
-        """A citizen has reported the outcome of a ticket."""
+        """Pass the outcome of a ticket to the observer."""
         self.observer.settled(citizen, ticket, position)
 
     def _apply(self, citizen: SimulatedCitizen) -> None:
@@ -267,7 +264,7 @@ class World:
 
 
 def apply(citizen: SimulatedCitizen) -> None:
-    """Apply what `citizen` has committed. Raises `Violation` if the log lacks some of it."""
+    """Apply the entries that `citizen` has committed. Raises `Violation` if its log lacks some."""
     missing = citizen.application.apply(citizen.unapplied())
     if missing is not None:
         detail = (

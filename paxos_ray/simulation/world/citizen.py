@@ -58,12 +58,12 @@ class SimulatedCitizen:
     descriptor: Citizen | None = None  # as governments list it
     alive: bool = True
     paused: bool = False  # its process is suspended
-    will_restart: bool = False  # its process has ended, and will start again with its disk
+    will_restart: bool = False  # its process has ended, and will restart from its disk
     leaving: bool = False  # its removal was requested
     tickets: dict[int, OpenTicket] = field(default_factory=dict)
     loading: str | None = None  # the donor of the snapshot that it is loading
     wakeup: int | None = None  # when its next tick is due, in the island's time
-    alarm: int | None = None  # when its next alarm rings
+    alarm: int | None = None  # when the earliest scheduled check for that tick runs
     top: Position = NOTHING
     promised: Ballot = NO_BALLOT
     register: Register | None = None

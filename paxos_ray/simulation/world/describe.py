@@ -1,4 +1,4 @@
-"""Describes events on a stage."""
+"""Describes the events of a scripted world in text."""
 
 from __future__ import annotations
 
@@ -23,14 +23,14 @@ ROLES = {
     "proposer": "runs for election",
     "exiled": "was removed",
 }
-"""What a citizen does, by the name of its role."""
+"""The verb for each role."""
 
 MAX_DESCRIBED_ENTRIES = 6
 """If more entries are committed at once, only the first and the last are described."""
 
 
 class ChangeDescriber:
-    """The state of a citizen that was last described."""
+    """Describes the changes of one citizen since it was last described."""
 
     __slots__ = ("role", "top")
 
@@ -91,9 +91,9 @@ def describe_outcome(ticket: OpenTicket, position: Position | None) -> str:
 
 
 def describe_citizen(citizen: SimulatedCitizen) -> str:
-    """`b follows [7/0: a b | c | ]: top 7/3, min 6/2`: the state of a citizen. What is unusual is
-    added: another promised ballot than the government's, accepted entries, a missing application
-    state, death."""
+    """`b follows [7/0: a b | c | ]: top 7/3, min 6/2`: the state of a citizen. Unusual properties
+    are added: another promised ballot than the government's, accepted entries, a missing
+    application state, death."""
     state = citizen.legislator.inspect()
     government, dead = state.government, "" if citizen.alive else ", dead"
     if government is None:

@@ -1,4 +1,4 @@
-"""Which changes from one government to the next are valid.
+"""Checks that the change from one government to the next is valid.
 
 The core makes new governments with functions of its own. This module shares no code with them, so a
 mistake is only missed if it was made twice.
@@ -37,7 +37,7 @@ def change_between(before: Government, after: Government, size: int, floor: int)
     if after.number <= before.number:
         raise InvalidChange(f"number {after.number} does not exceed {before.number}")
     if len(after.majority) != after.quorum:
-        raise InvalidChange(f"{after.majority} is no smallest strict majority")
+        raise InvalidChange(f"{after.majority} is not a minimal strict majority")
     for id, citizen in before.citizens.items():
         other = after.citizens.get(id, citizen)
         if other != citizen or after.arrived.get(id, before.arrived[id]) != before.arrived[id]:
@@ -55,7 +55,7 @@ def change_between(before: Government, after: Government, size: int, floor: int)
     ):
         return "election"
     if change is None:
-        raise InvalidChange("more than one change, or none")
+        raise InvalidChange("the governments differ by several changes, or by none")
     seats, grown = len(before.parliament), len(after.parliament) - len(before.parliament)
     had_state = _common(before.acclimated, tuple(after.citizens))
     got_state = [id for id in after.acclimated if id not in had_state]
@@ -85,7 +85,7 @@ def change_between(before: Government, after: Government, size: int, floor: int)
             after.acclimated == (*had_state, *got_state)
             and (len(got_state) == 1 if change == "acclimate" else got_state in ([], arrivals))
         ),
-        "who comes is said to come now": all(
+        "newcomers arrive at this position": all(
             after.arrived[id] == after.position for id in arrivals
         ),
     }

@@ -118,7 +118,8 @@ class Chosen(CitizensChecker):
 
 
 class NothingLost(Checker):
-    """An acknowledged entry is what the client proposed, and every longer log contains it."""
+    """An acknowledged entry is the one that the client proposed, and every longer log contains
+    it."""
 
     name = "no acknowledged entry is lost"
 
@@ -370,5 +371,5 @@ class Stamps(Checker):
 
 def _describe(entry: Entry) -> str:
     """An entry as text: its position, its body, and the position before it."""
-    what = entry.body if entry.position.entry else describe_government(entry.body)
-    return f"{entry.position} {what} after {entry.previous}"
+    body = entry.body if entry.position.entry else describe_government(entry.body)
+    return f"{entry.position} {body} after {entry.previous}"

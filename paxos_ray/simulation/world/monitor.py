@@ -1,6 +1,6 @@
-"""Informs checkers of changes in citizens.
+"""Notifies checkers of changes in citizens.
 
-Checkers never forget a citizen: what it committed before it died still counts.
+Checkers never forget a citizen: the entries that it committed before it died still count.
 """
 
 from __future__ import annotations
@@ -29,6 +29,7 @@ class Violation(Exception):
 class GlobalLog:
     """The common log: all entries that any citizen has committed.
 
+    `entries` has them by position, in the order of the log, and `chain` their positions.
     `acknowledged` is the highest position that was reported to a client as committed or confirmed.
     `states` has the application's state at each position, `changes` counts changes of government by
     name.
@@ -73,8 +74,8 @@ class Checker:
         raise Violation(self.name, detail)
 
     def first_commit(self, citizen: SimulatedCitizen, entry: Entry) -> None:
-        """`citizen` is the first citizen that has committed an entry at this position. The history
-        does not contain it yet."""
+        """`citizen` is the first citizen that has committed an entry at this position. The global
+        log does not contain it yet."""
 
     def repeated_commit(self, citizen: SimulatedCitizen, entry: Entry, known: Entry) -> None:
         """`citizen` has committed `entry`, where another citizen has committed the object
@@ -115,12 +116,11 @@ EVENTS = (
     "trimmed",
     "settled",
 )
-"""The events that checkers are informed of, each by the method of that name."""
+"""The events that checkers are notified of, each through the method of that name."""
 
 
 class Monitor:
-    """Compares citizens with their last known state, and informs the checkers of what has
-    changed."""
+    """Compares citizens with their last known state, and notifies the checkers of the changes."""
 
     def __init__(self, global_log: GlobalLog, checkers: Sequence[Checker]) -> None:
         self.global_log = global_log
@@ -135,7 +135,7 @@ class Monitor:
         }
 
     def _notify(self, event: str, *arguments: object) -> None:
-        """Inform the checkers that override the method for this event."""
+        """Notify the checkers that override the method for this event."""
         for listener in self._listeners[event]:
             listener(*arguments)
 

@@ -1,8 +1,8 @@
 """A random network. Each request and each reply is lost, duplicated and delayed independently.
 
-A carrier sends the requests of a pulse and collects the replies. It may be slow, or die before it
-has sent all requests or returned the replies. Messages to a paused citizen wait. Partitions are
-one-way; one in both directions consists of two.
+A carrier is the simulated relay of one pulse: it sends the requests and collects the replies. It
+may be slow, or die before it has sent all requests or returned the replies. Messages to a paused
+citizen wait. Partitions are one-way; one in both directions consists of two.
 """
 
 from __future__ import annotations
@@ -115,7 +115,7 @@ class Network:
         for action, arguments in self._held.pop(id, ()):
             self._clock.after(0, action, *arguments)
 
-    # -- losses by hand ------------------------------------------------------------------
+    # -- injected losses -----------------------------------------------------------------
 
     def lose_carriers(self) -> None:
         """Kill all carriers, as when the coordinator dies. Requests that were sent still arrive."""

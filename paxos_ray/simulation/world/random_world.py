@@ -1,9 +1,11 @@
-"""An island in virtual time with a random network, as Ray's actors and the coordinator form it."""
+"""An island in virtual time with a random network, which stands for Ray and the relay."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
 from random import Random
+
+from typing_extensions import override
 
 from paxos_ray.core.describe import describe_replies, describe_reply, describe_request
 from paxos_ray.core.government import Government
@@ -22,7 +24,7 @@ from paxos_ray.simulation.world.network import Network, NetworkConditions
 class RandomWorld(World):
     """Citizens that tick by their own clocks, and the network between them.
 
-    `digest` depends on all that has happened, in order. Three limits can be set: a clock is ahead
+    `digest` is a hash of all events, in order. Three limits can be set: a clock is ahead
     by up to `skew_ms`, a tick is late by up to `late_ms`, a snapshot takes up to twice `load_ms`.
     """
 
@@ -46,8 +48,8 @@ class RandomWorld(World):
         self.inputs = 0
         self.digest = 0
 
+    @override
     def log_command(self, command: str, *arguments: object) -> None:
-        """See `World.log_command`."""
         if self.trace:
             self.trace(f"-> {command} {' '.join(map(str, arguments))}")
 
@@ -63,11 +65,11 @@ class RandomWorld(World):
         return sorted(leaders, key=_government_number)
 
     def durable_government(self, citizen: SimulatedCitizen) -> Government | None:
-        """The government that `citizen` would know after its process ended and started again; None
-        if processes do not start again here."""
+        """The government that `citizen` would know after a restart; None if this world has no
+        restarts."""
 
+    @override
     def stop(self, citizen: SimulatedCitizen) -> None:
-        """See `World.stop`."""
         super().stop(citizen)
         if citizen.paused:
             self.resume(citizen)
@@ -78,7 +80,7 @@ class RandomWorld(World):
         self.network.hold(citizen.id)
 
     def resume(self, citizen: SimulatedCitizen) -> None:
-        """Resume a citizen that was paused, and deliver what has waited."""
+        """Resume a citizen that was paused, and deliver the messages that have waited."""
         citizen.paused = False
         self.network.release(citizen.id)
         if citizen.alive:

@@ -172,7 +172,7 @@ def test_a_difference_counts_more_than_a_refusal(program: Any, recorded: Path) -
     (recorded / "foreign.jsonl").write_text("hello\n")
     ran = program("replay", recorded)
     assert ran.code == 1
-    assert "foreign.jsonl, line 1: this is no paxos_ray record" in ran.err
+    assert "foreign.jsonl, line 1: the file is not a paxos_ray record" in ran.err
 
 
 def test_links_are_followed_but_each_folder_is_read_once(

@@ -19,21 +19,23 @@ def linearizable(history: Sequence[Operation], model: Model) -> bool:
     unknown = [operation for operation in history if operation.returned is None]
     return any(
         explains(order, model)
-        for many in range(len(unknown) + 1)
-        for some in combinations(unknown, many)
-        for order in permutations([*returned, *some])
+        for count in range(len(unknown) + 1)
+        for chosen in combinations(unknown, count)
+        for order in permutations([*returned, *chosen])
     )
 
 
 def explains(order: Sequence[Operation], model: Model) -> bool:
     state = model.initial
-    for place, operation in enumerate(order):
-        for later in order[place + 1 :]:
+    for index, operation in enumerate(order):
+        for later in order[index + 1 :]:
             if later.returned is not None and later.returned < operation.invoked:
                 return False
         state, result = model.step(state, operation.method, operation.arguments)
-        told = operation.result
-        if operation.returned is not None and (result != told or type(result) is not type(told)):
+        recorded = operation.result
+        if operation.returned is not None and (
+            result != recorded or type(result) is not type(recorded)
+        ):
             return False
     return True
 
@@ -49,20 +51,20 @@ def orderable(
     `needed` must be included; each takes effect at `begin` or later. `needed` takes a call and the
     time of its return."""
     must = [call.returned is not None and needed(call, call.returned) for call in calls]
-    everything = sum(1 << place for place, needed in enumerate(must) if needed)
+    everything = sum(1 << index for index, needed in enumerate(must) if needed)
 
     @cache
     def explained(done: int, state: Hashable) -> bool:
         if done & everything == everything:
             return True
-        left = [place for place in range(len(calls)) if not done >> place & 1]
-        until = min(calls[place].returned or 0 for place in left if must[place])
-        for place in left:
-            call = calls[place]
+        left = [index for index in range(len(calls)) if not done >> index & 1]
+        until = min(calls[index].returned or 0 for index in left if must[index])
+        for index in left:
+            call = calls[index]
             if max(call.invoked, begin) <= until:
                 after, result = model.step(state, call.method, call.arguments)
                 fits = type(result) is type(call.result) and result == call.result
-                if (call.returned is None or fits) and explained(done | 1 << place, after):
+                if (call.returned is None or fits) and explained(done | 1 << index, after):
                     return True
         return False
 

@@ -36,9 +36,9 @@ def attempt(*operation_ids: tuple[Position, int], result: int | None = None) -> 
 def test_a_duplicate_is_applied_once() -> None:
     replay = ReferenceReplay(log(batch(FIRST, 1), batch(FIRST, 1, 2)))
     assert replay.states == {"x": 2}
-    told = [attempt((FIRST, 1), result=1), attempt((FIRST, 2), result=2)]
-    assert find_violations(replay, told) == []
-    assert find_violations(replay, [told[0], attempt((FIRST, 2))]) == []
+    correct = [attempt((FIRST, 1), result=1), attempt((FIRST, 2), result=2)]
+    assert find_violations(replay, correct) == []
+    assert find_violations(replay, [correct[0], attempt((FIRST, 2))]) == []
 
 
 def test_a_gap_and_an_expired_session_apply_nothing() -> None:
@@ -53,13 +53,13 @@ def test_faults_are_described() -> None:
     replay = ReferenceReplay(log(batch(FIRST, 1), batch(SECOND, 1)))
     once = attempt((FIRST, 1), result=1), attempt((SECOND, 1), result=2)
     assert find_violations(replay, once) == []
-    for attempts, says in (
+    for attempts, message in (
         ([attempt((FIRST, 1), (SECOND, 1))], "is applied 2 times, at 1/3, 1/4"),
         ([*once, attempt((FIRST, 2), result=3)], "was acknowledged and is not applied"),
-        ([once[0], attempt((SECOND, 1), result=1)], "1 was told, 2 is right"),
-        ([once[0]], "is of nobody"),
+        ([once[0], attempt((SECOND, 1), result=1)], "returned 1 instead of 2"),
+        ([once[0]], "belongs to no client"),
         ([replace(once[0], call=("y", "increment", (1,))), once[1]], "is in the log as"),
         ([*once, attempt((FIRST, 1))], "were both sent as 1 of session 1/1"),
     ):
         (fault,) = find_violations(replay, attempts)
-        assert says in fault
+        assert message in fault

@@ -61,9 +61,9 @@ def test_a_stale_read_is_the_shortest_window() -> None:
     assert window.operations == (history[2],)
     assert window.culprit == history[2]
     assert window.states == (2,)
-    told = str(window)
-    assert "possible states at 5: 2" in told
-    assert "> b  x.value()  1" in told
+    text = str(window)
+    assert "possible states at 5: 2" in text
+    assert "> b  x.value()  1" in text
 
 
 def test_the_window_of_a_lost_increment_has_the_calls_open_meanwhile() -> None:
@@ -121,7 +121,7 @@ def test_malformed_histories_are_refused() -> None:
         check([inc("a", 1, 5, 4, 1)])
     with pytest.raises(InvalidHistory, match="missing"):
         check([read("a", 0, 2, 0)._replace(invoked=None)])  # type: ignore[arg-type]
-    with pytest.raises(InvalidHistory, match="named by a text, not 7"):
+    with pytest.raises(InvalidHistory, match="must be a string, not 7"):
         check([inc("a", 1, 1, 2, 1), inc("a", 1, 1, 2, 1)._replace(object=7)])  # type: ignore[arg-type]
     with pytest.raises(InvalidHistory, match="no decrement"):
         check([op("a", "decrement 1", 1, 2, 1)])
@@ -167,7 +167,7 @@ def test_the_recorder_orders_what_one_process_does() -> None:
 
 @pytest.mark.parametrize("increments", [(1, 1, 2, 3, -1), (1, -1)])
 def test_many_calls_that_add_and_take_away_need_few_steps(increments: tuple[int, ...]) -> None:
-    history = benchmark.global_log(calls=3_000, unknown=0.05, increments=increments)
+    history = benchmark.history(calls=3_000, unknown=0.05, increments=increments)
     assert check(history, limit=700_000) is None
 
 
@@ -270,11 +270,11 @@ def test_verdict_and_window_are_right_for_thousands_of_small_histories(
         assert (window is None) == right, seed
         if window is not None:
             refused += 1
-            is_true(window, history, model)
+            check_window(window, history, model)
     assert 750 < refused < 2_250
 
 
-def is_true(window: Window, history: list[Operation], model: CounterModel) -> None:
+def check_window(window: Window, history: list[Operation], model: CounterModel) -> None:
     """Check what the docstring of `Window` promises, as far as it can be tried."""
     begin, end = window.culprit.invoked, window.culprit.returned
     assert end is not None
@@ -299,11 +299,11 @@ def test_a_window_says_what_had_taken_effect_when_it_began() -> None:
     window = check(history)
     assert window is not None
     assert window.beginnings == ((-1, (down,)), (1, (up,)))
-    told = "possible states at 9: -1 after c1: x.increment(-1); 1 after c3: x.increment(1)"
-    assert told in str(window)
-    told = str(check([history[0], *history[2:]]))
-    assert "possible states at 9: -1\n" in told
-    assert "c1" not in told, "it is spent"
+    text = "possible states at 9: -1 after c1: x.increment(-1); 1 after c3: x.increment(1)"
+    assert text in str(window)
+    text = str(check([history[0], *history[2:]]))
+    assert "possible states at 9: -1\n" in text
+    assert "c1" not in text, "it is spent"
 
 
 def test_the_culprit_is_the_first_that_no_order_explains() -> None:

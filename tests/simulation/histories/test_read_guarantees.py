@@ -35,8 +35,8 @@ def test_an_older_answer_violates_a_guarantee(first: str, second: str, guarantee
     broken = check_sessions(history, result_of, writes=WRITES)
     assert broken is not None
     assert (broken.guarantee, broken.before, broken.after) == (guarantee, *history)
-    said = f"{guarantee}: a: sold.{first}() → 7; then a: sold.{second}() → 6"
-    assert str(broken) == said
+    message = f"{guarantee}: a: sold.{first}() → 7; then a: sold.{second}() → 6"
+    assert str(broken) == message
     history[1] = call(second, 3, 4, 7)
     assert check_sessions(history, result_of, writes=WRITES) is None
 

@@ -50,13 +50,13 @@ def test_a_scenario_shows_the_bug_that_it_guards_against(
     """The bug is planted after the island was founded: with some bugs, that would fail."""
     bug, scenario = BUGS[name], parse(path.read_text(), path.name)
     recorded = [block.outcome for block in scenario.paragraphs if block.outcome is not None]
-    told = outcomes(scenario, lenient=True)
+    actual = outcomes(scenario, lenient=True)
     if bug.early:
         bug.plant(monkeypatch)
-    assert next(told)[0] == recorded[0]
+    assert next(actual)[0] == recorded[0]
     if not bug.early:
         bug.plant(monkeypatch)
-    assert any(now != before for (now, _), before in zip(told, recorded[1:], strict=True))
+    assert any(now != before for (now, _), before in zip(actual, recorded[1:], strict=True))
 
 
 def test_every_bug_is_guarded_against() -> None:
@@ -64,7 +64,7 @@ def test_every_bug_is_guarded_against() -> None:
 
 
 @pytest.mark.parametrize(
-    ("text", "says"),
+    ("text", "message"),
     [
         ("", "story:1: the first paragraph must say what the scenario is for"),
         ("found a\n----\n", "story:1: the first paragraph must say what the scenario is for"),
@@ -73,14 +73,14 @@ def test_every_bug_is_guarded_against() -> None:
         ("why\n\nfound a\n----\na leads\n----\n", "story:6: a second ---- in one block"),
     ],
 )
-def test_a_malformed_file_is_refused_with_its_line(text: str, says: str) -> None:
+def test_a_malformed_file_is_refused_with_its_line(text: str, message: str) -> None:
     with pytest.raises(ScenarioError) as raised:
         parse(text, "story")
-    assert str(raised.value).startswith(says)
+    assert str(raised.value).startswith(message)
 
 
 @pytest.mark.parametrize(
-    ("line", "says"),
+    ("line", "message"),
     [
         ("conjure a", "there is no command conjure"),
         ("found", "missing a required argument: 'id'. `found ID"),
@@ -89,7 +89,7 @@ def test_a_malformed_file_is_refused_with_its_line(text: str, says: str) -> None
             "found a color=red",
             "argument 'color'. `found ID [seed=N] [ahead=MS]`",
         ),
-        ("join b seed=red", "red is no whole number"),
+        ("join b seed=red", "red is not an integer"),
         ("settings ping=5", "settings must come first"),
         ('enqueue a "x', "No closing quotation"),
         ("tick z", "there is no citizen z"),
@@ -109,12 +109,12 @@ def test_a_malformed_file_is_refused_with_its_line(text: str, says: str) -> None
         ("anew now", "too many positional arguments"),
     ],
 )
-def test_an_invalid_step_is_refused_with_its_line(line: str, says: str) -> None:
+def test_an_invalid_step_is_refused_with_its_line(line: str, message: str) -> None:
     scenario = parse(f"why\n\nfound a\n{line}\n----\n", "story")
     with pytest.raises(ScenarioError) as raised:
         perform(scenario)
     assert str(raised.value).startswith("story:4: ")
-    assert says in str(raised.value)
+    assert message in str(raised.value)
 
 
 def test_invalid_settings_are_refused_with_the_line() -> None:

@@ -1,4 +1,4 @@
-"""A stage repeats every schedule of a simulated island, from its commands."""
+"""A scripted world repeats every schedule of a simulated island, from its commands."""
 
 from __future__ import annotations
 

@@ -44,14 +44,14 @@ def test_a_run_does_not_depend_on_the_process(hash_seed: str) -> None:
         "from paxos_ray.simulation.seeds import run_schedule\n"
         f"print([run_schedule(seed).digest for seed in range({len(SAME)})])"
     )
-    told = subprocess.run(
+    output = subprocess.run(
         [sys.executable, "-c", code],
         env={"PYTHONHASHSEED": hash_seed, "PYTHONPATH": ":".join(sys.path)},
         capture_output=True,
         text=True,
         check=True,
     )
-    assert told.stdout.strip() == str([run_schedule(seed).digest for seed in SAME])
+    assert output.stdout.strip() == str([run_schedule(seed).digest for seed in SAME])
 
 
 def test_a_small_swarm_holds_and_does_all_it_should() -> None:
@@ -98,15 +98,15 @@ def test_an_error_in_the_core_fails_the_schedule(monkeypatch: pytest.MonkeyPatch
     assert "planted" in summary.detail
 
 
-def test_a_trace_tells_every_event_in_one_line() -> None:
+def test_a_trace_has_one_line_for_each_event() -> None:
     lines: list[str] = []
     summary = run_schedule(0, note=lines.append)
     assert summary == run_schedule(0)
     assert len(lines) > summary.inputs / 2
     assert not any("\n" in line for line in lines)
-    told = "\n".join(lines)
+    output = "\n".join(lines)
     for word in ("Synchronize", "Write", "Received", "sends", "reports", "nemesis"):
-        assert word in told
+        assert word in output
 
 
 def test_the_number_of_processes_does_not_change_the_results() -> None:

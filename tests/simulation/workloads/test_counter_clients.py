@@ -1,4 +1,4 @@
-"""Customers of a simulated island get right answers, and planted bugs are found."""
+"""Simulated clients of counters get right answers, and planted bugs are found."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from paxos_ray.simulation.workloads.replica_application import ReplicaApplicatio
 Replace = Callable[[Any, str, Any], None]
 
 
-def test_customers_calls_are_linearizable_and_applied_once() -> None:
+def test_the_calls_are_linearizable_and_applied_once() -> None:
     acknowledged = unknown = sessions = repeated = 0
     for seed in range(40):
         schedule = CounterSchedule(seed)
@@ -167,7 +167,7 @@ def test_a_planted_bug_is_found(
         if failure is not None:
             assert failure in found_by, f"seed {seed}: {failure}"
             return
-    pytest.fail("nobody noticed")
+    pytest.fail("no schedule found the bug")
 
 
 def test_a_history_alone_shows_a_lost_increment(monkeypatch: pytest.MonkeyPatch) -> None:

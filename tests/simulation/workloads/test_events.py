@@ -14,7 +14,7 @@ from paxos_ray.simulation.workloads.replica_application import EVENT_BYTES, Repl
 
 
 def test_all_citizens_publish_the_same_events_also_after_a_snapshot() -> None:
-    told = late = let_go = 0
+    published = late = trimmed = 0
     for seed in range(12):
         schedule = ObjectSchedule(seed)
         assert schedule.run().failure is None
@@ -23,12 +23,12 @@ def test_all_citizens_publish_the_same_events_also_after_a_snapshot() -> None:
             for citizen in schedule.world.living()
             if isinstance(citizen.application, ReplicaApplication) and citizen.stateful
         ]
-        told += sum(len(ring.groups()) for ring in rings)
+        published += sum(len(ring.groups()) for ring in rings)
         late += len({ring.earliest for ring in rings}) > 1
-        let_go += any(ring.weight > EVENT_BYTES - 2_000 for ring in rings)
-    assert told > 150
+        trimmed += any(ring.weight > EVENT_BYTES - 2_000 for ring in rings)
+    assert published > 150
     assert late > 6, "citizens began at different places"
-    assert let_go > 3, "more was told than is kept"
+    assert trimmed > 3, "more was published than is kept"
 
 
 def test_other_events_are_found(monkeypatch: pytest.MonkeyPatch) -> None:

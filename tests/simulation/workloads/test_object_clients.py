@@ -1,4 +1,4 @@
-"""Customers of replicated objects get right answers, and planted bugs are found."""
+"""Simulated clients of replicated objects get right answers, and planted bugs are found."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ from tests.support.object_invariants import broken
 SEEDS = 56
 
 
-def test_customers_of_objects_get_right_answers() -> None:
+def test_clients_of_objects_get_right_answers() -> None:
     used: Counter[str] = Counter()
     bank: Counter[str] = Counter()
     ended: Counter[str] = Counter()
@@ -54,7 +54,7 @@ def test_customers_of_objects_get_right_answers() -> None:
                 bank[attempt.result.error if refusal else attempt.call[1]] += 1
         replay = Replay(schedule.global_log.entries[p] for p in schedule.global_log.chain)
         ended.update(ending.method for ending in replay.endings)
-        keeps_its_promises(schedule, replay)
+        check_invariants(schedule, replay)
     least = {
         machine.kind: 20 if machine.kind in HIGHEST_LEVEL_KINDS else 100 for machine in STANDARD
     }
@@ -67,8 +67,8 @@ def test_customers_of_objects_get_right_answers() -> None:
     assert refused > 50
 
 
-def keeps_its_promises(schedule: ObjectSchedule, replay: Replay) -> None:
-    """Check what each kind of object promises. The models alone could have the same mistake."""
+def check_invariants(schedule: ObjectSchedule, replay: Replay) -> None:
+    """Check the guarantees of each kind of object. The models alone could have the same mistake."""
     items: frozenset[int] = frozenset()
     if "queue" in replay.kinds:
         dead = frozenset(item[0] for item in replay.query("queue", "dead"))
@@ -99,7 +99,7 @@ class Bug(NamedTuple):
     the method's source."""
 
     seed: int
-    what: str
+    description: str
     owner: type
     method: str
     rule: str
@@ -116,7 +116,7 @@ class Bug(NamedTuple):
 BUGS = {
     "session_keeps_its_grants": Bug(
         1,
-        "What a session holds outlives it.",
+        "The grants of a session outlive it.",
         ObjectRegistry,
         "session_ended",
         "if names or self._curious:",
@@ -124,26 +124,26 @@ BUGS = {
     ),
     "closed_session_goes_on": Bug(
         6,
-        "A client that ends its session keeps what it holds.",
+        "A client that ends its session keeps its grants.",
         Sessions,
         "close",
         "self._open.pop(name, None) is not None",
         "False",
     ),
     "leases_never_end": Bug(
-        2, "Nobody looks at the time.", ObjectRegistry, "tick", "due <= stamp", "False"
+        2, "Leases and timers never end.", ObjectRegistry, "tick", "due <= stamp", "False"
     ),
     "ticks_after_the_entry": Bug(
         78,
-        "What is due at a stamp is there still for the entry of that stamp.",
+        "A lease that ends at a stamp still holds for the entry with that stamp.",
         ObjectRegistry,
         "tick",
         "due <= stamp",
         "due < stamp",
     ),
-    "line_is_passed": Bug(
+    "wait_queue_is_passed": Bug(
         18,
-        "Who asks gets what is free, though others wait.",
+        "A new request gets free permits although others wait.",
         Grants,
         "ask",
         "not self.waiting and",
@@ -151,7 +151,7 @@ BUGS = {
     ),
     "last_come_first_served": Bug(
         5,
-        "The line is served from its end.",
+        "The wait queue is served from its end.",
         Grants,
         "serve",
         "self.waiting.first()",
@@ -159,7 +159,7 @@ BUGS = {
     ),
     "anybody_releases": Bug(
         60,
-        "A lock is given back by who has lost it.",
+        "A session can release the grant of another.",
         Grants,
         "mine",
         "grant.session == context.session",
@@ -167,7 +167,7 @@ BUGS = {
     ),
     "cancel_of_a_grant_takes_it": Bug(
         5,
-        "A cancel that comes too late answers as one in time.",
+        "A cancel that comes too late is reported as successful.",
         LeasedObject,
         "cancel",
         "return self._granted",
@@ -183,7 +183,7 @@ BUGS = {
     ),
     "due_lost_in_a_snapshot": Bug(
         5,
-        "Who has loaded a snapshot knows of no leases.",
+        "A citizen that has loaded a snapshot knows of no leases.",
         Grants,
         "load",
         "self._lease(number, expires)",
@@ -191,7 +191,7 @@ BUGS = {
     ),
     "item_done_by_an_old_delivery": Bug(
         37,
-        "Who has lost an item to another acknowledges it all the same.",
+        "A session can acknowledge the delivery of another.",
         Queue,
         "_mine",
         "taken is not None and taken[0] == context.session",
@@ -199,7 +199,7 @@ BUGS = {
     ),
     "item_lost_with_its_taker": Bug(
         1,
-        "What a session had taken goes with it.",
+        "The items that a session has taken are lost when it ends.",
         Items,
         "_put_back",
         "self._store(id, item, due)",
@@ -207,7 +207,7 @@ BUGS = {
     ),
     "priorities_forgotten": Bug(
         1,
-        "Items line up by age alone.",
+        "Items are ordered by age alone.",
         Items,
         "_store",
         "self._ready[item[1], id]",
@@ -263,7 +263,7 @@ BUGS = {
     ),
     "gathering_opens_early": Bug(
         25,
-        "One that has gone counts as there.",
+        "A party that has left still counts.",
         Barrier,
         "arrive",
         "len(self._waiting) == parties",
@@ -271,7 +271,7 @@ BUGS = {
     ),
     "version_not_compared": Bug(
         1,
-        "A put is made whatever has happened to the key.",
+        "A conditional put ignores the version of the key.",
         Map,
         "put_if_version",
         "self._version(key) != version",
@@ -279,7 +279,7 @@ BUGS = {
     ),
     "raised_and_not_undone": Bug(
         3,
-        "What a method did before it raised stays.",
+        "The changes of a method that raises are not undone.",
         LocalRunner,
         "_try",
         "self._undo.roll_back(record, failure, context.position)",
@@ -287,23 +287,23 @@ BUGS = {
     ),
     "journal_lost_in_a_snapshot": Bug(
         98,
-        "A newcomer is given the last checkpoint, and not what was done since.",
+        "A snapshot has the last checkpoint, but not the calls since.",
         DeployedObject,
         "snapshot",
         "self.checkpoints.journal.copy()",
         "[]",
     ),
-    "done_again_elsewhere": Bug(
+    "replayed_at_another_index": Bug(
         88,
-        "What is done again is told another place in the log than it had.",
+        "A replayed call gets another index in its entry than it had.",
         checkpoints,
         "context_of",
         "index=index",
         "index=index + 1",
     ),
-    "done_again_at_another_time": Bug(
+    "replayed_at_another_time": Bug(
         173,
-        "What is done again is told another time than it was.",
+        "A replayed call gets another stamp than it had.",
         checkpoints,
         "context_of",
         "Position(*position), stamp,",
@@ -311,18 +311,18 @@ BUGS = {
     ),
     "hook_not_in_the_journal": Bug(
         8,
-        "What the island had an object do is not done again.",
+        "Calls of hooks are not replayed.",
         ReplayUndo,
         "commit",
         "self._hash_before = None",
         "if record[0] != 'call': return",
     ),
-    "chance_the_same_for_all_of_an_entry": Bug(
+    "same_id_for_all_calls_of_an_entry": Bug(
         3, "Two calls of a batch get the same id.", Context, "fresh_id", "{drawn.index}", "0"
     ),
     "left_in_the_set": Bug(
         13,
-        "A value that was removed from a set counts as there.",
+        "A value that was removed from a set still counts as a member.",
         Set,
         "remove",
         "self._numbers.pop(_key(value), None)",
@@ -354,7 +354,7 @@ BUGS = {
     ),
     "upgraded_from_an_old_state": Bug(
         88,
-        "What was done since the last checkpoint is lost by an upgrade.",
+        "An upgrade loses the calls since the last checkpoint.",
         DeployedObject,
         "packed_for_upgrade",
         "not self.checkpoints.journal",
@@ -370,7 +370,7 @@ BUGS = {
     ),
     "any_class_is_the_same": Bug(
         13,
-        "Nobody looks which class is deployed already.",
+        "A deployment is accepted although the object has another class.",
         ObjectRegistry,
         "_deploy",
         "existing.code.fingerprint == fingerprint",
@@ -383,4 +383,4 @@ BUGS = {
 def test_a_planted_bug_is_found(bug: Bug, monkeypatch: pytest.MonkeyPatch) -> None:
     assert run_objects(bug.seed).failure is None, "without the bug, too"
     bug.plant(monkeypatch)
-    assert run_objects(bug.seed).failure is not None, f"nobody noticed: {bug.what}"
+    assert run_objects(bug.seed).failure is not None, f"not caught: {bug.description}"

@@ -74,4 +74,4 @@ def test_a_planted_bug_is_found(
         if failure is not None:
             assert failure in found_by, f"seed {seed}: {failure}"
             return
-    pytest.fail("nobody noticed")
+    pytest.fail("no schedule found the bug")

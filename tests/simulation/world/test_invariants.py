@@ -23,7 +23,7 @@ FOUNDED = changes.found(Citizen(id="a", properties={}, cookie="island"))
 
 
 class Forger:
-    """A history of one government and two entries, and inhabitants that report false events."""
+    """A history of one government and two entries, and citizens that report false events."""
 
     def __init__(self) -> None:
         self.global_log = GlobalLog()
@@ -77,8 +77,8 @@ class Forger:
         """Let `citizen` report the outcome of a ticket."""
         self.monitor.settled(citizen, OpenTicket(kind, subject, 1, 0), position)
 
-    def tell(self, method: str, *arguments: Any) -> None:
-        """Inform all checkers of an event."""
+    def notify(self, method: str, *arguments: Any) -> None:
+        """Notify all checkers of an event."""
         for checker in self.monitor.checkers:
             getattr(checker, method)(*arguments)
 
@@ -123,25 +123,25 @@ def test_two_logs(forger: Forger) -> None:
     caught("one log", lambda: forger.commit(forger.b, forger.first, forger.second, fork))
     gap = Entry(Position(1, 9), Position(1, 8), 30, b"gap")
     caught("one log", lambda: forger.commit(forger.a, gap))
-    caught("one log", lambda: forger.tell("log_moved", forger.a, Position(1, 2), Position(1, 1)))
+    caught("one log", lambda: forger.notify("log_moved", forger.a, Position(1, 2), Position(1, 1)))
 
 
 def test_two_registers_of_one_ballot(forger: Forger) -> None:
     ballot = Ballot(2, "b")
     forger.a.promised = forger.b.promised = ballot
     entry = Entry(Position(2, 1), Position(1, 2), 30, b"x")
-    forger.tell("accepted", forger.a, None, Register(ballot, (entry,)))
-    forger.tell("accepted", forger.b, None, Register(ballot, (entry._replace(),)))
+    forger.notify("accepted", forger.a, None, Register(ballot, (entry,)))
+    forger.notify("accepted", forger.b, None, Register(ballot, (entry._replace(),)))
     other = Register(ballot, (entry._replace(body=b"y"),))
-    caught("same ballot, same register", lambda: forger.tell("accepted", forger.b, None, other))
+    caught("same ballot, same register", lambda: forger.notify("accepted", forger.b, None, other))
 
 
 def test_a_register_that_the_log_has_left(forger: Forger) -> None:
     entry = Entry(Position(2, 0), Position(1, 1), 30, FOUNDED)
     register = Register(Ballot(2, "b"), (entry,))
-    forger.tell("holds_accepted", forger.a, register, Position(1, 1))
+    forger.notify("holds_accepted", forger.a, register, Position(1, 1))
     left = "registers follow the log"
-    caught(left, lambda: forger.tell("holds_accepted", forger.a, register, Position(1, 2)))
+    caught(left, lambda: forger.notify("holds_accepted", forger.a, register, Position(1, 2)))
 
 
 def test_a_commit_that_too_few_have_recorded(forger: Forger) -> None:
@@ -182,7 +182,9 @@ def test_a_stale_read(forger: Forger) -> None:
 
 def test_two_states_at_one_position(forger: Forger) -> None:
     forger.a.application.restore(Snapshot(Position(1, 2), 7, 7))
-    caught("one state", lambda: forger.tell("log_moved", forger.a, Position(1, 1), Position(1, 2)))
+    caught(
+        "one state", lambda: forger.notify("log_moved", forger.a, Position(1, 1), Position(1, 2))
+    )
 
 
 def test_a_government_that_cannot_follow(forger: Forger) -> None:
@@ -205,16 +207,16 @@ def test_a_citizen_vanishes(forger: Forger) -> None:
 
 def test_a_promised_ballot_goes_down(forger: Forger) -> None:
     kept = "promises are kept"
-    caught(kept, lambda: forger.tell("promised", forger.a, Ballot(3, "a"), Ballot(2, "b")))
+    caught(kept, lambda: forger.notify("promised", forger.a, Ballot(3, "a"), Ballot(2, "b")))
     register = Register(Ballot(9, "b"), (forger.third,))
     positions = invariants.Positions(forger.global_log)
     caught(kept, lambda: positions.accepted(forger.a, None, register))
 
 
 def test_a_trim_point_that_too_few_have_reached(forger: Forger) -> None:
-    forger.tell("trimmed", forger.a, Position(1, 1))
+    forger.notify("trimmed", forger.a, Position(1, 1))
     forger.a.stateful = False
-    caught("minimum", lambda: forger.tell("trimmed", forger.a, Position(1, 2)))
+    caught("minimum", lambda: forger.notify("trimmed", forger.a, Position(1, 2)))
 
 
 def test_a_change_that_was_not_made(forger: Forger) -> None:

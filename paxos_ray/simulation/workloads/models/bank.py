@@ -1,8 +1,8 @@
 """The model of `simulation.workloads.bank`, as an example of an object of a user's class.
 
-It is an instance of the class itself: what that does as a plain Python object is right. Only what a
-method learns from its context is implemented again: ids and random numbers depend on the position
-of the call in the log.
+It is an instance of the class itself: its behaviour as a plain Python object is the reference. Only
+the context of a method is implemented again: ids and random numbers depend on the position of the
+call in the log.
 """
 
 from __future__ import annotations
@@ -11,6 +11,8 @@ from copy import deepcopy
 from hashlib import sha256
 from random import Random
 from typing import Any
+
+from typing_extensions import override
 
 from paxos_ray.core.position import Position
 from paxos_ray.machines.context import within
@@ -32,10 +34,10 @@ class BankModel(ObjectModel):
     kind = NAME
     initial: Bank | None = None
 
+    @override
     def step(
         self, state: Bank | None, method: str, arguments: tuple[Any, ...]
     ) -> tuple[Bank | None, Any]:
-        """See `Model.step`."""
         context, *rest = arguments
         if method == "deploy":
             cls, accounts, each = rest
@@ -62,7 +64,7 @@ class BankModel(ObjectModel):
                 return state if after.holds.keys() == state.holds.keys() else after, None
             try:
                 return after, hashable(getattr(after, method)(*rest))
-            except Exception as error:  # noqa: BLE001 - whatever the class raises
+            except Exception as error:  # noqa: BLE001 - any exception of the class
                 return state, Refusal(type(error).__name__)
 
     def due(self, state: Bank | None) -> list[tuple[int, Any]]:
@@ -78,12 +80,12 @@ def _upgraded(state: Bank, cls: str, migration: str) -> tuple[Bank, Any]:
         if migrate is not None:
             migrate(after)
         return after, True
-    except Exception as error:  # noqa: BLE001 - whatever the class raises
+    except Exception as error:  # noqa: BLE001 - any exception of the class
         return state, Refusal(type(error).__name__)
 
 
 class _MethodContext:
-    """What a method may use of its context."""
+    """The parts of a context that the bank's methods use."""
 
     def __init__(self, context: CallContext) -> None:
         self.stamp = context.stamp

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import Any, NamedTuple
 
+from typing_extensions import override
+
 from paxos_ray.simulation.histories.history import InvalidHistory
 from paxos_ray.simulation.workloads.models.model import (
     CONFIGURED_OTHERWISE,
@@ -26,8 +28,8 @@ class Party(NamedTuple):
 
 
 class BarrierState(NamedTuple):
-    """The state: how many gatherings have opened, the parties ordered by ticket, and whether the
-    gate is held."""
+    """The state: the number of gatherings that have opened, the parties ordered by ticket, and
+    whether the gate is held."""
 
     opened: int = 0
     parties: int = 0
@@ -42,10 +44,10 @@ class BarrierModel(ObjectModel):
     kind = "barrier"
     initial = BarrierState()
 
+    @override
     def step(
         self, state: BarrierState, method: str, arguments: tuple[Any, ...]
     ) -> tuple[BarrierState, Any]:
-        """See `Model.step`."""
         context, *rest = arguments
         match method, rest:
             case "session_ended", []:

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import Any, NamedTuple
 
+from typing_extensions import override
+
 from paxos_ray.simulation.histories.history import InvalidHistory
 from paxos_ray.simulation.workloads.models.model import (
     CONFIGURED_OTHERWISE,
@@ -53,10 +55,10 @@ class GrantsModel(ObjectModel):
         """See `ObjectModel.due`: leases."""
         return sorted((h.expires, h.number) for h in state.held if h.expires is not None)
 
+    @override
     def step(
         self, state: GrantsState, method: str, arguments: tuple[Any, ...]
     ) -> tuple[GrantsState, Any]:
-        """See `Model.step`."""
         context, *rest = arguments
         match method, rest:
             case "session_ended", []:
@@ -152,7 +154,7 @@ def free(state: GrantsState) -> int:
 
 
 def _fits(state: GrantsState, permits: int) -> bool:
-    """Whether so many permits can be granted now. A request to share a lock is for none."""
+    """Whether this number of permits can be granted now. A request to share a lock is for none."""
     if permits == 0:
         return free(state) > 0
     return permits <= free(state) and all(h.permits for h in state.held)

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
+from typing_extensions import override
+
 from paxos_ray.simulation.histories.history import InvalidHistory
 from paxos_ray.simulation.workloads.models.model import ObjectModel, Refusal, with_defaults
 
@@ -16,10 +18,10 @@ class ListModel(ObjectModel):
     kind = "list"
     initial = ()
 
+    @override
     def step(
         self, state: tuple[Any, ...], method: str, arguments: tuple[Any, ...]
     ) -> tuple[tuple[Any, ...], Any]:
-        """See `Model.step`."""
         match method, arguments[1:]:
             case "append", (value,):
                 return (*state, value), len(state) + 1
@@ -65,8 +67,8 @@ class SetModel(ObjectModel):
     kind = "set"
     initial = (0, ())
 
+    @override
     def step(self, state: Members, method: str, arguments: tuple[Any, ...]) -> tuple[Members, Any]:
-        """See `Model.step`."""
         last, members = state
         match method, arguments[1:]:
             case (("add" | "remove"), (value,)):

@@ -5,6 +5,8 @@ from __future__ import annotations
 import operator
 from typing import Any, NamedTuple
 
+from typing_extensions import override
+
 from paxos_ray.simulation.histories.history import InvalidHistory
 from paxos_ray.simulation.workloads.models.model import (
     READS,
@@ -54,10 +56,10 @@ class MapModel(ObjectModel):
         """See `ObjectModel.due`: times to live."""
         return sorted((pair.expires, key) for key, pair in state.pairs if pair.expires is not None)
 
+    @override
     def step(
         self, state: MapState, method: str, arguments: tuple[Any, ...]
     ) -> tuple[MapState, Any]:
-        """See `Model.step`."""
         context, *rest = arguments
         pairs = dict(state.pairs)
         seen = [_visible(pairs)]
@@ -66,7 +68,7 @@ class MapModel(ObjectModel):
             return state, result
         # A transaction may put a key and then delete it. The version has been returned, so it is
         # not used again.
-        changed = any(each != seen[0] for each in (*seen, _visible(pairs)))
+        changed = any(visible != seen[0] for visible in (*seen, _visible(pairs)))
         return MapState(state.revision + changed, tuple(sorted(pairs.items()))), result
 
 

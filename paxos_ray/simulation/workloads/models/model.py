@@ -87,7 +87,7 @@ class ObjectModel(ABC):
 
 
 def expired_keys(model: ObjectModel, state: Any, stamp: int) -> tuple[Any, ...]:
-    """The keys of what has ended at that stamp."""
+    """The keys from `due` that have ended at that stamp."""
     return tuple(key for due, key in model.due(state) if due <= stamp)
 
 

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import Any, NamedTuple
 
+from typing_extensions import override
+
 from paxos_ray.simulation.histories.history import InvalidHistory
 from paxos_ray.simulation.workloads.models.model import (
     CONFIGURED_OTHERWISE,
@@ -73,7 +75,7 @@ class QueueState(NamedTuple):
     last_item: int = 0
     items: tuple[Item, ...] = ()
     takers: tuple[Taker, ...] = ()
-    attempts: int | None = None  # how many an item has
+    attempts: int | None = None  # the limit for each item
     dead: tuple[Item, ...] = ()
     requests: tuple[ResultRequest, ...] = ()
 
@@ -90,12 +92,12 @@ class QueueModel(ObjectModel):
         numbered: list[Taker | ResultRequest] = [*state.takers, *state.requests]
         leases = sorted((n.expires, n.number) for n in numbered if n.expires is not None)
         delays = [(i.due, ("item", i.id)) for i in state.items if i.due is not None]
-        return sorted([*leases, *delays], key=lambda each: each[0])
+        return sorted([*leases, *delays], key=lambda pair: pair[0])
 
+    @override
     def step(
         self, state: QueueState, method: str, arguments: tuple[Any, ...]
     ) -> tuple[QueueState, Any]:
-        """See `Model.step`."""
         context, *rest = arguments
         if method in READS["queue"]:
             return state, _query(state, method, rest)
@@ -110,12 +112,12 @@ def _change(
     match method, rest:
         case "session_ended", []:
             state = _end(state, [t for t in state.takers if t.session == context.session])
-            requests = tuple(each for each in state.requests if each.session != context.session)
+            requests = tuple(r for r in state.requests if r.session != context.session)
             return state._replace(requests=requests), None
         case "over", [keys]:
             items = [_ready(i) if ("item", i.id) in keys else i for i in state.items]
             takers = [t for key in keys for t in state.takers if t.number == key and t.item]
-            requests = tuple(each for each in state.requests if each.number not in keys)
+            requests = tuple(r for r in state.requests if r.number not in keys)
             return _end(state._replace(items=tuple(items), requests=requests), takers), None
         case "configure", [limit]:
             if state.configured:
@@ -170,13 +172,13 @@ def _change(
                 state = _with(state, *(item._replace(attempts=0, reason=None) for item in chosen))
             return state, len(chosen)
         case "collect", [number, *give_up]:
-            owners = [each.session for each in state.requests if each.number == number]
+            owners = [r.session for r in state.requests if r.number == number]
             if owners not in ([], [None], [context.session]):
                 return state, NOT_HELD
             stays = owners == [None] or outcome(state, number)[0] in ("waiting", "dead")
             if stays and not any(give_up):
                 return state, outcome(state, number)
-            requests = tuple(each for each in state.requests if each.number != number)
+            requests = tuple(r for r in state.requests if r.number != number)
             return state._replace(requests=requests), outcome(state, number)
     return _finish(state, context, method, rest)
 
@@ -201,7 +203,7 @@ def _put(
 
 
 def _with(state: QueueState, *items: Item) -> QueueState:
-    """The state with these items, too."""
+    """The state with these items added."""
     return state._replace(items=tuple(sorted((*state.items, *items), key=lambda i: i[:2])))
 
 
@@ -226,10 +228,10 @@ def _finish(
         return _confirmed(state, takers[0]) if method == "confirm" else state, "taken"
     if others or not takers or not takers[0].item:
         return state, NOT_HELD
-    (item,) = (each for each in state.items if each.taker == number)
+    (item,) = (i for i in state.items if i.taker == number)
     without = state._replace(
-        items=tuple(each for each in state.items if each != item),
-        takers=tuple(each for each in state.takers if each != takers[0]),
+        items=tuple(i for i in state.items if i != item),
+        takers=tuple(t for t in state.takers if t != takers[0]),
     )
     match method, rest:
         case (("acknowledge" | "answer"), [_, *result]):
@@ -307,8 +309,8 @@ def _end(state: QueueState, takers: list[Taker]) -> QueueState:
     left = tuple(taker for taker in state.takers if taker not in takers)
     state = state._replace(takers=left)
     for taker in takers:
-        for item in [each for each in state.items if each.taker == taker.number]:
-            state = state._replace(items=tuple(each for each in state.items if each != item))
+        for item in [i for i in state.items if i.taker == taker.number]:
+            state = state._replace(items=tuple(i for i in state.items if i != item))
             back = item._replace(taker=None)
             if not taker.confirmed:
                 state = _with(state, back._replace(attempts=item.attempts - 1))
@@ -328,8 +330,8 @@ def _deliver_waiting(state: QueueState, context: CallContext) -> QueueState:
         taken = item._replace(attempts=item.attempts + 1, taker=taker.number)
         delivery = taker._replace(item=item.id, expires=stamp_after(context.stamp, taker.lease_ms))
         state = state._replace(
-            items=tuple(taken if each == item else each for each in state.items),
-            takers=tuple(delivery if each == taker else each for each in state.takers),
+            items=tuple(taken if i == item else i for i in state.items),
+            takers=tuple(delivery if t == taker else t for t in state.takers),
         )
 
 

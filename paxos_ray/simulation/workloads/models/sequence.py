@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
+from typing_extensions import override
+
 from paxos_ray.simulation.histories.history import InvalidHistory
 from paxos_ray.simulation.workloads.models.model import ObjectModel
 
@@ -14,8 +16,8 @@ class SequenceModel(ObjectModel):
     kind = "sequence"
     initial = 0
 
+    @override
     def step(self, state: int, method: str, arguments: tuple[Any, ...]) -> tuple[int, Any]:
-        """See `Model.step`."""
         match method, arguments[1:]:
             case "reserve", count:
                 return state + sum(count or [1]), state + 1
