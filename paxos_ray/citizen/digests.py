@@ -41,11 +41,7 @@ class DigestMaker:
         local = [deployed for deployed in large if deployed.process is None]
         states: Callable[[], Mapping[str, bytes]] = dict
         if local:
-            states = cache(
-                _start_in_fork(
-                    lambda: {deployed.name: deployed.digest_state() for deployed in local}
-                )
-            )
+            states = cache(_start_in_fork(partial(_state_digests, local)))
         self._large = [_LargeObjectDigest(deployed, states) for deployed in large]
 
     def make(self) -> Digests:
@@ -103,6 +99,10 @@ def _start_in_fork(work: Callable[[], _T]) -> Callable[[], _T]:
         return value
 
     return result
+
+
+def _state_digests(objects: Iterable[DeployedObject]) -> dict[str, bytes]:
+    return {deployed.name: deployed.digest_state() for deployed in objects}
 
 
 def _digests(replica: Replica, large: Iterable[DeployedObject]) -> Digests:

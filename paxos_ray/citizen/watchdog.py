@@ -56,7 +56,7 @@ class Watchdog:
                 stack = "".join(traceback.format_stack(frame, _LOGGED_FRAMES) if frame else ())
                 text = "%s of %r has not returned for %.0f s. It is at:\n%s"
                 log.warning(text, call.method, call.object, seconds, stack.rstrip())
-        self.stuck = max(stuck, key=lambda each: each.seconds, default=None)
+        self.stuck = max(stuck, key=lambda method: method.seconds, default=None)
 
     def run(self) -> None:
         """Take samples for ever."""

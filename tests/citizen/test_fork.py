@@ -39,9 +39,9 @@ def test_a_forked_copy_returns_its_result_or_its_error() -> None:
 
 def test_a_copy_whose_result_is_not_wanted_is_ended() -> None:
     before = _children(os.getpid())
-    made = start_in_fork(lambda: time.sleep(LIMIT_S) or b"")
+    wait = start_in_fork(lambda: time.sleep(LIMIT_S) or b"")
     (copy,) = _children(os.getpid()) - before
-    del made
+    del wait
     with pytest.raises(ProcessLookupError):
         os.kill(copy, 0)
 
@@ -78,9 +78,13 @@ def test_a_citizen_that_cannot_compute_digests_reports_none(
         monkeypatch.setattr("os.fork", no_process)
     else:
         monkeypatch.setattr(threading.Thread, "start", no_thread)
-    keeping, replica, position = Maintenance(lock := threading.Lock()), Replica(), Position(1, 1)
+    maintenance, replica, position = (
+        Maintenance(lock := threading.Lock()),
+        Replica(),
+        Position(1, 1),
+    )
     with lock:
-        keeping.audit(replica, position)
-        digests = keeping.audited(position, position)
+        maintenance.audit(replica, position)
+        digests = maintenance.audited(position, position)
         assert digests is not None and digests.parts == {}, "never"
-        assert keeping.audited(position, NOTHING) is None
+        assert maintenance.audited(position, NOTHING) is None

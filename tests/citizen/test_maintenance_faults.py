@@ -1,4 +1,4 @@
-"""Large objects in a citizen with many open files, with too many, and with errors in its upkeep."""
+"""Large objects in a citizen with many open files, with too many, and with failing maintenance."""
 
 from __future__ import annotations
 
@@ -115,17 +115,17 @@ def test_a_result_whose_files_cannot_be_received_is_an_error(free: int) -> None:
     ("broken", "moves"),
     [("os.fork", False), ("threading.Thread.start", False), ("threading.Thread.start", True)],
 )
-def test_an_unexpected_error_in_upkeep_changes_no_reply(
+def test_an_unexpected_error_in_maintenance_changes_no_reply(
     broken: str, moves: bool, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     monkeypatch.setattr(checkpoints, "SMALL_BYTES", 1_000)
     monkeypatch.setattr(checkpoints, "OWN_PROCESS_BYTES", 1_000 if moves else 1 << 30)
     monkeypatch.setattr(undo, "LONG_CALL_S", -1.0)  # small objects use a copy, too
     shop, lock = Shop(Chronicle()), threading.Lock()
-    upkeep = Maintenance(lock)
-    upkeep.adopt(shop.replica)
+    maintenance = Maintenance(lock)
+    maintenance.adopt(shop.replica)
     shop.deploy(Inventory, "a", each=0)
-    hosted = shop.replica.deployed("x")
+    deployed = shop.replica.deployed("x")
 
     def grow() -> None:
         shop.call("tag", "a", "x" * 50_000)
@@ -136,14 +136,14 @@ def test_an_unexpected_error_in_upkeep_changes_no_reply(
         for count in (1, 2, 3):
             grow()
             assert shop.call("add", "a") == count
-        upkeep.audit(shop.replica, shop.replica.applied)
-        checkpoint = hosted.snapshot()["checkpoint"]
+        maintenance.audit(shop.replica, shop.replica.applied)
+        checkpoint = deployed.snapshot()["checkpoint"]
     assert "unexpected" in caplog.text
 
     def has_a_new_checkpoint() -> bool:
         with lock:
             grow()
-            return hosted.snapshot()["checkpoint"] is not checkpoint
+            return deployed.snapshot()["checkpoint"] is not checkpoint
 
     until(has_a_new_checkpoint)
     with lock:

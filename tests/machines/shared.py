@@ -264,4 +264,4 @@ WRONG = {
     "module": "global `SEEN` of module `tests.machines.shared_helpers`",
     "module_bound": "global `count` of module `tests.machines.shared_helpers`",
 }
-"""Methods of `Keeper`, and what each changes."""
+"""Methods of `Keeper`, and the constant that each changes."""

@@ -137,7 +137,7 @@ class Diary:
     """Records all notifications."""
 
     def __init__(self) -> None:
-        self.told: list[Any] = []
+        self.notes: list[Any] = []
         self.alarm: int | None = None
         self.every = 0
 
@@ -146,11 +146,11 @@ class Diary:
 
     @paxos_ray.query
     def read(self) -> list[Any]:
-        return self.told
+        return self.notes
 
     def _note(self, *what: Any) -> None:
         here = paxos_ray.context()
-        self.told.append((str(here.position), here.stamp, *what))
+        self.notes.append((str(here.position), here.stamp, *what))
         here.publish(what, key="told")
 
     def bootstrap(self) -> None:
@@ -358,7 +358,7 @@ class Reminders:
     """Has itself called later."""
 
     def __init__(self, first: int | None = None) -> None:
-        self.told: list[Any] = []
+        self.notes: list[Any] = []
         self.ballast = ""
         if first is not None:
             paxos_ray.context().after(first, "tell", "from the start")
@@ -378,7 +378,7 @@ class Reminders:
 
     def tell(self, *what: Any) -> None:
         here = paxos_ray.context()
-        self.told.append((here.stamp, *what))
+        self.notes.append((here.stamp, *what))
         if what == ("again",):
             here.after(10, self.tell, "and again")
         if what == ("wrong",):
@@ -392,7 +392,7 @@ class Reminders:
 
     @paxos_ray.query
     def read(self) -> list[Any]:
-        return self.told
+        return self.notes
 
     @paxos_ray.query
     def peep(self) -> None:

@@ -11,7 +11,7 @@ from inspect import Parameter, signature
 from typing import Any
 
 from paxos_ray.machines.classes.decorators import methods_of
-from paxos_ray.machines.pickling.structural_digest import SIZE, StructureReader, read_with
+from paxos_ray.machines.pickling.structural_digest import DIGEST_BYTES, StructureReader, read_with
 from paxos_ray.machines.values.scalar_types import ATOMS
 
 Parameters = tuple[list[str], dict[str, Any]]
@@ -19,8 +19,8 @@ Parameters = tuple[list[str], dict[str, Any]]
 
 
 def describe_parameters(parameters: Iterable[Parameter]) -> Parameters:
-    """What `call_digest` needs to know of a method. Positional-only parameters are named by their
-    index. Defaults are left out unless they are numbers, texts, bytes or None."""
+    """The description of a method's parameters for `call_digest`. Positional-only parameters are
+    named by their index. Defaults are left out unless they are numbers, texts, bytes or None."""
     positional, defaults = [], {}
     for index, parameter in enumerate(parameters):
         name = _unnamed(index) if parameter.kind is Parameter.POSITIONAL_ONLY else parameter.name
@@ -54,7 +54,9 @@ def call_digest(
         )
     ]
     named.sort(key=lambda pair: pair[0])
-    return blake2b(read_with(_UnorderedReader, (method, named))[1], digest_size=SIZE).digest()
+    return blake2b(
+        read_with(_UnorderedReader, (method, named))[1], digest_size=DIGEST_BYTES
+    ).digest()
 
 
 def _unnamed(index: int) -> str:
@@ -69,7 +71,7 @@ class _UnorderedReader(StructureReader):
         if isinstance(value, dict) and type(value).__eq__ is dict.__eq__:
             # The keys are read first, as the order of reading numbers the objects of a cycle.
             pairs = sorted(((self.of(k), v) for k, v in value.items()), key=lambda pair: pair[0])
-            parts = [key + self.of(each) for key, each in pairs]
+            parts = [key + self.of(item) for key, item in pairs]
         elif isinstance(value, set | frozenset):
             parts = sorted(map(self.of, value))
         else:

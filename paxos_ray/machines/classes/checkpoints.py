@@ -177,7 +177,7 @@ class ObjectState:
         return instance
 
     def _advice(self, value: Any) -> str:
-        """Names the attribute that cannot be pickled, and says what to do; empty if none is
+        """Names the attribute that cannot be pickled, and the remedy; empty if none is
         found."""
         attributes = getattr(value, "__dict__", None)
         for name, attribute in attributes.items() if type(attributes) is dict else ():

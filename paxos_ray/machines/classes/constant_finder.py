@@ -21,7 +21,7 @@ from paxos_ray.machines.classes.blind_spots import (
     runs_outside_calls,
     uses_reflection,
 )
-from paxos_ray.machines.pickling.by_value import counted, pack, unpack
+from paxos_ray.machines.pickling.by_value import count_arguments, pack, unpack
 from paxos_ray.machines.pickling.bytecode import Assignments, assignments, global_names, nested_code
 from paxos_ray.machines.pickling.structural_digest import ABSENT, cell_content, structural_digest
 from paxos_ray.machines.pickling.user_modules import is_user_module
@@ -167,7 +167,8 @@ class _ConstantFinder:
             # The function is a wrapper of an installed decorator, which refers to the user's
             # function.
             self._visit_all(
-                (each for each in map(cell_content, variables.values()) if callable(each)), ""
+                (content for content in map(cell_content, variables.values()) if callable(content)),
+                "",
             )
             self._unwatched += hidden_values(function)
             return
@@ -258,7 +259,7 @@ class _ConstantFinder:
         self._unwatched.append(value)
         cls = type(value)
         if setter is not None and cls is count:
-            numbers = counted(value)
+            numbers = count_arguments(value)
             self._constants.append(_replaced(value, name, setter, str, lambda _: count(*numbers)))
         elif setter is not None and (_hash_method(cls) is None or isinstance(value, Random)):
             # not loggers or clients, for example: they change as they work
@@ -302,13 +303,13 @@ class _ConstantFinder:
     def finish(self) -> list[Constant]:
         """Watch the names that the code assigns to, after all code was examined."""
         self._visit_modules()
-        attributes = frozenset[str]().union(*(each.attributes for each in self._assignments))
-        of_locals = frozenset[str]().union(*(each.of_locals for each in self._assignments))
-        any_name = any(each.by_setattr for each in self._assignments)
+        attributes = frozenset[str]().union(*(item.attributes for item in self._assignments))
+        of_locals = frozenset[str]().union(*(item.of_locals for item in self._assignments))
+        any_name = any(item.by_setattr for item in self._assignments)
         for cls in self._classes:
-            names = attributes | {each for each in of_locals if _has_data(cls, each)}
+            names = attributes | {item for item in of_locals if _has_data(cls, item)}
             if any_name:
-                names |= {each for each in vars(cls) if _is_data(cls, each)}
+                names |= {item for item in vars(cls) if _is_data(cls, item)}
             for name in sorted(names):
                 self._watch_attribute(cls, name, f"`{cls.__qualname__}.{name}`")
         for module in self._modules.values():
@@ -324,19 +325,21 @@ class _ConstantFinder:
         """Examine the values that functions refer to as `module.name`."""
         visited: set[tuple[str, str]] = set()
         while True:
-            all_code = (code for each in self._functions for code in nested_code(each.__code__))
+            all_code = (
+                code for function in self._functions for code in nested_code(function.__code__)
+            )
             names = {name for code in all_code for name in code.co_names}
-            found = {
+            references = {
                 (module, name)
                 for module, loaded in self._modules.items()
                 for name in names
                 if name in vars(loaded)
             }
-            if found <= visited:
+            if references <= visited:
                 return
-            for module, name in sorted(found - visited):
+            for module, name in sorted(references - visited):
                 self._global(vars(self._modules[module]), name, module)
-            visited |= found
+            visited |= references
 
     def _watch_variables(self, function: FunctionType, assigned: Assignments) -> None:
         namespace = function.__globals__
@@ -408,7 +411,7 @@ def _is_data(cls: type, name: str) -> bool:
 
 
 def _has_data(cls: type, name: str) -> bool:
-    return any(name in vars(each) and _is_data(each, name) for each in cls.__mro__)
+    return any(name in vars(base) and _is_data(base, name) for base in cls.__mro__)
 
 
 def _global_name(name: str, module: str) -> str:

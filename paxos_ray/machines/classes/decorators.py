@@ -1,4 +1,4 @@
-"""Marks users' classes as replicated, and reads what they are marked with.
+"""Marks users' classes as replicated, and reads their marks.
 
 @paxos_ray.replicated
 class Inventory:
@@ -27,9 +27,9 @@ T = TypeVar("T")
 F = TypeVar("F", bound=Callable[..., Any])
 
 ARGUMENT_BYTES = 1 << 20
-"""How many bytes the pickled arguments of one call may have, unless the class says otherwise."""
+"""The default limit for the pickled arguments of one call."""
 
-MOST_ARGUMENT_BYTES = 1 << 28
+MAX_ARGUMENT_BYTES = 1 << 28
 
 GOVERNMENT_HOOKS = frozenset(("arrive", "acclimated", "depart", "government"))
 """Hooks that are called when the government changes."""
@@ -65,7 +65,7 @@ def replicated(
     changed.
 
     Its public methods are called through the log, on every citizen, except those marked with
-    `query`. They must do the same on each: no clock, no random numbers, no order of a set, nothing
+    `query`. They must be deterministic: no clock, no random numbers, no order of a set, nothing
     from outside. Use `paxos_ray.context()` instead.
 
     The pickled arguments of one call may have `argument_bytes` bytes. With `checks_first` you
@@ -73,16 +73,16 @@ def replicated(
     it, which saves time if the state has many megabytes. Raises `InvalidClass`.
     """
     argument_bytes = native(argument_bytes)
-    if type(argument_bytes) is not int or not 0 < argument_bytes <= MOST_ARGUMENT_BYTES:
+    if type(argument_bytes) is not int or not 0 < argument_bytes <= MAX_ARGUMENT_BYTES:
         raise InvalidClass(
-            f"argument_bytes must be a whole number from 1 to {MOST_ARGUMENT_BYTES}, "
+            f"argument_bytes must be a whole number from 1 to {MAX_ARGUMENT_BYTES}, "
             f"not {argument_bytes!r}"
         )
-    terms = ClassOptions(argument_bytes, bool(checks_first))
+    options = ClassOptions(argument_bytes, bool(checks_first))
 
     def mark(cls: type[T]) -> type[T]:
         check_class(cls)
-        setattr(cls, _MARK, tuple(terms))
+        setattr(cls, _MARK, tuple(options))
         return cls
 
     return mark if cls is None else mark(cls)
@@ -101,49 +101,49 @@ def options_of(cls: object) -> ClassOptions:
     marked = vars(cls).get(_MARK) if isinstance(cls, type) else None
     if marked is not None:
         return ClassOptions(*marked)
-    what = "is not a class marked with @paxos_ray.replicated"
+    why = "is not a class marked with @paxos_ray.replicated"
     if not isinstance(cls, type):
         if hasattr(type(cls), _MARK):
-            what += f": pass the class, {type(cls).__qualname__}, and its arguments"
-        raise InvalidClass(f"{cls!r} {what}")
+            why += f": pass the class, {type(cls).__qualname__}, and its arguments"
+        raise InvalidClass(f"{cls!r} {why}")
     if hasattr(cls, _MARK):
-        what += ": only its base is, so mark it as well"
-    raise InvalidClass(f"{cls.__qualname__} {what}")
+        why += ": only its base is, so mark it as well"
+    raise InvalidClass(f"{cls.__qualname__} {why}")
 
 
 def unknown_method(cls: str, methods: Iterable[str], name: str, hint: str = "") -> UnknownMethod:
     """The error for a call of `name`, which lists the methods of the class called `cls`, and ends
     with `hint`."""
-    what = f"{cls} has no public method {name!r}, but {', '.join(methods)}"
+    why = f"{cls} has no public method {name!r}, but {', '.join(methods)}"
     if name in HOOKS:
-        return UnknownMethod(f"{what}. Only the island calls a method of that name")
+        return UnknownMethod(f"{why}. Only the island calls a method of that name")
     return UnknownMethod(
-        f"{what}. Callers only reach plain methods: to read an attribute or a property, write a "
+        f"{why}. Callers only reach plain methods: to read an attribute or a property, write a "
         f"method that returns it{hint}"
     )
 
 
 def methods_of(cls: type) -> dict[str, bool]:
     """The public methods by name, and whether each is a query."""
-    found = {}
+    methods = {}
     for name in dir(cls):
         if name.startswith("_") or name in HOOKS:
             continue
         method = inspect.getattr_static(cls, name)
         if isinstance(method, FunctionType):
-            found[name] = bool(getattr(method, _QUERY, False))
-    return found
+            methods[name] = bool(getattr(method, _QUERY, False))
+    return methods
 
 
 def parameters_of(cls: type) -> dict[str, list[str]]:
     """The names of the parameters of each public method, without those that `**kwargs` takes. Plain
     values."""
     named = (Parameter.POSITIONAL_OR_KEYWORD, Parameter.KEYWORD_ONLY)
-    found = {}
+    names = {}
     for name in methods_of(cls):
-        given = list(inspect.signature(getattr(cls, name)).parameters.values())[1:]
-        found[name] = [each.name for each in given if each.kind in named]
-    return found
+        parameters = list(inspect.signature(getattr(cls, name)).parameters.values())[1:]
+        names[name] = [parameter.name for parameter in parameters if parameter.kind in named]
+    return names
 
 
 def hooks_of(cls: type) -> frozenset[str]:
@@ -154,17 +154,19 @@ def hooks_of(cls: type) -> frozenset[str]:
 
 
 def check_class(cls: object) -> None:
-    """Raises `InvalidClass` if the class cannot be replicated, whatever its methods do."""
+    """Raises `InvalidClass` if the class cannot be replicated, regardless of its methods' code."""
     if not isinstance(cls, type):
         raise InvalidClass(f"only a class can be marked as replicated, not {cls!r}")
     name = cls.__qualname__
     methods, hooks = methods_of(cls), hooks_of(cls)
-    for each in sorted((*methods, *hooks)):
-        method = inspect.getattr_static(cls, each)
+    for method_name in sorted((*methods, *hooks)):
+        method = inspect.getattr_static(cls, method_name)
         if inspect.iscoroutinefunction(method) or inspect.isasyncgenfunction(method):
-            raise InvalidClass(f"{name}.{each} is async: a replicated method cannot wait")
+            raise InvalidClass(f"{name}.{method_name} is async: a replicated method cannot wait")
         if inspect.isgeneratorfunction(method):
-            raise InvalidClass(f"{name}.{each} is a generator: it would run outside of the log")
+            raise InvalidClass(
+                f"{name}.{method_name} is a generator: it would run outside of the log"
+            )
     for one, other in (("snapshot", "join"), ("due", "tick")):
         if (one in hooks) != (other in hooks):
             raise InvalidClass(

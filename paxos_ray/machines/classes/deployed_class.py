@@ -34,7 +34,7 @@ from paxos_ray.machines.errors import (
 )
 from paxos_ray.machines.pickling.by_value import (
     Key,
-    Limited,
+    LimitedBuffer,
     key_of,
     load_class,
     pack,
@@ -201,7 +201,9 @@ def companions_of(cls: type) -> tuple[tuple[str, str, bytes], ...]:
     for other in list(vars(sys.modules.get(cls.__module__, object)).values()):
         if isinstance(other, type) and other not in known and is_user_module(other.__module__):
             with suppress(Exception):  # many classes have nothing to do with the object
-                companions.append((*key_of(other), pack_class(other, Limited(ARGUMENT_BYTES))))
+                companions.append(
+                    (*key_of(other), pack_class(other, LimitedBuffer(ARGUMENT_BYTES)))
+                )
     return tuple(companions)
 
 

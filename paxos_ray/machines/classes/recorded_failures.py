@@ -1,8 +1,8 @@
 """Keeps a replay of the log from changing the outcome of a call.
 
-Users' code can depend on more than the log, above all on installed modules, which may be others at
-the next start. So citizens and archives record, for each entry, which calls of that code failed.
-In a replay those calls fail again without being run, and all others must succeed.
+Users' code can depend on more than the log, above all on installed modules, which may differ at the
+next start. So citizens and archives record, for each entry, which calls of that code failed. In a
+replay those calls fail again without being run, and all others must succeed.
 """
 
 from __future__ import annotations
@@ -62,15 +62,15 @@ def replay_difference(
     for key, (status, value) in now.items():
         error = ": ".join(value if status == ERROR else value[1:3])
         if before is None and any(name in error for name in _MISSING_MODULE):
-            return f"{_named(key)} at position {position} cannot be repeated: {error}"
+            return f"{_describe_call(key)} at position {position} cannot be repeated: {error}"
         if before is not None and key not in before:
-            return f"{_named(key)} succeeded at position {position}, and fails now: {error}"
+            return f"{_describe_call(key)} succeeded at position {position}, and fails now: {error}"
     for key in before or ():
         if key not in now:
-            return f"{_named(key)} failed at position {position}, and does not fail now"
+            return f"{_describe_call(key)} failed at position {position}, and does not fail now"
     return None
 
 
-def _named(key: Key) -> str:
+def _describe_call(key: Key) -> str:
     index, name, method = key
     return f"the {'timer or hook' if index < 0 else 'call'} {method} of {name!r}"

@@ -29,8 +29,8 @@ from paxos_ray.machines.classes.upgrade import Successor
 from paxos_ray.machines.context import MISSED, Context, Reading, within
 from paxos_ray.machines.errors import (
     ConstantChanged,
+    InvalidArguments,
     InvalidClass,
-    MachineError,
     describe,
     format_error,
 )
@@ -65,7 +65,7 @@ class LocalRunner:
 
         try:
             args, kwargs = retry_on_recursion_error(lambda: state.arguments(payload, context.level))
-        except MachineError as error:
+        except InvalidArguments as error:
             outcome = CallOutcome(Reply(ERROR, describe(error)))
         else:
             self._undo.prepare(context.position)
@@ -83,31 +83,24 @@ class LocalRunner:
     ) -> Reply:
         """Call a query. If it changes the object, that is undone, and the reply says so; but not if
         the object is large. `make_reply` gets the query's result, and may raise `Refused`."""
-        state = self._state
+        state, code = self._state, self._state.code
         known_classes = len(state.catalogue)
         try:
             with state.running(method, is_query=True):
-                return self._query(method, payload, reading, make_reply)
+                args, kwargs = state.arguments(payload)
+                work = partial(code.functions[method], state.instance, *args, **kwargs)
+                if code.constants is not None:
+                    work = partial(code.constants.watch_query, work)
+                try:
+                    with within(reading):
+                        reply = make_reply(work())
+                except BaseException as error:  # noqa: BLE001 - the caller gets it, whatever it is
+                    reply = _error_reply(error)
+                wrote = self._undo.roll_back_query(method)
+        except InvalidArguments as error:
+            return Reply(ERROR, describe(error))
         finally:
             state.catalogue.forget(known_classes)
-
-    def _query(
-        self, method: str, payload: bytes, reading: Reading, make_reply: Callable[[Any], Reply]
-    ) -> Reply:
-        state, code = self._state, self._state.code
-        try:
-            args, kwargs = state.arguments(payload)
-        except MachineError as error:
-            return Reply(ERROR, describe(error))
-        work = partial(code.functions[method], state.instance, *args, **kwargs)
-        if code.constants is not None:
-            work = partial(code.constants.watch_query, work)
-        try:
-            with within(reading):
-                reply = make_reply(work())
-        except BaseException as error:  # noqa: BLE001 - the caller gets it, whatever it is
-            reply = _error_reply(error)
-        wrote = self._undo.roll_back_query(method)
         return reply if wrote is None else Reply(ERROR, describe(wrote))
 
     def due(self) -> int | None:

@@ -19,7 +19,7 @@ from paxos_ray.machines.classes.timers import TimerOrder, Timers
 from paxos_ray.machines.errors import ClassNeeded, InvalidClass, format_error
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.pickling.by_value import Classes, Key, makes_code, pack, unpack
-from paxos_ray.machines.pickling.changed_classes import ByName, Mismatch
+from paxos_ray.machines.pickling.changed_classes import FieldMatcher, Mismatch
 from paxos_ray.machines.pickling.layouts import layouts_in
 from paxos_ray.machines.pickling.user_modules import is_user_module
 
@@ -38,7 +38,7 @@ class StateMigration:
         self._sent = {(module, name): packed for module, name, packed in others}
         self._names = dict.fromkeys((*new.catalogue.names(), *self._sent))
         self._old_layouts = layouts_in(old.code.packed) if self._by_name else {}
-        self._loader = ByName(new.catalogue, self._find, self._old_layouts.get)
+        self._loader = FieldMatcher(new.catalogue, self._find, self._old_layouts.get)
         self._moves: dict[Key, Key] = {}  # from old names to new ones
         self._orphans: dict[type, Key] = {}  # old classes that the new program seems to lack
 
@@ -67,7 +67,7 @@ class StateMigration:
         def inspect(value: Any) -> tuple[Any, ...] | None:
             if isinstance(value, type) and value in self._orphans:
                 problems.add(self._orphaned(self._orphans[value]))
-            elif reason := self._loader.lacks(value):
+            elif reason := self._loader.missing_field(value):
                 problems.add(f"{reason}. Let migrate set it in each instance")
                 return tuple, ()  # it may be impossible to pickle
             return None
@@ -90,12 +90,14 @@ class StateMigration:
     @contextmanager
     def _loading(self) -> Iterator[None]:
         catalogue = self._catalogue
-        catalogue.heir = self._successor if self._by_name else self._successor_below_level_8
+        catalogue.find_successor = (
+            self._successor if self._by_name else self._successor_below_level_8
+        )
         try:
             with catalogue.sharing(self._shares):
                 yield
         finally:
-            catalogue.heir = None
+            catalogue.find_successor = None
 
     def _successor(self, key: Key, packed: bytes) -> type:
         """The class that takes the place of the old class `key`."""

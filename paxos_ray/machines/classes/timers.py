@@ -53,6 +53,7 @@ class TimerOrders:
     ) -> None:
         """Set the timer `name`, in place of an earlier one. Raises `UnknownMethod`,
         `InvalidArguments` and `TooLarge`."""
+        # The texts of these errors must not change: a method may catch one and store its text.
         code = self._code
         method = getattr(method, "__name__", method)
         if type(method) is not str:
@@ -85,24 +86,23 @@ class TimerOrders:
 class Timers:
     """The timers of one object, by name."""
 
-    __slots__ = ("_due", "_named")
+    __slots__ = ("_by_name", "_due")
 
     def __init__(self, snapshot: Iterable[Any] = ()) -> None:
         """Restore the timers of a `snapshot`. Raises `TypeError` and `ValueError` if it is
         malformed."""
-        self._named: dict[str, tuple[int, Timer]] = {}
-        # In the order of calling: of those that are due at the same stamp, the first one that was
-        # set comes first.
+        self._by_name: dict[str, tuple[int, Timer]] = {}
+        # In the order of firing: by stamp, then in the order of setting.
         self._due: Pages[tuple[int, int], str] = Pages()
         for name, fields in snapshot:
             self._set(name, Timer(*fields))
 
     def __len__(self) -> int:
-        return len(self._named)
+        return len(self._by_name)
 
     def __iter__(self) -> Iterator[tuple[str, Timer]]:
         """The names and timers, in the order of setting."""
-        return iter([(name, timer) for name, (_, timer) in self._named.items()])
+        return iter([(name, timer) for name, (_, timer) in self._by_name.items()])
 
     def follow(self, orders: Iterable[TimerOrder]) -> None:
         """Carry out the orders of a call."""
@@ -119,7 +119,7 @@ class Timers:
         """Remove and return the first timer, which fires at `stamp`. A periodic one is set again:
         it keeps its rhythm, and skips the times that have passed already."""
         name = self._due.first()[1]
-        timer = self._named[name][1]
+        timer = self._by_name[name][1]
         self._drop(name)
         if timer.every is not None:
             missed = (stamp - timer.due) // timer.every
@@ -136,11 +136,11 @@ class Timers:
         return [(name, *timer[:3]) for name, timer in self]
 
     def _set(self, name: str, timer: Timer) -> None:
-        last = next(reversed(self._named.values()), (0, timer))[0]
-        self._named[name] = last + 1, timer
+        last = next(reversed(self._by_name.values()), (0, timer))[0]
+        self._by_name[name] = last + 1, timer
         self._due[timer.due, last + 1] = name
 
     def _drop(self, name: str) -> None:
-        number, timer = self._named.pop(name, (0, None))
+        number, timer = self._by_name.pop(name, (0, None))
         if timer is not None:
             del self._due[timer.due, number]

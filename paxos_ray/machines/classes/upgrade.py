@@ -48,12 +48,12 @@ class Successor(NamedTuple):
         """The successor in the arguments of a call. Raises `InvalidArguments`."""
         match arguments:
             case str(), bytes(), bytes(), tuple(others):
-                if all(_is_a_class(other) for other in others):
+                if all(_is_packed_class(other) for other in others):
                     return cls(*arguments)
         raise InvalidArguments("the registry's upgrade takes other arguments")
 
 
-def _is_a_class(sent: Any) -> bool:
+def _is_packed_class(sent: Any) -> bool:
     return type(sent) is tuple and [type(part) for part in sent] == [str, str, bytes]
 
 

@@ -1,8 +1,8 @@
 """Pickles users' values and classes with cloudpickle; users' own classes with their code.
 
 All citizens run exactly the class that was deployed, whatever is installed there, as the pickle of
-a class from a user's own module (see `origin`) contains its code. In each process there is only one
-class of a name, wherever its values come from:
+a class from a user's own module (see `user_modules`) contains its code. In each process there is
+only one class of a name, wherever its values come from:
 
 * for an object of a citizen, it is the class that the object's class refers to, else the first of
   that name that arrived (see `Catalogue`);
@@ -43,7 +43,7 @@ Classes = tuple[tuple[str, str, bytes], ...]
 """Classes, each as module, name and pickle."""
 
 
-_REMEMBERED = 64
+_MAX_LOADED = 64
 
 
 class Catalogue:
@@ -54,7 +54,7 @@ class Catalogue:
     run different code after a program has changed such a class. So classes that arrive with a query
     or with a call that fails must be forgotten."""
 
-    __slots__ = ("_classes", "_loaded", "_own", "_shared", "former", "heir", "shares")
+    __slots__ = ("_classes", "_loaded", "_own", "_shared", "find_successor", "former", "shares")
 
     def __init__(self, own: Mapping[Key, type]) -> None:
         """`own` has the object's own classes. It is not changed, so objects can share it."""
@@ -68,8 +68,8 @@ class Catalogue:
         self._shared: dict[Key, bool] = {}
         self.former: dict[Key, type] = {}
         """Classes by the names that they had before an upgrade. Callers may still use these."""
-        self.heir: Callable[[Key, bytes], type | None] | None = None
-        """Finds a class instead of `get` while the object takes over the state of another."""
+        self.find_successor: Callable[[Key, bytes], type | None] | None = None
+        """Replaces `get` while the object takes over the state of another."""
 
     def get(self, key: Key) -> type | None:
         """The class of this name, or None."""
@@ -81,32 +81,35 @@ class Catalogue:
 
     def find(self, key: Key, packed: bytes) -> type:
         """The class of this name; the packed one if there is none."""
-        found = self.get(key) if self.heir is None else self.heir(key, packed)
-        if found is None:
-            found = self.load(packed)
-        self._classes.setdefault(key_of(found), found)
-        return found
+        cls = self.get(key) if self.find_successor is None else self.find_successor(key, packed)
+        if cls is None:
+            cls = self.load(packed)
+        self._classes.setdefault(key_of(cls), cls)
+        return cls
 
     def load(self, packed: bytes) -> type:
         """The class of this pickle, in which other classes are those of the catalogue."""
         sharing = self.shares
         cached = self._loaded.get((packed, sharing))
-        if cached is None or (sharing and not self._is_as_before(cached[1].lookups)):
+        if cached is None or (sharing and not self._lookups_unchanged(cached[1].lookups)):
             loader = ClassLoader(packed, self.get)
             cached = loader.load(), loader
-            if not sharing or cached[0] in loader.made:
-                _made[cached[0]] = packed
-            if len(self._loaded) >= _REMEMBERED:
+            if not sharing or cached[0] in loader.new_classes:
+                _class_pickles[cached[0]] = packed
+            if len(self._loaded) >= _MAX_LOADED:
                 self._loaded.clear()
             self._loaded[packed, sharing] = cached
-        found, loader = cached
-        if sharing and found in loader.made:
-            for cls in (found, *loader.named_classes()):
+        loaded_class, loader = cached
+        if sharing and loaded_class in loader.new_classes:
+            for cls in (loaded_class, *loader.named_classes()):
                 if key_of(cls) not in self._classes:
-                    self._classes[key_of(cls)], self._shared[key_of(cls)] = cls, cls is not found
-        return found
+                    self._classes[key_of(cls)], self._shared[key_of(cls)] = (
+                        cls,
+                        cls is not loaded_class,
+                    )
+        return loaded_class
 
-    def _is_as_before(self, lookups: dict[Key, type | None]) -> bool:
+    def _lookups_unchanged(self, lookups: dict[Key, type | None]) -> bool:
         return all(self.get(key) is cls for key, cls in lookups.items())
 
     @contextmanager
@@ -136,9 +139,10 @@ class Catalogue:
             self._shared.pop(self._classes.popitem()[0], None)
 
     def with_arrived(self, state: Any) -> Any:
-        """Takes the place of a state in a pickle that also contains the classes that have
-        arrived, and the `former` names. Unpickling it adds them to the reader's catalogue, and
-        returns the state."""
+        """A stand-in for `state`, whose pickle also contains the classes that have arrived, and the
+        `former` names. Unpickling it adds them to the reader's catalogue, and returns the state."""
+        if len(self._classes) == len(self._own) and not self.former:  # nearly always
+            return state
         arrived: list[Any] = []
         former = [_FormerNames(self.former)] if self.former else []
         marked = False
@@ -150,10 +154,10 @@ class Catalogue:
                 arrived.append(self._classes[key])
         if not marked:
             arrived += former
-        return _Beside(arrived, state) if arrived else state
+        return _WithClasses(arrived, state) if arrived else state
 
 
-class _Beside:
+class _WithClasses:
     def __init__(self, classes: list[Any], state: Any) -> None:
         self._parts = (*classes, state)
 
@@ -207,7 +211,7 @@ def pack(value: Any, known: Catalogue | None = None, reduce: Reduce | None = Non
 
 
 Find = Callable[[str, str], Any]
-"""Returns what a pickle calls by this module and name; None for what has that name here."""
+"""Returns the class or function for a module and a name in a pickle; None to import it as usual."""
 
 
 def unpack(packed: bytes, catalogue: Catalogue | None = None, find: Find | None = None) -> Any:
@@ -251,12 +255,13 @@ def pack_function(function: Callable[..., Any]) -> bytes:
         return pack(function)
 
 
-class Limited(BytesIO):
-    """A file for `pack_class` that raises `ValueError` if more than `most` bytes are written."""
+class LimitedBuffer(BytesIO):
+    """A file for `pack_class` that raises `ValueError` if more than `max_bytes` bytes are
+    written."""
 
-    def __init__(self, most: int) -> None:
+    def __init__(self, max_bytes: int) -> None:
         super().__init__()
-        self._left = most
+        self._left = max_bytes
 
     def write(self, data: Any) -> int:
         """See `io.BytesIO`."""
@@ -266,27 +271,27 @@ class Limited(BytesIO):
         return super().write(data)
 
 
-def pack_class(cls: type, anew: BytesIO | None = None) -> bytes:
+def pack_class(cls: type, new_buffer: BytesIO | None = None) -> bytes:
     """The pickle of a class, with the code of all of the user's own code that it refers to. It is
-    made once, except with an empty file `anew`: notebooks change code in place."""
-    made = _made.get(cls) if anew is None else None
-    if made is None:
+    made once, except with an empty file `new_buffer`: notebooks change code in place."""
+    packed = _class_pickles.get(cls) if new_buffer is None else None
+    if packed is None:
         with _by_value():
-            buffer = anew or BytesIO()
+            buffer = new_buffer or BytesIO()
             _class_packer(buffer, protocol=5).dump(cls)
-            made = _made[cls] = buffer.getvalue()
-    return made
+            packed = _class_pickles[cls] = buffer.getvalue()
+    return packed
 
 
-_made: WeakKeyDictionary[type, bytes] = WeakKeyDictionary()
-_foreign: dict[Key, type] = {}
+_class_pickles: WeakKeyDictionary[type, bytes] = WeakKeyDictionary()
+_caller_classes: dict[Key, type] = {}
 _catalogue: ContextVar[Catalogue | None] = ContextVar("paxos_ray catalogue", default=None)
 _lock = threading.RLock()
 
 
 def use(pickling: Any) -> None:
-    """Pickle with this module from now on, which has cloudpickle's functions. It must be the one
-    that others in this process pickle classes with: only then is a class that arrives twice the
+    """From now on, pickle with `pickling`, a copy of the module cloudpickle. It must be the one
+    with which the rest of this process pickles classes: only then is a class that arrives twice the
     same class."""
     global _pickling, _packer, _class_packer
     _pickling, _packer, _class_packer = pickling, _packer_of(pickling), _class_packer_of(pickling)
@@ -314,10 +319,12 @@ def _packer_of(pickling: Any) -> Any:
                 reduced = self._reduce(value)
                 if reduced is not None:
                     return reduced
-            if isinstance(value, type) and _travels(value):
+            if isinstance(value, type) and _is_sent_by_value(value):
                 known = self._known_classes is not None and value in self._known_classes
                 if self._known_classes is None:
-                    _foreign[key_of(value)] = value  # values that come back are of this class
+                    _caller_classes[key_of(value)] = (
+                        value  # values that come back are of this class
+                    )
                 # Release 0.2 does not know an object's own classes if their package is installed.
                 by_name = known and is_user_module(value.__module__)
                 return resolve, (*key_of(value), b"" if by_name else pack_class(value))
@@ -333,26 +340,30 @@ def _class_packer_of(pickling: Any) -> Any:
             refuses, or writes by name, so that they would have to be installed everywhere; and for
             `itertools.count` in Python 3.14."""
             if type(value) is functools.cached_property:
-                kept = {name: each for name, each in vars(value).items() if name != "lock"}
-                return functools.cached_property, (value.func,), kept
+                attributes = {
+                    name: attribute for name, attribute in vars(value).items() if name != "lock"
+                }
+                return functools.cached_property, (value.func,), attributes
             if type(value) is itertools.count:
-                return itertools.count, counted(value)
+                return itertools.count, count_arguments(value)
             if type(value) is CodeType:
-                make, given = self.dispatch_table[CodeType](value)
-                if _NO_FILE in given:  # tracebacks need it
-                    return make, tuple(value.co_filename if e == _NO_FILE else e for e in given)
-            if isinstance(value, _CACHED) and is_user_module(value.__module__):
-                given = value.cache_parameters()
+                make, args = self.dispatch_table[CodeType](value)
+                if _NO_FILE in args:  # tracebacks need it
+                    return make, tuple(
+                        value.co_filename if arg == _NO_FILE else arg for arg in args
+                    )
+            if isinstance(value, _LRU_WRAPPER) and is_user_module(value.__module__):
+                args = value.cache_parameters()
                 information: Any = functools._CacheInfo  # noqa: SLF001
-                made = (value.__wrapped__, given["maxsize"], given["typed"], information)
-                kept = {**vars(value), "cache_parameters": functools.partial(dict, given)}
-                return _CACHED, made, kept
+                cache_args = (value.__wrapped__, args["maxsize"], args["typed"], information)
+                attributes = {**vars(value), "cache_parameters": functools.partial(dict, args)}
+                return _LRU_WRAPPER, cache_args, attributes
             return super().reducer_override(value)
 
     return ClassPacker
 
 
-def counted(count: itertools.count[Any]) -> tuple[Any, ...]:
+def count_arguments(count: itertools.count[Any]) -> tuple[Any, ...]:
     """The arguments for an equal `itertools.count`: `(7,)`, or `(7, 2)` with a step."""
     numbers: tuple[Any, ...]
     try:
@@ -362,8 +373,8 @@ def counted(count: itertools.count[Any]) -> tuple[Any, ...]:
     return numbers
 
 
-_CACHED: Any = type(functools.lru_cache(len))
-_NO_FILE = "<dynamic-code>"  # what cloudpickle 3.1.2 and later write for the file of a function
+_LRU_WRAPPER: Any = type(functools.lru_cache(len))
+_NO_FILE = "<dynamic-code>"  # the file name of functions, from cloudpickle 3.1.2 on
 _pickling: Any = cloudpickle
 _packer = _packer_of(cloudpickle)
 _class_packer = _class_packer_of(cloudpickle)
@@ -376,42 +387,42 @@ def resolve(module: str, name: str, packed: bytes) -> type:
     catalogue = _catalogue.get()
     if catalogue is not None:
         return catalogue.find(key, packed)
-    here: Any = sys.modules.get(module)
-    if here is None and not is_user_module(module):
+    local: Any = sys.modules.get(module)
+    if local is None and not is_user_module(module):
         with suppress(ImportError):  # it is installed, and its class may be needed later
-            here = import_module(module)
+            local = import_module(module)
     for part in name.split("."):
-        here = getattr(here, part, None)
-    if isinstance(here, type):
-        return here
-    if key not in _foreign:
-        _foreign[key] = _same_class(pickle.loads(packed))
-    return _foreign[key]
+        local = getattr(local, part, None)
+    if isinstance(local, type):
+        return local
+    if key not in _caller_classes:
+        _caller_classes[key] = _same_class(pickle.loads(packed))
+    return _caller_classes[key]
 
 
-def _same_class(came: type) -> type:
+def _same_class(arrived_class: type) -> type:
     """The class in this process that has the same source, although it comes from another process or
-    has another module name; else `came` itself.
+    has another module name; else `arrived_class` itself.
 
     A file's module is `__main__` if it is the main program, and has another name if it is imported.
     A Ray worker gets the classes of its driver's `__main__`, but its own `__main__` lacks them.
     """
-    if not came.__bases__:
-        return came
-    base = came.__bases__[0]
-    if _travels(base):
+    if not arrived_class.__bases__:
+        return arrived_class
+    base = arrived_class.__bases__[0]
+    if _is_sent_by_value(base):
         base = _same_class(base)
     siblings: list[type] = type.__subclasses__(base)  # in the order in which they were made
-    for here in siblings:
-        if here.__qualname__ == came.__qualname__:
-            modules = {here.__module__, came.__module__}
+    for sibling in siblings:
+        if sibling.__qualname__ == arrived_class.__qualname__:
+            modules = {sibling.__module__, arrived_class.__module__}
             if len(modules) == 1 or "__main__" in modules:
-                if fingerprint(here) == fingerprint(came):
-                    return here
-    return came
+                if fingerprint(sibling) == fingerprint(arrived_class):
+                    return sibling
+    return arrived_class
 
 
-def _travels(cls: type) -> bool:
+def _is_sent_by_value(cls: type) -> bool:
     return cls.__module__ not in sys.modules or is_user_module(cls.__module__) or was_sent(cls)
 
 
@@ -422,7 +433,7 @@ def _by_value() -> Iterator[None]:
         pickling = _pickling
         before = pickling.list_registry_pickle_by_value()
         # A module can have several names there, such as `__mp_main__` for `__main__`.
-        mine = [
+        user_modules = [
             module
             for name, module in list(sys.modules.items())
             if name not in before
@@ -430,12 +441,12 @@ def _by_value() -> Iterator[None]:
             and is_user_module(name)
             and getattr(module, "__name__", "") == name
         ]
-        for module in mine:
+        for module in user_modules:
             pickling.register_pickle_by_value(module)
         try:
             yield
         finally:
-            for module in mine:
+            for module in user_modules:
                 pickling.unregister_pickle_by_value(module)
 
 

@@ -34,11 +34,11 @@ class Mismatch(Exception):
     """A value does not fit the present version of its class."""
 
 
-class _Changed(BaseException):
+class _LayoutChanged(BaseException):
     """Ends the fast attempt to load a pickle."""
 
 
-class ByName:
+class FieldMatcher:
     """Loads one pickle. Its classes are found as by `unpack`, with `catalogue` and `find`."""
 
     def __init__(
@@ -55,17 +55,17 @@ class ByName:
         self._fast = True
 
     def load(self, packed: bytes) -> Any:
-        """The value of the pickle. Instances may lack fields that have no default (see `lacks`),
-        and still have those that were removed (see `drop_removed`). Raises `Mismatch`, and whatever
-        unpickling raises."""
-        with suppress(_Changed):
+        """The value of the pickle. Instances may lack fields that have no default (see
+        `missing_field`), and still have those that were removed (see `drop_removed`). Raises
+        `Mismatch`, and whatever unpickling raises."""
+        with suppress(_LayoutChanged):
             return unpack(packed, self._catalogue, self._find_class)
         self._fast = False
         try:
             with using(self._catalogue):
-                return _Unpickler(packed, self).load()
+                return _FieldUnpickler(packed, self).load()
         except AttributeError as error:  # from the hash of a key that lacks a field
-            if reason := self.lacks(error.obj):
+            if reason := self.missing_field(error.obj):
                 raise Mismatch(reason) from None
             raise
 
@@ -82,7 +82,7 @@ class ByName:
         """Whether an instance was loaded without one of its fields."""
         return bool(self._unset)
 
-    def lacks(self, instance: Any) -> str:
+    def missing_field(self, instance: Any) -> str:
         """Says which field a loaded instance still lacks; empty if none."""
         _, reasons = self._unset.get(id(instance), (None, {}))
         return next((why for name, why in reasons.items() if not _has(instance, name)), "")
@@ -96,11 +96,11 @@ class ByName:
     def _find_class(self, module: str, name: str) -> Any:
         if (module, name) == (resolve.__module__, resolve.__name__):
             return self._resolve
-        found = None if self._find is None else self._find(module, name)
-        if found is not None:  # in place of an installed class
+        cls = None if self._find is None else self._find(module, name)
+        if cls is not None:  # in place of an installed class
             installed = getattr(sys.modules.get(module), name, None)
-            self._compare(found, layout_of(installed) if isinstance(installed, type) else None)
-        return found
+            self._compare(cls, layout_of(installed) if isinstance(installed, type) else None)
+        return cls
 
     def _resolve(self, module: str, name: str, packed: bytes) -> type:
         cls = resolve(module, name, packed)
@@ -112,7 +112,7 @@ class ByName:
         if old is not None and old != layout_of(cls):
             self._old[cls] = old
             if self._fast:
-                raise _Changed
+                raise _LayoutChanged
 
     def _arguments(self, cls: Any, args: tuple[Any, ...]) -> tuple[Any, ...]:
         """The arguments with which to create an instance, for those that were pickled."""
@@ -160,7 +160,7 @@ def unpack_arguments(payload: bytes, catalogue: Catalogue, find: Find | None, le
     `Mismatch`, and whatever unpickling raises."""
     if level < Feature.FIELDS_BY_NAME or (find is None and b"resolve" not in payload):
         return unpack(payload, catalogue, find)
-    return ByName(catalogue, find).load_complete(payload)
+    return FieldMatcher(catalogue, find).load_complete(payload)
 
 
 def unpack_result(packed: bytes) -> Any:
@@ -168,7 +168,7 @@ def unpack_result(packed: bytes) -> Any:
     only the caller knows, and that has no default, stays unset. Raises as `unpack_arguments`."""
     if b"resolve" not in packed:
         return unpack(packed)
-    loader = ByName()
+    loader = FieldMatcher()
     result = loader.load(packed)
     loader.drop_removed()
     return result
@@ -235,7 +235,7 @@ def _default(cls: Any, name: str) -> Callable[[], Any] | None:
     if layout.form == "NamedTuple":
         default = cls._field_defaults.get(name, dataclasses.MISSING)
     elif layout.form == "attrs class":
-        field = next(each for each in cls.__attrs_attrs__ if each.name == name)
+        field = next(attribute for attribute in cls.__attrs_attrs__ if attribute.name == name)
         default, factory = field.default, getattr(field.default, "factory", None)
         if field.converter is not None or type(default).__name__ == "_Nothing":
             return None
@@ -262,9 +262,9 @@ def _is_missing(default: Any) -> bool:
 def _model_state(cls: type, old: Layout, state: Any, values: dict[str, Any]) -> dict[str, Any]:
     """The argument of a pydantic model's `__setstate__`."""
     new = layout_of(cls)
-    given = dict(state) if old.form == "pydantic model" else {}
-    fields_set = set(given.get("__pydantic_fields_set__", new.fields))
-    extra = given.get("__pydantic_extra__")
+    old_state = dict(state) if old.form == "pydantic model" else {}
+    fields_set = set(old_state.get("__pydantic_fields_set__", new.fields))
+    extra = old_state.get("__pydantic_extra__")
     if extra is None and getattr(cls, "model_config", {}).get("extra") == "allow":
         extra = {}
     return {
@@ -284,7 +284,7 @@ def _member(cls: Any, old: Layout, value: Any) -> Any:
         if value != sum(bits.values()):
             raise Mismatch(f"the flags of {cls.__qualname__} have changed, and {value} has no name")
         return reduce(or_, (_named(cls, old, name, bit) for name, bit in bits.items()), cls(0))
-    name = next((name for name, each in old.members if each == value), None)
+    name = next((name for name, old_value in old.members if old_value == value), None)
     return value if name is None else _named(cls, old, name, value)
 
 
@@ -306,13 +306,13 @@ def _before(opcode: bytes, hook: Callable[[Any], bool | None]) -> dict[int, Call
     return {opcode[0]: lambda unpickler: None if hook(unpickler) else load(unpickler)}
 
 
-class _Unpickler(pickle._Unpickler):  # noqa: SLF001 - the one in C has no hooks for instances
+class _FieldUnpickler(pickle._Unpickler):  # noqa: SLF001 - the one in C has no hooks for instances
     """Several times slower than `unpack`, so it is only used when a class has changed."""
 
     stack: list[Any]
     metastack: list[list[Any]]
 
-    def __init__(self, packed: bytes, loader: ByName) -> None:
+    def __init__(self, packed: bytes, loader: FieldMatcher) -> None:
         super().__init__(BytesIO(packed))
         self._loader = loader
         self._keys: dict[int, set[Any]] = {}  # by the id of a dict or a set

@@ -1,4 +1,4 @@
-"""Makes classes from the pickles that `travel.pack_class` writes."""
+"""Makes classes from the pickles that `by_value.pack_class` writes."""
 
 from __future__ import annotations
 
@@ -23,32 +23,32 @@ class ClassLoader(pickle.Unpickler):
     def __init__(self, packed: bytes, known: Callable[[Key], type | None]) -> None:
         super().__init__(BytesIO(packed))
         self._known = known
-        self._there: list[type] = []
+        self._existing: list[type] = []
         self.lookups: dict[Key, type | None] = {}
-        """What `known` has returned for each class in the pickle."""
-        self.made: list[type] = []
+        """The result of `known` for each class in the pickle."""
+        self.new_classes: list[type] = []
         """The new classes."""
 
     def find_class(self, module: str, name: str) -> Any:
         """See `pickle.Unpickler`."""
-        found = super().find_class(module, name)
+        function = super().find_class(module, name)
         make = CLASS_MAKERS.get(name)
         if make is not None:
-            return lambda *given: self._made(make(given), found, given)
+            return lambda *args: self._make_class(make(args), function, args)
         if name == "_class_setstate":
-            return lambda cls, state: cls if cls in self._there else found(cls, state)
-        return found
+            return lambda cls, state: cls if cls in self._existing else function(cls, state)
+        return function
 
-    def _made(self, key: Key, make: Callable[..., type], given: tuple[Any, ...]) -> type:
+    def _make_class(self, key: Key, make: Callable[..., type], args: tuple[Any, ...]) -> type:
         known = self.lookups[key] = self._known(key)
         if known is not None:
-            self._there.append(known)
+            self._existing.append(known)
             return known
         # The last argument but one identifies the class. Cloudpickle returns the class that it has
-        # made for this id before, after changing it to what the pickle says.
-        cls = make(*given[:-2], None, given[-1])
+        # made for this id before, after overwriting it with the pickle's attributes.
+        cls = make(*args[:-2], None, args[-1])
         _sent.add(cls)
-        self.made.append(cls)
+        self.new_classes.append(cls)
         return cls
 
     def named_classes(self) -> list[type]:
@@ -56,16 +56,16 @@ class ClassLoader(pickle.Unpickler):
         the last part of their names, such as `Config`."""
         inner = [
             value
-            for cls in self.made
+            for cls in self.new_classes
             for name, value in vars(cls).items()
             if isinstance(value, type) and value.__qualname__ == name
         ]
-        return [cls for cls in self.made if cls not in inner]
+        return [cls for cls in self.new_classes if cls not in inner]
 
 
 CLASS_MAKERS: dict[str, Callable[[tuple[Any, ...]], Key]] = {
-    "_make_skeleton_class": lambda given: (given[3].get("__module__", ""), given[1]),
-    "_make_skeleton_enum": lambda given: (given[4], given[2]),
+    "_make_skeleton_class": lambda args: (args[3].get("__module__", ""), args[1]),
+    "_make_skeleton_enum": lambda args: (args[4], args[2]),
 }
 """The functions with which cloudpickle makes classes; how to get the name from the arguments."""
 

@@ -2,8 +2,8 @@
 
 Pickle restores an exception by calling its class with `args`. If the class has its own constructor,
 which sets other `args`, that fails or changes them. The caller gets such an exception made without
-its constructor. It is an instance of the exception's own class, and of `OperationFailed`, which is
-what earlier versions raised.
+its constructor. It is an instance of the exception's own class, and of `OperationFailed`, which
+earlier versions raised.
 """
 
 from __future__ import annotations
@@ -17,6 +17,7 @@ from typing import Any, Self
 from paxos_ray.machines.errors import OperationFailed, format_error
 from paxos_ray.machines.pickling.by_value import pack, unpack
 from paxos_ray.machines.pickling.structural_digest import structural_digest
+from paxos_ray.machines.values.reprs import safe_repr
 from paxos_ray.released_names import keep_names
 
 _TEXT = "__paxos_text__"
@@ -39,7 +40,7 @@ def pack_raised(error: BaseException) -> bytes:
     if isinstance(error, _ENDS_PROCESS):
         return b""
     with suppress(BaseException):  # pickling can raise nearly anything
-        if isinstance(error, Exception) and _faithful(error):
+        if isinstance(error, Exception) and _survives_pickling(error):
             str(error)  # if this raises, the exception gets a text below
             return _checked(pack(error))
     with suppress(BaseException):
@@ -48,7 +49,7 @@ def pack_raised(error: BaseException) -> bytes:
 
 
 def _checked(packed: bytes) -> bytes:
-    """The same bytes. Raises what unpickling them raises."""
+    """The same bytes. Raises if they cannot be unpickled."""
     unpack(packed)
     return packed
 
@@ -67,12 +68,16 @@ def raised_here(packed: bytes) -> Exception | None:
 def reduction(value: Any) -> tuple[Any, ...] | None:
     """How to pickle an exception, in the form of `object.__reduce__`; None if pickle alone does it
     right, and for all other values."""
-    return _changed(value) if isinstance(value, BaseException) and not _faithful(value) else None
+    return (
+        _special_reduction(value)
+        if isinstance(value, BaseException) and not _survives_pickling(value)
+        else None
+    )
 
 
-def _changed(error: BaseException) -> tuple[Any, ...]:
+def _special_reduction(error: BaseException) -> tuple[Any, ...]:
     """The reduction of an exception that pickle alone would change."""
-    if _again(error) is None:
+    if _round_trip(error) is None:
         return _remade, (type(error), *_portable(error))
     return _corrected(error)
 
@@ -84,35 +89,39 @@ class _Raised:
         self._error = error
 
     def __reduce__(self) -> tuple[Any, ...]:
-        make, arguments, *states = _changed(self._error)
+        make, arguments, *states = _special_reduction(self._error)
         return make, arguments, *({**state, _CHANGED: True} for state in states)
 
 
-def _again(error: BaseException) -> BaseException | None:
+def _round_trip(error: BaseException) -> BaseException | None:
     """The exception after pickling and unpickling it; None if that fails."""
     try:
-        again = unpack(pack(error))
+        copy = unpack(pack(error))
     except BaseException:  # noqa: BLE001 - a constructor that is called with the wrong arguments
         return None
-    return again if isinstance(again, BaseException) else None
+    return copy if isinstance(copy, BaseException) else None
 
 
-def _faithful(error: BaseException) -> bool:
+def _survives_pickling(error: BaseException) -> bool:
     """Whether pickle restores it with the same `args` and attributes, or as its class defines."""
-    made = [vars(each) for each in type(error).__mro__ if each.__flags__ & _HEAP_TYPE]
-    if not any(name in names for names in made for name in ("__init__", "__new__", "__slots__")):
+    namespaces = [vars(cls) for cls in type(error).__mro__ if cls.__flags__ & _HEAP_TYPE]
+    if not any(
+        name in names for names in namespaces for name in ("__init__", "__new__", "__slots__")
+    ):
         return True  # the fast path for most exceptions
-    again = _again(error)
-    if again is None or any("__reduce__" in names or "__reduce_ex__" in names for names in made):
-        return again is not None
+    copy = _round_trip(error)
+    if copy is None or any(
+        "__reduce__" in names or "__reduce_ex__" in names for names in namespaces
+    ):
+        return copy is not None
     try:
-        return structural_digest(_own_state(error)) == structural_digest(_own_state(again))
+        return structural_digest(_own_state(error)) == structural_digest(_own_state(copy))
     except Exception:  # noqa: BLE001 - it can be pickled, but not compared
         return True
 
 
 def _own_state(error: BaseException) -> Any:
-    """What its class has stored in it, except the `name` of an `AttributeError`, which pickle
+    """Its `args` and attributes, except the `name` of an `AttributeError`, which pickle
     drops."""
     members = _members(error)
     members.pop("name", None)
@@ -129,24 +138,24 @@ def _corrected(error: BaseException) -> tuple[Any, tuple[Any, ...], dict[str, An
 def _members(error: BaseException) -> dict[str, Any]:
     """The attributes outside of `__dict__`: those in slots, and those of Python's own
     exceptions."""
-    found: dict[str, Any] = {}
+    members: dict[str, Any] = {}
     for cls in type(error).__mro__:
         if cls in (BaseExceptionGroup, BaseException, object):
             continue  # their attributes are made from `args`
         for name, member in vars(cls).items():
             if isinstance(member, MemberDescriptorType | GetSetDescriptorType):
                 with suppress(AttributeError):
-                    found[name] = member.__get__(error)
+                    members[name] = member.__get__(error)
     # `obj`, the object that lacks an attribute, is mostly the whole deployed object. Setting an
     # attribute of an `OSError` to None is not the same as leaving it out.
     left_out = ("__dict__", "__weakref__", "obj")
     return {
-        name: value for name, value in found.items() if name not in left_out and value is not None
+        name: value for name, value in members.items() if name not in left_out and value is not None
     }
 
 
 State = tuple[tuple[Any, ...], str, dict[str, Any], dict[str, Any]]
-"""`args`, text, `__dict__`, and what `_members` returns."""
+"""`args`, text, `__dict__`, and the result of `_members`."""
 
 
 def _state(error: BaseException) -> State:
@@ -154,30 +163,23 @@ def _state(error: BaseException) -> State:
 
 
 def _portable(error: BaseException) -> State:
-    """The state without what cannot be pickled. In `args`, its `repr` takes its place."""
+    """The state without the values that cannot be pickled. In `args`, their `repr` takes their
+    place."""
     args, text, attributes, members = _state(error)
-    args = tuple(each if _travels(each) else _shown(each) for each in args)
-    return args, text, _travelling(attributes), _travelling(members)
+    args = tuple(arg if _can_pickle(arg) else safe_repr(arg) for arg in args)
+    return args, text, _picklable(attributes), _picklable(members)
 
 
-def _travelling(attributes: dict[str, Any]) -> dict[str, Any]:
-    return {name: value for name, value in attributes.items() if _travels(value)}
+def _picklable(attributes: dict[str, Any]) -> dict[str, Any]:
+    return {name: value for name, value in attributes.items() if _can_pickle(value)}
 
 
-def _travels(value: Any) -> bool:
+def _can_pickle(value: Any) -> bool:
     try:
         unpack(pack(value, reduce=reduction))
     except BaseException:  # noqa: BLE001 - pickling raises nearly anything
         return False
     return True
-
-
-def _shown(value: Any) -> str:
-    """The `repr` of a user's value, which may raise."""
-    try:
-        return repr(value)
-    except BaseException:  # noqa: BLE001 - a user's class may raise anything
-        return f"<{type(value).__qualname__}>"
 
 
 def text_of(error: BaseException) -> str:
@@ -198,13 +200,13 @@ def _remade(
     """The exception with this state, made without its constructor, as an instance of `cls` and of
     `OperationFailed`. Pickles call this function by its name."""
     kind: Any = cls
-    error = _new(_both(kind), args)
+    error = _new(_combined_class(kind), args)
     error.args = args
     vars(error).update(attributes)
     for name, value in members.items():
         with suppress(AttributeError, TypeError):  # some are read-only
             object.__setattr__(error, name, value)
-    with suppress(BaseException):  # the class may need what could not be pickled
+    with suppress(BaseException):  # the class may need an attribute that could not be pickled
         if str(error) == text:
             return error
     vars(error)[_TEXT] = text
@@ -213,19 +215,19 @@ def _remade(
 
 def _new(cls: type[BaseException], args: tuple[Any, ...]) -> BaseException:
     """An instance, made by the first of its bases that is written in C."""
-    native: Any = next(each for each in cls.__mro__ if _is_native(each))
+    native: Any = next(base for base in cls.__mro__ if _is_native(base))
     try:
-        made: BaseException = native.__new__(cls, *args)
+        error: BaseException = native.__new__(cls, *args)
     except Exception:  # noqa: BLE001 - `args` were changed after it was made
-        made = native.__new__(cls)
-    return made
+        error = native.__new__(cls)
+    return error
 
 
 def _is_native(cls: type) -> bool:
     return issubclass(cls, BaseException) and not cls.__flags__ & _HEAP_TYPE
 
 
-class _Both:
+class _AlsoOperationFailed:
     """The first base of the classes that combine a user's exception with `OperationFailed`."""
 
     __slots__ = ()
@@ -249,7 +251,7 @@ class _Both:
 
 
 @lru_cache(maxsize=256)
-def _both(cls: Any) -> type[BaseException]:
+def _combined_class(cls: Any) -> type[BaseException]:
     """A class with the name of `cls` that is a subclass of it and of `OperationFailed`."""
     bases = (OperationFailed,) if issubclass(OperationFailed, cls) else (cls, OperationFailed)
     names = {
@@ -258,10 +260,12 @@ def _both(cls: Any) -> type[BaseException]:
         "__doc__": cls.__doc__,
         "__paxos_class__": cls,
     }
-    made: type[BaseException] = new_class(
-        cls.__name__, (_Both, *bases), exec_body=lambda namespace: namespace.update(names)
+    combined: type[BaseException] = new_class(
+        cls.__name__,
+        (_AlsoOperationFailed, *bases),
+        exec_body=lambda namespace: namespace.update(names),
     )
-    return made
+    return combined
 
 
 keep_names(__name__)

@@ -22,14 +22,14 @@ from paxos_ray.machines.pickling.structural_digest import (
 
 _SCHEMA = "__pydantic_core_schema__"
 
-_BESIDE_THE_SCHEMA = frozenset(
+_PYDANTIC_DERIVED = frozenset(
     (
         *("__pydantic_complete__", "__pydantic_decorators__", "__pydantic_parent_namespace__"),
         *("__pydantic_serializer__", "__pydantic_setattr_handlers__", "__pydantic_validator__"),
         "__signature__",
     )
 )
-"""Attributes of a pydantic class that repeat what its schema says, or are caches."""
+"""Attributes of a pydantic class that repeat its schema, or are caches."""
 
 _ADDRESS = re.compile(r":\d{6,}")
 """The `id` of a class, in the name by which a pydantic schema refers to it."""
@@ -50,13 +50,13 @@ class _CodeReader(StructureReader):
     def _namespace(self, cls: type) -> Mapping[str, Any]:
         if _SCHEMA in vars(cls):
             schema = _schema(vars(cls)[_SCHEMA])  # first, as this may complete the class
-            kept = {name: v for name, v in vars(cls).items() if name not in _BESIDE_THE_SCHEMA}
-            return {**kept, _SCHEMA: schema}
+            attributes = {name: v for name, v in vars(cls).items() if name not in _PYDANTIC_DERIVED}
+            return {**attributes, _SCHEMA: schema}
         namespace = dict(vars(cls))
         if issubclass(cls, Flag):  # it caches each combination of members
-            declared = {each.value for each in cls.__members__.values()}
+            declared = {member.value for member in cls.__members__.values()}
             by_value = namespace["_value2member_map_"].items()
-            namespace["_value2member_map_"] = {v: each for v, each in by_value if v in declared}
+            namespace["_value2member_map_"] = {v: member for v, member in by_value if v in declared}
         if _has_copied_init(cls):
             del namespace["__init__"]
         return namespace
@@ -72,7 +72,9 @@ class _CodeReader(StructureReader):
     def _code(self, code: CodeType) -> bytes:
         if code.co_name == "__hash__" and code.co_filename.startswith("<attrs generated"):
             # It contains the salted hash of the class's name.
-            constants = tuple(0 if type(each) is int else each for each in code.co_consts)
+            constants = tuple(
+                0 if type(constant) is int else constant for constant in code.co_consts
+            )
             code = code.replace(co_consts=constants)
         return super()._code(code)
 
@@ -102,7 +104,7 @@ def _schema(schema: Mapping[str, Any]) -> Any:
 
     def copied(part: Any, key: Any = None) -> Any:
         if type(part) is dict:
-            return {name: copied(each, name) for name, each in part.items()}
+            return {name: copied(item, name) for name, item in part.items()}
         if type(part) in (list, tuple):
             return type(part)(map(copied, part))
         if key in ("ref", "schema_ref") and type(part) is str and _ADDRESS.search(part):

@@ -39,7 +39,7 @@ class Layout(NamedTuple):
 def layout_of(cls: type) -> Layout:
     """The layout of a loaded class."""
     if issubclass(cls, Enum):
-        return _enum_layout({each.name: each.value for each in cls})
+        return _enum_layout({member.name: member.value for member in cls})
     return _layout(_attributes(cls))
 
 
@@ -50,11 +50,11 @@ def layouts_in(packed: bytes) -> Mapping[Key, Layout]:
     reader = _InertUnpickler(BytesIO(packed))
     pickled = reader.load()
     layouts: dict[Key, Layout] = {}
-    for made in sorted(reader.classes, key=lambda each: each is not pickled):
-        maker = made.origin[1]
+    for record in sorted(reader.classes, key=lambda each: each is not pickled):
+        maker = record.origin[1]
         is_enum = maker == "_make_skeleton_enum"
-        layout = _enum_layout(made.args[3]) if is_enum else _layout(_attributes(made))
-        layouts.setdefault(CLASS_MAKERS[maker](made.args), layout)
+        layout = _enum_layout(record.args[3]) if is_enum else _layout(_attributes(record))
+        layouts.setdefault(CLASS_MAKERS[maker](record.args), layout)
     return layouts
 
 
@@ -81,9 +81,11 @@ def _layout(attributes: Mapping[str, Any]) -> Layout:
         return Layout("dataclass", names, *pickling)
     if "__attrs_attrs__" in attributes:
         fields = attributes["__attrs_attrs__"]
-        if isinstance(fields, _Record):
-            return Layout("attrs class", tuple(each.state[0] for each in fields.args[0]), *pickling)
-        return Layout("attrs class", tuple(each.name for each in fields), *pickling)
+        if isinstance(fields, _Placeholder):
+            return Layout(
+                "attrs class", tuple(field.state[0] for field in fields.args[0]), *pickling
+            )
+        return Layout("attrs class", tuple(field.name for field in fields), *pickling)
     if "_fields" in attributes and "_field_defaults" in attributes:
         return Layout("NamedTuple", tuple(attributes["_fields"]))
     return Layout("class")
@@ -91,7 +93,7 @@ def _layout(attributes: Mapping[str, Any]) -> Layout:
 
 def _is_instance_field(field: Any) -> bool:
     """Whether an entry of `__dataclass_fields__` is neither a `ClassVar` nor an `InitVar`."""
-    if isinstance(field, _Record):
+    if isinstance(field, _Placeholder):
         return bool(field.state[1]["_field_type"].args == ("_FIELD",))
     return bool(field._field_type.name == "_FIELD")  # noqa: SLF001
 
@@ -99,7 +101,7 @@ def _is_instance_field(field: Any) -> bool:
 def _attributes(cls: Any) -> Mapping[str, Any]:
     """The attributes of a class or of its record, with those that it inherits."""
     if isinstance(cls, type):
-        return ChainMap(*(dict(vars(each)) for each in cls.__mro__))
+        return ChainMap(*(dict(vars(base)) for base in cls.__mro__))
     if cls.origin[1] == "_make_skeleton_class":
         return ChainMap(cls.state[0], *(dict(_attributes(base)) for base in cls.args[2]))
     with suppress(ImportError, AttributeError):
@@ -109,7 +111,7 @@ def _attributes(cls: Any) -> Mapping[str, Any]:
     return {}
 
 
-class _Record:
+class _Placeholder:
     """Stands for a function, a class or an instance in a pickle, and records how it is made.
     `origin` is the module and the name of the function or class."""
 
@@ -118,12 +120,12 @@ class _Record:
     state: Any = None
 
     def __new__(cls: Any, /, *args: Any, **_: Any) -> Any:
-        made = object.__new__(_Record)
-        made.origin, made.args = getattr(cls, "origin", ("", "")), args
-        return made
+        record = object.__new__(_Placeholder)
+        record.origin, record.args = getattr(cls, "origin", ("", "")), args
+        return record
 
     def __call__(self, /, *args: Any) -> Any:
-        return _Record.__new__(self, *args)
+        return _Placeholder.__new__(self, *args)
 
     def __setstate__(self, state: Any) -> None:
         self.state = state
@@ -141,19 +143,19 @@ _VALUE_TYPES = frozenset((("datetime", "date"), ("datetime", "timedelta"), ("dec
 class _InertUnpickler(pickle._Unpickler):  # noqa: SLF001 - the one in C accepts only real classes
     def __init__(self, file: BytesIO) -> None:
         super().__init__(file)
-        self.classes: list[_Record] = []
+        self.classes: list[_Placeholder] = []
 
     def find_class(self, module: str, name: str) -> Any:
         if (module, name) in _VALUE_TYPES:
             return super().find_class(module, name)
         if name == "_class_setstate":
-            return _Record.__setstate__
-        record = _Record()
+            return _Placeholder.__setstate__
+        record = _Placeholder()
         record.origin = module, name
         if name not in CLASS_MAKERS:
             return record
 
-        def make(*args: Any) -> _Record:
+        def make(*args: Any) -> _Placeholder:
             self.classes.append(record(*args))
             return self.classes[-1]
 

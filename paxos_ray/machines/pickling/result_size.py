@@ -14,8 +14,8 @@ _VALUE_BYTES = 8
 
 
 def result_size(value: Any) -> int:
-    """About how many bytes the pickle of a value has. Shared parts count each time they occur, as
-    citizens may differ in what is shared. Raises as `likeness` does."""
+    """The approximate size of a value's pickle, in bytes. Shared parts count each time they occur,
+    as citizens may differ in which parts are shared. Raises as `structural_digest` does."""
     reader, _ = read_with(_SizeReader, value)
     return reader.size + CLASS_BYTES * len(reader.class_names)
 

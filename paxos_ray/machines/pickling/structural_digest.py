@@ -37,12 +37,12 @@ from paxos_ray.released_names import digest_name
 
 R = TypeVar("R", bound="StructureReader")
 
-SIZE = 16
+DIGEST_BYTES = 16
 """Bytes of a digest."""
 
-_LONG = 256
+_MAX_INLINE_BYTES = 256
 
-_LARGE = 32
+_REMEMBER_FROM_PARTS = 32
 """An object with more parts than this is read once, however many others refer to it. Otherwise the
 time would double with each object of a chain in which each refers twice to the next. Remembering
 smaller ones, too, would cost more memory than it saves time."""
@@ -51,7 +51,7 @@ smaller ones, too, would cost more memory than it saves time."""
 def structural_digest(value: Any) -> bytes:
     """The digest of a value. Raises `TypeError` and other errors for a value that cannot be
     reduced."""
-    return _summed(read_with(StructureReader, value)[1])
+    return _digest(read_with(StructureReader, value)[1])
 
 
 def read_with(kind: type[R], value: Any) -> tuple[R, bytes]:
@@ -71,7 +71,7 @@ def examine_class(cls: type, reader: StructureReader | None = None) -> tuple[str
     Stored states refer to these classes by name alone, so the default reader must find the same
     ones in every release. Its digest may differ between processes: see `fingerprint`."""
     reader = reader or StructureReader(cyclic=True, deep=True)
-    return _summed(reader.of(cls)).hex(), reader.classes
+    return _digest(reader.of(cls)).hex(), reader.classes
 
 
 def differences(old: type, new: type) -> str:
@@ -79,27 +79,27 @@ def differences(old: type, new: type) -> str:
     if old.__qualname__ != new.__qualname__:
         return f"its class is {old.__qualname__}, not {new.__qualname__}"
     before, after = _attributes(old), _attributes(new)
-    told = [
+    changes = [
         f"{name} is {'new' if name not in before else 'gone'}"
         if (name in before) != (name in after)
         else f"{name} changed"
         for name in sorted(before | after)
         if before.get(name) != after.get(name)
     ]
-    return ", ".join(told) or f"something that the methods of {new.__qualname__} use changed"
+    return ", ".join(changes) or f"something that the methods of {new.__qualname__} use changed"
 
 
 def _attributes(cls: type) -> dict[str, bytes]:
-    """The digest of each attribute of a class and of the user's classes that it inherits from. Of a
-    function, what it calls does not count."""
-    found: dict[str, bytes] = {}
-    for each in reversed(cls.__mro__):
-        if is_user_module(each.__module__):
-            for name, value in vars(each).items():
-                if name not in _ACCIDENTAL:
-                    what = value.__code__ if type(value) is FunctionType else value
-                    found[name] = _summed(StructureReader(cyclic=True, deep=True).of(what))
-    return found
+    """The digest of each attribute of a class and of the user's classes that it inherits from. A
+    function counts without the code that it calls."""
+    digests: dict[str, bytes] = {}
+    for base in reversed(cls.__mro__):
+        if is_user_module(base.__module__):
+            for name, value in vars(base).items():
+                if name not in _IGNORED_ATTRIBUTES:
+                    part = value.__code__ if type(value) is FunctionType else value
+                    digests[name] = _digest(StructureReader(cyclic=True, deep=True).of(part))
+    return digests
 
 
 _CONTAINERS = frozenset((list, tuple, dict, set, frozenset))
@@ -120,7 +120,7 @@ class StructureReader:
         self._known: dict[int, tuple[bytes, Any]] = {}  # kept alive, as ids are used again
         self._path: dict[int, Any] = {}  # the values being read; if cyclic, all that were read
         self._numbers: dict[int, int] = {}
-        self._read = 0  # objects and elements so far
+        self._parts_read = 0  # objects and elements so far
 
     def of(self, value: Any) -> bytes:
         """The encoding of any value."""
@@ -141,14 +141,14 @@ class StructureReader:
             if not self._cyclic:
                 raise _Cycle
             return b"^%d;" % self._numbers[key]
-        read = self._read
-        self._read = read + 1
+        before = self._parts_read
+        self._parts_read = before + 1
         self._path[key] = value
         self._numbers[key] = len(self._numbers)
         encoded = self._parts(value)
         if not self._cyclic:
             del self._path[key], self._numbers[key]
-            if self._read - read > _LARGE:
+            if self._parts_read - before > _REMEMBER_FROM_PARTS:
                 self._known[key] = (encoded, value)
         return encoded
 
@@ -156,9 +156,9 @@ class StructureReader:
         kind = type(value)
         of = self.of
         if kind in _CONTAINERS:
-            self._read += len(value)
+            self._parts_read += len(value)
         elif isinstance(value, _COMMON):
-            self._read += _LARGE
+            self._parts_read += _REMEMBER_FROM_PARTS
         if kind is list or kind is tuple:
             return _hashed(b"l" if kind is list else b"t", map(of, value))
         if kind is dict:
@@ -242,23 +242,23 @@ class StructureReader:
         self.classes.append(cls)
         attributes = self._namespace(cls)
         parts = [_text(name), self.of(type(cls)), *map(self.of, cls.__bases__)]
-        for each in sorted(attributes):
-            if each not in _ACCIDENTAL:
-                parts += (_text(each), self.of(attributes[each]))
+        for attribute in sorted(attributes):
+            if attribute not in _IGNORED_ATTRIBUTES:
+                parts += (_text(attribute), self.of(attributes[attribute]))
         return _hashed(b"C", parts)
 
     def _function(self, function: FunctionType) -> bytes:
         if not is_user_module(function.__module__):
             return b"f" + _text(digest_name(function))
-        around = function.__globals__
-        names = [name for name in global_names(function.__code__) if name in around]
+        namespace = function.__globals__
+        names = [name for name in global_names(function.__code__) if name in namespace]
         parts = [
             self.of(function.__code__),
             self.of(function.__defaults__),
             self._state(function.__kwdefaults__),
             self._state(dict(vars(function))),
             *(self.of(cell_content(cell)) for cell in function.__closure__ or ()),
-            *(_text(name) + self.of(around[name]) for name in names),
+            *(_text(name) + self.of(namespace[name]) for name in names),
         ]
         return _hashed(b"F", parts)
 
@@ -271,7 +271,7 @@ class StructureReader:
         return _hashed(b"k", map(self.of, fields))
 
 
-_ACCIDENTAL = frozenset(
+_IGNORED_ATTRIBUTES = frozenset(
     (
         *("__annotate_func__", "__annotations__", "__annotations_cache__"),
         *("__dict__", "__doc__", "__firstlineno__", "__module__"),
@@ -300,8 +300,8 @@ def cell_content(cell: Any) -> Any:
 
 def _named(value: Any) -> str:
     owner = getattr(value, "__objclass__", None) or getattr(value, "__self__", None)
-    place = getattr(owner, "__qualname__", None) or getattr(owner, "__name__", None)
-    return f"{place or getattr(value, '__module__', None)}.{value.__name__}"
+    owner_name = getattr(owner, "__qualname__", None) or getattr(owner, "__name__", None)
+    return f"{owner_name or getattr(value, '__module__', None)}.{value.__name__}"
 
 
 _NAMED: dict[type, Callable[[Any], str]] = {
@@ -318,20 +318,20 @@ def _text(text: str) -> bytes:
 
 
 def _framed(tag: bytes, cell_content: bytes) -> bytes:
-    if len(cell_content) > _LONG:
-        return b"%c#" % tag + _summed(cell_content)
+    if len(cell_content) > _MAX_INLINE_BYTES:
+        return b"%c#" % tag + _digest(cell_content)
     return b"%c%d:%b" % (tag, len(cell_content), cell_content)
 
 
 def _hashed(tag: bytes, parts: Iterable[bytes]) -> bytes:
-    summing = blake2b(tag + b"(", digest_size=SIZE)
+    hasher = blake2b(tag + b"(", digest_size=DIGEST_BYTES)
     for part in parts:
-        summing.update(part)
-    return b"#" + summing.digest()
+        hasher.update(part)
+    return b"#" + hasher.digest()
 
 
-def _summed(cell_content: bytes) -> bytes:
-    return blake2b(cell_content, digest_size=SIZE).digest()
+def _digest(cell_content: bytes) -> bytes:
+    return blake2b(cell_content, digest_size=DIGEST_BYTES).digest()
 
 
 _ATOMS: dict[type, Callable[[Any], bytes]] = {

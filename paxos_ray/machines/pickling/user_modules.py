@@ -1,5 +1,5 @@
-"""Tells users' own modules, which are pickled with their code, from installed ones, which are
-pickled by name."""
+"""Distinguishes users' own modules, which are pickled with their code, from installed ones, which
+are pickled by name."""
 
 from __future__ import annotations
 
@@ -12,39 +12,41 @@ from functools import lru_cache
 from importlib.util import find_spec
 from pathlib import Path
 
-_OURS = ("paxos_ray", "ray", "cloudpickle")
+_OWN_PACKAGES = ("paxos_ray", "ray", "cloudpickle")
 
 
 def is_user_module(module: str | None) -> bool:
     """Whether a module is the user's own: neither part of Python, nor installed into site-packages,
     nor this package. The main program is the user's own, and so is a module that is not a file
     here."""
-    if module is None or _of_user(module):
+    if module is None or _is_user_module(module):
         return True
-    included = _included.get()
+    included = _included_package.get()
     return included != "" and module.partition(".")[0] == included
 
 
-_included: ContextVar[str] = ContextVar("paxos_ray included", default="")
+_included_package: ContextVar[str] = ContextVar("paxos_ray included", default="")
 
 
 @contextmanager
 def including_package_of(cls: type) -> Iterator[None]:
     """Within this, the package of a class counts as the user's own, even if it is installed."""
     top = cls.__module__.partition(".")[0]
-    token = _included.set("" if top in _OURS or top in sys.stdlib_module_names else top)
+    token = _included_package.set(
+        "" if top in _OWN_PACKAGES or top in sys.stdlib_module_names else top
+    )
     try:
         yield
     finally:
-        _included.reset(token)
+        _included_package.reset(token)
 
 
 @lru_cache(maxsize=4096)
-def _of_user(module: str) -> bool:
+def _is_user_module(module: str) -> bool:
     top = module.partition(".")[0]
     if module == "__main__":
         return True
-    if top in _OURS or top in sys.stdlib_module_names:
+    if top in _OWN_PACKAGES or top in sys.stdlib_module_names:
         return False
     file = getattr(sys.modules.get(module), "__file__", None)
     if file is None:
@@ -57,12 +59,12 @@ def _of_user(module: str) -> bool:
         file = spec.origin or next(iter(spec.submodule_search_locations or ()), None)
         if file is None or file in ("built-in", "frozen"):
             return file is None
-    return not any(Path(file).is_relative_to(place) for place in _installed())
+    return not any(Path(file).is_relative_to(folder) for folder in _installation_folders())
 
 
 @lru_cache(maxsize=1)
-def _installed() -> tuple[Path, ...]:
+def _installation_folders() -> tuple[Path, ...]:
     names = ("stdlib", "platstdlib", "purelib", "platlib")
-    places = {sysconfig.get_path(name) for name in names}
+    folders = {sysconfig.get_path(name) for name in names}
     sites = {path for path in sys.path if path.endswith(("site-packages", "dist-packages"))}
-    return tuple(Path(path) for path in sorted(places | sites))
+    return tuple(Path(path) for path in sorted(folders | sites))

@@ -1,4 +1,7 @@
-"""The replica: applies log entries to the sessions and the objects."""
+"""The replica: applies log entries to the sessions and the objects.
+
+The texts of errors in replies are stored in sessions, so they change only with a feature level.
+"""
 
 from paxos_ray.released_names import finder
 

@@ -1,4 +1,4 @@
-"""A citizen's buffer of the latest events that objects have published, for those that watch.
+"""A citizen's buffer of the latest events that objects have published, for watchers.
 
 It follows from the log as applied. After installing a snapshot a citizen has no earlier events, and
 says so. If an object has published more in one entry than the buffer holds, a *gap* remains;
@@ -17,14 +17,14 @@ from paxos_ray.machines.context import MISSED, Event
 from paxos_ray.machines.values.sizes import heft_of
 
 HELD, GONE, AHEAD, ABSENT = "held", "gone", "ahead", "absent"
-"""What a ring says of a position: it has all events after it; some of them were dropped; the log is
-not applied up to it here; or there is no state here yet."""
+"""The verdicts of a ring on a position: it has all events after it; some of them were dropped; the
+log is not applied up to it here; or there is no state here yet."""
 
-OBJECTS = 1_000
-"""For how many objects it is remembered up to where their events were dropped."""
+MAX_TRACKED_OBJECTS = 1_000
+"""The number of objects for which a ring remembers up to where their events were dropped."""
 
-AN_EVENT = 256
-"""About how many bytes an event takes beside its key and value."""
+EVENT_BYTES = 256
+"""The approximate size of an event, without its key and value."""
 
 
 class Prefix:
@@ -45,8 +45,8 @@ Keys = Collection[Any] | Prefix
 
 
 class FoundEvents(NamedTuple):
-    """The events of an object after a position, if the verdict is `HELD`: all up to and with the
-    entry `upto`, each as `(position, index, key, event)`, with `weight` bytes in total.
+    """The events of an object after a position, if the verdict is `HELD`: all up to and including
+    the entry `upto`, each as `(position, index, key, event)`, with `weight` bytes in total.
 
     For this object the ring can answer for any position from `earliest` on.
     """
@@ -79,7 +79,7 @@ class Losses(NamedTuple):
 
 
 class RingView(NamedTuple):
-    """What a ring, whose last entry was `top`, had of an object after `since`."""
+    """The events of an object after `since`, as they were in a ring whose last entry was `top`."""
 
     verdict: str
     since: Position
@@ -123,22 +123,22 @@ class EventRing:
         self.top = NOTHING
         """The position up to which the log is applied."""
         self._limit = limit
-        self._there = False
-        self._begin(NOTHING)
+        self._has_state = False
+        self._clear(NOTHING)
 
-    def _begin(self, earliest: Position) -> None:
+    def _clear(self, earliest: Position) -> None:
         self._groups: deque[EventBatch] = deque()
-        self._shelves: dict[str, deque[EventBatch]] = {}  # the same groups, by object
+        self._by_object: dict[str, deque[EventBatch]] = {}  # the same groups, by object
         # Up to where the events of each object were dropped, latest last; and those of all others.
         self._lost: dict[str, Position] = {}
         self._others_lost = earliest
 
     def restart(self, earliest: Position) -> None:
         """Drop everything. The next entry follows `earliest`."""
-        self._begin(earliest)
+        self._clear(earliest)
         self.weight = 0
         self.earliest = self.top = earliest
-        self._there = True
+        self._has_state = True
 
     def append(self, position: Position, events: Sequence[Event]) -> None:
         """Add the events of the next entry."""
@@ -147,29 +147,29 @@ class EventRing:
             by_object: dict[str, list[Event]] = {}
             for event in events:
                 by_object.setdefault(event.object, []).append(event)
-            for name, each in by_object.items():
-                weight = self._weigh(each)
+            for name, published in by_object.items():
+                weight = self._size_of(published)
                 if weight is None:
-                    self._add(EventBatch(position, name, (), AN_EVENT, gap=True))
+                    self._add(EventBatch(position, name, (), EVENT_BYTES, gap=True))
                 else:
-                    self._add(EventBatch(position, name, tuple(each), weight))
+                    self._add(EventBatch(position, name, tuple(published), weight))
         self.top = position
-        self._there = True
+        self._has_state = True
 
     def sight(self, since: Position, object: str) -> RingView:
-        """What the ring has of an object after `since`. It can be searched later, and in any
+        """The ring's events of an object after `since`. They can be searched later, and in any
         thread."""
         earliest = self._lost.get(object, self._others_lost)
         groups: list[EventBatch] = []
         verdict = HELD
-        if not self._there:
+        if not self._has_state:
             verdict = ABSENT
         elif since < earliest:
             verdict = GONE
         elif since > self.top:
             verdict = AHEAD
         else:
-            for group in reversed(self._shelves.get(object, ())):
+            for group in reversed(self._by_object.get(object, ())):
                 if group.position <= since:
                     break
                 groups.append(group)
@@ -177,29 +177,29 @@ class EventRing:
         return RingView(verdict, since, earliest, self.top, groups)
 
     def groups(self) -> tuple[EventBatch, ...]:
-        """All that is held, in order."""
+        """All events in the ring, in order."""
         return tuple(self._groups)
 
     def losses(self) -> Losses:
-        """What is not held any more."""
+        """The positions up to which events were dropped."""
         return Losses(self.earliest, self._others_lost, dict(self._lost))
 
     def refill(self, losses: Losses, groups: Sequence[EventBatch]) -> None:
         """Take the `losses` and `groups` of a ring with the same `top`, as far as there is room."""
-        self._begin(losses.others)
+        self._clear(losses.others)
         self._lost.update(losses.by_object)
         self.weight, self.earliest = 0, losses.others
         for group in groups:
             self._add(group)
         self.earliest = max(self.earliest, losses.earliest)
 
-    def _weigh(self, events: Sequence[Event]) -> int | None:
+    def _size_of(self, events: Sequence[Event]) -> int | None:
         """The size of these events in bytes; None if that is more than the ring holds."""
         weight = 0
         for event in events:
             if event.value is MISSED:
                 return None
-            weight += AN_EVENT + heft_of(event.key, self._limit)
+            weight += EVENT_BYTES + heft_of(event.key, self._limit)
             weight += heft_of(event.value, self._limit)
             if weight > self._limit:
                 return None
@@ -207,27 +207,27 @@ class EventRing:
 
     def _add(self, group: EventBatch) -> None:
         self._groups.append(group)
-        self._shelves.setdefault(group.object, deque()).append(group)
+        self._by_object.setdefault(group.object, deque()).append(group)
         self.weight += group.weight
         if group.gap:
             self.earliest = group.position
         while self.weight > self._limit:
             oldest = self._groups.popleft()
-            shelf = self._shelves[oldest.object]
-            shelf.popleft()
-            if not shelf:
-                del self._shelves[oldest.object]
+            of_object = self._by_object[oldest.object]
+            of_object.popleft()
+            if not of_object:
+                del self._by_object[oldest.object]
             self.weight -= oldest.weight
             self.earliest = max(self.earliest, oldest.position)
             self._lost.pop(oldest.object, None)
             self._lost[oldest.object] = oldest.position
-            if len(self._lost) > OBJECTS:
+            if len(self._lost) > MAX_TRACKED_OBJECTS:
                 self._others_lost = self._lost.pop(next(iter(self._lost)))
 
 
 def event_size(key: Any, event: Any) -> int:
-    """About how many bytes an event takes."""
-    return AN_EVENT + heft_of(key) + heft_of(event)
+    """The approximate size of an event, in bytes."""
+    return EVENT_BYTES + heft_of(key) + heft_of(event)
 
 
 def matches(keys: Keys, key: Any) -> bool:
@@ -237,4 +237,4 @@ def matches(keys: Keys, key: Any) -> bool:
     try:
         return key in keys
     except TypeError:  # the key cannot be hashed, and `keys` is a set
-        return any(key == each for each in keys)
+        return any(key == wanted for wanted in keys)

@@ -39,7 +39,7 @@ KEY_BYTES: Final = 700
 """The memory that a stored key needs besides its text, its object's name and its result."""
 
 MAX_KEY_LENGTH: Final = 256
-"""The most characters of a key."""
+"""The longest key, in characters."""
 
 MAX_TTL_MS: Final = 7 * 24 * 3_600_000
 """The longest time for which a key is stored: a week."""
@@ -134,11 +134,11 @@ class IdempotencyKeys:
         if len(removed) <= MAX_ENDED_PER_ENTRY:
             for (_, key), call in removed.items():
                 del self._results[call[0], name, key]
-        else:  # filtering all pages is much faster than deleting so many keys one by one
+        else:  # filtering all pages is much faster than deleting many keys one by one
             before, self._results = self._results, Pages()
             for keys, results in before.pages():
-                kept = [key[1] != name for key in keys]
-                self._results.extend(list(compress(keys, kept)), list(compress(results, kept)))
+                keep = [key[1] != name for key in keys]
+                self._results.extend(list(compress(keys, keep)), list(compress(results, keep)))
         self._find_next_expiry()
 
     def snapshot(self) -> tuple[Frozen[Any], Frozen[Any]]:

@@ -1,4 +1,4 @@
-"""The log as its readers see it: what each committed entry did."""
+"""The log as its readers see it: the operations and results of each committed entry."""
 
 from __future__ import annotations
 
@@ -18,6 +18,7 @@ from paxos_ray.machines.replica.idempotency import is_repeated, without_key
 from paxos_ray.machines.replies import RAISED, RESULT, Reply, decode_replies
 from paxos_ray.machines.standard.base import kind_in_name
 from paxos_ray.machines.values.checks import native
+from paxos_ray.machines.values.reprs import safe_repr
 from paxos_ray.machines.values.scalar_types import normalized, write
 from paxos_ray.released_names import keep_names
 
@@ -26,7 +27,7 @@ from paxos_ray.released_names import keep_names
 class LogOperation:
     """One operation that an entry has applied: the call and its outcome.
 
-    `sequence` is the operation's number in the session of its entry. `value` is what it returned;
+    `sequence` is the operation's number in the session of its entry. `value` is its result;
     None if it failed with `error`, in which case it has changed nothing. Named arguments, which
     only objects of users' classes take, come last, as a dict. Arguments that cannot be unpickled
     here remain bytes.
@@ -42,15 +43,15 @@ class LogOperation:
     def jsonable(self) -> dict[str, Any]:
         """The fields by name, for `json.dumps`, with either `value` or `error` (a text). See
         the function `jsonable` for how dates, for example, are written."""
-        told: dict[str, Any] = {
+        fields: dict[str, Any] = {
             "sequence": self.sequence,
             "object": self.object,
             "method": self.method,
             "arguments": jsonable(self.arguments),
         }
         if self.error is None:
-            return {**told, "value": jsonable(self.value)}
-        return {**told, "error": f"{type(self.error).__name__}: {self.error}"}
+            return {**fields, "value": jsonable(self.value)}
+        return {**fields, "error": f"{type(self.error).__name__}: {self.error}"}
 
 
 @formerly_promise
@@ -103,14 +104,14 @@ def read_entry(
 
 def _operations(batch: Batch, fresh: int, replies: bytes) -> tuple[LogOperation, ...]:
     before = len(batch.operations) - fresh
-    called, answers = batch.operations[before:], decode_replies(replies)[-fresh:]
+    calls, answers = batch.operations[before:], decode_replies(replies)[-fresh:]
     if before < 0 or len(answers) != fresh:
         raise Malformed(
             f"{fresh} of {len(batch.operations)} operations applied, {len(answers)} replies"
         )
-    told = []
+    operations = []
     for sequence, call, reply in zip(
-        range(batch.first + before, batch.first + before + fresh), called, answers, strict=True
+        range(batch.first + before, batch.first + before + fresh), calls, answers, strict=True
     ):
         if is_repeated(reply):
             continue
@@ -119,8 +120,8 @@ def _operations(batch: Batch, fresh: int, replies: bytes) -> tuple[LogOperation,
             value = value_of(reply)
         except Exception as raised:  # noqa: BLE001 - the object may have raised anything
             error = raised
-        told.append(LogOperation(sequence, *_readable(call, reply), value, error))
-    return tuple(told)
+        operations.append(LogOperation(sequence, *_readable(call, reply), value, error))
+    return tuple(operations)
 
 
 def _readable(call: Operation, reply: Reply) -> Operation:
@@ -138,16 +139,16 @@ def _readable(call: Operation, reply: Reply) -> Operation:
     return name, method, (*positional, named) if named else tuple(positional)
 
 
-_DEEPEST = 100
+_MAX_DEPTH = 100
 """Anything nested deeper is written as its `repr`: arguments of users' classes may contain
 themselves."""
 
-_BITS = 14_000
+_MAX_DECIMAL_BITS = 14_000
 """Integers of more bits are written as hexadecimal text, as Python limits the length of decimal
 text."""
 
 
-def jsonable(value: Any, depth: int = _DEEPEST) -> Any:
+def jsonable(value: Any, depth: int = _MAX_DEPTH) -> Any:
     """Convert any value to one that `json.dumps` takes.
 
     Dates, times, decimals and UUIDs become texts, such as `2026-12-18T03:33:39+01:00`; a timedelta
@@ -158,32 +159,29 @@ def jsonable(value: Any, depth: int = _DEEPEST) -> Any:
     if kind is str or kind is bool or value is None:
         return value
     if kind is int:
-        return value if value.bit_length() <= _BITS else hex(value)
+        return value if value.bit_length() <= _MAX_DECIMAL_BITS else hex(value)
     if kind is float:
         return value if isfinite(value) else repr(value)
     if depth and isinstance(value, dict):
-        return {_key(key): jsonable(each, depth - 1) for key, each in value.items()}
+        return {_key(key): jsonable(item, depth - 1) for key, item in value.items()}
     if depth and isinstance(value, (list, tuple)):
-        return [jsonable(each, depth - 1) for each in value]
+        return [jsonable(item, depth - 1) for item in value]
     try:
-        found = normalized(value)
+        normal = normalized(value)
     except (TypeError, ValueError):  # a time without a fixed offset, pandas' NaT
-        found = NotImplemented
-    if found is NotImplemented:
-        return _shown(value)
-    return found.total_seconds() if type(found) is timedelta else write(found)[1]
-
-
-def _shown(value: Any) -> str:
-    try:
-        return repr(value)
-    except Exception:  # noqa: BLE001 - a user's class may raise anything
-        return f"<{type(value).__name__}>"
+        normal = NotImplemented
+    if normal is NotImplemented:
+        return safe_repr(value)
+    return normal.total_seconds() if type(normal) is timedelta else write(normal)[1]
 
 
 def _key(key: Any) -> Any:
-    found = jsonable(key)
-    return found if found is None or isinstance(found, (str, int, float)) else str(found)
+    converted = jsonable(key)
+    return (
+        converted
+        if converted is None or isinstance(converted, (str, int, float))
+        else str(converted)
+    )
 
 
 keep_names(__name__)

@@ -1,7 +1,7 @@
 """Long answers of standard objects: copied at once, then encoded in pieces while the object
 changes.
 
-The reader gets what the query returns, in a form that `decode_replies` of earlier releases reads,
+The reader gets the query's result, in a form that `decode_replies` of earlier releases reads,
 too.
 """
 
@@ -18,12 +18,12 @@ from paxos_ray.machines.errors import TooLarge, describe
 from paxos_ray.machines.operations import Operation
 from paxos_ray.machines.paging.paged_map import Pages
 from paxos_ray.machines.replica.long_queries import (
-    LIMITS,
+    LIMIT_INDEX,
     PEEK,
     PIECE,
     PREFIX,
-    completed,
     may_be_long,
+    with_defaults,
 )
 from paxos_ray.machines.replica.replica import Replica
 from paxos_ray.machines.replies import ERROR, OK, RESULT, Reply
@@ -32,17 +32,17 @@ from paxos_ray.machines.standard.queue import Queue
 from paxos_ray.machines.standard.queue_items import Item, public_item
 from paxos_ray.machines.values.sizes import heft_of
 
-_BY_PARTS = (
+_READ_IN_PARTS = (
     "ask for fewer entries with `limit`, and use the cursor that comes with them for the next "
     "ones; or iterate with `scan()`"
 )
 _FEWER = "ask for fewer items"
-_SEVERAL = frozenset(("list.items", "set.members"))
+_MANY_VALUES = frozenset(("list.items", "set.members"))
 """The queries of lists and sets that return several values."""
 
 
-class Several(Reply):
-    """The reply to one of the queries in `_SEVERAL`, with more than `PIECE` values."""
+class ManyValues(Reply):
+    """The reply to one of the queries in `_MANY_VALUES`, with more than `PIECE` values."""
 
     __slots__ = ()
 
@@ -52,14 +52,14 @@ class LongAnswer:
 
     __slots__ = ()
 
-    def encode(self, most: int) -> Generator[None, None, Reply]:
+    def encode(self, max_bytes: int) -> Generator[None, None, Reply]:
         """The reply, made in steps of about a millisecond. It is `TooLarge` as soon as more than
-        `most` bytes have been encoded."""
+        `max_bytes` bytes have been encoded."""
         raise NotImplementedError
 
 
 @dataclass(frozen=True, slots=True)
-class Excerpt(LongAnswer):
+class MapExcerpt(LongAnswer):
     """Entries of a map as it was; see `Map.range` for the arguments."""
 
     rows: Pages[str, Any]
@@ -68,67 +68,69 @@ class Excerpt(LongAnswer):
     limit: int | None
     reverse: bool
 
-    def encode(self, most: int) -> Generator[None, None, Reply]:
+    def encode(self, max_bytes: int) -> Generator[None, None, Reply]:
         """See `LongAnswer.encode`."""
-        start, end, made = self.start, self.end, _Joined()
+        start, end, result = self.start, self.end, _JoinedList()
         left = sys.maxsize if self.limit is None else self.limit
         while True:
             items, cursor = read_range(self.rows, start, end, min(left, PIECE), self.reverse)
-            if made.add(items) > most:
-                return too_large(most, _BY_PARTS)
+            if result.add(items) > max_bytes:
+                return too_large(max_bytes, _READ_IN_PARTS)
             left -= len(items)
             if cursor is None or not left:
-                return Reply(OK, (made, cursor))
+                return Reply(OK, (result, cursor))
             start, end = (start, cursor) if self.reverse else (cursor, end)
             yield
 
 
 @dataclass(frozen=True, slots=True)
-class Ahead(LongAnswer):
+class QueueExcerpt(LongAnswer):
     """The first `limit` items of a queue, in the order of taking, as it was."""
 
     ready: Pages[tuple[int, int], None]
     items: Pages[int, Item]
     limit: int
 
-    def encode(self, most: int) -> Generator[None, None, Reply]:
+    def encode(self, max_bytes: int) -> Generator[None, None, Reply]:
         """See `LongAnswer.encode`."""
-        left, made = self.limit, _Joined()
+        left, result = self.limit, _JoinedList()
         for keys, _ in self.ready.pages():
-            if made.add([public_item(id, self.items[id]) for _, id in keys[:left]]) > most:
-                return too_large(most, _FEWER)
+            if result.add([public_item(id, self.items[id]) for _, id in keys[:left]]) > max_bytes:
+                return too_large(max_bytes, _FEWER)
             left -= len(keys)
             if left <= 0:
                 break
             yield
-        return Reply(OK, made)
+        return Reply(OK, result)
 
 
-class _Joined:
+class _JoinedList:
     """A list, made from the pickles of its parts. Unpickling gives one plain list."""
 
     def __init__(self) -> None:
         self._pieces: list[bytes] = []
-        self._weight = 0
+        self._size = 0
 
     def add(self, items: Sequence[Any]) -> int:
         """Add items. Returns the number of bytes so far."""
         self._pieces.append(pickle.dumps(items, protocol=5))
-        self._weight += len(self._pieces[-1])
-        return self._weight
+        self._size += len(self._pieces[-1])
+        return self._size
 
     def __reduce__(self) -> tuple[Any, ...]:
-        return list, (_Call(chain.from_iterable, _Call(map, pickle.loads, self._pieces)),)
+        return list, (
+            _CallOnLoad(chain.from_iterable, _CallOnLoad(map, pickle.loads, self._pieces)),
+        )
 
 
-class _Call:
+class _CallOnLoad:
     """A call that unpickling makes."""
 
     def __init__(self, function: Any, *arguments: Any) -> None:
-        self.made = function, arguments
+        self.reduction = function, arguments
 
     def __reduce__(self) -> tuple[Any, ...]:
-        return self.made
+        return self.reduction
 
 
 def answer_query(replica: Replica, query: Operation) -> Reply | LongAnswer:
@@ -136,38 +138,40 @@ def answer_query(replica: Replica, query: Operation) -> Reply | LongAnswer:
     be encoded later and in any thread; making it only copies the object's list of pages."""
     if not may_be_long(query):
         reply = replica.ask(*query)
-        many = query[1] in _SEVERAL and reply.status is OK and len(reply.value) > PIECE
-        return Several(*reply) if many else reply
+        many = query[1] in _MANY_VALUES and reply.status is OK and len(reply.value) > PIECE
+        return ManyValues(*reply) if many else reply
     name, method, _ = query
-    given = completed(query)
-    begun = given.copy()
-    begun[LIMITS[method]] = PIECE
-    reply = replica.ask(name, method, tuple(begun))
+    arguments = with_defaults(query)
+    first_piece = arguments.copy()
+    first_piece[LIMIT_INDEX[method]] = PIECE
+    reply = replica.ask(name, method, tuple(first_piece))
     if reply.status is not OK:
         return replica.ask(*query)  # the same error, about the arguments as they were given
     if method == PEEK:
         queue = replica.standard(name, Queue) if len(reply.value) == PIECE else None
-        return reply if queue is None else Ahead(*queue.ahead(), *given)
+        return reply if queue is None else QueueExcerpt(*queue.ahead(), *arguments)
     store = None if reply.value[1] is None else replica.standard(name, Map)
     if store is None:
         return reply
     if method == PREFIX:
-        prefix, limit, cursor = given
-        given = [max(prefix, cursor or ""), prefix_end(prefix), limit, False]
-    return Excerpt(store.rows(), *given)
+        prefix, limit, cursor = arguments
+        arguments = [max(prefix, cursor or ""), prefix_end(prefix), limit, False]
+    return MapExcerpt(store.rows(), *arguments)
 
 
-def limit_size(reply: Reply, most: int) -> Reply:
-    """The same reply; or the reply `TooLarge`, if it has more than `most` bytes. Up to `PIECE`
+def limit_size(reply: Reply, max_bytes: int) -> Reply:
+    """The same reply; or the reply `TooLarge`, if it has more than `max_bytes` bytes. Up to `PIECE`
     values of a standard object are exempt."""
-    if reply.status is RESULT and len(reply.value[1]) > most:
-        return too_large(most)
-    if type(reply) is Several and heft_of(reply.value, most) > most:
-        return too_large(most, "read fewer values at a time, by `items(start, end)` or `scan()`")
+    if reply.status is RESULT and len(reply.value[1]) > max_bytes:
+        return too_large(max_bytes)
+    if type(reply) is ManyValues and heft_of(reply.value, max_bytes) > max_bytes:
+        return too_large(
+            max_bytes, "read fewer values at a time, by `items(start, end)` or `scan()`"
+        )
     return reply
 
 
-def too_large(most: int, advice: str = "have the method return less at a time") -> Reply:
-    """The reply that an answer has more than `most` bytes, with `advice`."""
-    why = f"the answer has more than {most:,} bytes (Limits.answer_bytes): {advice}"
+def too_large(max_bytes: int, advice: str = "have the method return less at a time") -> Reply:
+    """The reply that an answer has more than `max_bytes` bytes, with `advice`."""
+    why = f"the answer has more than {max_bytes:,} bytes (Limits.answer_bytes): {advice}"
     return Reply(ERROR, describe(TooLarge(why)))

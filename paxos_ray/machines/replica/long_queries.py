@@ -1,5 +1,5 @@
 """Which queries may have a long answer. Clients send them apart from others, and citizens answer
-them in steps: see `excerpts`."""
+them in steps: see `long_answers`."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from typing import Any
 from paxos_ray.machines.operations import Operation
 
 PIECE = 1_000
-"""How many entries of a map, or items of a queue, are read at once. That takes about a
+"""The number of entries of a map, or items of a queue, that are read at once. That takes about a
 millisecond."""
 
 RANGE, PREFIX, PEEK = "map.range", "map.prefix", "queue.peek"
@@ -17,18 +17,18 @@ _DEFAULTS: dict[str, tuple[Any, ...]] = {
     PREFIX: (None, None, None),
     PEEK: (1,),
 }
-LIMITS = {RANGE: 2, PREFIX: 1, PEEK: 0}  # the index of the limit among the arguments
+LIMIT_INDEX = {RANGE: 2, PREFIX: 1, PEEK: 0}  # the index of the limit among the arguments
 
 
 def may_be_long(query: Operation) -> bool:
     """Whether the answer may have more than `PIECE` entries of a map, or items of a queue."""
-    if query[1] not in LIMITS:
+    if query[1] not in LIMIT_INDEX:
         return False
-    limit = completed(query)[LIMITS[query[1]]]
+    limit = with_defaults(query)[LIMIT_INDEX[query[1]]]
     return limit is None or (type(limit) is int and limit > PIECE)
 
 
-def completed(query: Operation) -> list[Any]:
+def with_defaults(query: Operation) -> list[Any]:
     """The arguments of one of the queries above, with the defaults of those that are left out."""
     _, method, arguments = query
     return [*arguments, *_DEFAULTS[method][len(arguments) :]]

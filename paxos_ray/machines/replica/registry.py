@@ -414,12 +414,12 @@ class ObjectRegistry:
             session, name = self._pending_ends.popleft()
             if self._listens(name):
                 self._notify_of_end(session, name, contexts)
-        ticked: dict[str, int] = {}
+        ticks: dict[str, int] = {}
         late: list[tuple[int, str]] = []
         while (due := self._alarms.next()) is not None and due <= stamp:
             name = self._alarms.pop()
-            ticked[name] = ticked.get(name, 0) + 1
-            if ticked[name] > (
+            ticks[name] = ticks.get(name, 0) + 1
+            if ticks[name] > (
                 MAX_TICKS if contexts.level < Feature.PAGED_STATE or name in self._deployed else 1
             ):
                 late.append((due, name))
@@ -478,9 +478,13 @@ class ObjectRegistry:
         """Whether a timer or a `tick` was due at this stamp, of an object whose code cannot run
         here."""
         waiting = [
-            waiter for waiter in self._deployed.values() if isinstance(waiter, ObjectWithoutClass)
+            deployed
+            for deployed in self._deployed.values()
+            if isinstance(deployed, ObjectWithoutClass)
         ]
-        return any(waiter.was_due is not None and waiter.was_due <= stamp for waiter in waiting)
+        return any(
+            deployed.was_due is not None and deployed.was_due <= stamp for deployed in waiting
+        )
 
     def timers(self) -> dict[str, Any]:
         """The timers of all objects that have any, as far as they are the same on every citizen."""

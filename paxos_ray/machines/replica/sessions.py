@@ -3,7 +3,7 @@
 1. A session's name is the position of the entry that opened it. So a late copy of that entry opens
    another session, and never the same one again.
 2. The operations of a session are numbered 1, 2, 3, … One that was applied is never applied again:
-   the reply is the stored one, or `ACKNOWLEDGED` if the client has said that it has it.
+   the reply is the stored one, or `ACKNOWLEDGED` if the client has acknowledged it.
 3. An operation after a gap gets `GAP`, so operations are applied in order, without exception.
 4. An operation of a session that is not open gets `EXPIRED`.
 5. The time is the stamps of the log. Before an entry is applied, the sessions that have expired at
@@ -46,13 +46,13 @@ class SessionState:
 
     def copy(self, owner: object) -> SessionState:
         """A copy that `owner` may change."""
-        made = SessionState(self.lifetime_ms, self.used, owner)
-        made.applied, made.acknowledged = self.applied, self.acknowledged
-        made.replies = self.replies.copy()
-        return made
+        session = SessionState(self.lifetime_ms, self.used, owner)
+        session.applied, session.acknowledged = self.applied, self.acknowledged
+        session.replies = self.replies.copy()
+        return session
 
     def fields(self, alike: bool) -> tuple[Any, ...]:
-        """The fields for a snapshot; with `alike` only what is the same on every citizen."""
+        """The fields for a snapshot; with `alike`, only their deterministic parts."""
         replies = [deterministic_part(reply) for reply in self.replies] if alike else self.replies
         return (
             self.lifetime_ms,
@@ -81,10 +81,10 @@ class SessionState:
         if first > self.applied + 1:
             return [Reply(GAP, None)] * count
         end = min(first + count, self.applied + 1)
-        gone = max(0, min(end, self.acknowledged + 1) - first)
-        start = first + gone - self.acknowledged - 1
-        kept = self.replies[start : start + end - first - gone]
-        return [Reply(ACKNOWLEDGED, None)] * gone + kept
+        dropped = max(0, min(end, self.acknowledged + 1) - first)
+        start = first + dropped - self.acknowledged - 1
+        stored = self.replies[start : start + end - first - dropped]
+        return [Reply(ACKNOWLEDGED, None)] * dropped + stored
 
     def keep(self, replies: Sequence[Reply]) -> None:
         """Store the replies to the operations that were just applied."""
@@ -126,12 +126,12 @@ class Sessions:
                 (ended if due[0] < stamp else later).append(due)
         for due in sorted(later):  # in order, as that is faster if there are very many
             self._due[due] = None
-        self._look_ahead()
+        self._find_next_deadline()
         # The order in `_due` depends on when sessions were used, and differs after a snapshot.
         ended.sort()
         for _, name in ended:
             del self._open[name]
-        if len(ended) > len(self._open):  # a dict keeps the memory of what was deleted
+        if len(ended) > len(self._open):  # a dict keeps the memory of deleted keys
             self._open = dict(self._open)
         return [name for _, name in ended]
 
@@ -171,10 +171,10 @@ class Sessions:
         return session
 
     def snapshot(self, alike: bool = False) -> Frozen[tuple[int, int]]:
-        """The fields of each session by its name, copied at once. With `alike`, only what is the
-        same on every citizen."""
+        """The fields of each session by its name, copied at once. With `alike`, only their
+        deterministic parts."""
         self._owner = object()  # a session is copied before its next change
-        return Frozen(_Copy(self._open.copy(), alike))
+        return Frozen(_SessionPages(self._open.copy(), alike))
 
     def restore(self, snapshot: Any) -> None:
         """Take the sessions of `snapshot`, or raise `InvalidSnapshot` and change nothing."""
@@ -188,14 +188,14 @@ class Sessions:
         self._owner = None
         self._open = restored
         due = sorted((session.deadline, name) for name, session in restored.items())
-        self._due = Pages((each, None) for each in due)
-        self._look_ahead()
+        self._due = Pages((key, None) for key in due)
+        self._find_next_deadline()
 
-    def _look_ahead(self) -> None:
+    def _find_next_deadline(self) -> None:
         self._next = self._due.first()[0][0] if self._due else inf
 
 
-class _Copy(Pages[tuple[int, int], Fields]):
+class _SessionPages(Pages[tuple[int, int], Fields]):
     """A copy of the sessions, for `Frozen`. Its pages are made while they are read."""
 
     __slots__ = ("_alike", "_sessions")
@@ -206,15 +206,15 @@ class _Copy(Pages[tuple[int, int], Fields]):
         self._sessions = sessions
         self._alike = alike
 
-    def copy(self) -> _Copy:
+    def copy(self) -> _SessionPages:
         """Itself, as it never changes."""
         return self
 
     def pages(self) -> Iterator[tuple[list[tuple[int, int]], list[Fields]]]:
         """See `Pages.pages`."""
-        for some in batches(self._sessions.items()):
-            names = [(name.government, name.entry) for name, _ in some]
-            yield names, [session.fields(self._alike) for _, session in some]
+        for batch in batches(self._sessions.items()):
+            names = [(name.government, name.entry) for name, _ in batch]
+            yield names, [session.fields(self._alike) for _, session in batch]
 
     def summing(self, of: Callable[[tuple[int, int], Fields], int]) -> Generator[None, None, int]:
         """See `Pages.summing`."""

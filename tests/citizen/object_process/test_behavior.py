@@ -60,11 +60,11 @@ class Pair:
                 self.shop.call(*call)
         self.shop.replica.deployed("x").checkpoints.large = True
         self.here, self.there = self.shop.twin(), self.shop.twin()
-        hosted = self.there.deployed("x")
-        self.apart = ProcessProxy("x", hosted.snapshot())
-        self.apart.take_over()
-        hosted.move_to(self.apart)
-        assert hosted.process is self.apart
+        deployed = self.there.deployed("x")
+        self.proxy = ProcessProxy("x", deployed.snapshot())
+        self.proxy.take_over()
+        deployed.move_to(self.proxy)
+        assert deployed.process is self.proxy
 
     def call(self, *calls: tuple[Any, ...]) -> list[int]:
         """Make these calls in one log entry, and return their statuses."""
@@ -75,7 +75,7 @@ class Pair:
         """Apply the last entry to both replicas, and compare the results."""
         entry = self.shop.chronicle.entries[-1]
         one, other = self.here.apply(entry), self.there.apply(entry)
-        assert told(one) == told(other)
+        assert comparable(one) == comparable(other)
         assert self.here.due() == self.there.due()
         return [] if one is None else [int(reply.status) for reply in one.replies]
 
@@ -88,7 +88,7 @@ class Pair:
             assert loaded.digests() == self.here.digests()
 
 
-def told(applied: Applied | None) -> Any:
+def comparable(applied: Applied | None) -> Any:
     if applied is None:
         return None
     return [deterministic_part(reply) for reply in applied.replies], list(applied.events)
@@ -96,21 +96,21 @@ def told(applied: Applied | None) -> Any:
 
 def test_calls_have_the_same_results_in_both_processes() -> None:
     pair = Pair(Inventory, "a", "b", each=2)
-    chance = random.Random(7)
+    rng = random.Random(7)
     statuses: set[int] = set()
     failing = ("publish_and_fail", "give_lock", "unfriendly", "devour", "leave", "interrupt")
     for step in range(40):
         calls: list[tuple[Any, ...]] = []
-        for _ in range(chance.randrange(1, 6)):
-            sku = chance.choice("abc")
+        for _ in range(rng.randrange(1, 6)):
+            sku = rng.choice("abc")
             calls.append(
-                chance.choice(
+                rng.choice(
                     [
                         ("add", sku),
                         ("reserve", sku, 2),
                         ("draw",),
                         ("tag", sku, *"xyz"[: step % 4]),
-                        (chance.choice(failing),),
+                        (rng.choice(failing),),
                         ("reserve",),
                         ("left", "a"),
                     ]
@@ -215,7 +215,7 @@ def test_an_upgrade_has_the_same_result_in_both_processes() -> None:
         successor = successor_of(second.Stall, migrate)
         pair.shop.send(("", "upgrade", ("x", about["fingerprint"], *successor)))
         assert pair.compare() == [status]
-        assert pair.there.deployed("x").process is pair.apart
+        assert pair.there.deployed("x").process is pair.proxy
         assert pair.call(("add", "a", 2), ("quote",), ("add", "a", 1)) == [RESULT, RAISED, RESULT]
     assert pair.here.due() == 700
     pair.agree()
@@ -343,7 +343,7 @@ def test_retiring_an_object_ends_its_processes() -> None:
     assert len(family(watcher)) >= 2
     pair.shop.send(("", "retire", ("x",)))
     pair.compare()
-    del pair.apart
+    del pair.proxy
     await_none(watcher)
 
 
@@ -364,8 +364,8 @@ def growing(monkeypatch: pytest.MonkeyPatch) -> None:
 def test_an_object_that_grows_is_moved_while_it_is_called(level: int) -> None:
     shop, lock = Shop(Chronicle()), threading.Lock()
     other = Replica()
-    keeping = Maintenance(lock)
-    keeping.adopt(shop.replica)
+    maintenance = Maintenance(lock)
+    maintenance.adopt(shop.replica)
     shop.chronicle.append(encode_raise(level, ()))
     shop.deploy(Inventory, "a", each=1)
     shop.deploy(Inventory, name="large")
@@ -383,11 +383,11 @@ def test_an_object_that_grows_is_moved_while_it_is_called(level: int) -> None:
     with lock:
         shop.call("add", "a")
         position = shop.replica.applied
-        keeping.audit(shop.replica, position)
-        whole = keeping.digest(shop.replica)
+        maintenance.audit(shop.replica, position)
+        whole = maintenance.digest(shop.replica)
         expected = shop.chronicle.replay(other).digests()
         snapshot = shop.replica.snapshot()
-    while (audited := keeping.audited(position, position)) is None:
+    while (audited := maintenance.audited(position, position)) is None:
         assert time.monotonic() < deadline
         time.sleep(0.01)
     assert audited.parts == expected
@@ -419,18 +419,18 @@ def test_a_long_call_is_undone_if_the_state_cannot_be_pickled_afterwards(
 def test_a_checkpoint_that_a_later_one_has_overtaken_is_dropped(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    shop, keeping = Shop(Chronicle()), Maintenance(threading.Lock())
-    begun: list[Any] = []
+    shop, maintenance = Shop(Chronicle()), Maintenance(threading.Lock())
+    started: list[Any] = []
     monkeypatch.setattr(
-        keeping, "_in_background", lambda start, done, _: begun.append((start(), done))
+        maintenance, "_in_background", lambda start, done, _: started.append((start(), done))
     )
     shop.deploy(Inventory, "a", each=1)
     shop.call("fill", 20_000)
     assert shop.call("add", "a") == 2
-    keeping.renew(shop.replica.deployed("x"))
+    maintenance.renew(shop.replica.deployed("x"))
     assert shop.call("add", "a") == 3
     shop.replica.renew()
-    ((work, done),) = begun
+    ((work, done),) = started
     done(work())
     assert shop.call("add", "a") == 4
     shop.twin()
@@ -444,10 +444,10 @@ def test_unused_objects_are_freed_in_steps_and_shared_ones_are_kept() -> None:
     shared = {"kept": [Part()]}
     parts = [Part(shared, [n]) for n in range(3_000)]
     gone = [weakref.ref(part) for part in parts]
-    useless = Garbage([{"list": parts, "set": {1, 2}, "shared": shared, "deep": Part({1: parts})}])
+    garbage = Garbage([{"list": parts, "set": {1, 2}, "shared": shared, "deep": Part({1: parts})}])
     del parts
     steps = 0
-    while useless.let_go():
+    while garbage.let_go():
         steps += 1
     assert steps > 3
     assert not any(each() for each in gone)
@@ -460,24 +460,24 @@ def test_a_citizen_continues_if_it_cannot_open_files_or_start_threads(
     def no_thread(_: object) -> None:
         raise RuntimeError("can't start new thread")
 
-    pair, keeping = Pair(Inventory), Maintenance(threading.Lock())
-    hosted = pair.there.deployed("x")
-    checkpoint = hosted.snapshot()["checkpoint"]
+    pair, maintenance = Pair(Inventory), Maintenance(threading.Lock())
+    deployed = pair.there.deployed("x")
+    checkpoint = deployed.snapshot()["checkpoint"]
     limits = getrlimit(RLIMIT_NOFILE)
     setrlimit(RLIMIT_NOFILE, (3, limits[1]))
     try:
-        keeping.renew(hosted)
+        maintenance.renew(deployed)
     finally:
         setrlimit(RLIMIT_NOFILE, limits)
     assert "no new checkpoint" in caplog.text
-    assert hosted.snapshot()["checkpoint"] is checkpoint
+    assert deployed.snapshot()["checkpoint"] is checkpoint
     assert pair.call(("add", "a")) == [RESULT]
-    keeping.adopt(pair.here)
+    maintenance.adopt(pair.here)
     growing = pair.here.deployed("x")
     monkeypatch.setattr(checkpoints, "OWN_PROCESS_BYTES", 0)
     assert growing.should_move
     with monkeypatch.context() as patched:
         patched.setattr(threading.Thread, "start", no_thread)
-        keeping.renew(growing)
+        maintenance.renew(growing)
     assert not growing.should_move
     assert pair.call(("add", "a")) == [RESULT]

@@ -18,7 +18,7 @@ from tests.machines.users import Archive
 
 MANY = 50_000
 LONG, SHORT = 5_000_000, 10
-MOST = 1 << 25
+MAX_BYTES = 1 << 25
 
 
 @pytest.fixture(scope="module")
@@ -31,23 +31,23 @@ def ask(pair: Pair, method: str, *arguments: Any) -> Reply:
         return pair.there.ask("x", method, (pack((arguments, {})),))
 
 
-def made(reply: Reply, most: int = MOST) -> Any:
+def finished(reply: Reply, max_bytes: int = MAX_BYTES) -> Any:
     assert isinstance(reply, LongAnswer)
-    return value_of(with_pauses(reply.encode(most), 0.5))
+    return value_of(with_pauses(reply.encode(max_bytes), 0.5))
 
 
 def test_a_long_answer_shows_the_state_at_the_time_of_the_query(pair: Pair) -> None:
     before = ask(pair, "all")
     pair.call(("fill", 3))
     after = ask(pair, "all")
-    assert len(made(after)) == len(made(before)) + 3 > MANY
+    assert len(finished(after)) == len(finished(before)) + 3 > MANY
 
 
 def test_answers_that_are_too_large_or_invalid_are_refused(pair: Pair) -> None:
     with pytest.raises(TooLarge, match=r"more than 1,000 bytes .* return less at a time"):
-        made(ask(pair, "all"), 1_000)
+        finished(ask(pair, "all"), 1_000)
     with pytest.raises(OperationFailed, match="lock"):
-        made(ask(pair, "secrets"))
+        finished(ask(pair, "secrets"))
 
 
 def test_abandoned_queries_leave_no_open_files(pair: Pair) -> None:
@@ -61,6 +61,6 @@ def test_abandoned_queries_leave_no_open_files(pair: Pair) -> None:
 def test_a_query_runs_in_the_background_if_the_last_one_took_long(pair: Pair) -> None:
     first = ask(pair, "ponder", LONG)
     assert value_of(first) == LONG, "nobody knew"
-    assert made(ask(pair, "ponder", LONG)) == LONG
-    assert made(ask(pair, "ponder", SHORT)) == SHORT
+    assert finished(ask(pair, "ponder", LONG)) == LONG
+    assert finished(ask(pair, "ponder", SHORT)) == SHORT
     assert value_of(ask(pair, "ponder", SHORT)) == SHORT

@@ -1,4 +1,4 @@
-"""Fields and members of changed classes go over by name, or the upgrade is refused."""
+"""Fields and members of changed classes are matched by name, or the upgrade is refused."""
 
 from __future__ import annotations
 
@@ -71,9 +71,11 @@ def store(shop: Shop, kind: str, source: str = ANN, fields: str = FIELDS) -> Any
     return old
 
 
-def refused(shop: Shop, new: Any, says: str, migrate: Callable[[Any], None] | None = None) -> None:
+def refused(
+    shop: Shop, new: Any, message: str, migrate: Callable[[Any], None] | None = None
+) -> None:
     before = shop.replica.digests()["x"]
-    with pytest.raises(InvalidClass, match=says):
+    with pytest.raises(InvalidClass, match=message):
         upgrade(shop, new.Store, migrate)
     assert shop.replica.digests()["x"] == before
 

@@ -40,10 +40,10 @@ def test_a_change_is_undone_and_reported(shop: Shop, method: str, large: bool) -
         shop.call("fill", 20_000)
     before, digest = shop.ask("read"), shop.replica.digests()["x"]
     for _ in range(2):
-        with pytest.raises(ConstantChanged) as told:
+        with pytest.raises(ConstantChanged) as caught:
             shop.call(method)
-        assert str(told.value).startswith(f"{WRONG[method]} was changed by a method")
-        assert "Keep in `self`" in str(told.value)
+        assert str(caught.value).startswith(f"{WRONG[method]} was changed by a method")
+        assert "Keep in `self`" in str(caught.value)
     assert shop.ask("read") == before
     assert shop.replica.digests()["x"] == digest
     assert shop.call("add", "b") == 2
@@ -207,8 +207,8 @@ def test_a_constant_in_the_state_becomes_a_copy_on_all_citizens(
     monkeypatch.setattr(checkpoints, "SMALL_BYTES", small)
     shop.deploy(Begins)
     newcomer = shop.twin()
-    for made, kept in ((1, [1]), (2, [1, 2])):
-        assert shop.call("add", made) == kept
+    for number, expected in ((1, [1]), (2, [1, 2])):
+        assert shop.call("add", number) == expected
     newcomer.apply(shop.chronicle.entries[-2])
     newcomer.apply(shop.chronicle.entries[-1])
     assert newcomer.digest() == shop.replica.digest()

@@ -115,11 +115,11 @@ def test_an_object_is_deployed_called_asked_and_retired(shop: Shop) -> None:
     assert type(shop.call("reserve", "a", 1)) is Item
     assert shop.ask("left", "a") == 0
     assert shop.replica.query("", "objects") == [("x", "object", "Inventory")]
-    said = shop.replica.query("", "describe", ("x",))
-    assert said["class"] == "Inventory"
-    assert said["methods"]["left"] is True
-    assert said["methods"]["reserve"] is False
-    assert "__init__" not in said["methods"]
+    description = shop.replica.query("", "describe", ("x",))
+    assert description["class"] == "Inventory"
+    assert description["methods"]["left"] is True
+    assert description["methods"]["reserve"] is False
+    assert "__init__" not in description["methods"]
     shop.send(("", "retire", ("x",)))
     assert shop.replica.objects() == {}
     with pytest.raises(UnknownObject):
@@ -151,10 +151,10 @@ def test_deploying_again_has_no_effect_and_another_class_is_refused(shop: Shop) 
 def test_an_exception_is_raised_at_the_caller_and_undone(shop: Shop) -> None:
     shop.deploy(Inventory, "a", each=1)
     before = shop.replica.digests()["x"]
-    with pytest.raises(OutOfStock, match="1 a left, 2 wanted") as told:
+    with pytest.raises(OutOfStock, match="1 a left, 2 wanted") as caught:
         shop.call("reserve", "a", 2)
-    assert isinstance(told.value.__cause__, RemoteTraceback)
-    trace = str(told.value.__cause__)
+    assert isinstance(caught.value.__cause__, RemoteTraceback)
+    trace = str(caught.value.__cause__)
     assert "in reserve" in trace
     assert "runners.py" not in trace
     assert shop.replica.digests()["x"] == before
@@ -168,7 +168,7 @@ def test_an_exception_is_raised_at_the_caller_and_undone(shop: Shop) -> None:
 
 
 @pytest.mark.parametrize(
-    ("method", "error", "says"),
+    ("method", "error", "message"),
     [
         ("lock", CannotSnapshot, "the state of 'x' could not be pickled: TypeError"),
         (
@@ -190,7 +190,7 @@ def test_an_exception_is_raised_at_the_caller_and_undone(shop: Shop) -> None:
 )
 @pytest.mark.parametrize("large", [False, True])
 def test_an_error_is_reported_and_changes_nothing(
-    shop: Shop, method: str, error: type[Exception], says: str, large: bool
+    shop: Shop, method: str, error: type[Exception], message: str, large: bool
 ) -> None:
     shop.deploy(Inventory, "a", each=1)
     if large:
@@ -198,7 +198,7 @@ def test_an_error_is_reported_and_changes_nothing(
         if error is CannotSnapshot:
             return  # a large state is only checked when it is pickled, see below
     before = shop.replica.digests()["x"]
-    with pytest.raises(error, match=says):
+    with pytest.raises(error, match=message):
         shop.call(method)
     assert shop.replica.digests()["x"] == before
     shop.twin()
@@ -267,10 +267,10 @@ def test_a_large_state_that_cannot_be_pickled_is_logged(
     shop.deploy(Inventory, "a", each=1)
     shop.call("fill", 20_000)
     shop.call("lock")
-    hosted = shop.replica.deployed("x")
+    deployed = shop.replica.deployed("x")
     with pytest.raises(CannotSnapshot):
-        hosted.pack_state()
-    hosted.renew()
+        deployed.pack_state()
+    deployed.renew()
     assert "no new checkpoint of 'x' can be made" in caplog.text
     twin = shop.twin()  # the earlier checkpoint and journal still work
     assert value_of(twin.ask("x", "left", (pack((("a",), {})),))) == 1
@@ -354,12 +354,12 @@ def test_readers_of_the_log_see_calls_as_they_were_made(shop: Shop) -> None:
     )
     applied = shop.chronicle.append(body)
     entry = read_entry(applied.position, 0, body, applied.fresh, encode_replies(applied.replies))
-    assert [(told.method, told.arguments) for told in entry.operations] == [
+    assert [(operation.method, operation.arguments) for operation in entry.operations] == [
         ("add", ("a", {"n": 2})),
         ("reserve", ("a", 2)),
         ("reserve", ("a", 9)),
     ]
-    assert [told.value for told in entry.operations] == [3, Item("a", 1), None]
+    assert [operation.value for operation in entry.operations] == [3, Item("a", 1), None]
     assert type(entry.operations[2].error) is OutOfStock
 
 
@@ -404,12 +404,12 @@ def test_replaying_the_journal_leads_to_the_same_state(
     if large:
         monkeypatch.setattr(checkpoints, "SMALL_BYTES", 100)
         monkeypatch.setattr("paxos_ray.machines.classes.call_records.RECORD_COST_BYTES", 30)
-    chance = random.Random(4)
+    rng = random.Random(4)
     shop.deploy(Inventory, "a", "b", each=2)
     twins = [shop.twin()]
     for step in range(150):
-        sku = chance.choice("abc")
-        call = chance.choice(
+        sku = rng.choice("abc")
+        call = rng.choice(
             [("add", sku), ("reserve", sku, 2), ("draw",), ("tag", sku, *"xyz"[: step % 4])]
         )
         shop.send(("x", call[0], (pack((call[1:], {})),)))
@@ -431,15 +431,15 @@ def test_calls_that_fail_together_and_change_nothing_load_the_state_once(
     loaded: list[int] = []
     load = ObjectState.load
 
-    def count(hosted: Any, checkpoint: bytes) -> Any:
+    def count(state: Any, checkpoint: bytes) -> Any:
         loaded.append(1)
-        return load(hosted, checkpoint)
+        return load(state, checkpoint)
 
     monkeypatch.setattr(ObjectState, "load", count)
     before = shop.replica.digests()["x"]
     fails, changes = (
-        ("x", method, (pack((given, {})),))
-        for method, given in (("publish_and_fail", ()), ("reserve", ("a", 9)))
+        ("x", method, (pack((args, {})),))
+        for method, args in (("publish_and_fail", ()), ("reserve", ("a", 9)))
     )
     assert {reply.status for reply in shop.send(*[fails] * 5)} == {RAISED}
     assert len(loaded) == 1
@@ -461,14 +461,14 @@ def test_a_checkpoint_can_be_made_in_the_background(
     assert stale == []
     while not stale:
         shop.call("add", "a")
-    (hosted,) = stale
-    made, deeds = hosted.pack_state(), len(hosted.checkpoints.journal)
+    (deployed,) = stale
+    checkpoint, length = deployed.pack_state(), len(deployed.checkpoints.journal)
     shop.call("add", "b")
     with pytest.raises(OutOfStock):
         shop.call("reserve", "c", 100)
     before = shop.replica.digest()
-    hosted.checkpoints.write_earlier(made, hosted.checkpoints.journal[deeds:])
-    assert (hosted.checkpoints.stale, len(hosted.checkpoints.journal)) == (False, 1)
+    deployed.checkpoints.write_earlier(checkpoint, deployed.checkpoints.journal[length:])
+    assert (deployed.checkpoints.stale, len(deployed.checkpoints.journal)) == (False, 1)
     assert shop.replica.digest() == before
     shop.twin()
     with pytest.raises(OutOfStock):
@@ -545,13 +545,13 @@ def test_classes_that_cannot_be_replicated(shop: Shop) -> None:
     class Empty:
         pass
 
-    for cls, says in (
+    for cls, message in (
         (Waits, "async"),
         (Yields, "generator"),
         (Half, "only one of"),
         (Empty, "no p"),
     ):
-        with pytest.raises(InvalidClass, match=says):
+        with pytest.raises(InvalidClass, match=message):
             paxos_ray.replicated(cls)
     with pytest.raises(InvalidClass):
         paxos_ray.replicated(7)  # type: ignore[call-overload]
@@ -616,10 +616,10 @@ def test_the_text_of_an_error_is_not_part_of_the_state(shop: Shop, chronicles: A
     ids=["arguments", "result", "result there", "state", "state again", "error"],
 )
 def test_an_error_without_text_is_still_an_error(
-    shop: Shop, method: str, given: Any, error: type[Exception]
+    shop: Shop, method: str, args: Any, error: type[Exception]
 ) -> None:
     shop.deploy(Silence)
     with pytest.raises(error):
-        shop.call(method, *(() if given is None else (given,)))
+        shop.call(method, *(() if args is None else (args,)))
     assert shop.replica.due() is None
     assert shop.twin().deployed("x").state().kept is None

@@ -1,4 +1,4 @@
-"""Common mistakes in a user's first class: errors say what happened, where, and what to do."""
+"""Common mistakes in a user's first class: errors name the mistake, its place, and the remedy."""
 
 from __future__ import annotations
 
@@ -87,7 +87,7 @@ def test_decorators_of_functools_work_on_all_citizens(shop: Shop) -> None:
 
 
 @pytest.mark.parametrize(
-    ("call", "error", "says"),
+    ("call", "error", "message"),
     [
         (lambda shop: shop.call("guard"), CannotSnapshot, r"cause is `self\.lock`. Locks are not"),
         (lambda shop: shop.call("names"), OperationFailed, "^the result .*; return a list of it$"),
@@ -101,10 +101,10 @@ def test_decorators_of_functools_work_on_all_citizens(shop: Shop) -> None:
     ],
 )
 def test_the_error_of_an_impossible_call_says_where_and_why(
-    shop: Shop, call: Callable[[Shop], Any], error: type[Exception], says: str
+    shop: Shop, call: Callable[[Shop], Any], error: type[Exception], message: str
 ) -> None:
     before = shop.replica.digests()["x"]
-    with pytest.raises(error, match=says):
+    with pytest.raises(error, match=message):
         call(shop)
     assert shop.replica.digests()["x"] == before
 
@@ -121,7 +121,7 @@ class Locked:
 
 
 @pytest.mark.parametrize(
-    ("cls", "says"),
+    ("cls", "message"),
     [
         (First(), "pass the class, First, and its arguments"),
         (Unmarked, "only its base is, so mark it"),
@@ -129,8 +129,8 @@ class Locked:
     ],
     ids=["instance", "subclass", "lock"],
 )
-def test_the_error_of_an_impossible_deployment_says_why(cls: Any, says: str) -> None:
-    with pytest.raises(InvalidClass, match=says):
+def test_the_error_of_an_impossible_deployment_says_why(cls: Any, message: str) -> None:
+    with pytest.raises(InvalidClass, match=message):
         pack_for_deployment(cls)
 
 

@@ -18,7 +18,7 @@ from tests.machines.users import Diary
 
 
 class Bell:
-    """A standard kind that publishes events and is told when sessions end."""
+    """A standard kind that publishes events and is notified when sessions end."""
 
     def __init__(self) -> None:
         self.alarm: int | None = None
@@ -78,11 +78,11 @@ def govern(shop: Shop, number: int, ids: str, acclimated: str, stamp: int = 0) -
     return shop.replica.apply(shop.chronicle.entries[-1])
 
 
-def test_an_object_is_told_of_governments_in_order(shop: Shop) -> None:
+def test_an_object_is_notified_of_governments_in_order(shop: Shop) -> None:
     assert govern(shop, 12, "ab", "a") is None
     shop.deploy(Diary)
     applied = govern(shop, 13, "bcd", "bc", stamp=5)
-    told = [
+    expected = [
         ("bootstrap",),
         ("depart", "a"),
         ("arrive", "c"),
@@ -91,8 +91,8 @@ def test_an_object_is_told_of_governments_in_order(shop: Shop) -> None:
         ("acclimated", "c"),
         ("government", 13, "b"),
     ]
-    assert [tuple(note[2:]) for note in shop.ask("read")] == told
-    assert [event.value for event in applied.events] == told[1:]
+    assert [tuple(note[2:]) for note in shop.ask("read")] == expected
+    assert [event.value for event in applied.events] == expected[1:]
     assert [event.index for event in applied.events] == [1, 2, 3, 4, 5, 6]
     twin = shop.twin()
     govern(shop, 14, "bc", "b", stamp=5)
@@ -213,7 +213,7 @@ def test_an_audit_is_reported(shop: Shop) -> None:
     assert set(shop.replica.digests()) == {"", "n"}
 
 
-def test_nothing_is_due_without_an_object_that_is_told(chronicle: Any) -> None:
+def test_nothing_is_due_without_an_object_that_listens(chronicle: Any) -> None:
     chronicle.open(10)
     assert chronicle.replica.due() is None
     assert pickle.loads(pickle.dumps(chronicle.replica.snapshot()))["applied"] > NOTHING

@@ -32,7 +32,7 @@ def shop(chronicle: Any) -> Shop:
 
 
 def move(shop: Shop) -> None:
-    """Go on with a snapshot that claims to be of another Python. Its code is no code here."""
+    """Continue with a snapshot that claims to be of another Python, whose code cannot run here."""
     snapshot: Any = pickle.loads(pickle.dumps(shop.replica.snapshot()))
     for state in snapshot["objects"]["object"].values():
         state["python"] = "2.7"
@@ -52,12 +52,12 @@ def test_calls_are_refused_until_the_class_is_deployed(shop: Shop) -> None:
     shop.send(("sold", "increment", (1,)))
     move(shop)
     before = shop.replica.digests()
-    says = r"'x' was compiled by Python 2\.7.*island\.deploy\('x', Stall\)"
-    with pytest.raises(ClassNeeded, match=says):
+    message = r"'x' was compiled by Python 2\.7.*island\.deploy\('x', Stall\)"
+    with pytest.raises(ClassNeeded, match=message):
         shop.call("add", "a", 1)
-    with pytest.raises(ClassNeeded, match=says):
+    with pytest.raises(ClassNeeded, match=message):
         shop.ask("read")
-    with pytest.raises(ClassNeeded, match=says):
+    with pytest.raises(ClassNeeded, match=message):
         value_of(shop.send(deployment(program(FIRST).Stall))[0])
     assert shop.replica.digests()["x"] == before["x"]
     assert shop.replica.query("", "objects") == [("sold", "counter", ""), ("x", "object", "Stall")]
@@ -127,7 +127,7 @@ def test_calls_after_the_checkpoint_are_not_repeated_by_other_code(
         wake(shop, program(FIRST).Stall)
 
 
-def test_what_happens_meanwhile_is_told_later(shop: Shop) -> None:
+def test_missed_hooks_are_called_later(shop: Shop) -> None:
     shop.deploy(program(FIRST + HOOKS).Stall)
     shop.chronicle.open(100)
     move(shop)
@@ -170,7 +170,7 @@ def test_another_python_cannot_repeat_calls_from_the_log(
     assert start().must_say_python
 
 
-def test_what_timers_did_is_not_left_out(shop: Shop) -> None:
+def test_the_calls_of_timers_are_not_left_out(shop: Shop) -> None:
     """Only the other Python can repeat it, also if no client has called."""
     shop.deploy(Reminders)
     shop.call("set", 10, "tea")

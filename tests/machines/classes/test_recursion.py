@@ -101,9 +101,9 @@ def test_exceptions_caused_by_a_full_stack_are_recognized() -> None:
             raise ValueError("too deep") from None
 
     for work in (endless, hidden):
-        with pytest.raises((RecursionError, ValueError)) as told:
+        with pytest.raises((RecursionError, ValueError)) as caught:
             work()
-        assert ran_out_of_stack(told.value)
+        assert ran_out_of_stack(caught.value)
     one, other = ValueError(), KeyError()
     one.__context__, other.__cause__ = other, one
     assert not ran_out_of_stack(one)

@@ -38,7 +38,7 @@ class Box:
         return [0] * count
 
     @query
-    def look(self, count: int) -> list[int]:
+    def read(self, count: int) -> list[int]:
         return [self.count] * count
 
 
@@ -61,8 +61,8 @@ class Island:
     def fill(self, count: int) -> Any:
         return self.call("box", "fill", pack(((count,), {})))
 
-    def look(self, count: int) -> Any:
-        return value_of(self.replica.ask("box", "look", (pack(((count,), {})),)))
+    def read(self, count: int) -> Any:
+        return value_of(self.replica.ask("box", "read", (pack(((count,), {})),)))
 
 
 def test_a_call_with_too_large_a_result_is_undone(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -71,7 +71,7 @@ def test_a_call_with_too_large_a_result_is_undone(monkeypatch: pytest.MonkeyPatc
     assert island.fill(10) == [0] * 10
     with pytest.raises(TooLarge, match="undone"):
         island.fill(100)
-    assert island.look(100) == [10] * 100, "what queries answer is limited by who asks for it"
+    assert island.read(100) == [10] * 100, "the caller limits the answers of queries"
 
 
 def test_a_transaction_with_too_large_a_result_is_undone(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -97,7 +97,7 @@ def test_citizens_of_earlier_releases_have_no_such_limit(
 
 def test_the_answer_of_a_query_has_a_digest_only_if_it_is_compared() -> None:
     island = Island(Feature.BOUNDED_ANSWERS)
-    query: Any = ("box", "look", (pack(((3,), {})),))
+    query: Any = ("box", "read", (pack(((3,), {})),))
     compared = island.replica.ask(*query)
     with results.without_digests():
         plain = island.replica.ask(*query)

@@ -191,7 +191,7 @@ class Orders:
 
 @pytest.mark.parametrize("python", ["same", "other"])
 @pytest.mark.parametrize(
-    ("parameters", "says"),
+    ("parameters", "message"),
     [
         ("order, why, when", "missing a required argument: 'when'"),
         ("order", "too many positional arguments"),
@@ -201,13 +201,13 @@ class Orders:
     ],
 )
 def test_a_method_must_take_the_arguments_of_its_timers(
-    shop: Shop, python: str, parameters: str, says: str
+    shop: Shop, python: str, parameters: str, message: str
 ) -> None:
     shop.deploy(program(TIMED.format("order, why")).Orders)
     shop.call("place", "rope")
     if python == "other":
         move(shop)
-    with pytest.raises(InvalidClass, match=rf"Orders\.expire .* timer 'rope' of 'x': {says}"):
+    with pytest.raises(InvalidClass, match=rf"Orders\.expire .* timer 'rope' of 'x': {message}"):
         wake(shop, program(TIMED.format(parameters)).Orders)
     wake(shop, program(TIMED.format("order, reason, when=0")).Orders)
     shop.chronicle.append(encode_pass(), stamp=100)

@@ -32,9 +32,9 @@ from tests.machines.users import Reminders
 @pytest.fixture
 def shop(chronicle: Any) -> Shop:
     chronicle.append(encode_raise(LEVEL, ()))
-    made = Shop(chronicle)
-    made.deploy(Reminders)
-    return made
+    shop = Shop(chronicle)
+    shop.deploy(Reminders)
+    return shop
 
 
 def passes(shop: Shop, stamp: int) -> None:
@@ -104,8 +104,8 @@ def test_a_timer_whose_method_raises_is_not_repeated(
         passes(shop, 10)
         passes(shop, 20)
     assert shop.ask("read") == [], "its changes are undone"
-    (told,) = [record.message for record in caplog.records]
-    assert "Reminders.tell" in told and told.endswith("\nValueError: it cannot be done")
+    (logged,) = [record.message for record in caplog.records]
+    assert "Reminders.tell" in logged and logged.endswith("\nValueError: it cannot be done")
 
 
 @pytest.mark.parametrize(
@@ -148,8 +148,8 @@ def test_snapshots_have_the_timers(shop: Shop, size: int) -> None:
         passes(shop, stamp)
         twin.apply(shop.chronicle.entries[-1])
     assert twin.digest() == shop.replica.digest()
-    told = [10, 20, 30]
-    assert [what for _, what in shop.ask("read") if what != "beat"] == told
+    expected = [10, 20, 30]
+    assert [what for _, what in shop.ask("read") if what != "beat"] == expected
 
 
 def test_a_failed_call_of_a_large_object_leaves_its_timers(shop: Shop) -> None:
@@ -167,7 +167,7 @@ def test_an_upgrade_keeps_the_timers(shop: Shop) -> None:
     @paxos_ray.replicated
     class Other(Reminders):
         def tell(self, *what: Any) -> None:
-            self.told.append(("other", *what))
+            self.notes.append(("other", *what))
 
     upgrade(shop, Other)
     passes(shop, 10)
@@ -207,7 +207,7 @@ class Mail:
     LONG = "0123456789" * 100
 
     def __init__(self, size: int) -> None:
-        self.told: list[int] = []
+        self.notes: list[int] = []
         self.ballast = "x" * size
 
     def write(self) -> None:
@@ -217,18 +217,18 @@ class Mail:
         paxos_ray.context().after(10, self.tell, self.text, self.LONG)
 
     def tell(self, *texts: str) -> None:
-        self.told.append(len(texts))
+        self.notes.append(len(texts))
 
     def fail(self) -> None:
         raise ValueError("as announced")
 
     @paxos_ray.query
     def read(self) -> list[int]:
-        return self.told
+        return self.notes
 
 
 @pytest.mark.parametrize("size", [1, 2 * SMALL_BYTES])
-def test_what_is_shared_in_memory_does_not_matter(shop: Shop, size: int) -> None:
+def test_sharing_in_memory_does_not_matter(shop: Shop, size: int) -> None:
     shop.deploy(Mail, size, name="mail")
     shop.call("write", name="mail")
     twin = shop.twin()

@@ -113,7 +113,7 @@ def sink(stall: Any) -> None:
 
 
 @pytest.mark.parametrize(
-    ("migrate", "error", "says"),
+    ("migrate", "error", "message"),
     [
         (fail, KeyError, "not that way"),
         (hold, CannotSnapshot, r"The cause is `self\.lock`"),
@@ -126,10 +126,10 @@ def sink(stall: Any) -> None:
     ],
 )
 def test_an_upgrade_that_fails_changes_nothing(
-    stall: Shop, migrate: Any, error: type[Exception], says: str
+    stall: Shop, migrate: Any, error: type[Exception], message: str
 ) -> None:
     before = stall.replica.digests()["x"]
-    with pytest.raises(error, match=says):
+    with pytest.raises(error, match=message):
         upgrade(stall, program(SECOND).Stall, migrate)
     assert stall.replica.digests()["x"] == before
     assert stall.call("add", "a", 1) == 3
@@ -147,7 +147,7 @@ def test_setstate_gets_the_old_state_and_may_refuse_it(stall: Shop) -> None:
     assert stall.call("add", "a", 1) == 90
 
 
-def test_what_cannot_be_upgraded_is_refused(shop: Shop) -> None:
+def test_impossible_upgrades_are_refused(shop: Shop) -> None:
     new = program(SECOND).Stall
     with pytest.raises(UnknownObject):
         value_of(shop.send(("", "upgrade", ("x", "", *pack_for_deployment(new), b"", ())))[0])
@@ -155,9 +155,9 @@ def test_what_cannot_be_upgraded_is_refused(shop: Shop) -> None:
     with pytest.raises(WrongKind, match="'sold' is a counter, not an object of a class"):
         upgrade(shop, new, name="sold")
     shop.deploy(program(FIRST).Stall)
-    for given in ((), ("f", b"", b""), ("f", b"", b"", (1,)), ("f", b"", b"", ((1, 2, 3),))):
+    for arguments in ((), ("f", b"", b""), ("f", b"", b"", (1,)), ("f", b"", b"", ((1, 2, 3),))):
         with pytest.raises(InvalidArguments):
-            value_of(shop.send(("", "upgrade", ("x", "", *given)))[0])
+            value_of(shop.send(("", "upgrade", ("x", "", *arguments)))[0])
     present = shop.replica.query("", "describe", ("x",))["fingerprint"]
     with pytest.raises(InvalidClass, match="cannot be read"):
         value_of(shop.send(("", "upgrade", ("x", present, "f", b"junk", b"", ())))[0])

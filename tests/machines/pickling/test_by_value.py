@@ -1,4 +1,4 @@
-"""Functions with their code as bytes."""
+"""Functions are pickled with their code."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from paxos_ray.machines.pickling import by_value
 from paxos_ray.machines.pickling.by_value import pack_function
 
 
-def test_a_function_travels_though_the_program_has_several_names(
+def test_a_function_is_sent_though_the_program_has_several_names(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     names = ("__mp_main__", "the_same_again")
@@ -23,7 +23,7 @@ def test_a_function_travels_though_the_program_has_several_names(
     assert pickle.loads(pack_function(lambda: 7))() == 7
 
 
-def test_the_file_of_a_method_travels_with_it(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_file_of_a_method_is_sent_with_it(monkeypatch: pytest.MonkeyPatch) -> None:
     """Tracebacks name it. Ray's own cloudpickle keeps it anyway."""
 
     class Desk:

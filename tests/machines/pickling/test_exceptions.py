@@ -125,9 +125,9 @@ def caught(error: BaseException) -> Any:
         raise error
     except BaseException as present:  # noqa: BLE001
         reply = raised(present)
-    with pytest.raises(Exception) as told:  # noqa: PT011 - any that comes
+    with pytest.raises(Exception) as info:  # noqa: PT011 - any that comes
         value_of(pickle.loads(pickle.dumps(reply)))
-    return told.value
+    return info.value
 
 
 def noted(error: Exception) -> Exception:
@@ -212,9 +212,9 @@ def test_an_exception_whose_text_cannot_be_made_gets_one() -> None:
 
 def test_an_exception_of_an_unknown_class_is_named_once() -> None:
     reply = Reply(Status.RAISED, (b"", "Missing", "one left", "where", b"cnone\nx\n."))
-    with pytest.raises(OperationFailed) as told:
+    with pytest.raises(OperationFailed) as info:
         value_of(reply)
-    assert str(told.value) == "Missing: one left"
+    assert str(info.value) == "Missing: one left"
     assert raised(Missing("rope", 1)).value[1:3] == ("Missing", "only 1 rope left")
 
 
@@ -311,10 +311,10 @@ def test_an_exception_of_any_module_is_caught_in_another_process(
     (tmp_path / "citizen").mkdir()
     (tmp_path / "citizen" / "citizen.py").write_text(CITIZEN)
 
-    def run(program: str, *given: Any) -> Any:
+    def run(program: str, *arguments: Any) -> Any:
         done = subprocess.run(
             [sys.executable, tmp_path / program],
-            input=pickle.dumps(given),
+            input=pickle.dumps(arguments),
             env={**os.environ, "PYTHONPATH": str(ROOT)},
             capture_output=True,
             check=False,

@@ -1,4 +1,4 @@
-"""What libraries generate in each process is no code; what the user writes is."""
+"""A fingerprint covers the user's code, but not the parts that libraries generate per process."""
 
 from __future__ import annotations
 

@@ -69,10 +69,10 @@ def test_different_values_and_types_have_different_digests() -> None:
 def test_shared_parts_count_like_equal_ones() -> None:
     text, point = "a text that is not interned" * 2, Point([1])
     shared = [[text, text, point, point], {text: (point, [point])}]
-    apart = pickle.loads(pickle.dumps([text, "".join(text), point, Point([1])]))
-    assert structural_digest(shared[0]) == structural_digest(apart)
+    unshared = pickle.loads(pickle.dumps([text, "".join(text), point, Point([1])]))
+    assert structural_digest(shared[0]) == structural_digest(unshared)
     copies = {"".join(text): (Point([1]), [Point([1])])}
-    assert structural_digest(shared) == structural_digest([apart, copies])
+    assert structural_digest(shared) == structural_digest([unshared, copies])
 
 
 def in_a_circle(value: Any) -> list[Any]:
@@ -251,7 +251,7 @@ def test_the_same_source_is_the_same_fingerprint_everywhere(tmp_path: Path) -> N
     (tmp_path / "module").mkdir()
     (tmp_path / "module" / "shop.py").write_text(SHOP)
     packed = tmp_path / "packed"
-    said = [
+    outputs = [
         run(SHOP + TELL, tmp_path, packed, PYTHONHASHSEED="1"),
         run("\n\n# moved\n" + SHOP + TELL, tmp_path, packed, PYTHONHASHSEED="2"),
         run(
@@ -261,11 +261,11 @@ def test_the_same_source_is_the_same_fingerprint_everywhere(tmp_path: Path) -> N
             PYTHONHASHSEED="3",
         ),
     ]
-    assert said[0] == said[1] == said[2]
-    assert said[0][0] == said[0][1]
+    assert outputs[0] == outputs[1] == outputs[2]
+    assert outputs[0][0] == outputs[0][1]
     for seed in ("4", "5"):
-        made, classes, works = run(LOAD, tmp_path, packed, PYTHONHASHSEED=seed)
-        assert made == said[0][0]
+        digest, classes, works = run(LOAD, tmp_path, packed, PYTHONHASHSEED=seed)
+        assert digest == outputs[0][0]
         assert classes == ["Shop", "Item"]
         assert works
 

@@ -15,7 +15,7 @@ from paxos_ray.machines.replica import event_buffer as rings
 from paxos_ray.machines.replica.event_buffer import (
     ABSENT,
     AHEAD,
-    AN_EVENT,
+    EVENT_BYTES,
     GONE,
     HELD,
     EventRing,
@@ -50,7 +50,7 @@ def values(ring: EventRing, entry: int, object: str = "a", keys: Any = None) -> 
     return [value for _, _, _, value in found.events]
 
 
-def test_nothing_is_said_before_there_is_a_state() -> None:
+def test_a_ring_is_absent_before_there_is_a_state() -> None:
     ring = EventRing(1_000)
     assert found_after(ring, NOTHING, "a", None, 1).verdict == ABSENT
     ring.restart(Position(3, 4))
@@ -97,16 +97,16 @@ def test_the_earliest_events_are_dropped_and_reported_as_gone() -> None:
 
 def test_an_entry_beyond_the_limit_leaves_a_gap_and_displaces_no_other() -> None:
     ring = filled(
-        4 * ONE + AN_EVENT,
+        4 * ONE + EVENT_BYTES,
         [event(1, value=1)],
         [event(2, "b", value=2)],
         [event(3, value="x" * 9_999), event(3, "b", value=3)],
         [event(4, value=4)],
     )
-    assert ring.weight == 4 * ONE + AN_EVENT
+    assert ring.weight == 4 * ONE + EVENT_BYTES
     assert values(ring, 0, "b") == [2, 3]
     before = found_after(ring, NOTHING, "a", None, 1 << 20)
-    assert (before.verdict, before.upto) == (HELD, Position(1, 1)), "what is before the gap is told"
+    assert (before.verdict, before.upto) == (HELD, Position(1, 1)), "events before the gap are read"
     assert [value for _, _, _, value in before.events] == [1]
     gap = found_after(ring, before.upto, "a", frozenset("another"), 1 << 20)
     assert (gap.verdict, gap.earliest) == (GONE, Position(1, 3))
@@ -117,7 +117,7 @@ def test_an_entry_beyond_the_limit_leaves_a_gap_and_displaces_no_other() -> None
 def test_a_call_that_reports_missed_events_leaves_a_gap() -> None:
     ring = filled(1 << 20, [event(1, value=MISSED)])
     assert found_after(ring, NOTHING, "a", None, 1 << 20).verdict == GONE
-    assert (len(ring.groups()), ring.weight) == (1, AN_EVENT)
+    assert (len(ring.groups()), ring.weight) == (1, EVENT_BYTES)
 
 
 def test_gaps_are_dropped_too() -> None:
@@ -129,7 +129,7 @@ def test_gaps_are_dropped_too() -> None:
 
 
 def test_an_object_only_lacks_its_own_dropped_events(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(rings, "OBJECTS", 2)
+    monkeypatch.setattr(rings, "MAX_TRACKED_OBJECTS", 2)
     ring = filled(ONE, *([event(number, name)] for number, name in enumerate("xyabab", 1)))
     for name, lost in {"b": 4, "a": 5, "y": 2, "x": 2, "never": 2}.items():
         # The last dropped event is remembered for two objects. For all others, that of `y` counts.
@@ -164,33 +164,33 @@ def test_entries_must_be_in_order() -> None:
 def test_all_events_since_the_earliest_are_kept(
     limit: int, entries: list[list[tuple[str, str]]], since: int, size: int
 ) -> None:
-    told = [
+    published = [
         [event(number, object, key, (number, at)) for at, (object, key) in enumerate(each)]
         for number, each in enumerate(entries, 1)
     ]
-    ring = filled(limit, *told)
+    ring = filled(limit, *published)
     assert ring.weight <= limit
     for name in "abc":
         for keys in (None, frozenset("k")):
-            after, heard = Position(1, min(since, len(told))), []
+            after, received = Position(1, min(since, len(published))), []
             began = after
-            if told and found_after(ring, after, name, keys, 1).verdict == GONE:
+            if published and found_after(ring, after, name, keys, 1).verdict == GONE:
                 assert after < ring.earliest
                 assert any(
                     began < one.position <= ring.earliest and one.object == name
-                    for each in told
+                    for each in published
                     for one in each
                 )
                 continue
-            while told and after < ring.top:
+            while published and after < ring.top:
                 found = found_after(ring, after, name, keys, size + 1)
                 assert found.verdict == HELD
                 assert found.upto > after
-                heard += [value for _, _, _, value in found.events]
+                received += [value for _, _, _, value in found.events]
                 after = found.upto
-            assert heard == [
+            assert received == [
                 one.value
-                for each in told
+                for each in published
                 for one in each
                 if one.position > began and one.object == name
                 if keys is None or one.key in keys
@@ -202,7 +202,7 @@ def test_weights() -> None:
     assert heft_of("abc") == heft_of(b"abc") == VALUE_BYTES + 3
     assert heft_of(("abc", [1])) == 4 * VALUE_BYTES + 3
     assert heft_of({"a": 1}) == 3 * VALUE_BYTES + 1
-    assert event_size("k", 0) == AN_EVENT + 2 * VALUE_BYTES + 1
+    assert event_size("k", 0) == EVENT_BYTES + 2 * VALUE_BYTES + 1
 
 
 def test_weighing_stops_at_the_limit() -> None:

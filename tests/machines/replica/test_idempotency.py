@@ -181,8 +181,8 @@ def test_an_object_in_its_own_process_stores_the_same_keys(shop: Shop) -> None:
     shop.deploy(Texts)
     shop.replica.deployed("x").checkpoints.large = True
     other = shop.twin()
-    apart = ProcessProxy("x", other.deployed("x").snapshot())
-    other.deployed("x").move_to(apart)
+    proxy = ProcessProxy("x", other.deployed("x").snapshot())
+    other.deployed("x").move_to(proxy)
     call = with_key(("x", "both", (pack(((), {})),)), "a", 100, b"")
     shop.send(call, call)
     assert shop.chronicle.replay(other).digest() == shop.replica.digest()

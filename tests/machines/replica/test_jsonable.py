@@ -35,7 +35,7 @@ endless.append(endless)
 
 
 @pytest.mark.parametrize(
-    ("value", "told"),
+    ("value", "expected"),
     [
         ({"a": [1, (2.5, None, True)]}, {"a": [1, [2.5, None, True]]}),
         (datetime(2026, 1, 1, 12, tzinfo=UTC), "2026-01-01T12:00:00+00:00"),
@@ -58,8 +58,8 @@ endless.append(endless)
     ],
     ids=lambda value: type(value).__name__,
 )
-def test_a_value_in_json(value: Any, told: Any) -> None:
-    assert json.loads(json.dumps(jsonable(value), allow_nan=False)) == told
+def test_a_value_in_json(value: Any, expected: Any) -> None:
+    assert json.loads(json.dumps(jsonable(value), allow_nan=False)) == expected
 
 
 def test_an_endless_value_is_cut_off_at_some_depth() -> None:
@@ -68,8 +68,8 @@ def test_an_endless_value_is_cut_off_at_some_depth() -> None:
 
 def test_an_operation_in_json() -> None:
     called: Any = (7, "shop", "put", ("a", {"at": date(2026, 1, 1)}))
-    told = {"sequence": 7, "object": "shop", "method": "put"}
-    told |= {"arguments": ["a", {"at": "2026-01-01"}]}
-    assert LogOperation(*called, Decimal(1)).jsonable() == {**told, "value": "1"}
+    expected = {"sequence": 7, "object": "shop", "method": "put"}
+    expected |= {"arguments": ["a", {"at": "2026-01-01"}]}
+    assert LogOperation(*called, Decimal(1)).jsonable() == {**expected, "value": "1"}
     failed = LogOperation(*called, None, InvalidArguments("no"))
-    assert failed.jsonable() == {**told, "error": "InvalidArguments: no"}
+    assert failed.jsonable() == {**expected, "error": "InvalidArguments: no"}

@@ -1,4 +1,4 @@
-"""What readers of the log get for each entry."""
+"""Entries as readers of the log get them."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from paxos_ray.machines import (
 )
 
 
-def told(chronicle: Any, body: object) -> LogEntry:
+def read_back(chronicle: Any, body: object) -> LogEntry:
     """Apply an entry with that body, and return it as a reader gets it."""
     applied = chronicle.append(body, stamp=40)
     entry = chronicle.entries[-1]
@@ -38,14 +38,14 @@ def test_a_government_is_read_whole() -> None:
 
 
 def test_an_opened_session_is_named_by_its_position(chronicle: Any) -> None:
-    entry = told(chronicle, encode_open(1_000))
+    entry = read_back(chronicle, encode_open(1_000))
     assert entry == LogEntry(Position(1, 1), 40, session=Position(1, 1))
 
 
 def test_operations_are_read_with_their_results(chronicle: Any, increment: Any) -> None:
     session = chronicle.open(stamp=30)
     body = encode_batch(session, 1, 0, [increment("a", 5), increment("a", "x"), increment("b")])
-    entry = told(chronicle, body)
+    entry = read_back(chronicle, body)
     assert (entry.session, entry.stamp_ms, entry.raw) == (session, 40, None)
     first, second, third = entry.operations
     assert first == LogOperation(1, "a", "increment", (5,), 5)
@@ -58,22 +58,22 @@ def test_a_repeated_operation_is_read_once(chronicle: Any, increment: Any) -> No
     session = chronicle.open(stamp=30)
     chronicle.batch(session, 1, [increment("a")] * 3, stamp=40)
     again = encode_batch(session, 2, 1, [increment("a")] * 4)
-    assert [operation.sequence for operation in told(chronicle, again).operations] == [4, 5]
-    assert told(chronicle, again).operations == ()
+    assert [operation.sequence for operation in read_back(chronicle, again).operations] == [4, 5]
+    assert read_back(chronicle, again).operations == ()
 
 
 def test_an_operation_that_is_not_applied_is_not_read(chronicle: Any, increment: Any) -> None:
     session = chronicle.open(stamp=30)
-    gap = told(chronicle, encode_batch(session, 7, 0, [increment("a")]))
+    gap = read_back(chronicle, encode_batch(session, 7, 0, [increment("a")]))
     assert (gap.session, gap.operations) == (session, ())
     nobody = Position(9, 9)
-    assert told(chronicle, encode_batch(nobody, 1, 0, [increment("a")])).operations == ()
-    assert told(chronicle, encode_batch(session, 1, 0, [])).operations == ()
+    assert read_back(chronicle, encode_batch(nobody, 1, 0, [increment("a")])).operations == ()
+    assert read_back(chronicle, encode_batch(session, 1, 0, [])).operations == ()
 
 
 def test_an_unreadable_body_is_returned_as_it_is(chronicle: Any) -> None:
     for body in (b"junk", 7):
-        entry = told(chronicle, body)
+        entry = read_back(chronicle, body)
         assert (entry.raw, entry.session, entry.operations) == (body, None, ())
 
 

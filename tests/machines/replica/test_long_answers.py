@@ -27,7 +27,12 @@ from paxos_ray.machines import (
 )
 from paxos_ray.machines.paging import paged_map
 from paxos_ray.machines.replica import long_answers, long_queries
-from paxos_ray.machines.replica.long_answers import Ahead, Excerpt, answer_query, limit_size
+from paxos_ray.machines.replica.long_answers import (
+    MapExcerpt,
+    QueueExcerpt,
+    answer_query,
+    limit_size,
+)
 
 KEYS = ["", "a", "aa", "ab", "ab\U0010ffff", "abc", "b", "ba", "c", "\U0010ffff", "\U0010ffffa"]
 
@@ -94,7 +99,7 @@ def test_an_excerpt_equals_the_answer_of_the_map(
         patch.setattr(long_answers, "PIECE", 2)
         patch.setattr(long_queries, "PIECE", 2)
         found = answer_query(replica, query)
-        if isinstance(found, Excerpt):
+        if isinstance(found, MapExcerpt):
             found = whole(found.encode(1 << 20))
     assert decode_replies(encode_replies([found])) == [replica.ask(*query)]
 
@@ -105,7 +110,7 @@ def test_an_excerpt_does_not_change_with_the_map(monkeypatch: pytest.MonkeyPatch
     replica = filled(KEYS)
     before = replica.ask("m", "map.range")
     found = answer_query(replica, ("m", "map.range", ()))
-    assert isinstance(found, Excerpt)
+    assert isinstance(found, MapExcerpt)
     body = encode_batch(Position(1, 1), len(KEYS) + 1, 0, [("m", "map.delete_range", ())])
     replica.apply(Entry(Position(1, 3), Position(1, 2), 0, body))
     assert decode_replies(encode_replies([whole(found.encode(1 << 20))])) == [before]
@@ -117,7 +122,7 @@ def test_an_answer_that_is_too_large_is_refused_before_all_is_encoded(
     monkeypatch.setattr(long_answers, "PIECE", 2)
     monkeypatch.setattr(long_queries, "PIECE", 2)
     found = answer_query(filled(KEYS), ("m", "map.range", ()))
-    assert isinstance(found, Excerpt)
+    assert isinstance(found, MapExcerpt)
     steps = found.encode(100)
     next(steps)
     with pytest.raises(StopIteration) as ended:
@@ -176,7 +181,7 @@ def test_the_items_of_a_queue_are_sent_in_order(monkeypatch: pytest.MonkeyPatch)
         right = replica.ask(*query)
         found = answer_query(replica, query)
         if most > 4:
-            assert isinstance(found, Ahead)
+            assert isinstance(found, QueueExcerpt)
             with pytest.raises(TooLarge, match="fewer items"):
                 value_of(whole(found.encode(10)))
             found = whole(found.encode(1 << 20))

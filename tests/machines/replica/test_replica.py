@@ -223,7 +223,7 @@ def test_changing_an_answer_does_not_change_the_state(chronicle: Any) -> None:
 
 
 def test_the_digest_depends_on_every_part_of_the_state(chronicles: Any, increment: Any) -> None:
-    def made(
+    def digest_after(
         *, name: str = "a", n: int = 1, lifetime: int = 1_000, stamp: int = 5, **more: int
     ) -> str:
         chronicle = chronicles()
@@ -235,16 +235,16 @@ def test_the_digest_depends_on_every_part_of_the_state(chronicles: Any, incremen
         return chronicle.replica.digest()
 
     digests = [
-        made(),
-        made(name="b"),
-        made(n=2),
-        made(lifetime=999),
-        made(stamp=6),
-        made(acknowledged=1),
-        made(late=1),
+        digest_after(),
+        digest_after(name="b"),
+        digest_after(n=2),
+        digest_after(lifetime=999),
+        digest_after(stamp=6),
+        digest_after(acknowledged=1),
+        digest_after(late=1),
     ]
     assert len(set(digests)) == len(digests)
-    assert made() == digests[0]
+    assert digest_after() == digests[0]
     assert len(digests[0]) == 64
 
 
@@ -267,14 +267,14 @@ from paxos_ray.core.log import Entry
 from paxos_ray.core.position import Position
 from paxos_ray.machines import Replica, encode_batch, encode_open
 
-chance = random.Random(5)
+rng = random.Random(5)
 replica, previous = Replica(), Position(0, 0)
 bodies = [None, encode_open(50), encode_open(9_000)]
 for entry in range(60):
-    session = Position(1, chance.choice((1, 2, 9)))
-    names = chance.sample(["a", "b", "\\u00e9", "\\ud800", "word"], 3)
-    bodies.append(encode_batch(session, chance.randint(1, 40), 0,
-        [(name, "increment", (chance.choice((1, -7, 2**90, None)),)) for name in names]))
+    session = Position(1, rng.choice((1, 2, 9)))
+    names = rng.sample(["a", "b", "\\u00e9", "\\ud800", "word"], 3)
+    bodies.append(encode_batch(session, rng.randint(1, 40), 0,
+        [(name, "increment", (rng.choice((1, -7, 2**90, None)),)) for name in names]))
 for entry, body in enumerate(bodies):
     position = Position(1, entry)
     replica.apply(Entry(position, previous, 3 * entry, body))
@@ -361,7 +361,7 @@ def test_each_operation_counts_once_however_unreliable_the_network_is(
     seed: int, total: int
 ) -> None:
     """The client follows the rules. The network loses, repeats and delays batches and replies."""
-    chance = random.Random(seed)
+    rng = random.Random(seed)
     replica, previous, position = Replica(), NOTHING, 0
     copies: list[bytes] = []
     answers: dict[int, Reply] = {}
@@ -378,20 +378,20 @@ def test_each_operation_counts_once_however_unreliable_the_network_is(
     session = Position(1, 1)
     asked = 0
     while len(answers) < total:
-        asked = min(total, asked + chance.randint(0, 3))
+        asked = min(total, asked + rng.randint(0, 3))
         unanswered = [n for n in range(1, asked + 1) if n not in answers]
         if unanswered:
             first = unanswered[0]
-            start = chance.choice(unanswered)  # an earlier call may still be in flight
+            start = rng.choice(unanswered)  # an earlier call may still be in flight
             ops = [("a", "increment", (1 << n,)) for n in range(start, asked + 1)]
             copies.append(encode_batch(session, start, min(first, start) - 1, ops))
-            replies = commit(copies[-1]) if chance.random() < 0.7 else []
-            if chance.random() < 0.7:
+            replies = commit(copies[-1]) if rng.random() < 0.7 else []
+            if rng.random() < 0.7:
                 for sequence, reply in enumerate(replies, start):
                     if reply.status == OK:
                         assert answers.setdefault(sequence, reply) == reply
-        if copies and chance.random() < 0.5:
-            commit(chance.choice(copies))
+        if copies and rng.random() < 0.5:
+            commit(rng.choice(copies))
     assert replica.query("a", "value") == sum(1 << n for n in range(1, total + 1))
     assert [answers[n].value for n in range(1, total + 1)] == [
         (1 << n + 1) - 2 for n in range(1, total + 1)
@@ -410,7 +410,7 @@ def test_large_batches_are_applied_whole() -> None:
     assert replica.query("word0", "value") == 40
 
 
-def test_digests_in_steps_leave_out_objects_marked_apart(
+def test_digests_in_steps_leave_out_objects_with_slow_digests(
     chronicle: Any, increment: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     session = chronicle.open()

@@ -1,4 +1,5 @@
-"""Only the objects concerned are told that a session ends, with the same results as if all were."""
+"""Only the objects concerned are notified that a session ends, with the same results as if all
+were."""
 
 from __future__ import annotations
 
@@ -33,22 +34,22 @@ ASKS: dict[str, list[tuple[str, tuple[Any, ...]]]] = {
 
 
 def tell_everybody(patch: pytest.MonkeyPatch) -> None:
-    """Remove the record of what belongs to which session, so that every object is told of each
+    """Remove the record of the sessions' belongings, so that every object is notified of each
     end."""
     patch.setattr(Standard, "owned", None)
 
 
-def lived(chronicle: Any, seed: int) -> list[Any]:
+def run_history(chronicle: Any, seed: int) -> list[Any]:
     """Return the results of entries that create and retire objects and end many sessions at
     once."""
-    chance = random.Random(seed)
-    told: list[Any] = []
+    rng = random.Random(seed)
+    outcomes: list[Any] = []
     calls: dict[Position, int] = {}
 
     def append(body: bytes) -> Position:
-        chronicle.stamp += chance.choice((0, 0, 1, 1, 5, 60))
+        chronicle.stamp += rng.choice((0, 0, 1, 1, 5, 60))
         applied = chronicle.append(body)
-        told.append((applied, chronicle.replica.due(), chronicle.replica.digest()))
+        outcomes.append((applied, chronicle.replica.due(), chronicle.replica.digest()))
         return applied.position
 
     def call(session: Position, name: str, method: str, arguments: tuple[Any, ...]) -> None:
@@ -60,33 +61,33 @@ def lived(chronicle: Any, seed: int) -> list[Any]:
     for name, kind in zip("abcdefgh", KINDS, strict=True):
         call(registrar, "", "create", (name, kind))
     for _ in range(200):
-        name, what = chance.choice("abcdefgh"), chance.random()
+        name, what = rng.choice("abcdefgh"), rng.random()
         kind = chronicle.replica.objects().get(name, "")
         if what < 0.05:
-            call(registrar, "", "create", (name, chance.choice(KINDS)))
+            call(registrar, "", "create", (name, rng.choice(KINDS)))
         elif what < 0.07:
             call(registrar, "", "retire", (name,))
         elif what < 0.25:
-            calls[append(encode_open(chance.choice((50, 100, 300))))] = 0
+            calls[append(encode_open(rng.choice((50, 100, 300))))] = 0
         elif what < 0.3:
-            append(encode_close(chance.choice(list(calls)[1:] or [Position(9, 9)])))
+            append(encode_close(rng.choice(list(calls)[1:] or [Position(9, 9)])))
         elif what < 0.35:
             copy = Replica()
             copy.restore(chronicle.replica.snapshot())
             chronicle.replica = copy
         elif kind in ASKS:
-            call(chance.choice(list(calls)[-5:]), name, *chance.choice(ASKS[kind]))
-    return told
+            call(rng.choice(list(calls)[-5:]), name, *rng.choice(ASKS[kind]))
+    return outcomes
 
 
 @pytest.mark.parametrize("seed", range(30))
-def test_telling_only_the_objects_concerned_has_the_same_results(
+def test_notifying_only_the_objects_concerned_has_the_same_results(
     chronicles: Any, seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    told = lived(chronicles(), seed)
-    assert any(event.index < 0 for applied, *_ in told for event in applied.events)
+    outcomes = run_history(chronicles(), seed)
+    assert any(event.index < 0 for applied, *_ in outcomes for event in applied.events)
     tell_everybody(monkeypatch)
-    assert lived(chronicles(), seed) == told
+    assert run_history(chronicles(), seed) == outcomes
 
 
 MANY = 2_500
@@ -158,7 +159,7 @@ def test_a_restored_replica_ends_a_session_like_the_others(chronicle: Any) -> No
     twin = Replica()
     twin.restore(pickle.loads(pickle.dumps(chronicle.replica.snapshot())))
     ask = (names[-1], "lock.acquire", (None, False))
-    (told,) = chronicle.batch(other, 1, [ask], stamp=5_000)
+    (reply,) = chronicle.batch(other, 1, [ask], stamp=5_000)
     applied = twin.apply(chronicle.entries[-1])
-    assert applied is not None and applied.replies == [told]
-    assert told.value == (True, 3) and twin.digest() == chronicle.replica.digest()
+    assert applied is not None and applied.replies == [reply]
+    assert reply.value == (True, 3) and twin.digest() == chronicle.replica.digest()

@@ -200,7 +200,7 @@ def test_lifetimes_differ(chronicle: Any, increment: Any) -> None:
 
 
 def test_sessions_are_in_the_snapshot(chronicle: Any, increment: Any) -> None:
-    """Otherwise a new citizen would apply a retry a second time (attack 11)."""
+    """Otherwise a new citizen would apply a retry a second time."""
     session = chronicle.open(1_000, stamp=0)
     chronicle.batch(session, 1, [increment("a"), increment("a", None)], stamp=500)
     chronicle.batch(session, 3, [increment("a")], acknowledged=1, stamp=500)
@@ -239,21 +239,21 @@ def test_settled_agrees_with_a_table_of_all_replies(data: st.DataObject) -> None
 
 @pytest.mark.parametrize("seed", range(20))
 def test_expiry_agrees_with_a_scan_of_all_sessions(seed: int) -> None:
-    chance = random.Random(seed)
+    rng = random.Random(seed)
     sessions, model, stamp = Sessions(), {}, 0
     for entry in range(1, 400):
-        stamp += chance.choice((0, 1, 7, 60))
+        stamp += rng.choice((0, 1, 7, 60))
         sessions.expire(stamp)
         model = {n: (life, used) for n, (life, used) in model.items() if stamp - used <= life}
-        name = Position(1, chance.randint(max(1, entry - 30), entry))
-        if name in model and chance.random() < 0.7:
+        name = Position(1, rng.randint(max(1, entry - 30), entry))
+        if name in model and rng.random() < 0.7:
             assert sessions.use(name, stamp) is not None
             model[name] = (model[name][0], stamp)
         elif Position(1, entry) not in model:
-            life = chance.choice((5, 50, 500))
+            life = rng.choice((5, 50, 500))
             sessions.open(Position(1, entry), life, stamp)
             model[Position(1, entry)] = (life, stamp)
-        if chance.random() < 0.05:
+        if rng.random() < 0.05:
             copy = Sessions()
             copy.restore(sessions.snapshot())
             sessions = copy
@@ -268,19 +268,19 @@ def table() -> tuple[Sessions, dict[Any, Any]]:
     used = sessions.use(Position(1, 7), 2_000)
     assert used is not None
     used.keep([Reply(OK, [1]), Reply(RAISED, ("ValueError", "at 0x1"))])
-    told = {(1, entry): (1_000, entry, 0, 0, b"", []) for entry in range(1, 1_201)}
-    told[1, 7] = (1_000, 2_000, 2, 0, bytes([OK, RAISED]), [[1], ("ValueError", "at 0x1")])
-    return sessions, told
+    expected = {(1, entry): (1_000, entry, 0, 0, b"", []) for entry in range(1, 1_201)}
+    expected[1, 7] = (1_000, 2_000, 2, 0, bytes([OK, RAISED]), [[1], ("ValueError", "at 0x1")])
+    return sessions, expected
 
 
 def test_a_snapshot_of_sessions_pickles_as_earlier_releases_read_it() -> None:
-    sessions, told = table()
-    assert pickle.loads(pickle.dumps(sessions.snapshot())) == told
+    sessions, expected = table()
+    assert pickle.loads(pickle.dumps(sessions.snapshot())) == expected
 
 
 @pytest.mark.parametrize("level", [2, 3])
 def test_a_snapshot_does_not_change_with_the_sessions(level: int) -> None:
-    sessions, told = table()
+    sessions, expected = table()
     with snapshot_level(level):
         snapshot = sessions.snapshot()
     for name in (Position(1, 7), Position(1, 8)):
@@ -293,8 +293,8 @@ def test_a_snapshot_does_not_change_with_the_sessions(level: int) -> None:
     sessions.open(Position(2, 1), 1_000, 2_600)
     other = Sessions()
     other.restore(pickle.loads(pickle.dumps(snapshot)))
-    assert dict(other.snapshot().items()) == told
-    assert other.expire(2_600) == sorted({Position(*name) for name in told} - {Position(1, 7)})
+    assert dict(other.snapshot().items()) == expected
+    assert other.expire(2_600) == sorted({Position(*name) for name in expected} - {Position(1, 7)})
 
 
 def test_expiry_looks_at_no_session_that_is_not_due(monkeypatch: pytest.MonkeyPatch) -> None:
