@@ -162,8 +162,12 @@ class ObjectState:
 
     def load(self, packed: bytes) -> Any:
         """A new instance from the result of `pack`. Raises whatever unpickling raises."""
-        with self.catalogue.sharing(False):  # until the pickle says otherwise
-            value = unpack(packed, self.catalogue)
+        catalogue = self.catalogue
+        before, catalogue.shares = catalogue.shares, False  # until the pickle switches it on
+        try:
+            value = unpack(packed, catalogue)
+        finally:  # `Catalogue.sharing` would slow down each call
+            catalogue.shares = before
         return self.instance_of(value)
 
     def instance_of(self, value: Any) -> Any:

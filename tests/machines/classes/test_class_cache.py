@@ -76,6 +76,8 @@ def shares(replica: Replica) -> bool:
         ("", "None"),
         ("PRICES = {'rope': [3, 4]}", "PRICES['rope'][0]"),
         ("A = re.compile('a'), decimal.Decimal(1), datetime.timedelta(1), object()", "len(A)"),
+        ("import pydantic\nclass A(pydantic.BaseModel):\n    n: int = 1", "A().n"),
+        ("import attrs\n@attrs.define\nclass A:\n    n: int = 1", "A().n"),
         ("log = logging.getLogger('cart')", "log.debug('used')"),
         ("class Size(enum.Enum):\n    S = 1", "Size.S.name"),
         ("class Line(typing.NamedTuple):\n    n: int = 0", "Line().n"),

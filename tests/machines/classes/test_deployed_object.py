@@ -604,7 +604,7 @@ def test_the_text_of_an_error_is_not_part_of_the_state(shop: Shop, chronicles: A
 
 
 @pytest.mark.parametrize(
-    ("method", "given", "error"),
+    ("method", "argument", "error"),
     [
         ("take", Mute("unpickling"), InvalidArguments),
         ("give", "pickling", OperationFailed),
@@ -616,10 +616,10 @@ def test_the_text_of_an_error_is_not_part_of_the_state(shop: Shop, chronicles: A
     ids=["arguments", "result", "result there", "state", "state again", "error"],
 )
 def test_an_error_without_text_is_still_an_error(
-    shop: Shop, method: str, args: Any, error: type[Exception]
+    shop: Shop, method: str, argument: Any, error: type[Exception]
 ) -> None:
     shop.deploy(Silence)
     with pytest.raises(error):
-        shop.call(method, *(() if args is None else (args,)))
+        shop.call(method, *(() if argument is None else (argument,)))
     assert shop.replica.due() is None
     assert shop.twin().deployed("x").state().kept is None
