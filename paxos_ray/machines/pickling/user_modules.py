@@ -59,11 +59,11 @@ def _is_user_module(module: str) -> bool:
         file = spec.origin or next(iter(spec.submodule_search_locations or ()), None)
         if file is None or file in ("built-in", "frozen"):
             return file is None
-    return not any(Path(file).is_relative_to(folder) for folder in _installation_folders())
+    return not any(Path(file).is_relative_to(folder) for folder in _installed())
 
 
 @lru_cache(maxsize=1)
-def _installation_folders() -> tuple[Path, ...]:
+def _installed() -> tuple[Path, ...]:
     names = ("stdlib", "platstdlib", "purelib", "platlib")
     folders = {sysconfig.get_path(name) for name in names}
     sites = {path for path in sys.path if path.endswith(("site-packages", "dist-packages"))}
