@@ -23,7 +23,7 @@ BUGS = {
         test_file.test_a_file_that_is_replaced_or_gone_takes_nothing_more,
     ),
     "a citizen goes on after a failed write": (
-        (Disk, "_guarded", "self._failed(error)", "pass"),
+        (Disk, "_guarded", "self._on_failure(error)", "pass"),
         test_disk.test_a_failed_write_ends_the_citizen_without_a_reply,
     ),
     "a file that was copied back has a vote": (
@@ -31,20 +31,20 @@ BUGS = {
         test_inventory.test_a_file_that_was_copied_back_counts_as_missing,
     ),
     "an island starts with the files of a minority": (
-        (inventory, "plan_restart", "can_go_on(governments, there)", "True"),
+        (inventory, "plan_restart", "can_elect(governments, returning_ids)", "True"),
         test_inventory.test_a_majority_of_the_voters_is_enough,
     ),
     "a restart overlooks a pending change": (
         (
             inventory,
             "plan_restart",
-            "can_go_on(governments, there)",
-            "can_go_on(governments[:1], there)",
+            "can_elect(governments, returning_ids)",
+            "can_elect(governments[:1], returning_ids)",
         ),
         test_inventory.test_a_pending_change_needs_a_majority_of_its_own,
     ),
     "the island before a recovery starts again": (
-        (inventory, "plan_restart", "max(succession(", "min(succession("),
+        (inventory, "plan_restart", "max(recovery_count(", "min(recovery_count("),
         test_inventory.test_citizens_that_were_removed_and_earlier_islands_are_stale,
     ),
     "a recovery counts before its state is stored": (
@@ -58,11 +58,8 @@ BUGS = {
 def test_a_broken_rule_is_noticed(name, monkeypatch, request):
     bug, test = BUGS[name]
     plant(monkeypatch, *bug)
-    monkeypatch.setattr(
-        test_inventory, "plan_restart", inventory.plan_restart
-    )  # it was imported by name
-    fixtures = [
-        request.getfixturevalue(parameter) for parameter in inspect.signature(test).parameters
-    ]
+    # The tests have imported this function by name.
+    monkeypatch.setattr(test_inventory, "plan_restart", inventory.plan_restart)
+    arguments = [*map(request.getfixturevalue, inspect.signature(test).parameters)]
     with pytest.raises((AssertionError, pytest.fail.Exception)):
-        test(*fixtures)
+        test(*arguments)
