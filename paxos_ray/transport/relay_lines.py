@@ -8,7 +8,8 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
 from typing import Any
 
 from typing_extensions import override
@@ -52,7 +53,7 @@ class RelayLines:
     def __init__(self, failover: Callable[[], Failover], connected: Callable[[], bool]) -> None:
         self._failover = failover
         self._connected = connected
-        self._nodes = RelayNodeProbe()
+        self.node_probe = RelayNodeProbe()
         self._checked_at = float("-inf")
 
     async def keep(self, on_lost: Callable[[], None]) -> None:
@@ -63,34 +64,52 @@ class RelayLines:
             if failover.relay is failover.coordinator:
                 on_lost()
 
-        self._nodes.on_cut_off = on_cut_off
+        self.node_probe.on_cut_off = on_cut_off
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self._keep_coordinator_line(on_lost))
             tasks.create_task(self._keep_deputy_line())
 
     async def _keep_coordinator_line(self, on_lost: Callable[[], None]) -> None:
         backoff, ended = Backoff(RECONNECT_DELAY_S, MAX_RECONNECT_DELAY_S), None
+
+        async def on_closed(line: Line) -> None:
+            """If the port takes no other line, the coordinator has ended. Ray tells that later."""
+            backoff.max_s = MAX_RESTART_DELAY_S
+            probe = await try_connect(line.address)
+            if probe is None:
+                on_lost()
+            else:
+                probe.close()
+
         while self._connected():
             coordinator = self._failover().coordinator
             if coordinator is ended:
                 await asyncio.sleep(POLL_INTERVAL_S)
                 continue
             try:
-                policy = _ToCoordinator(coordinator, backoff, self._in_use, self._nodes, on_lost)
+                policy = _ToRelay(self, coordinator, _COORDINATOR_REPORT, backoff, on_closed)
                 await coordinator.keep_line(policy)
             except ProcessEnded:
                 ended = coordinator
 
     async def _keep_deputy_line(self) -> None:
         backoff = Backoff(2 * POLL_INTERVAL_S, MAX_RECONNECT_DELAY_S)
+
+        async def on_closed(_: Line) -> None:
+            await asyncio.sleep(POLL_INTERVAL_S)
+
         while self._connected():
             deputy = self._failover().deputy
             if deputy is None:
                 await asyncio.sleep(POLL_INTERVAL_S)
-            else:
-                await deputy.keep_line(_ToDeputy(deputy, backoff, self._in_use, self._nodes))
+                continue
+            try:
+                await deputy.keep_line(_ToRelay(self, deputy, _DEPUTY_REPORT, backoff, on_closed))
+            except ProcessEnded:
+                await asyncio.sleep(backoff.next_s())
 
-    def _in_use(self, relay: Peer) -> bool:
+    def in_use(self, relay: Peer) -> bool:
+        """Whether `relay` is still the client's coordinator or deputy."""
         failover = self._failover()
         return self._connected() and (relay is failover.coordinator or relay is failover.deputy)
 
@@ -103,7 +122,7 @@ class RelayLines:
             self._checked_at = time.monotonic()
             _check_line(failover.relay, _COORDINATOR_REPORT if at_coordinator else _DEPUTY_REPORT)
         if at_coordinator and failover.deputy is not None:
-            self._nodes.check(failover.coordinator.line, failover.deputy.line)
+            self.node_probe.check(failover.coordinator.line, failover.deputy.line)
 
 
 def _check_line(relay: Peer, report_method: str) -> None:
@@ -126,32 +145,25 @@ def _check_line(relay: Peer, report_method: str) -> None:
     relay.ask(report_method, (), done)
 
 
+@dataclass
 class _ToRelay(LinePolicy):
-    """Keeps a line while its relay is `in_use`. Asks for the address by Ray each time, since Ray
-    may have restarted the relay."""
+    """Keeps a line while its relay is in use. Asks for the address by Ray each time, since Ray may
+    have restarted the relay. `connect` raises `ProcessEnded` if the relay has ended for good."""
 
-    def __init__(
-        self, relay: Peer, backoff: Backoff, in_use: Callable[[Peer], bool], nodes: RelayNodeProbe
-    ) -> None:
-        super().__init__(backoff)
-        self._relay = relay
-        self._in_use = in_use
-        self._nodes = nodes
+    lines: RelayLines
+    relay: Peer
+    report_method: str
+    backoff: Backoff
+    after_close: Callable[[Line], Awaitable[None]]
 
     @override
     def wanted(self) -> bool:
-        return self._in_use(self._relay)
+        return self.lines.in_use(self.relay)
 
     @override
-    async def supervise(self, line: Line) -> None:
-        await self._nodes.measure(line)
-        await line.closed
-
-    async def _connect(self, report_method: str) -> Line | None:
-        """A line to the relay; None if it accepts none, or does not answer. Raises
-        `ProcessEnded`."""
+    async def connect(self) -> Line | None:
         try:
-            report = await getattr(self._relay, report_method).remote()
+            report = await getattr(self.relay, self.report_method).remote()
         except Exception as error:  # noqa: BLE001 - calls go by Ray then
             if isinstance(translated := translate_error(error), ProcessEnded):
                 raise translated from None
@@ -159,42 +171,11 @@ class _ToRelay(LinePolicy):
         address: LineAddress | None = getattr(report, "line", None)
         return None if address is None else await try_connect(address)
 
-
-class _ToCoordinator(_ToRelay):
-    def __init__(
-        self,
-        relay: Peer,
-        backoff: Backoff,
-        in_use: Callable[[Peer], bool],
-        nodes: RelayNodeProbe,
-        on_lost: Callable[[], None],
-    ) -> None:
-        super().__init__(relay, backoff, in_use, nodes)
-        self._on_lost = on_lost
-
     @override
-    async def connect(self) -> Line | None:
-        return await self._connect(_COORDINATOR_REPORT)
+    async def supervise(self, line: Line) -> None:
+        await self.lines.node_probe.measure(line)
+        await line.closed
 
     @override
     async def on_closed(self, line: Line) -> None:
-        """If the same port takes no other line, the coordinator has ended. Ray tells that later."""
-        self.backoff.max_s = MAX_RESTART_DELAY_S
-        probe = await try_connect(line.address)
-        if probe is None:
-            self._on_lost()
-        else:
-            probe.close()
-
-
-class _ToDeputy(_ToRelay):
-    @override
-    async def connect(self) -> Line | None:
-        try:
-            return await self._connect(_DEPUTY_REPORT)
-        except ProcessEnded:
-            return None
-
-    @override
-    async def on_closed(self, line: Line) -> None:
-        await asyncio.sleep(POLL_INTERVAL_S)
+        await self.after_close(line)
