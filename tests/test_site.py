@@ -76,9 +76,9 @@ def docstrings(package: Any) -> Iterator[tuple[str, str]]:
         shown = [package[name]]
         if shown[0].is_class:
             shown += shown[0].all_members.values()
-        for each in shown:
-            if each.docstring is not None:
-                yield f"{name}: {each.name}", each.docstring.value
+        for member in shown:
+            if member.docstring is not None:
+                yield f"{name}: {member.name}", member.docstring.value
 
 
 def test_docstrings_in_the_reference_have_no_untested_programs(package: Any) -> None:

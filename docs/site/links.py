@@ -16,7 +16,7 @@ def on_page_markdown(markdown: str, *, page: Any, config: Any, files: Any) -> st
     docs = Path(config["docs_dir"]).resolve()
     folder = (docs / page.file.src_uri).parent
 
-    def shown(link: re.Match[str]) -> str:
+    def replace(link: re.Match[str]) -> str:
         target = (folder / link[2]).resolve()
         if target.is_relative_to(docs):
             return link[0]
@@ -24,4 +24,4 @@ def on_page_markdown(markdown: str, *, page: Any, config: Any, files: Any) -> st
             LOG.warning("%s links to %s, which does not exist", page.file.src_uri, link[2])
         return link[1]
 
-    return LINK.sub(shown, markdown)
+    return LINK.sub(replace, markdown)

@@ -182,7 +182,7 @@ def test_a_wrong_command_is_found(wrong: str) -> None:
 @pytest.mark.filterwarnings("ignore::paxos_ray.SharedDisk")
 @pytest.mark.parametrize("page", [page for page in PAGES if any(c.is_run for c in PAGES[page])])
 def test_the_commands_of_a_page_succeed(page: str, program: Any) -> None:
-    for command in (each for each in PAGES[page] if each.is_run):
+    for command in (command for command in PAGES[page] if command.is_run):
         name = parse(command)
         prepare(name, command.words)
         words = [*map(local, command.words), *ADDED.get(name, "").split()]

@@ -25,6 +25,6 @@ def test_the_documented_program_prints_the_documented_output(
 
 
 def test_every_public_class_is_documented() -> None:
-    told = set(re.findall(r"\w+", TEXT))
-    silent = {"Absent", "Destroyed", "InvalidSetting", "Node", "Outlet", "ProcessionError"}
-    assert set(procession.__all__) - silent <= told
+    words = set(re.findall(r"\w+", TEXT))
+    omitted = {"Absent", "Destroyed", "InvalidSetting", "Node", "Outlet", "ProcessionError"}
+    assert set(procession.__all__) - omitted <= words
