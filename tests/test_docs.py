@@ -108,6 +108,14 @@ def test_the_architecture_names_functions_in_their_files() -> None:
         assert f"def {name.rpartition('.')[2]}(" in (PACKAGE / path).read_text(), (name, path)
 
 
+def test_contributing_lists_every_use_of_rays_private_parts() -> None:
+    rows = table(PAGES["CONTRIBUTING.md"], "Ray's private parts")
+    source = (PACKAGE / "transport" / "ray_internals.py").read_text()
+    defined = re.findall(r"^def (\w+)|^([A-Z][A-Z_]+)\b.* = ", source, re.MULTILINE)
+    listed = {name for names, _ in rows for name in quoted(names)}
+    assert listed == {function or constant for function, constant in defined}
+
+
 @pytest.mark.parametrize(
     "name", ["attack_0_nobody_told", "tests/core/none.py", "test_none.py", "core/timers.py"]
 )
