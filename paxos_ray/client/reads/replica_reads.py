@@ -143,8 +143,9 @@ class ReplicaReads:
             self.close(self._closed)
             return
         now = self._loop.time()
+        self._replicas.refresh()
         may_fetch = not self._fetching_roster and now >= self._roster_not_before
-        if may_fetch and not self._replicas.any_available():
+        if may_fetch and not self._replicas.available:
             self._fetching_roster, self._roster_not_before = True, now + _ROSTER_INTERVAL_S
             spawn(self._fetch_roster())
         if self._tried_roster:

@@ -37,6 +37,8 @@ class ReadReplicas:
     def __init__(self, directory: CitizenDirectory) -> None:
         self.number = 0
         """The number of the government that the roster is from."""
+        self.available: list[ReadReplica] = []
+        """The citizens that were not avoided at the last `refresh`."""
         self._directory = directory
         self._known: dict[str, ReadReplica] = {}
 
@@ -51,6 +53,11 @@ class ReadReplicas:
             replica.rank = rank
         self.number = roster.number
 
+    def refresh(self) -> None:
+        """Renew `available`. Call it before a series of choices."""
+        avoided = self._directory.avoided()
+        self.available = [replica for id, replica in self._known.items() if id not in avoided]
+
     def choose(
         self, queue: str, tried: Collection[str], since: Position
     ) -> tuple[ReadReplica | None, bool]:
@@ -58,7 +65,7 @@ class ReadReplicas:
         be free later. Prefers citizens that have that state already, then those that get it
         soonest; among them, the one unused for longest. The leader is last, as it has the most
         work."""
-        candidates = [replica for replica in self._available() if replica.id not in tried]
+        candidates = [replica for replica in self.available if replica.id not in tried]
         if since > NOTHING and len(tried) >= TRIES:
             candidates = [replica for replica in candidates if replica.rank == 0]
         free = [replica for replica in candidates if queue not in replica.busy]
@@ -73,15 +80,7 @@ class ReadReplicas:
 
     def free(self, queue: str) -> int:
         """How many citizens could be called now for this queue."""
-        return sum(queue not in replica.busy for replica in self._available())
-
-    def any_available(self) -> bool:
-        """Whether any citizen can be called now."""
-        return bool(self._available())
-
-    def _available(self) -> Collection[ReadReplica]:
-        avoided, replicas = self._directory.avoided(), self._known.values()
-        return [each for each in replicas if each.id not in avoided] if avoided else replicas
+        return sum(queue not in replica.busy for replica in self.available)
 
     def answered(self, replica: ReadReplica, position: Position | None) -> None:
         """The citizen has answered from its state at `position`; None: it has no state."""
@@ -97,3 +96,4 @@ class ReadReplicas:
         """The citizen could not be reached, or was silent: do not call it for a while."""
         replica.silent += silent
         self._directory.avoid(replica.id, AVOIDANCE.delay_s(replica.silent))
+        self.refresh()
