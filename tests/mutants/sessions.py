@@ -72,5 +72,5 @@ def session_in_use_expires(patch: pytest.MonkeyPatch) -> None:
 @mutant(*WRONG, run=customers)
 def reply_of_another_operation(patch: pytest.MonkeyPatch) -> None:
     """An operation that is sent again is answered with the reply to the one after it."""
-    rule = "start = first + gone - self.acknowledged - 1"
-    plant(patch, SessionState, "settled", rule, "start = first + gone - self.acknowledged")
+    rule = "start = first + dropped - self.acknowledged - 1"
+    plant(patch, SessionState, "settled", rule, "start = first + dropped - self.acknowledged")

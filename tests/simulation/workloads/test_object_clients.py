@@ -119,7 +119,7 @@ BUGS = {
         "The grants of a session outlive it.",
         ObjectRegistry,
         "session_ended",
-        "if names or self._curious:",
+        "if names or self._always_notified:",
         "if False:",
     ),
     "closed_session_goes_on": Bug(
