@@ -108,7 +108,7 @@ def _line_methods(actor: CitizenEndpoints) -> dict[str, LineMethod]:
             "receive": receive,
             "sent": citizen.take_replies,
             "unreachable": citizen.take_deaths,
-            "look": ServedMethod(citizen.replica_queries.look, pool=readers),
+            "look": ServedMethod(citizen.replica_queries.answer, pool=readers),
             "extract": ServedMethod(citizen.read_log, pool=readers),
             "watch": ServedMethod(citizen.await_events, pool=watchers),
             "fetch_small": citizen.snapshots.sender.fetch_small,

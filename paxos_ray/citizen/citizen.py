@@ -318,7 +318,7 @@ class Citizen:
         for entry in entries:
             if entry.position > top:
                 break
-            replies, is_audit = applied_log.perform(entry)
+            replies, is_audit = applied_log.apply(entry)
             if self.persistence is not None:
                 self.persistence.record.append(entry, replica.failures.now)
             if is_audit:

@@ -75,7 +75,7 @@ class CitizenEndpoints:
 
     @ray.method(concurrency_group=QUERY_GROUP)
     def look(self, request: bytes) -> bytes:
-        return self.citizen.replica_queries.look(request)
+        return self.citizen.replica_queries.answer(request)
 
     def extract(self, since: Position, max_entries: int, max_bytes: int) -> bytes:
         return self.citizen.read_log(since, max_entries, max_bytes)

@@ -124,9 +124,9 @@ class Persistence:
         position up to which the log may be applied."""
         disk = self.disk
         disk.follow(self._state.legislator)
-        if disk.counts and not self._held_back:
+        if disk.may_apply and not self._held_back:
             return outcomes, top
-        if not disk.counts and top is not None:
+        if not disk.may_apply and top is not None:
             top = min(top, disk.top)
         waiting = (*self._held_back, *outcomes)
         durable = [outcome for outcome in waiting if _is_durable(outcome, top)]

@@ -88,4 +88,4 @@ def _put_by(entry: Entry) -> Iterator[Content]:
             batch = decode(entry.body)
             for name, _, arguments in batch.operations if isinstance(batch, Batch) else ():
                 if name == REFERENCES_MAP:
-                    yield from filter(None, map(Content.mentioned, arguments))
+                    yield from filter(None, map(Content.from_reference, arguments))

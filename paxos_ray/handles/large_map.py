@@ -97,7 +97,7 @@ class LargeMap:
             refused = f"{key!r} ({packed.content.size:,} bytes) was not put into {self!r}"
             advice = "make room, or delete other values and wait a minute"
             raise StorageError(error.path, f"{error.why}, so {refused}: {advice}") from None
-        reference = packed.content.mention
+        reference = packed.content.reference
         # Equal values can have different pickles, and so different references.
         put = self._map.put.keyed(self._scoped_key(map_key, value, ttl_ms))
         version = put(map_key, reference, ttl_ms, ephemeral, timeout_s=deadline.left_s)
@@ -150,7 +150,7 @@ class LargeMap:
             reference = self._map.get(map_key, timeout_s=deadline.left_s)
             if reference is None:
                 return default
-            content = Content.mentioned(reference)
+            content = Content.from_reference(reference)
             if content is None:
                 raise UpgradeNeeded(f"a later release has put {key!r} into {self!r}: install it")
             pickled = fetch(self._client.link.value_stores, content, deadline)
@@ -187,7 +187,7 @@ class LargeMap:
         sizes = {}
         deadline = CallDeadline("reading the keys", limit_of(timeout_s))
         for key, reference in _read_entries(self._map, map_prefix, deadline):
-            content = Content.mentioned(reference)
+            content = Content.from_reference(reference)
             sizes[key.removeprefix(self._prefix)] = 0 if content is None else content.size
         return sizes
 

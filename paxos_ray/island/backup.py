@@ -24,6 +24,7 @@ from paxos_ray.island.control import RETRY_DELAY_S, Control
 from paxos_ray.island.large_values import retained, save_values, warn_of_missing
 from paxos_ray.island.progress import display
 from paxos_ray.island.state_copy import ANSWER_TIMEOUT_S, copy_state, fetch_state
+from paxos_ray.machines.level import Feature
 from paxos_ray.retry import Deadline
 from paxos_ray.storage.backup import KIND, Backup, save
 from paxos_ray.storage.locations import new_backup_url, url_of, writing
@@ -33,7 +34,6 @@ from paxos_ray.wire.large_values import REFERENCES_MAP, Content, by_content, spl
 from paxos_ray.wire.reports import Holdings
 from paxos_ray.wire.urls import redact_url
 
-_NAMES_VALUES = 8  # citizens that know this feature level can `freeze` with mentions
 _MAX_COPY_ATTEMPTS = 5  # to copy the state of an earlier release while no large map changes
 
 
@@ -112,7 +112,10 @@ def _freeze(
 ) -> tuple[Callable[[], list[Any]], dict[Content, list[str]]]:
     """Have the donor copy its state. Returns a function that waits for the pieces of the copy, and
     the large values that the copy refers to. Raises `UpgradeNeeded`."""
-    if donor.citizen.introduce.remote(None).get(ANSWER_TIMEOUT_S).level >= _NAMES_VALUES:
+    if (
+        donor.citizen.introduce.remote(None).get(ANSWER_TIMEOUT_S).level
+        >= Feature.SNAPSHOT_REFERENCES
+    ):
         number, references = donor.citizen.freeze.remote(True, True).get(ANSWER_TIMEOUT_S)
         return partial(fetch_state, donor, number, report_bytes), by_content(references)
     return _freeze_legacy(client, donor, holdings, report_bytes)

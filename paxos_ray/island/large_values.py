@@ -26,6 +26,7 @@ from paxos_ray.coordinator.relaying.members import Member
 from paxos_ray.handles import large_map
 from paxos_ray.handles.large_map import referenced_values
 from paxos_ray.island.state_copy import ANSWER_TIMEOUT_S
+from paxos_ray.machines.level import Feature
 from paxos_ray.retry import Deadline
 from paxos_ray.storage.locations import delete, names_in, read_bytes, write_bytes
 from paxos_ray.wire.errors import PaxosError, StorageError, TimedOut, ValuesMissing, error_line
@@ -38,7 +39,6 @@ FOLDER = ".values/"
 PROLONG_INTERVAL_S = 10.0
 """How often a backup extends the life of values that no key refers to any more."""
 
-_FINISHES_LATER = 8  # citizens that know this feature level wait for `finish_restore`
 _TRANSFER_TIMEOUT_S = 600.0  # for one value
 _RETRY_DELAY_S = 0.2  # before citizens that did not answer are asked again
 
@@ -145,7 +145,10 @@ def pass_values(name: str, first: Member, survivors: Sequence[Member]) -> None:
     """Give the first citizen of a recovered island the large values of the survivors, and have it
     store its state. Raises `StorageError`, `TimedOut`."""
     try:
-        if first.citizen.introduce.remote(None).get(ANSWER_TIMEOUT_S).level < _FINISHES_LATER:
+        if (
+            first.citizen.introduce.remote(None).get(ANSWER_TIMEOUT_S).level
+            < Feature.FINISH_RESTORE
+        ):
             return
         for fields in first.citizen.lacking_values.remote(sys.maxsize).get()[1]:
             content = Content(*fields)

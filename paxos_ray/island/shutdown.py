@@ -15,6 +15,7 @@ import ray
 
 from paxos_ray.client.interfaces import CallFailed, Link, NoAnswer, ProcessEnded
 from paxos_ray.core.position import Position
+from paxos_ray.machines.level import Feature
 from paxos_ray.retry import Deadline
 from paxos_ray.transport.lookup import STRANGER, root_at, roots_of
 from paxos_ray.transport.peer import Peer
@@ -31,7 +32,6 @@ _POLL_INTERVAL_S = 0.02
 _ANSWER_TIMEOUT_S = 0.5
 _PAUSE_S = 5.0  # writes resume after this time, in case this process is killed
 _QUIESCE_TIMEOUT_S = 2.0  # for all citizens to apply the last entry
-_PAUSES = 8  # citizens that know this feature level can pause writes
 _MAX_SAVE_ATTEMPTS = 3  # the log can still grow by an election
 
 
@@ -63,7 +63,9 @@ class _FinalCheckpoint:
     def write(self) -> bool:
         """Returns whether all citizens have written a checkpoint at the end of the log."""
         introductions = self._ask_all(_QUIESCE_TIMEOUT_S, "introduce", None)
-        self._pausable = [peer for peer, it in introductions.items() if it.level >= _PAUSES]
+        self._pausable = [
+            peer for peer, answer in introductions.items() if answer.level >= Feature.PAUSE_WRITES
+        ]
         for _ in range(_MAX_SAVE_ATTEMPTS if self._pausable else 1):
             quiet_by = Deadline(_QUIESCE_TIMEOUT_S)
             while self._pausable and len(self._log_ends()) > 1 and not quiet_by.expired:

@@ -85,6 +85,12 @@ class Feature:
     FIELDS_BY_NAME: Final = 8
     """Upgrades and the arguments of calls match fields by name. Upgrades also match moved classes,
     and check the arguments of timers."""
+    SNAPSHOT_REFERENCES: Final = 8
+    """A citizen can list the large values that a snapshot of its state refers to."""
+    FINISH_RESTORE: Final = 8
+    """The first citizen of a restored or recovered island waits for `finish_restore`."""
+    PAUSE_WRITES: Final = 8
+    """A citizen can pause writes for a shutdown."""
 
     IDEMPOTENCY_KEYS: Final = 9
     """Calls can have idempotency keys."""

@@ -54,7 +54,7 @@ class AppliedLog:
         self.event_feed.restart(self.replica.applied)
         self._failed, self._known_after = {}, self.replica.applied
 
-    def perform(self, entry: Entry) -> tuple[bytes | None, bool]:
+    def apply(self, entry: Entry) -> tuple[bytes | None, bool]:
         """Apply the next entry. Returns its encoded replies (None without any), and whether it
         requests an audit, which is a digest of the resulting state.
 
@@ -71,7 +71,7 @@ class AppliedLog:
             raise
         if failed := self.replica.failures.now:
             self._store_failed(entry.position, failed)
-        return self.note(entry, applied), applied is not None and applied.audit
+        return self.store(entry, applied), applied is not None and applied.audit
 
     def _store_failed(self, position: Position, failed: FailedCalls) -> None:
         self._failed[position] = failed
@@ -90,12 +90,12 @@ class AppliedLog:
             if entry.position > self.replica.applied:
                 before = outcomes.get((entry.position, entry.stamp))
                 failures.before = before or {}
-                self.perform(entry)
+                self.apply(entry)
                 failures.before = {}
                 if difference := replay_difference(entry.position, before, failures.now):
                     yield difference
 
-    def note(self, entry: Entry, applied: Applied | None) -> bytes | None:
+    def store(self, entry: Entry, applied: Applied | None) -> bytes | None:
         """Store an entry that was applied, with its events. Returns its encoded replies."""
         self.event_feed.append(entry.position, () if applied is None else applied.events)
         if applied is None:

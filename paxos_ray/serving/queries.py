@@ -38,7 +38,7 @@ class ReplicaQueries:
             with self._applied:
                 self._applied.notify_all()
 
-    def look(self, sealed: bytes) -> bytes:
+    def answer(self, sealed: bytes) -> bytes:
         """Answer a `QueryRequest` with a `QueryAnswer`, both encoded."""
         request = from_fields(QueryRequest, unseal(sealed))
         queries = unseal(request.queries)

@@ -109,7 +109,7 @@ class Disk:
             self._changes.append(change)
 
     @property
-    def counts(self) -> bool:
+    def may_apply(self) -> bool:
         """Whether all committed entries may be applied, see `Journal.commits`."""
         return self.journal.commits <= self._flushed
 

@@ -51,7 +51,7 @@ class Content(NamedTuple):
         return self.size / _SLOW_DISK_BYTES_PER_S
 
     @classmethod
-    def mentioned(cls, value: Any) -> Self | None:
+    def from_reference(cls, value: Any) -> Self | None:
         """The content that a value in the map `REFERENCES_MAP` stands for. None if it stands for
         none, or for one that only a later release can read."""
         if type(value) not in (tuple, list) or len(value) != 4 or value[0] != FORMAT:
@@ -59,7 +59,7 @@ class Content(NamedTuple):
         return cls(*value[1:])
 
     @property
-    def mention(self) -> list[Any]:
+    def reference(self) -> list[Any]:
         """The value in the map `REFERENCES_MAP`."""
         return [FORMAT, *self]
 
@@ -87,7 +87,7 @@ def by_content(references: Iterable[tuple[str, Any]]) -> dict[Content, list[str]
     """The contents that these keys and values of `REFERENCES_MAP` stand for, each with its keys."""
     keys: dict[Content, list[str]] = {}
     for key, reference in references:
-        if content := Content.mentioned(reference):
+        if content := Content.from_reference(reference):
             keys.setdefault(content, []).append(key)
     return keys
 

@@ -45,7 +45,7 @@ def have(island: Island, map: LargeMap, keys: int) -> bool:
     value_stores = map._client.link.value_stores
     voters, living = value_stores.voters(LIMIT_S)
     mentions = [row[1] for row in map._map.prefix(map._prefix, timeout_s=LIMIT_S)[0]]
-    contents = [large_values.Content.mentioned(mention) for mention in mentions]
+    contents = [large_values.Content.from_reference(mention) for mention in mentions]
     assert len(contents) == keys
     asked = [value_stores.has(id, content) for id in living for content in contents if content]
     return voters == living and all(call.wait(LIMIT_S) for call in asked)

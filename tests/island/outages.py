@@ -33,7 +33,7 @@ def main(
     seed: Annotated[int, typer.Option(help="Chooses the moments.")] = 0,
     most_s: Annotated[float, typer.Option(help="The longest round, in seconds.")] = 6.0,
 ) -> None:
-    """Kill all processes of a stored island in each of so many rounds."""
+    """Kill all processes of a stored island in each round."""
     warnings.simplefilter("ignore", paxos_ray.SharedDisk)
     os.environ["PAXOS_RAY_OUTAGES"] = mark = uuid.uuid4().hex  # Ray's processes inherit it
     ray.init(address="local", include_dashboard=False, logging_level="ERROR", log_to_driver=False)

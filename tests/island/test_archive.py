@@ -43,7 +43,7 @@ def test_an_island_goes_on_from_its_archive(name: str, tmp_path: Path) -> None:
     time.sleep(0.01)
     then = datetime.now()
     time.sleep(1.1)  # times are noted once a second, and those in between are replaced
-    # Another citizen goes on when the one that writes the archive has ended.
+    # Another citizen takes over when the one that writes the archive has ended.
     status = island.status()
     writing = next(c for c in status.citizens if c.archive_lag_s is not None)
     assert writing is not status.leader
@@ -52,7 +52,7 @@ def test_an_island_goes_on_from_its_archive(name: str, tmp_path: Path) -> None:
         counter.increment(1)
     await_archive(island)
     counter.increment(1)
-    island.shutdown()  # what is not archived yet is written now
+    island.shutdown()  # this archives the rest of the log
 
     (span,) = archived(url)
     assert span.island == name

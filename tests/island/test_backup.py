@@ -1,4 +1,4 @@
-"""An island goes on from a backup, under any name, stored or not."""
+"""An island is restored from a backup, under any name, stored or not."""
 
 from __future__ import annotations
 

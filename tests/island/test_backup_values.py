@@ -26,7 +26,7 @@ VALUES = {VALUE.content: ["models/v1"]}
 
 
 class Island:
-    """Three voters, as a client's `Keepers`."""
+    """Three voters, as a client's `ValueStores`."""
 
     def __init__(self, folder: Path) -> None:
         self.citizens = {

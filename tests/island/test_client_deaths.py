@@ -70,7 +70,8 @@ class Holder:
         return os.getpid()
 
     def wait(self, island: Island, name: str) -> None:
-        """Join a line and a barrier that others use, too. Returns without waiting for a turn."""
+        """Join a wait queue and a barrier that others use, too. Returns without waiting for a
+        turn."""
         assert island.lock(f"line {name}").ask() == (False, 2)
         assert island.barrier(f"barrier {name}").arrive(3) == (False, 1, 1)
 
@@ -121,7 +122,7 @@ def test_what_a_dead_client_held_goes_to_waiting_clients(
         assert got == {"lock": 2, "leased": 2, "semaphore": 2, "election": 2}
         assert next(keys).event[0] == "ended"
         assert next(leaders) in ((2, "x"), None)
-        line.release(token)  # the next in line was the dead client
+        line.release(token)  # the next waiter was the dead client
         assert waiting["line"].result(SOON_S) == 3
     assert island.map(f"map {name}").get("here") is None
     assert island.barrier(f"barrier {name}").waiting() == []

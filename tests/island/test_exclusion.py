@@ -71,11 +71,11 @@ def use(island: Island, kind: str, name: str, till: Any) -> list[tuple[Any, ...]
     hold = {"election": "leading", "queue": "taking"}.get(kind, "held")
     held = []
     for _ in range(ROUNDS):
-        with getattr(handle, hold)(timeout_s=SOON_S) as told:
-            token = told.delivery if kind == "queue" else told
+        with getattr(handle, hold)(timeout_s=SOON_S) as grant:
+            token = grant.delivery if kind == "queue" else grant
             ray.get(till.enter.remote(token), timeout=SOON_S)
             ray.get(till.leave.remote(token), timeout=SOON_S)
-            held.append(tuple(told) if kind == "queue" else (told,))
+            held.append(tuple(grant) if kind == "queue" else (grant,))
     return held
 
 

@@ -1,4 +1,5 @@
-"""A stored island keeps its majority while its disks are full, and goes on when there is room."""
+"""A stored island keeps its majority while its disks are full, and resumes writes when there is
+space."""
 
 from __future__ import annotations
 

@@ -107,7 +107,7 @@ def test_the_log_is_trimmed(island: Island) -> None:
         counter.increment(timeout_s=SOON_S)
     island.settled(timeout_s=SOON_S)
     await_status(
-        island, lambda told: all((citizen.log_entries or 0) < 100 for citizen in told.citizens)
+        island, lambda status: all((citizen.log_entries or 0) < 100 for citizen in status.citizens)
     )
 
 

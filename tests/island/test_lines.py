@@ -28,8 +28,8 @@ def addresses(island: Island) -> list[Any]:
     client: Any = island._client
     credentials = client.credentials
     citizens = [Peer(actor, credentials) for actor in actors_of(island.name, CITIZEN).values()]
-    told = [citizen.introduce.remote().wait(SOON_S).line for citizen in citizens]
-    return [client.coordinator.progress.remote().wait(SOON_S).line, *told]
+    addresses = [citizen.introduce.remote().wait(SOON_S).line for citizen in citizens]
+    return [client.coordinator.progress.remote().wait(SOON_S).line, *addresses]
 
 
 def lines_to_citizens(island: Island) -> set[Line | None]:

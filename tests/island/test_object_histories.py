@@ -91,7 +91,7 @@ def kill_leader(island: Island) -> None:
     os.kill(status.leader_pid, signal.SIGKILL)
 
 
-class Hand:
+class Worker:
     """One client's calls of the object, chosen at random. Some are made before the previous ones
     are answered."""
 
@@ -186,17 +186,17 @@ def test_histories_are_linearizable_while_leaders_are_killed(island: Island, kin
     log, recorder = Log(island), HistoryRecorder()
     witnesses = [Witness(f"{kind} {n}", island, recorder) for n in range(CLIENTS)]
     try:
-        hands = [Hand(kind, name, witness) for witness in witnesses]
-        for hand in hands:
-            hand.prepare()
-        with Crowd(hands) as crowd:
+        workers = [Worker(kind, name, witness) for witness in witnesses]
+        for worker in workers:
+            worker.prepare()
+        with Crowd(workers) as crowd:
             for _ in range(2):
                 crowd.has_done(CALLS)
                 kill_leader(island)
             crowd.has_done(CALLS)
         for witness in witnesses:
             witness.finish()
-        hands[0].last()
+        workers[0].last()
         witnesses[0].finish()
         end = max(witness.seen for witness in witnesses if witness.seen is not None)
         operations = judge(name, kind, witnesses, recorder, log.until(end))
@@ -209,13 +209,15 @@ def test_histories_are_linearizable_while_leaders_are_killed(island: Island, kin
 
 
 class Crowd:
-    """Runs each of `hands` in a thread of its own, until the end of the `with`."""
+    """Runs each of `workers` in a thread of its own, until the end of the `with`."""
 
-    def __init__(self, hands: list[Hand]) -> None:
+    def __init__(self, workers: list[Worker]) -> None:
         self._done = threading.Semaphore(0)
         self._stop = threading.Event()
         self._failures: list[BaseException] = []
-        self._threads = [threading.Thread(target=self._run, args=(hand.act,)) for hand in hands]
+        self._threads = [
+            threading.Thread(target=self._run, args=(worker.act,)) for worker in workers
+        ]
 
     def __enter__(self) -> Crowd:
         for thread in self._threads:
@@ -229,7 +231,7 @@ class Crowd:
         assert not self._failures, self._failures
 
     def has_done(self, times: int) -> None:
-        """Wait until the hands have acted `times` more times."""
+        """Wait until the workers have acted `times` more times."""
         deadline = time.monotonic() + SOON_S
         for _ in range(times):
             assert self._done.acquire(timeout=max(0.0, deadline - time.monotonic()))

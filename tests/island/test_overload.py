@@ -121,9 +121,9 @@ def test_waiting_for_capacity_has_a_timeout(island: Island) -> None:
     assert counter.value(timeout_s=SOON_S) == CALLS, "the refused call was not made"
 
 
-def holds_nothing(told: IslandStatus) -> bool:
-    leader = told.leader
-    held = (told.coordinator.calls, told.coordinator.weight)
+def holds_nothing(status: IslandStatus) -> bool:
+    leader = status.leader
+    held = (status.coordinator.calls, status.coordinator.weight)
     return leader is not None and (leader.queued, leader.queue_weight) == held == (0, 0)
 
 
@@ -133,8 +133,8 @@ def test_the_status_shows_what_processes_hold_and_which_limits_are_near(island: 
     assert status.limits.queue_bytes == 600
     for citizen in status.citizens:  # there is an alarm from half of a limit on
         weight = citizen.log_weight or 0
-        told = f"the log of {citizen.id}: {weight:,} bytes; the limit is 2,000"
-        assert (told in status.alarms) == (weight >= 1_000)
+        alarm = f"the log of {citizen.id}: {weight:,} bytes; the limit is 2,000"
+        assert (alarm in status.alarms) == (weight >= 1_000)
 
 
 def test_invalid_limits_and_options_are_refused(island: Island) -> None:

@@ -28,12 +28,12 @@ ray.init(address=sys.argv[1], logging_level="ERROR", log_to_driver=False)
 island = paxos_ray.attach(sys.argv[2])
 count, name = island.counter("count"), sys.argv[3]
 def aside(call):
-    def told():
+    def run():
         try:
             call()
         except paxos_ray.RayNotInitialised:
             pass
-    threading.Thread(target=told, daemon=True).start()
+    threading.Thread(target=run, daemon=True).start()
 """
 
 PROGRAMS = {
@@ -222,7 +222,7 @@ def test_calls_in_a_forked_process_raise_and_its_parent_continues(
     cluster: str, island: Island
 ) -> None:
     before = island.counter("count").value(timeout_s=SOON_S)
-    told = run(FORK, cluster, island, uuid.uuid4().hex).split("\n")
+    lines = run(FORK, cluster, island, uuid.uuid4().hex).split("\n")
     calls = [
         "handle",
         "write",
@@ -234,7 +234,7 @@ def test_calls_in_a_forked_process_raise_and_its_parent_continues(
         "attach",
         "shutdown",
     ]
-    assert told == [*calls, f"{before + 3} 1", ""]
+    assert lines == [*calls, f"{before + 3} 1", ""]
 
 
 def test_ray_can_be_used_again_in_the_same_process(cluster: str, island: Island) -> None:
@@ -251,7 +251,7 @@ calls = {
     "watch": lambda: next(island.map("map").watch(timeout_s=60)),
     "recover": lambda: island.recover(),
 }
-def told(kind):
+def expect(kind):
     for what, call in calls.items():
         try:
             print(what, call())
@@ -259,9 +259,9 @@ def told(kind):
             pass
         except StopIteration:
             assert what == "watch"
-told(paxos_ray.RayNotInitialised)
+expect(paxos_ray.RayNotInitialised)
 ray.init(address=sys.argv[1], logging_level="ERROR", log_to_driver=False)
-told(paxos_ray.IslandShutDown)
+expect(paxos_ray.IslandShutDown)
 print(paxos_ray.attach(sys.argv[2]).counter(name).increment())
 """
     assert run(again, cluster, island, uuid.uuid4().hex) == "1\n"

@@ -8,7 +8,7 @@ from paxos_ray.wire.settings import Settings, TargetSize
 from tests.core.harness import government
 
 
-def told(*underway: str) -> str:
+def summary_of(*underway: str) -> str:
     ruling = government("ab", "c", "de", number=7, acclimated="abcd")
     return summary(
         Progress("r", Settings(), TargetSize(2, 50), False, ruling, tuple("abcde"), underway, 1)
@@ -16,7 +16,7 @@ def told(*underway: str) -> str:
 
 
 def test_the_summary_has_the_numbers_and_the_work_under_way() -> None:
-    assert told("f installs the state", "g is being launched") == (
+    assert summary_of("f installs the state", "g is being launched") == (
         "5 of 50 citizens (4 caught up), 3 of 5 voters, government 7/0; f installs the state; "
         "g is being launched"
     )
@@ -24,9 +24,9 @@ def test_the_summary_has_the_numbers_and_the_work_under_way() -> None:
 
 def test_many_citizens_in_the_same_state_are_counted() -> None:
     few = [f"{n} is being launched" for n in range(GROUP_FROM - 1)]
-    assert told(*few).endswith("; ".join(few))
+    assert summary_of(*few).endswith("; ".join(few))
     many = [*few, "last is being launched", "f installs the state"]
-    assert told(*many).endswith(
+    assert summary_of(*many).endswith(
         f"; {GROUP_FROM} citizens: each is being launched; f installs the state"
     )
 

@@ -27,7 +27,7 @@ CONNECTED = "connected\n"
 
 
 def connect(address: str, version: str = ray.__version__, **environment: str) -> str:
-    """What a new process with that version of Ray prints when it connects to `address`."""
+    """The output of a new process with that version of Ray when it connects to `address`."""
     ran = subprocess.run(
         [sys.executable, "-c", CONNECT, address, version],
         env={**os.environ, **environment},
@@ -40,28 +40,28 @@ def connect(address: str, version: str = ray.__version__, **environment: str) ->
 
 def test_another_version_of_ray(cluster: str) -> None:
     assert connect(cluster) == CONNECTED
-    said = connect(cluster, "2.0.0")
-    assert said.startswith(f"the Ray cluster at {cluster} runs other versions: ")
-    assert ray.__version__ in said and "2.0.0" in said
-    assert "the same versions of Ray and Python" in said
-    assert "ray start" not in said and "token" not in said
+    output = connect(cluster, "2.0.0")
+    assert output.startswith(f"the Ray cluster at {cluster} runs other versions: ")
+    assert ray.__version__ in output and "2.0.0" in output
+    assert "the same versions of Ray and Python" in output
+    assert "ray start" not in output and "token" not in output
 
 
 def test_no_token(cluster: str, tmp_path: Path) -> None:
-    said = connect(cluster, HOME=str(tmp_path), RAY_AUTH_MODE="token")
+    output = connect(cluster, HOME=str(tmp_path), RAY_AUTH_MODE="token")
     if installed < Version("2.52"):  # knows no tokens
-        assert said == CONNECTED
+        assert output == CONNECTED
         return
-    assert said.startswith(f"the Ray cluster at {cluster} refuses this process: ")
-    assert "~/.ray/auth_token" in said
-    assert "ray start" not in said
+    assert output.startswith(f"the Ray cluster at {cluster} refuses this process: ")
+    assert "~/.ray/auth_token" in output
+    assert "ray start" not in output
 
 
 def test_a_wrong_token(cluster: str) -> None:
-    said = connect(cluster, RAY_AUTH_MODE="token", RAY_AUTH_TOKEN="of-another-cluster")
+    output = connect(cluster, RAY_AUTH_MODE="token", RAY_AUTH_TOKEN="of-another-cluster")
     if installed < Version("2.59"):  # a local cluster has no token
-        assert said == CONNECTED
+        assert output == CONNECTED
         return
-    assert cluster in said
-    assert "~/.ray/auth_token" in said
-    assert "ray start" not in said
+    assert cluster in output
+    assert "~/.ray/auth_token" in output
+    assert "ray start" not in output

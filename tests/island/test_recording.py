@@ -50,11 +50,11 @@ def test_an_island_that_lost_its_leader_replays_elsewhere(name: str, tmp_path: P
         [*command, "--up-to-torn"], env=environment, capture_output=True, text=True, check=False
     )
     assert ran.returncode == 0, ran.stdout[-3_000:] + ran.stderr
-    told = json.loads(ran.stdout)
-    assert told["identical"] is True
-    replayed = {record["citizen"]: record for record in told["records"]}
-    assert len(replayed) == len(told["records"]) >= 6, "three, one for the dead, two more"
-    assert {Path(record["file"]).parts[0] for record in told["records"]} == {name}
+    report = json.loads(ran.stdout)
+    assert report["identical"] is True
+    replayed = {record["citizen"]: record for record in report["records"]}
+    assert len(replayed) == len(report["records"]) >= 6, "three, one for the dead, two more"
+    assert {Path(record["file"]).parts[0] for record in report["records"]} == {name}
     assert all(record["inputs"] > 10 for record in replayed.values())
     last = max(record["governments"] for record in replayed.values())
     assert last > replayed[status.leader.id]["governments"] > 5, "the dead one saw less"
@@ -79,8 +79,8 @@ def founder(directory: Path) -> CitizenEndpoints:
 
 def ask(citizen: CitizenEndpoints, number: int) -> list[tuple[int, str]]:
     calls = seal([RelayedCall(number, WRITE, encode_open(1000))])
-    said = unseal(citizen.turn("coordinator", 0, calls))
-    return [(result.number, result.status) for result in said.results]
+    turn = unseal(citizen.turn("coordinator", 0, calls))
+    return [(result.number, result.status) for result in turn.results]
 
 
 def test_a_citizen_records_an_answer_before_it_sends_it(tmp_path: Path) -> None:
@@ -106,9 +106,9 @@ def test_a_citizen_starts_even_if_it_cannot_be_recorded(
     (tmp_path / "gone").write_text("in the way")
     citizen = founder(tmp_path / "gone")
     assert ask(citizen, 1) == [(1, "done")]
-    (told,) = [record.message for record in caplog.records]
-    assert told.startswith("citizen founder is not recorded: ")
-    assert str(tmp_path / "gone") in told
+    (report,) = [record.message for record in caplog.records]
+    assert report.startswith("citizen founder is not recorded: ")
+    assert str(tmp_path / "gone") in report
 
 
 def test_an_entry_that_ends_the_process_is_recorded(

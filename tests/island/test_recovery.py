@@ -61,12 +61,12 @@ def kill_but(island: Island, *left: int) -> list[str]:
 
 
 def await_lost(counter: Counter) -> None:
-    told: Exception | None = None
-    while not isinstance(told, NoQuorum):
+    last_error: Exception | None = None
+    while not isinstance(last_error, NoQuorum):
         try:
             counter.value(timeout_s=SOON_S)
         except TimedOut as lack:
-            told = lack
+            last_error = lack
 
 
 def await_names(name: str, gone: str) -> None:
@@ -287,9 +287,9 @@ def test_a_retired_citizen_accepts_no_entries(name: str) -> None:
     members = find(name, NO_SECRET)
     for member in members:
         republic = member.citizen.testify.remote(None).get(SOON_S).identity.republic
-        said = member.citizen.testify.remote(republic).get(SOON_S)
-        assert said.retired
-        assert said.register is None or said.register.entries
+        holdings = member.citizen.testify.remote(republic).get(SOON_S)
+        assert holdings.retired
+        assert holdings.register is None or holdings.register.entries
     tops = {m.id: m.citizen.testify.remote(None).get(SOON_S).top for m in members}
     late = island.counter("count").increment.remote(1)
     with pytest.raises(TimedOut):

@@ -39,8 +39,8 @@ THREE = government("ab", "c")
 TOP = Position(7, 4)
 
 
-def says(id: str, rules: Government | None = THREE, **fields: Any) -> Holdings:
-    told = {
+def holdings_of(id: str, rules: Government | None = THREE, **fields: Any) -> Holdings:
+    fields = {
         "pid": 1,
         "node": f"node-{id}",
         "settings": Settings(),
@@ -53,8 +53,8 @@ def says(id: str, rules: Government | None = THREE, **fields: Any) -> Holdings:
         "retirements": 0,
         **fields,
     }
-    identity = Identity(id, told.pop("republic", "rome"), told.pop("cookie", id), founder=False)
-    return Holdings(identity=identity, government=rules, **told)
+    identity = Identity(id, fields.pop("republic", "rome"), fields.pop("cookie", id), founder=False)
+    return Holdings(identity=identity, government=rules, **fields)
 
 
 def registered(
@@ -71,14 +71,14 @@ def registered(
     return Register(Ballot(ballot, by), tuple(entries))
 
 
-def comes_to(
+def prospect_of(
     *statements: Holdings, silent: tuple[str, ...] = (), abandon: bool = False
 ) -> Prospect:
     return plan_recovery("shop", {t.identity.id: t for t in statements}, silent, abandon)
 
 
 def test_a_single_survivor_is_the_heir() -> None:
-    found = comes_to(says("b", register=registered(Position(7, 5), Position(7, 6))))
+    found = prospect_of(holdings_of("b", register=registered(Position(7, 5), Position(7, 6))))
     assert (found.refused, found.lives, found.heir) == (None, False, "b")
     assert (found.goes_on_after, found.registered) == (Position(7, 6), 2)
     assert found.decided is not None and found.decided.startswith("2 entries were accepted")
@@ -91,34 +91,39 @@ def test_a_single_survivor_is_the_heir() -> None:
 
 
 def test_a_survivor_outside_the_majority_may_lack_acknowledged_entries() -> None:
-    (loss,) = comes_to(says("c")).losses
+    (loss,) = prospect_of(holdings_of("c")).losses
     assert loss.startswith("everything that was acknowledged after 7/4"), loss
     rules = government("ab", "c", "d")
-    (loss,) = comes_to(says("d", rules)).losses
+    (loss,) = prospect_of(holdings_of("d", rules)).losses
     assert loss.startswith("everything that was acknowledged after 7/4"), loss
 
 
 def test_an_island_with_a_majority_is_not_recovered() -> None:
-    for told in (comes_to(says("a"), says("b")), comes_to(says("b"), says("c"), abandon=True)):
-        assert told.lives
-        assert "a majority of the parliament is alive" in str(told.refused)
-        assert not told.losses
+    for prospect in (
+        prospect_of(holdings_of("a"), holdings_of("b")),
+        prospect_of(holdings_of("b"), holdings_of("c"), abandon=True),
+    ):
+        assert prospect.lives
+        assert "a majority of the parliament is alive" in str(prospect.refused)
+        assert not prospect.losses
 
 
 def test_retired_citizens_are_no_majority() -> None:
-    found = comes_to(says("a", retirements=1), says("b", retirements=1), says("c"))
+    found = prospect_of(
+        holdings_of("a", retirements=1), holdings_of("b", retirements=1), holdings_of("c")
+    )
     assert (found.refused, found.lives, found.missing) == (None, False, ())
     (loss,) = found.losses  # although all three have reported what they hold
     assert "an earlier recovery" in loss
 
 
 def test_another_incarnation_with_the_same_id_has_no_vote() -> None:
-    assert not comes_to(says("a"), says("b", cookie="another")).lives
+    assert not prospect_of(holdings_of("a"), holdings_of("b", cookie="another")).lives
 
 
 @pytest.mark.parametrize("abandon", [False, True])
 def test_silent_citizens_must_be_abandoned_explicitly(abandon: bool) -> None:
-    found = comes_to(says("b"), silent=("c",), abandon=abandon)
+    found = prospect_of(holdings_of("b"), silent=("c",), abandon=abandon)
     assert found.silent == ("c",)
     assert (found.refused is None) == abandon
     if not abandon:
@@ -128,14 +133,14 @@ def test_silent_citizens_must_be_abandoned_explicitly(abandon: bool) -> None:
 def test_even_a_single_silent_citizen_may_know_more() -> None:
     """`abc|de` may have been replaced by a parliament of `d`, `e` and `x`, which may be alive."""
     five = government("abc", "de")
-    one = comes_to(says("e", five), silent=("d",))
+    one = prospect_of(holdings_of("e", five), silent=("d",))
     assert "not known to be dead: d." in str(one.refused)
-    stranger = comes_to(says("b"), silent=("x",))
+    stranger = prospect_of(holdings_of("b"), silent=("x",))
     assert "not known to be dead: x." in str(stranger.refused)
     assert [(each.id, each.seat, each.how) for each in stranger.missing][-1] == (
         "x", "none", "silent",
     )  # fmt: skip
-    assert comes_to(says("b"), silent=("x",), abandon=True).refused is None
+    assert prospect_of(holdings_of("b"), silent=("x",), abandon=True).refused is None
 
 
 def test_a_pending_parliament_can_block_a_majority_for_good() -> None:
@@ -143,62 +148,65 @@ def test_a_pending_parliament_can_block_a_majority_for_good() -> None:
     Only the leader that proposed this change can take it back."""
     five = government("abd", "ce", at=8)
     pending = registered(Position(8, 0), pending=five)
-    blocked = comes_to(says("b", register=pending), says("c"))
+    blocked = prospect_of(holdings_of("b", register=pending), holdings_of("c"))
     assert (blocked.refused, blocked.lives, blocked.heir) == (None, False, "c")
     assert blocked.goes_on_after == Position(8, 0), "it may have ruled, and acknowledged"
     assert blocked.losses
     assert {each.id for each in blocked.missing} == {"a", "d", "e"}
-    writer_lives = comes_to(says("a", register=pending), says("b"))
+    writer_lives = prospect_of(holdings_of("a", register=pending), holdings_of("b"))
     assert writer_lives.lives
     for by, lives in (("a", True), ("b", True), ("c", False)):
         carried_on = registered(Position(8, 0), pending=five, ballot=9, by=by)
-        found = comes_to(says("a", register=pending), says("b", register=carried_on))
+        found = prospect_of(
+            holdings_of("a", register=pending), holdings_of("b", register=carried_on)
+        )
         assert found.lives == lives, f"{by} may have committed it, and nobody else"
 
 
 def test_half_of_an_even_parliament_has_all_entries() -> None:
     four = government("abc", "d")
-    found = comes_to(says("c", four), says("d", four))
+    found = prospect_of(holdings_of("c", four), holdings_of("d", four))
     assert (found.refused, found.losses) == (None, ())
-    assert comes_to(says("d", four)).losses
+    assert prospect_of(holdings_of("d", four)).losses
 
 
 def test_the_newest_state_is_completed_from_the_logs_of_others() -> None:
-    found = comes_to(
-        says("c", top=Position(7, 1)), says("b", stateful=False, applied=Position(0, 0))
+    found = prospect_of(
+        holdings_of("c", top=Position(7, 1)),
+        holdings_of("b", stateful=False, applied=Position(0, 0)),
     )
     # Two of three are a majority. Two of five, as below, are not.
     assert found.lives
     five = government("ade", "bc")
-    found = comes_to(
-        says("c", five, top=Position(7, 1)),
-        says("b", five, stateful=False, applied=Position(0, 0)),
+    found = prospect_of(
+        holdings_of("c", five, top=Position(7, 1)),
+        holdings_of("b", five, stateful=False, applied=Position(0, 0)),
     )
     assert (found.heir, found.goes_on_after) == ("c", TOP)
     assert any("entries after 7/1, if the logs" in loss for loss in found.losses)
 
 
 def test_a_survivor_whose_log_was_restarted_has_the_state_before_that() -> None:
-    stale = says("b", stateful=False, applied=Position(7, 2))
-    found = comes_to(stale)
+    stale = holdings_of("b", stateful=False, applied=Position(7, 2))
+    found = prospect_of(stale)
     assert (found.refused, found.heir, found.goes_on_after) == (None, "b", TOP)
     assert found.survivors[0].applied == Position(7, 2)
     assert any("entries after 7/2, if the logs" in loss for loss in found.losses)
     five = government("ade", "bc")
-    found = comes_to(stale._replace(government=five), says("c", five, top=Position(7, 1)))
+    found = prospect_of(stale._replace(government=five), holdings_of("c", five, top=Position(7, 1)))
     assert found.heir == "b", "its state is the newer one"
 
 
 def test_without_a_state_there_is_nothing_to_recover_from() -> None:
-    found = comes_to(says("b", stateful=False, applied=Position(0, 0)))
+    found = prospect_of(holdings_of("b", stateful=False, applied=Position(0, 0)))
     assert (found.heir, found.goes_on_after) == (None, None)
     assert "there is nothing to recover the island from" in str(found.refused)
 
 
 def test_only_survivors_with_the_newest_cluster_id_count() -> None:
-    waiting = says("z", None)
+    waiting = holdings_of("z", None)
     assert of_latest_island({"z": waiting}) == {}
-    old, new = says("b"), says("h", republic="rome+1-x")
+    old, new = holdings_of("b"), holdings_of("h", republic="rome+1-x")
     assert of_latest_island({"b": old, "z": waiting}) == {"b": old}
     assert of_latest_island({"b": old, "h": new, "z": waiting}) == {"h": new}
 
@@ -249,7 +257,7 @@ def at(entry: int) -> Position:
 
 
 def held(applied: int | None, *steps: int, stateful: bool = False) -> dict[str, Any]:
-    """What a survivor holds: the state up to `applied`, and accepted entries after the first of
+    """A survivor's holdings: the state up to `applied`, and accepted entries after the first of
     `steps`."""
     after, *rest = map(at, steps or (0,))
     return {
@@ -278,7 +286,7 @@ LEFT: dict[str, tuple[list[tuple[int, int, dict[str, Any]]], tuple[int, int], in
     "what is registered before a gap": (
         [(1, 4, held(4, 4, 5, 6, stateful=True)), (8, 8, held(None))], (4, 6), 2,
     ),
-    "the newest state is of who began anew": (
+    "the newest state is that of a citizen whose log has restarted": (
         [(1, 2, held(2, stateful=True)), (5, 8, held(None)), (7, 8, held(4))], (4, 8), 0,
     ),
 }  # fmt: skip
@@ -297,12 +305,12 @@ def test_all_entries_that_continue_the_newest_state_are_kept(
         final = {}
         for id, (first, last, holds) in zip(ids, survivors, strict=True):
             members[id] = Kept(first, last)
-            final[id] = says(id, FIVE, top=at(last), **holds)
-        found, estate, _ = recovery._collect_state("shop", members, final, [])
+            final[id] = holdings_of(id, FIVE, top=at(last), **holds)
+        found, state, _ = recovery._collect_state("shop", members, final, [])
         first, last = goes_over
         assert found.heir is not None and final[found.heir].applied == at(first)
-        assert estate.snapshot == [members[found.heir]]
-        assert [e.position for e in estate.entries] == [at(n) for n in range(first + 1, last + 1)]
+        assert state.snapshot == [members[found.heir]]
+        assert [e.position for e in state.entries] == [at(n) for n in range(first + 1, last + 1)]
         assert (found.goes_on_after, found.registered) == (at(last), pending)
 
 
@@ -310,8 +318,8 @@ def test_a_survivor_that_dies_before_sending_its_log_is_not_skipped() -> None:
     """The recovery fails, and can be tried again."""
     members: dict[str, Any] = {"a": Kept(1, 4), "b": Dead(1, 8)}
     final = {
-        "a": says("a", FIVE, top=at(4), **held(4, stateful=True)),
-        "b": says("b", FIVE, top=at(8), **held(None)),
+        "a": holdings_of("a", FIVE, top=at(4), **held(4, stateful=True)),
+        "b": holdings_of("b", FIVE, top=at(8), **held(None)),
     }
     with pytest.raises(TimedOut, match="b does not send its log: ProcessEnded"):
         recovery._committed_after(members, final, "a")

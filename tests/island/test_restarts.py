@@ -1,4 +1,4 @@
-"""A stored island starts again with all that was acknowledged, or says why it cannot."""
+"""A stored island restarts with all acknowledged writes, or says why it cannot."""
 
 from __future__ import annotations
 

@@ -81,17 +81,17 @@ def test_handles_do_not_reach_a_later_island_of_the_same_name(
             lambda _: store.put("key", 1),
             lambda _: island.counter("count").value(timeout_s=SOON_S),
         ]
-        told = [ends(call, island) for call in calls]
+        ended = [ends(call, island) for call in calls]
         island.shutdown()
-        return told
+        return ended
 
     ray.get(Other.remote().replace.remote(), timeout=2 * SOON_S)
     second = attach(name, secret=secret)
     before = state(second)
     again, *_ = pickle.loads(kept)
     for island in (first, again):
-        told = {what: ends(call, island) for what, call in CALLS.items()}
-        assert told == dict.fromkeys(CALLS, True)
+        ended = {what: ends(call, island) for what, call in CALLS.items()}
+        assert ended == dict.fromkeys(CALLS, True)
         island.shutdown()
     assert all(ray.get(task.remote(kept), timeout=SOON_S))
     assert state(second) == before

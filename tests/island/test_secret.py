@@ -183,19 +183,19 @@ def test_the_secret_is_not_in_logs_errors_or_representations(
 ) -> None:
     caplog.set_level(logging.DEBUG)
     credentials = island._client.credentials
-    said = [repr(island), repr(island._client.credentials), repr(island.counter("count"))]
-    said.append(repr(island.status(digests=True, timeout_s=SOON_S)))
+    texts = [repr(island), repr(island._client.credentials), repr(island.counter("count"))]
+    texts.append(repr(island.status(digests=True, timeout_s=SOON_S)))
     for secret in (OTHER, b"short"):
         with pytest.raises((WrongSecret, InvalidArgument)) as caught:
             attach(NAME, secret=secret)
-        said.append(repr(caught.value))
+        texts.append(repr(caught.value))
     with pytest.raises(InvalidArgument) as refused:
         launch("other", secret=["correct horse battery staple"])  # type: ignore[arg-type]
-    said += [repr(refused.value), caplog.text, *capfd.readouterr()]
+    texts += [repr(refused.value), caplog.text, *capfd.readouterr()]
     key = credentials._key
     assert key is not None
     for hidden in (SECRET, OTHER.decode(), "short", key.hex(), repr(key)):
-        assert all(hidden not in text for text in said)
+        assert all(hidden not in text for text in texts)
 
 
 def test_pickled_credentials_do_not_contain_the_secret(island: Island) -> None:
@@ -231,25 +231,25 @@ def test_replayed_messages_change_nothing(island: Island) -> None:
 def test_a_fake_coordinator_learns_no_secret_and_is_not_trusted(name: str) -> None:
     class Impostor:
         def __init__(self) -> None:
-            self.heard: list[bytes] = []
+            self.received: list[bytes] = []
 
         def greet(self, signed: bytes) -> bytes:
-            self.heard.append(signed)
+            self.received.append(signed)
             return pack(NO_SECRET, "greet", ("republic",))
 
-        def said(self) -> list[bytes]:
-            return self.heard
+        def texts(self) -> list[bytes]:
+            return self.received
 
     actor: Any = ray.remote(num_cpus=0)(Impostor)
     impostor = actor.options(name=COORDINATOR, namespace=namespace(name)).remote()
     try:
         with pytest.raises(SecretNeeded):
             attach(name, secret=SECRET)
-        greetings = ray.get(impostor.said.remote(), timeout=SOON_S)
+        greetings = ray.get(impostor.texts.remote(), timeout=SOON_S)
     finally:
         ray.kill(impostor)
     assert greetings, "it was asked"
-    assert not any(SECRET.encode() in heard for heard in greetings)
+    assert not any(SECRET.encode() in received for received in greetings)
 
 
 def test_an_island_with_a_secret_survives_deaths_and_a_recovery(name: str) -> None:

@@ -79,7 +79,7 @@ def island(cluster: str) -> Iterator[Island]:
 
 
 def about(actor: Any) -> Any:
-    """What the actor says of itself, once it is there."""
+    """The actor's report on itself, once it runs."""
 
     def ask() -> Any:
         try:
@@ -91,7 +91,7 @@ def about(actor: Any) -> Any:
 
 
 def restarted(actor: Any) -> Any:
-    """Kill the actor's process. Returns what its successor says of itself."""
+    """Kill the actor's process. Returns the report of its successor."""
     pid = about(actor)[2]
     os.kill(pid, signal.SIGKILL)
     return until(lambda: (result := about(actor))[2] != pid and result)
@@ -105,11 +105,11 @@ def test_there_is_one_and_another_takes_its_place(island: Island) -> None:
     name, jobs, pid, token = about(same)
     assert (name, jobs) == ("ann", 6)
     os.kill(pid, signal.SIGKILL)
-    name, jobs, later, higher = until(lambda: (told := about(one))[2] != pid and told)
+    name, jobs, later, higher = until(lambda: (report := about(one))[2] != pid and report)
     assert (name, jobs) == ("ann", 5), "it was made with the same arguments"
     assert higher > token
     island.lock("singleton jobs").revoke(higher)
-    assert until(lambda: (told := about(one))[2] != later and told)[3] > higher, "it has ended"
+    assert until(lambda: (report := about(one))[2] != later and report)[3] > higher, "it has ended"
 
 
 def test_a_class_needs_no_initialiser(island: Island) -> None:
@@ -126,7 +126,7 @@ def test_a_class_needs_no_initialiser(island: Island) -> None:
 
 
 def test_a_frozen_one_ends_before_another_begins(island: Island) -> None:
-    """It cannot renew its lock, and goes on after another one could have it."""
+    """It cannot renew its lock, and resumes after another actor could have taken it."""
     actor = island.singleton("frozen", Greeter, "cyd", ray_options={"num_cpus": 0})
     assert ray.get(actor.greet.remote(), timeout=SOON_S) == "cyd greets"
     _, _, pid, token = about(actor)
@@ -134,7 +134,7 @@ def test_a_frozen_one_ends_before_another_begins(island: Island) -> None:
     with island.lock("singleton frozen").held(timeout_s=SOON_S) as other:
         assert other > token
         os.kill(pid, signal.SIGCONT)
-    assert until(lambda: (told := about(actor))[2] != pid and told)[3] > token
+    assert until(lambda: (report := about(actor))[2] != pid and report)[3] > token
 
 
 def test_what_is_no_plain_class_is_refused(island: Island) -> None:

@@ -159,12 +159,14 @@ def test_a_sequence(island: Island, name: str) -> None:
 def test_a_handle_has_all_methods_of_its_machine(island: Island, machine: Any) -> None:
     handle = getattr(island, machine.kind)("complete")
     verbs = [getattr(type(handle), name) for name in dir(type(handle))]
-    told = {verb.wire_name.partition(".")[2]: verb for verb in verbs if hasattr(verb, "wire_name")}
-    assert set(told) == {*machine.changes, *machine.queries}
-    assert all(verb.reads is (name in machine.queries) for name, verb in told.items())
-    assert all(inspect.getdoc(verb) for verb in told.values())
+    by_wire_name = {
+        verb.wire_name.partition(".")[2]: verb for verb in verbs if hasattr(verb, "wire_name")
+    }
+    assert set(by_wire_name) == {*machine.changes, *machine.queries}
+    assert all(verb.reads is (name in machine.queries) for name, verb in by_wire_name.items())
+    assert all(inspect.getdoc(verb) for verb in by_wire_name.values())
     for name, table in (*machine.changes.items(), *machine.queries.items()):
-        assert list(told[name].__signature__.parameters) == list(table.parameters)
+        assert list(by_wire_name[name].__signature__.parameters) == list(table.parameters)
     again = pickle.loads(pickle.dumps(handle))
     assert (type(again), again.name) == (type(handle), "complete")
     assert machine.kind == type(handle).__name__.lower()

@@ -1,5 +1,5 @@
-"""A stored island goes on where it was: when its processes were killed, after a shutdown, and when
-files were lost."""
+"""A stored island resumes from its files: when its processes were killed, after a shutdown, and
+when files were lost."""
 
 from __future__ import annotations
 

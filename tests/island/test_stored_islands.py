@@ -238,5 +238,5 @@ def test_wrong_arguments(running: list[str], tmp_path: Path) -> None:
 def test_an_error_is_the_same_in_another_process() -> None:
     """Its `errno` is None, unlike that of an `OSError` with two arguments."""
     error = pickle.loads(pickle.dumps(StorageError("/data", "it is full")))
-    told = (str(error), error.path, error.why, error.errno)
-    assert told == ("/data: it is full", "/data", "it is full", None)
+    fields = (str(error), error.path, error.why, error.errno)
+    assert fields == ("/data: it is full", "/data", "it is full", None)

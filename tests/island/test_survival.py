@@ -113,11 +113,11 @@ def test_timers_call_once_though_the_leader_is_killed(island: Island) -> None:
     calls = [reminders.set.remote(ms, ms) for ms in asked]
     assert len({call.result(SOON_S) for call in calls}) == len(asked)
     kill(island.status(timeout_s=SOON_S).leader_pid)
-    told = until(lambda: len(found := reminders.read()) >= len(asked) and found)
-    assert sorted(what for _, what in told) == [*asked]
+    fired = until(lambda: len(found := reminders.read()) >= len(asked) and found)
+    assert sorted(what for _, what in fired) == [*asked]
     await_status(island, is_whole)
     agree(island, 3)
-    assert reminders.read() == told
+    assert reminders.read() == fired
     island.retire(name)
 
 
@@ -194,18 +194,18 @@ def test_a_leader_that_hangs_is_replaced(island: Island, counter: Counter) -> No
 
 
 def test_the_latest_target_size_counts(island: Island) -> None:
-    told: list[Exception] = []
+    errors: list[Exception] = []
 
     def grow() -> None:
         try:
             island.scale(7)
         except Superseded as superseded:
-            told.append(superseded)
+            errors.append(superseded)
 
     growing = threading.Thread(target=grow)
     growing.start()
     await_status(island, lambda status: status.population == 7)
     island.scale(3)
     growing.join(SOON_S)
-    assert "set the target to 3 citizens" in str(told[0])
+    assert "set the target to 3 citizens" in str(errors[0])
     agree(island, 3)

@@ -103,9 +103,11 @@ def test_dates_are_not_sent_to_an_island_that_does_not_support_them(
 ) -> None:
     orders = island.map("orders")
     client = orders.client
-    before, heard = orders.revision(), client._process_answer
+    before, process_answer = orders.revision(), client._process_answer
     monkeypatch.setattr(
-        client, "_process_answer", lambda call, answer: heard(call, answer._replace(level=FIRST))
+        client,
+        "_process_answer",
+        lambda call, answer: process_answer(call, answer._replace(level=FIRST)),
     )
     monkeypatch.setattr(client, "level", FIRST)
     with pytest.raises(UpgradeNeeded, match="needs a newer paxos_ray"):

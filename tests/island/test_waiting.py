@@ -40,9 +40,9 @@ def threads() -> Iterator[ThreadPoolExecutor]:
         yield pool
 
 
-async def until_async(told: Callable[[], Awaitable[Any]]) -> None:
+async def until_async(condition: Callable[[], Awaitable[Any]]) -> None:
     async with asyncio.timeout(SOON_S):
-        while not await told():  # noqa: ASYNC110 - it waits for the island
+        while not await condition():  # noqa: ASYNC110 - it waits for the island
             await asyncio.sleep(0.02)
 
 

@@ -18,7 +18,7 @@ def test_a_large_value_is_read(folder: Path) -> None:
     mentions = json.loads((folder / "mentions.json").read_text())
     assert len(mentions) == 2
     for name, mention in mentions.items():
-        content = Content.mentioned(mention)
+        content = Content.from_reference(mention)
         assert content is not None
         found = (folder / content.id).read_bytes()
         assert (len(found), digest_of([found])) == (content.size, content.id)

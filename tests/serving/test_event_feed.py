@@ -13,16 +13,16 @@ from paxos_ray.core.log import NOTHING
 from paxos_ray.core.position import Position
 from paxos_ray.machines.context import MISSED, Event
 from paxos_ray.machines.replica.event_buffer import AHEAD, GONE, HELD, FoundEvents
-from paxos_ray.serving import event_feed as boards
+from paxos_ray.serving import event_feed
 from paxos_ray.serving.event_feed import EventFeed
 from paxos_ray.wire.messages import EventRequest
 
 SOON_S = 30.0
 
 
-def put(board: EventFeed, entry: int, object: str = "a", key: Any = "k", value: Any = 0) -> None:
+def put(feed: EventFeed, entry: int, object: str = "a", key: Any = "k", value: Any = 0) -> None:
     position = Position(1, entry)
-    board.append(position, [Event(position, 0, object, key, value)])
+    feed.append(position, [Event(position, 0, object, key, value)])
 
 
 def want(entry: int, object: str = "a", keys: Any = None, size: int = 1 << 20) -> EventRequest:
@@ -32,18 +32,18 @@ def want(entry: int, object: str = "a", keys: Any = None, size: int = 1 << 20) -
 class Waiting:
     """A call of `wait` in a thread."""
 
-    def __init__(self, board: EventFeed, who: str, *wants: EventRequest) -> None:
+    def __init__(self, feed: EventFeed, who: str, *wants: EventRequest) -> None:
         self.found: tuple[FoundEvents, ...] | None = None
-        self._board = board
+        self._feed = feed
         self._who = who
 
         def work() -> None:
-            self.found = board.wait(who, wants, SOON_S)
+            self.found = feed.wait(who, wants, SOON_S)
 
-        before = board._waiters.get(who)
+        before = feed._waiters.get(who)
         self._thread = threading.Thread(target=work)
         self._thread.start()
-        until(lambda: board._waiters.get(who) not in (None, before) and self.waits)
+        until(lambda: feed._waiters.get(who) not in (None, before) and self.waits)
 
     def values(self) -> list[list[Any]]:
         self._thread.join(SOON_S)
@@ -52,27 +52,27 @@ class Waiting:
 
     @property
     def waits(self) -> bool:
-        return self.found is None and not self._board._waiters[self._who].woken.is_set()
+        return self.found is None and not self._feed._waiters[self._who].woken.is_set()
 
 
-def until(there: Callable[[], bool]) -> None:
+def until(condition: Callable[[], bool]) -> None:
     deadline = time.monotonic() + SOON_S
-    while not there():
+    while not condition():
         assert time.monotonic() < deadline
         time.sleep(0.001)
 
 
 @pytest.fixture
-def board() -> EventFeed:
-    board = EventFeed(1 << 20)
-    board.append(Position(1, 0), ())
-    return board
+def feed() -> EventFeed:
+    feed = EventFeed(1 << 20)
+    feed.append(Position(1, 0), ())
+    return feed
 
 
-def test_existing_events_are_returned_at_once(board: EventFeed) -> None:
-    put(board, 1, value=1)
-    put(board, 2, "b", value=2)
-    found = board.wait("me", [want(0), want(0, "b"), want(1)], SOON_S)
+def test_existing_events_are_returned_at_once(feed: EventFeed) -> None:
+    put(feed, 1, value=1)
+    put(feed, 2, "b", value=2)
+    found = feed.wait("me", [want(0), want(0, "b"), want(1)], SOON_S)
     assert [each.events for each in found] == [
         ((Position(1, 1), 0, "k", 1),),
         ((Position(1, 2), 0, "k", 2),),
@@ -81,55 +81,55 @@ def test_existing_events_are_returned_at_once(board: EventFeed) -> None:
     assert {each.upto for each in found} == {Position(1, 2)}
 
 
-def test_a_waiting_call_returns_only_for_matching_events(board: EventFeed) -> None:
-    waiting = Waiting(board, "me", want(0, keys=frozenset("k")), want(0, "b"))
-    put(board, 1, key="l")
-    put(board, 2, "c")
-    board.append(Position(1, 3), ())
+def test_a_waiting_call_returns_only_for_matching_events(feed: EventFeed) -> None:
+    waiting = Waiting(feed, "me", want(0, keys=frozenset("k")), want(0, "b"))
+    put(feed, 1, key="l")
+    put(feed, 2, "c")
+    feed.append(Position(1, 3), ())
     assert waiting.waits
-    put(board, 4, value=4)
+    put(feed, 4, value=4)
     assert waiting.values() == [[4], []]
-    assert board._subscriptions == board._waiters == {}
+    assert feed._subscriptions == feed._waiters == {}
 
 
-def test_a_watch_of_a_prefix_returns_only_for_matching_keys(board: EventFeed) -> None:
-    waiting = Waiting(board, "me", want(0)._replace(prefix="user/"))
-    put(board, 1, key="other")
-    put(board, 2, key=None)
+def test_a_watch_of_a_prefix_returns_only_for_matching_keys(feed: EventFeed) -> None:
+    waiting = Waiting(feed, "me", want(0)._replace(prefix="user/"))
+    put(feed, 1, key="other")
+    put(feed, 2, key=None)
     assert waiting.waits
-    put(board, 3, key="user/ann", value=3)
+    put(feed, 3, key="user/ann", value=3)
     assert waiting.values() == [[3]]
 
 
-def test_a_wait_without_events_returns_the_position_reached(board: EventFeed) -> None:
-    put(board, 1, "b")
-    (found,) = board.wait("me", [want(0)], 0.01)
+def test_a_wait_without_events_returns_the_position_reached(feed: EventFeed) -> None:
+    put(feed, 1, "b")
+    (found,) = feed.wait("me", [want(0)], 0.01)
     assert (found.verdict, found.events, found.upto) == (HELD, (), Position(1, 1))
-    (found,) = board.wait("me", [want(7)], 0.01)
+    (found,) = feed.wait("me", [want(7)], 0.01)
     assert (found.verdict, found.upto) == (AHEAD, Position(1, 7))
 
 
-def test_a_request_for_events_after_a_future_position_waits(board: EventFeed) -> None:
-    waiting = Waiting(board, "me", want(2))
-    put(board, 1, value=1)
-    put(board, 2, value=2)
-    put(board, 3, value=3)
+def test_a_request_for_events_after_a_future_position_waits(feed: EventFeed) -> None:
+    waiting = Waiting(feed, "me", want(2))
+    put(feed, 1, value=1)
+    put(feed, 2, value=2)
+    put(feed, 3, value=3)
     assert waiting.values() == [[3]]
 
 
-def test_events_that_are_gone_are_reported_at_once(board: EventFeed) -> None:
-    board.restart(Position(1, 5))
-    assert board.wait("me", [want(5), want(4)], SOON_S)[1].verdict == GONE
-    waiting = Waiting(board, "me", want(5))
-    board.restart(Position(1, 9))
+def test_events_that_are_gone_are_reported_at_once(feed: EventFeed) -> None:
+    feed.restart(Position(1, 5))
+    assert feed.wait("me", [want(5), want(4)], SOON_S)[1].verdict == GONE
+    waiting = Waiting(feed, "me", want(5))
+    feed.restart(Position(1, 9))
     assert waiting.values() == [[]]
     assert waiting.found is not None
     assert waiting.found[0].verdict == GONE
 
 
-def test_missed_events_are_reported_to_all_watches_of_the_object(board: EventFeed) -> None:
-    waiting = Waiting(board, "me", want(0, keys=frozenset("k")), want(0, "b"))
-    board.append(Position(1, 1), [Event(Position(1, 1), 0, "a", None, MISSED)])
+def test_missed_events_are_reported_to_all_watches_of_the_object(feed: EventFeed) -> None:
+    waiting = Waiting(feed, "me", want(0, keys=frozenset("k")), want(0, "b"))
+    feed.append(Position(1, 1), [Event(Position(1, 1), 0, "a", None, MISSED)])
     assert waiting.values() == [[], []]
     assert waiting.found is not None
     assert [each.verdict for each in waiting.found] == [GONE, HELD]
@@ -137,38 +137,38 @@ def test_missed_events_are_reported_to_all_watches_of_the_object(board: EventFee
 
 
 def test_many_events_wake_all_watches_of_the_object(
-    board: EventFeed, monkeypatch: pytest.MonkeyPatch
+    feed: EventFeed, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(boards, "MAX_MATCHED_EVENTS", 1)
-    waiting, other = Waiting(board, "me", want(0)), Waiting(board, "other", want(0, keys={"l"}))
+    monkeypatch.setattr(event_feed, "MAX_MATCHED_EVENTS", 1)
+    waiting, other = Waiting(feed, "me", want(0)), Waiting(feed, "other", want(0, keys={"l"}))
     for entry in (1, 2):
         position = Position(1, entry)
         key = "l" if entry == 2 else "k"
-        board.append(position, [Event(position, number, "a", key, number) for number in (0, 1)])
+        feed.append(position, [Event(position, number, "a", key, number) for number in (0, 1)])
     assert waiting.values()[0][:2] == [0, 1]
     assert other.values() == [[0, 1]]
 
 
-def test_a_second_call_of_a_client_ends_its_first(board: EventFeed) -> None:
-    first, other = Waiting(board, "me", want(0)), Waiting(board, "other", want(0))
-    second = Waiting(board, "me", want(0), want(0, "b"))
+def test_a_second_call_of_a_client_ends_its_first(feed: EventFeed) -> None:
+    first, other = Waiting(feed, "me", want(0)), Waiting(feed, "other", want(0))
+    second = Waiting(feed, "me", want(0), want(0, "b"))
     assert first.values() == [[]]
     assert second.waits
-    put(board, 1, "b", value=1)
+    put(feed, 1, "b", value=1)
     assert second.values() == [[], [1]]
     assert other.waits
-    put(board, 2, value=2)
+    put(feed, 2, value=2)
     assert other.values() == [[2]]
-    assert board._subscriptions == board._waiters == {}
+    assert feed._subscriptions == feed._waiters == {}
 
 
 def test_answers_are_limited_in_size_and_other_requests_keep_their_position(
-    board: EventFeed, monkeypatch: pytest.MonkeyPatch
+    feed: EventFeed, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(boards, "MAX_ANSWER_BYTES", 1)
-    put(board, 1, value=1)
-    put(board, 2, value=2)
-    found = board.wait("me", [want(0), want(0)], SOON_S)
+    monkeypatch.setattr(event_feed, "MAX_ANSWER_BYTES", 1)
+    put(feed, 1, value=1)
+    put(feed, 2, value=2)
+    found = feed.wait("me", [want(0), want(0)], SOON_S)
     assert [(len(each.events), each.upto) for each in found] == [
         (1, Position(1, 1)),
         (0, Position(1, 0)),
@@ -176,48 +176,48 @@ def test_answers_are_limited_in_size_and_other_requests_keep_their_position(
 
 
 def test_while_many_calls_wait_further_ones_return_soon(
-    board: EventFeed, monkeypatch: pytest.MonkeyPatch
+    feed: EventFeed, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(boards, "CROWD_THRESHOLD", 2)
-    monkeypatch.setattr(boards, "CROWDED_WAIT_S", 0.01)
-    others = [Waiting(board, f"{number}", want(0)) for number in range(2)]
-    assert [each.events for each in board.wait("me", [want(0)], SOON_S)] == [()]
-    put(board, 1, value=1)
+    monkeypatch.setattr(event_feed, "CROWD_THRESHOLD", 2)
+    monkeypatch.setattr(event_feed, "CROWDED_WAIT_S", 0.01)
+    others = [Waiting(feed, f"{number}", want(0)) for number in range(2)]
+    assert [each.events for each in feed.wait("me", [want(0)], SOON_S)] == [()]
+    put(feed, 1, value=1)
     assert [other.values() for other in others] == [[[1]], [[1]]]
 
 
-def test_no_event_is_missed_between_two_calls(board: EventFeed) -> None:
+def test_no_event_is_missed_between_two_calls(feed: EventFeed) -> None:
     """One thread writes as fast as it can. Four watches receive all events, in order."""
-    heard: dict[int, list[int]] = {number: [] for number in range(4)}
+    received: dict[int, list[int]] = {number: [] for number in range(4)}
 
     def follow(number: int) -> None:
         since = NOTHING
-        while len(heard[number]) < 500:
-            (found,) = board.wait(str(number), [EventRequest(since, "a", None, 1_000)], SOON_S)
+        while len(received[number]) < 500:
+            (found,) = feed.wait(str(number), [EventRequest(since, "a", None, 1_000)], SOON_S)
             assert found.events or found.upto > since
-            heard[number] += [value for _, _, _, value in found.events]
+            received[number] += [value for _, _, _, value in found.events]
             since = found.upto
 
-    threads = [threading.Thread(target=follow, args=(number,)) for number in heard]
+    threads = [threading.Thread(target=follow, args=(number,)) for number in received]
     for thread in threads:
         thread.start()
     for entry in range(1, 501):
-        put(board, entry, value=entry)
+        put(feed, entry, value=entry)
     for thread in threads:
         thread.join(SOON_S)
-    assert heard == {number: list(range(1, 501)) for number in range(4)}
+    assert received == {number: list(range(1, 501)) for number in range(4)}
 
 
 def test_other_events_do_not_end_a_waiting_call() -> None:
     """While it waits, the feed drops earlier events of other keys and objects."""
-    board = EventFeed(2_000)
-    board.append(Position(1, 0), ())
-    waiting = Waiting(board, "me", want(0, keys=frozenset("k")), want(0, "quiet"))
+    feed = EventFeed(2_000)
+    feed.append(Position(1, 0), ())
+    waiting = Waiting(feed, "me", want(0, keys=frozenset("k")), want(0, "quiet"))
     for entry in range(1, 50):
-        put(board, entry, "a" if entry % 2 else "b", key="other")
-    assert board.ring.earliest > Position(1, 1)
+        put(feed, entry, "a" if entry % 2 else "b", key="other")
+    assert feed.ring.earliest > Position(1, 1)
     assert waiting.waits
-    put(board, 50, value=50)
+    put(feed, 50, value=50)
     assert waiting.values() == [[50], []]
     assert waiting.found is not None
     assert [each.verdict for each in waiting.found] == [HELD, HELD]

@@ -31,7 +31,7 @@ def advance(log: AppliedLog, numbers: range) -> AppliedLog:
         value = MISSED if number == LAST - 9 else ("put", number)
         event = Event(position, 0, "early" if number < 5 else "ab"[number % 2], "key", value)
         entry = Entry(position, Position(1, number - 1), number, b"body")
-        log.note(entry, Applied(position, [], 1, [event]))
+        log.store(entry, Applied(position, [], 1, [event]))
     return log
 
 

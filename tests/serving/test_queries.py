@@ -32,7 +32,7 @@ class Place:
         self.stateful = True
         self.government: Government | None = government("ab", "", "c", number=3)
         state = ReplicaAccess(self.lock, lambda: self.replica, lambda: self.stateful, 1 << 20)
-        self.onlookers = ReplicaQueries(state, lambda: self.government)
+        self.queries = ReplicaQueries(state, lambda: self.government)
         self._apply(encode_open(1_000_000))
 
     def increment(self) -> Position:
@@ -44,88 +44,88 @@ class Place:
             before = self.replica.applied
             position = Position(1, before.entry + 1)
             self.replica.apply(Entry(position, before, 0, body))
-            self.onlookers.applied()
+            self.queries.applied()
             return position
 
     def look(
         self, *queries: Any, since: Position = NOTHING, wait_s: float = 0.0, known: int = 9
     ) -> QueryAnswer:
         request = seal((since, wait_s, known, seal(list(queries or [VALUE]))))
-        return QueryAnswer(*unseal(self.onlookers.look(request)))
+        return QueryAnswer(*unseal(self.queries.answer(request)))
 
 
-def values(glance: QueryAnswer) -> list[Any]:
-    assert glance.replies is not None
-    return [reply.value for reply in decode_replies(glance.replies)]
+def values(answer: QueryAnswer) -> list[Any]:
+    assert answer.replies is not None
+    return [reply.value for reply in decode_replies(answer.replies)]
 
 
 def test_an_answer_contains_the_applied_position() -> None:
-    place = Place()
-    place.increment()
-    top = place.increment()
-    glance = place.look(VALUE, VALUE, since=top)
-    assert (glance.position, values(glance), glance.roster) == (top, [2, 2], None)
+    citizen = Place()
+    citizen.increment()
+    top = citizen.increment()
+    answer = citizen.look(VALUE, VALUE, since=top)
+    assert (answer.position, values(answer), answer.roster) == (top, [2, 2], None)
 
 
 def test_a_citizen_that_is_behind_returns_its_position_after_the_wait() -> None:
-    place = Place()
-    top = place.increment()
+    citizen = Place()
+    top = citizen.increment()
     ahead = Position(1, top.entry + 1)
-    assert place.look(since=ahead, wait_s=0.01) == QueryAnswer(top, None, None)
+    assert citizen.look(since=ahead, wait_s=0.01) == QueryAnswer(top, None, None)
 
 
 def test_a_waiting_query_is_answered_when_the_entry_is_applied() -> None:
-    place = Place()
-    top = place.increment()
+    citizen = Place()
+    top = citizen.increment()
     ahead = Position(1, top.entry + 2)
     found: list[QueryAnswer] = []
     thread = threading.Thread(
-        target=lambda: found.append(place.look(since=ahead, wait_s=10 * SOON_S))
+        target=lambda: found.append(citizen.look(since=ahead, wait_s=10 * SOON_S))
     )
     thread.start()
-    place.increment()
-    place.increment()
+    citizen.increment()
+    citizen.increment()
     thread.join(SOON_S)
     assert (found[0].position, values(found[0])) == (ahead, [3])
 
 
 def test_one_thread_stays_free_for_queries_that_need_not_wait() -> None:
-    place = Place()
-    ahead = Position(1, place.increment().entry + 1)
+    citizen = Place()
+    ahead = Position(1, citizen.increment().entry + 1)
     looks = [
-        threading.Thread(target=place.look, kwargs={"since": ahead, "wait_s": 10 * SOON_S})
+        threading.Thread(target=citizen.look, kwargs={"since": ahead, "wait_s": 10 * SOON_S})
         for _ in range(QUERY_THREADS)
     ]
     for thread in looks:
         thread.start()
     while sum(thread.is_alive() for thread in looks) >= QUERY_THREADS:
         looks[0].join(0.01)
-    assert values(place.look()) == [1]
-    place.increment()
+    assert values(citizen.look()) == [1]
+    citizen.increment()
     for thread in looks:
         thread.join(SOON_S)
         assert not thread.is_alive()
 
 
 def test_without_a_state_only_the_roster_is_returned() -> None:
-    place = Place()
-    place.stateful = False
-    assert place.look(known=2) == QueryAnswer(None, None, ReplicaRoster(3, ("a", "b", "c")))
+    citizen = Place()
+    citizen.stateful = False
+    assert citizen.look(known=2) == QueryAnswer(None, None, ReplicaRoster(3, ("a", "b", "c")))
 
 
 def test_a_batch_that_takes_too_long_is_answered_in_part(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(leader_reads, "TIME_SLICE_S", -1.0)
-    place = Place()
-    place.increment()
-    assert values(place.look(VALUE, VALUE, VALUE)) == [1], "but one is answered"
+    citizen = Place()
+    citizen.increment()
+    assert values(citizen.look(VALUE, VALUE, VALUE)) == [1], "but one is answered"
 
 
 def test_the_roster_is_sent_to_clients_with_an_older_one() -> None:
-    place = Place()
-    assert place.look(known=3).roster is None
-    assert place.look(known=2).roster == ReplicaRoster(3, ("a", "b", "c"))
-    place.government = None
-    assert place.look(known=0).roster is None
+    citizen = Place()
+    assert citizen.look(known=3).roster is None
+    assert citizen.look(known=2).roster == ReplicaRoster(3, ("a", "b", "c"))
+    citizen.government = None
+    assert citizen.look(known=0).roster is None
 
 
 def test_only_citizens_with_the_state_are_in_the_roster() -> None:

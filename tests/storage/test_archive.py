@@ -1,4 +1,4 @@
-"""The archive of an island: what was written can be brought back as of any moment."""
+"""The archive of an island can be restored as of any moment."""
 
 from __future__ import annotations
 
@@ -215,7 +215,7 @@ def test_a_citizen_that_writes_late_hides_nothing(tmp_path: Path, clock: type[Cl
 
 
 def test_of_two_ways_the_longer_one_is_taken(tmp_path: Path) -> None:
-    """Another citizen has begun anew, although the log goes on."""
+    """Another citizen has begun anew, although the log has no gap."""
     url = str(tmp_path)
     own, other = begun(url), writer(url)
     own.append(entries(1, 10), "1")

@@ -1,4 +1,4 @@
-"""When a citizen stores its state, and what it does without room for that."""
+"""When a citizen writes a checkpoint, and how it handles a full or failing disk."""
 
 from __future__ import annotations
 
@@ -103,4 +103,4 @@ def test_a_failed_write_ends_the_citizen_without_a_reply(
     with pytest.raises(StorageError) as raised:
         stored.write(10)
     assert stored.failures == [raised.value]
-    assert stored.disk.top == top and not stored.disk.counts
+    assert stored.disk.top == top and not stored.disk.may_apply

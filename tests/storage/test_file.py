@@ -1,4 +1,4 @@
-"""A citizen's file has what was written to it, and says why it cannot be used."""
+"""A citizen's file returns the data that was written to it, or says why it cannot be used."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Which files are enough for an island to go on, and which do not belong to it."""
+"""Which files are enough to restart an island, and which do not belong to it."""
 
 from __future__ import annotations
 
@@ -22,10 +22,10 @@ IN_FORCE = government("ab", "c", "d", number=7)
 TOP = Position(7, 3)
 
 
-def file(id: str, *governments: Government, **told: object) -> StoredCitizen:
+def file(id: str, *governments: Government, **fields: object) -> StoredCitizen:
     known = {"republic": "rome", "cookie": cookie_of(id), "island": "shop", "node": "n"}
     place = {"id": id, "top": TOP, "reach": TOP, "governments": governments or (IN_FORCE,)}
-    return StoredCitizen(f"/{id}", 1, **{**known, **place, **told})  # type: ignore[arg-type]
+    return StoredCitizen(f"/{id}", 1, **{**known, **place, **fields})  # type: ignore[arg-type]
 
 
 def test_a_majority_of_the_voters_is_enough() -> None:

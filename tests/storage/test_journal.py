@@ -1,4 +1,4 @@
-"""What waits for a citizen's disk."""
+"""Which messages wait for a citizen's disk."""
 
 from __future__ import annotations
 

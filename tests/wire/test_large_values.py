@@ -69,7 +69,7 @@ def test_what_cannot_be_pickled_is_refused() -> None:
 
 def test_a_mention_stands_for_a_content() -> None:
     content = PackedValue(b"x").content
-    assert Content.mentioned(content.mention) == content
-    assert Content.mentioned(pickle.loads(pickle.dumps(content.mention))) == content
-    assert Content.mentioned([2, *content]) is None, "of a later release"
-    assert Content.mentioned("text") is None
+    assert Content.from_reference(content.reference) == content
+    assert Content.from_reference(pickle.loads(pickle.dumps(content.reference))) == content
+    assert Content.from_reference([2, *content]) is None, "of a later release"
+    assert Content.from_reference("text") is None

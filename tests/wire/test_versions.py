@@ -52,10 +52,10 @@ from tests.support.fake_cluster import FakeCluster, until, write
 SOON_S = 60.0
 MORE = "a field more"
 
-Play = Callable[[FakeCluster], Any]
+Scenario = Callable[[FakeCluster], Any]
 
 
-def is_of_growing(reduce: Any) -> bool:
+def is_fields_reducer(reduce: Any) -> bool:
     return getattr(reduce, "__module__", "") == fields.__name__
 
 
@@ -92,7 +92,7 @@ def speaking(version: int, more: bool = True) -> Iterator[None]:
         return further
 
     for cls, reduce in before.items():
-        if more and is_of_growing(reduce):
+        if more and is_fields_reducer(reduce):
             copyreg.pickle(cls, grown(reduce))  # type: ignore[arg-type]
     try:
         yield
@@ -145,9 +145,9 @@ MESSAGES = [
 @pytest.mark.parametrize("message", MESSAGES, ids=lambda message: type(message).__name__)
 def test_an_unknown_field_is_ignored(message: Any, version: int) -> None:
     with speaking(VERSION + 1):
-        said = seal(message, version=version)
-    assert MORE.encode() in said
-    assert unseal(said) == message
+        sealed = seal(message, version=version)
+    assert MORE.encode() in sealed
+    assert unseal(sealed) == message
 
 
 ACTORS = (citizen.Citizen, CitizenEndpoints, Coordinator, Deputy)
@@ -200,7 +200,7 @@ def test_all_messages_can_get_more_fields() -> None:
         IslandReport,
         Government,
     }
-    grows = {cls for cls in found if is_of_growing(copyreg.dispatch_table.get(cls))}
+    grows = {cls for cls in found if is_fields_reducer(copyreg.dispatch_table.get(cls))}
     assert found - grows == AS_THEY_ARE | FITTED
 
 
@@ -215,9 +215,9 @@ def test_a_missing_field_has_its_default() -> None:
 @pytest.mark.parametrize("message", MESSAGES, ids=lambda message: type(message).__name__)
 def test_a_message_names_no_module(message: Any) -> None:
     """Except for the function that reads it. So classes can move between modules."""
-    said = seal(message, version=VERSION)
-    assert unseal(said) == message
-    assert set(re.findall(rb"paxos_ray[.\w]*", said)) <= {b"paxos_ray.wire"}
+    sealed = seal(message, version=VERSION)
+    assert unseal(sealed) == message
+    assert set(re.findall(rb"paxos_ray[.\w]*", sealed)) <= {b"paxos_ray.wire"}
 
 
 def test_a_tag_stands_for_one_type() -> None:
@@ -228,15 +228,15 @@ def test_a_tag_stands_for_one_type() -> None:
 @pytest.mark.parametrize("version", [VERSION - 1, VERSION, VERSION + 1])
 def test_neighbouring_versions_are_read(version: int) -> None:
     with speaking(version, more=False):
-        said = seal(TargetSize(1, 2))
-    assert unseal(said) == TargetSize(1, 2)
+        sealed = seal(TargetSize(1, 2))
+    assert unseal(sealed) == TargetSize(1, 2)
 
 
 @pytest.mark.parametrize("version", [VERSION + 2, VERSION + 100])
 def test_messages_of_distant_versions_are_refused_unread(version: int) -> None:
-    said = MARK + bytes([version]) + pickle.dumps(_Mine())
+    sealed = MARK + bytes([version]) + pickle.dumps(_Mine())
     with pytest.raises(WrongVersion, match=rf"version {version}\b.* version {VERSION}:") as caught:
-        unseal(said)
+        unseal(sealed)
     assert (caught.value.theirs, caught.value.own) == (version, VERSION)
     assert pickle.loads(pickle.dumps(caught.value)).theirs == version
     assert not _Mine.read
@@ -259,14 +259,14 @@ def test_invalid_messages_are_denied(junk: bytes) -> None:
 
 
 @pytest.fixture
-def perform(monkeypatch: pytest.MonkeyPatch) -> Callable[[Play], None]:
+def run_scenario(monkeypatch: pytest.MonkeyPatch) -> Callable[[Scenario], None]:
     """Return a function that runs a coroutine with an empty `FakeCluster`."""
 
-    def run(play: Play) -> None:
+    def run(scenario: Scenario) -> None:
         async def whole() -> None:
-            stage = FakeCluster()
-            await play(stage)
-            stage.close()
+            cluster = FakeCluster()
+            await scenario(cluster)
+            cluster.close()
 
         with fake_cluster.simulated_loop(monkeypatch) as loop:
             loop.run_until_complete(whole())
@@ -276,22 +276,22 @@ def perform(monkeypatch: pytest.MonkeyPatch) -> Callable[[Play], None]:
 
 @pytest.mark.parametrize("ahead", ["a", "b", "bc", "ac"])
 def test_citizens_one_version_apart_form_an_island(
-    perform: Callable[[Play], None], ahead: str
+    run_scenario: Callable[[Scenario], None], ahead: str
 ) -> None:
     """`a` leads, and the others install its snapshot."""
 
-    async def play(stage: FakeCluster) -> None:
+    async def scenario(cluster: FakeCluster) -> None:
         for id in "abc":
-            stage._add(id)
+            cluster._add(id)
             if id in ahead:
-                actor = stage.actors[id]
-                actor.citizen = Ahead(actor.citizen, VERSION + 1)  # type: ignore[assignment]
+                actor = cluster.actors[id]
+                actor.endpoints = Ahead(actor.endpoints, VERSION + 1)  # type: ignore[assignment]
         arriving = ("b", "c")
-        newcomers = {id: stage.actors.pop(id) for id in arriving}
-        router = await stage.enter()
+        newcomers = {id: cluster.actors.pop(id) for id in arriving}
+        router = await cluster.enter()
         for id in arriving:
-            stage.actors[id] = newcomers[id]
-            stage.introduce(router, id)
+            cluster.actors[id] = newcomers[id]
+            cluster.introduce(router, id)
             await router.ask(wire.EMBARK, Citizen(id=id, cookie=f"{id}'s"))
             await until(router, lambda government, id=id: id in government.acclimated)
         await until(router, lambda government: len(government.parliament) == 3)
@@ -299,18 +299,18 @@ def test_citizens_one_version_apart_form_an_island(
             await write(router)
         assert router.failure_handler.refused == {}
 
-    perform(play)
+    run_scenario(scenario)
 
 
 def test_a_citizen_two_versions_ahead_is_reported_and_the_others_continue(
-    perform: Callable[[Play], None],
+    run_scenario: Callable[[Scenario], None],
 ) -> None:
-    async def play(stage: FakeCluster) -> None:
-        await stage.open()
-        router = await stage.enter()
+    async def scenario(cluster: FakeCluster) -> None:
+        await cluster.open()
+        router = await cluster.enter()
         await write(router)
-        actor = stage.actors["c"]
-        actor.citizen = Ahead(actor.citizen, VERSION + 2)  # type: ignore[assignment]
+        actor = cluster.actors["c"]
+        actor.endpoints = Ahead(actor.endpoints, VERSION + 2)  # type: ignore[assignment]
         for _ in range(20):
             await write(router)
         await asyncio.sleep(1.0)
@@ -319,7 +319,7 @@ def test_a_citizen_two_versions_ahead_is_reported_and_the_others_continue(
         assert f"version {VERSION}" in router.failure_handler.refused["c"]
         await write(router)
 
-    perform(play)
+    run_scenario(scenario)
 
 
 def launched(name: str, version: int) -> tuple[Any, str]:
@@ -358,8 +358,8 @@ def test_a_citizen_one_version_ahead_can_join_and_lead(name: str) -> None:
 def test_a_citizen_two_versions_ahead_is_reported_and_not_added(name: str) -> None:
     island, id = launched(name, VERSION + 2)
     deadline = time.monotonic() + SOON_S
-    while not (told := [line for line in island.status().underway if id in line]):
+    while not (lines := [line for line in island.status().underway if id in line]):
         assert time.monotonic() < deadline
         island.counter("count").increment(1, timeout_s=SOON_S)
-    assert f"version {VERSION + 2}" in told[0] and f"version {VERSION}" in told[0]
+    assert f"version {VERSION + 2}" in lines[0] and f"version {VERSION}" in lines[0]
     assert id not in island.government(SOON_S).citizens

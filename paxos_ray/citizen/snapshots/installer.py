@@ -123,7 +123,7 @@ class SnapshotInstaller:
         while True:
             began = time.perf_counter()
             for entry in entries:
-                applied_log.perform(entry)
+                applied_log.apply(entry)
             if entries:
                 per_entry_s = (time.perf_counter() - began) / len(entries)
             rounds += 1
@@ -134,7 +134,7 @@ class SnapshotInstaller:
                     raise LookupError("the log does not continue from this snapshot")
                 if len(newer) * per_entry_s <= max_locked_s:
                     for entry in newer:
-                        applied_log.perform(entry)
+                        applied_log.apply(entry)
                     self._on_installed(applied_log)
                     return
             entries = newer

@@ -77,7 +77,7 @@ class LocalServer:
 
     def _apply(self, entry: Entry) -> ClientAnswer:
         with self._lock:
-            replies = self._applied.note(entry, self._replica.apply(entry))
+            replies = self._applied.store(entry, self._replica.apply(entry))
             self._grown.notify_all()
             self._queries.applied()
             return ClientAnswer(entry.position, replies or b"", self._replica.level)
@@ -153,8 +153,8 @@ class LocalServer:
     # -- methods of the citizen ---------------------------------------------------------------
 
     def look(self, request: bytes) -> bytes:
-        """Answer a read from the replica, like `ReplicaQueries.look`."""
-        return self._queries.look(request)
+        """Answer a read from the replica, like `ReplicaQueries.answer`."""
+        return self._queries.answer(request)
 
     def watch(self, watcher: str, wants: bytes, limit_s: float) -> bytes:
         """Wait for events, like `AppliedLog.watch`."""
