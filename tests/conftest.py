@@ -1,4 +1,7 @@
-"""Settings and fixtures for all tests. They share one Ray, since it takes seconds to start."""
+"""Settings and fixtures for all tests.
+
+Plain `pytest` runs the tests that are not marked `slow`, in several processes. The tests of one
+process share one Ray, since it takes seconds to start."""
 
 from __future__ import annotations
 
@@ -17,8 +20,16 @@ from tests.support.lean_ray import lean_ray
 
 ROOT = Path(__file__).resolve().parents[1]
 
-LONG = {"cluster": 0, "released": 1, "island": 1, "tests": 2}
-TOGETHER = {"cluster"}
+QUICK = "not slow"
+"""The default of `-m`, which pyproject.toml sets."""
+
+MAX_PROCESSES = 8
+"""Each process starts a Ray of its own, which needs about a gigabyte."""
+
+START_ORDER = {"cluster": 0, "released": 1, "island": 1, "tests": 2}
+"""The folders with the longest tests. They start first, so that all processes end together."""
+
+RAY_FIXTURES = {"cluster", "lasting"}
 
 # Programs that the tests start buffer their output, as they do for users.
 os.environ.pop("PYTHONUNBUFFERED", None)
@@ -44,22 +55,52 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     )
 
 
-def pytest_configure() -> None:
-    """Let tests be interrupted by Ctrl-C. A shell starts background jobs with SIGINT ignored, and
-    all processes that the tests start would inherit that."""
+def names_files(config: pytest.Config) -> bool:
+    """Whether the command line names test files or single tests, and no folders."""
+    return all(argument.partition("::")[0].endswith(".py") for argument in config.args)
+
+
+def pytest_xdist_auto_num_workers(config: pytest.Config) -> int:
+    """One process more than there are cores, since tests often wait. Tests that the command line
+    names run in pytest's own process."""
+    if names_files(config):
+        return 0
+    cores = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count()
+    return min((cores or 1) + 1, MAX_PROCESSES)
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    """Run the files that the command line names with their slow tests, and let Ctrl-C work."""
+    if names_files(config) and config.option.markexpr == QUICK:
+        if not any(QUICK in str(argument) for argument in config.invocation_params.args):
+            config.option.markexpr = ""
+    # A shell starts background jobs with SIGINT ignored, and all processes that the tests start
+    # would inherit that.
     if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
         signal.signal(signal.SIGINT, signal.default_int_handler)
 
 
+@pytest.hookimpl(tryfirst=True)  # before `-m` selects tests by their marks
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Start slow tests first, and group tests for parallel runs (`pytest -n 2 --dist loadgroup`).
+    """Mark the tests that use Ray, and choose which tests share a process.
 
     The tests of one file stay together, and so do all tests that need network namespaces."""
     for item in items:
-        folder = item.path.parent
-        together = folder if folder.name in TOGETHER else item.path
-        item.add_marker(pytest.mark.xdist_group(str(together.relative_to(ROOT))))
-    items.sort(key=lambda item: LONG.get(item.path.parent.name, len(LONG)))
+        if RAY_FIXTURES.intersection(getattr(item, "fixturenames", ())):
+            item.add_marker(pytest.mark.ray)
+        group = item.path.parent if item.path.parent.name == "cluster" else item.path
+        item.add_marker(pytest.mark.xdist_group(str(group.relative_to(ROOT))))
+    items.sort(key=lambda item: START_ORDER.get(item.path.parent.name, len(START_ORDER)))
+
+
+@pytest.hookimpl(wrapper=True, tryfirst=True)  # around the terminal's summary
+def pytest_sessionfinish(session: pytest.Session) -> Iterator[None]:
+    """Say in the last line how to run the tests that were left out."""
+    yield
+    config = session.config
+    terminal = config.pluginmanager.get_plugin("terminalreporter")
+    if terminal is not None and config.option.markexpr == QUICK:
+        terminal.write_line("The slow tests were left out. Run them with: pytest -m slow")
 
 
 @pytest.fixture(scope="session")
