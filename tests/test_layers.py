@@ -15,7 +15,7 @@ ROOT = Path(__file__).resolve().parent.parent
 SOURCES = sorted((ROOT / PACKAGE).rglob("*.py"))
 
 # A layer may import itself and the layers before it. For example, the simulator uses objects with
-# sessions, citizens write the same records as simulated islands, and chaos uses the simulator's
+# sessions, real and simulated citizens write the same records, and chaos uses the simulator's
 # checkers. "" is `paxos_ray/__init__.py`: it collects the public names, which the commands use.
 LAYERS = (
     *("released_names", "procession", "core", "machines", "system", "retry", "wire", "storage"),
@@ -26,6 +26,13 @@ RANKS = {layer: rank for rank, layer in enumerate(LAYERS)}
 # The commands may import only the public API: the names in these packages, but none of their
 # modules. They may also ask `system` about the machine.
 PUBLIC = {"paxos_ray", "paxos_ray.chaos", "paxos_ray.simulation", "paxos_ray.system"}
+
+# The subpackages of a layer, from the lowest up. One may import those before it.
+SUBPACKAGES = {
+    "machines": ("paging", "values", "pickling", "standard", "classes", "replica"),
+    "simulation": ("histories", "world", "schedules", "workloads", "scenario", "exhaustive"),
+    "coordinator": ("relaying", "membership", "maintenance"),
+}
 
 KNOWS_RAY = {"transport", "citizen", "coordinator", "island", "chaos"}
 # Modules that the pure layers must not import. The core and the queue that holds its log get the
@@ -132,7 +139,7 @@ def graph(sources: dict[str, tuple[str, bool]]) -> dict[str, set[str]]:
     return found
 
 
-def circle(imports: dict[str, set[str]]) -> list[str]:
+def find_cycle(imports: dict[str, set[str]]) -> list[str]:
     """An import cycle: each module imports the next one, and the last one the first. [] if there is
     none."""
     done: set[str] = set()
@@ -150,12 +157,35 @@ def circle(imports: dict[str, set[str]]) -> list[str]:
     return next(filter(None, (follow(module, []) for module in sorted(imports))), [])
 
 
-def test_there_are_no_import_cycles() -> None:
+@pytest.fixture(scope="module")
+def imports() -> dict[str, set[str]]:
     sources = {}
     for path in SOURCES:
         module, is_package = module_of(path)
         sources[module] = path.read_text(), is_package
-    assert circle(graph(sources)) == []
+    return graph(sources)
+
+
+def test_there_are_no_import_cycles(imports: dict[str, set[str]]) -> None:
+    assert find_cycle(imports) == []
+
+
+@pytest.mark.parametrize("layer", SUBPACKAGES)
+def test_subpackages_import_only_lower_ones(layer: str, imports: dict[str, set[str]]) -> None:
+    ranks = {
+        module: rank
+        for rank, package in enumerate(SUBPACKAGES[layer])
+        for module in imports
+        if module.startswith(f"{PACKAGE}.{layer}.{package}.")
+    }
+    assert set(ranks.values()) == set(range(len(SUBPACKAGES[layer])))
+    upward = [
+        f"{module} imports {other}"
+        for module, rank in ranks.items()
+        for other in sorted(imports[module])
+        if ranks.get(other, rank) > rank
+    ]
+    assert upward == []
 
 
 def test_a_planted_cycle_is_found() -> None:
@@ -166,9 +196,9 @@ def test_a_planted_cycle_is_found() -> None:
         "p.c": ("if TYPE_CHECKING:\n    from .a import y", False),
         "p.d": ("import p.a", False),
     }
-    assert circle(graph(sources)) == ["p.a", "p.b", "p.c"]
+    assert find_cycle(graph(sources)) == ["p.a", "p.b", "p.c"]
     sources["p.c"] = ("", False)
-    assert circle(graph(sources)) == []
+    assert find_cycle(graph(sources)) == []
 
 
 def test_every_layer_has_sources() -> None:
