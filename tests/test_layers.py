@@ -291,7 +291,10 @@ def test_a_handle_loads_without_the_code_that_the_actors_run() -> None:
     code = "from paxos_ray import Island, Counter; import paxos_ray.coordinator.coordinator"
     command = [sys.executable, "-c", f"{code}, sys; print(*sys.modules)"]
     loaded = subprocess.run(command, cwd=ROOT, check=True, capture_output=True, text=True).stdout
-    for name in ("citizen", "coordinator.engine", "storage", "core.legislator", "machines.replica"):
+    for name in (
+        *("citizen", "coordinator.relaying.router", "storage"),
+        *("core.legislator", "machines.replica.replica"),
+    ):
         assert f"{PACKAGE}.{name}" not in loaded.split()
 
 
