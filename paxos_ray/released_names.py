@@ -100,7 +100,9 @@ citizen.large_values        citizen.legacy_methods              KeepingValues=Fo
 citizen.reporting           citizen.legacy_methods              Reporting=FormerCitizen
 citizen.storing             citizen.legacy_methods              Storing=FormerCitizen
 client.answer               client.ready_response               Answer
-client.link                 client.interfaces                   CallFailed
+client.link                 client.interfaces                   CallFailed ConnectionLost NoAnswer
+client.link                 client.interfaces                   ProcessEnded ProcessLost
+handles.waiting             handles.steps                       NotSent
 machines.barrier            machines.standard.barrier           Barrier
 machines.counter            machines.standard.counter           Counter
 machines.election           machines.standard.election          Election

@@ -9,7 +9,7 @@ from typing import Any
 
 from paxos_ray.client.response import Response
 from paxos_ray.machines import Operation
-from paxos_ray.machines.replica.idempotency import without_key
+from paxos_ray.machines.operations import without_key
 
 API = "opentelemetry.trace"
 

@@ -12,8 +12,7 @@ from paxos_ray import machines
 from paxos_ray.machines import Operation
 from paxos_ray.machines.classes.call_digest import Parameters, call_digest, describe_parameters
 from paxos_ray.machines.errors import InvalidArguments, format_error
-from paxos_ray.machines.replica.idempotency import MAX_KEY_LENGTH, MAX_TTL_MS, with_key
-from paxos_ray.machines.standard.base import qualified
+from paxos_ray.machines.operations import MAX_KEY_LENGTH, MAX_TTL_MS, qualified, with_key
 from paxos_ray.machines.values.checks import Duration, milliseconds, text
 from paxos_ray.wire.errors import InvalidArgument
 

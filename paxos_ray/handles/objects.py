@@ -36,8 +36,8 @@ from paxos_ray.machines.errors import (
     WrongKind,
 )
 from paxos_ray.machines.level import Feature
+from paxos_ray.machines.operations import REGISTRY
 from paxos_ray.machines.replica.registry import DEPLOYED
-from paxos_ray.machines.standard.base import REGISTRY
 from paxos_ray.machines.values.checks import Duration, text
 from paxos_ray.released_names import keep_names
 from paxos_ray.retry import Deadline

@@ -35,7 +35,7 @@ from paxos_ray.handles.watch import Watchable
 from paxos_ray.machines import FIRST, Context, Operation, Standard
 from paxos_ray.machines.errors import InvalidArguments
 from paxos_ray.machines.level import Feature
-from paxos_ray.machines.standard.base import qualified
+from paxos_ray.machines.operations import qualified
 from paxos_ray.machines.standard.method_spec import MethodSpec
 from paxos_ray.machines.values.argument_kinds import V
 from paxos_ray.machines.values.checks import Duration

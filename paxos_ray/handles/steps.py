@@ -21,6 +21,7 @@ from paxos_ray.client.streams.event_buffer import Change
 from paxos_ray.handles.standard import StandardCall
 from paxos_ray.handles.watch import Watch
 from paxos_ray.machines.values.checks import Duration
+from paxos_ray.released_names import keep_names
 from paxos_ray.retry import Deadline
 from paxos_ray.wire.errors import IslandError, IslandShutDown, Overloaded, TimedOut
 
@@ -151,3 +152,6 @@ def next_change(watch: Watch, on_its_way: bool = False) -> Steps[Change]:
     if change is None:
         raise IslandShutDown("the island was shut down")
     return change
+
+
+keep_names(__name__)

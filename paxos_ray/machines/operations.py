@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import pickle
 from collections.abc import Sequence
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from paxos_ray.core.position import Position
 from paxos_ray.machines.errors import Malformed
@@ -17,6 +17,52 @@ from paxos_ray.machines.values.plain_pickle import dumps, loads
 
 Operation = tuple[str, str, tuple[Any, ...]]
 """An object's name, the name of its method, and the arguments."""
+
+REGISTRY = ""
+"""The name by which the registry of objects is called."""
+
+KEYED: Final = "idempotent.call"
+"""The method of an operation with an idempotency key. No object has a method of this name."""
+
+MAX_KEY_LENGTH: Final = 256
+"""The longest idempotency key, in characters."""
+
+MAX_TTL_MS: Final = 7 * 24 * 3_600_000
+"""The longest time for which an idempotency key is stored: a week."""
+
+
+def qualified(kind: str, method: str) -> str:
+    """The method's name with its kind, such as `"lock.acquire"`."""
+    return f"{kind}.{method}"
+
+
+def kind_in_name(method: str) -> str | None:
+    """The kind that is part of a method's name, or None."""
+    kind, dot, _ = method.partition(".")
+    return kind if dot else None
+
+
+def runs_code(operation: Operation) -> bool:
+    """Whether the operation is for a deployed object, so that it runs code of a user's class."""
+    name, method, arguments = operation
+    if name == REGISTRY:
+        return method in ("deploy", "upgrade")
+    packed = len(arguments) == 1 and type(arguments[0]) is bytes
+    return packed and kind_in_name(method) is None
+
+
+def with_key(operation: Operation, key: str, ttl_ms: int, digest: bytes) -> Operation:
+    """The operation with an idempotency key. `digest` stands for its method and arguments."""
+    name, method, arguments = operation
+    return name, KEYED, (key, ttl_ms, digest, method, *arguments)
+
+
+def without_key(operation: Operation) -> Operation:
+    """The operation that `with_key` was given. Any other operation is returned as it is."""
+    name, method, arguments = operation
+    if method != KEYED or len(arguments) < 4 or type(arguments[3]) is not str:
+        return operation
+    return name, arguments[3], arguments[4:]
 
 
 class Open(NamedTuple):

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pickle
 from collections.abc import Sequence
 from enum import IntEnum
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from paxos_ray.machines.errors import Malformed
 
@@ -49,6 +49,15 @@ class Reply(NamedTuple):
 
     status: Status
     value: Any
+
+
+REPEATED: Final = "repeated"
+"""The third field of a `RESULT` that an earlier call with the same idempotency key has stored."""
+
+
+def is_repeated(reply: Reply) -> bool:
+    """Whether the reply has the stored result of an earlier call, so that nothing was applied."""
+    return reply.status is RESULT and reply.value[2:] == (REPEATED,)
 
 
 def deterministic_part(reply: Reply) -> Reply:

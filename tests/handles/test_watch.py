@@ -32,7 +32,7 @@ from paxos_ray import (
     Watch,
     launch,
 )
-from paxos_ray.machines.standard.base import REGISTRY
+from paxos_ray.machines.operations import REGISTRY
 from tests.support.soon import SOON_S, await_status, is_whole, until
 
 pytestmark = pytest.mark.usefixtures("cluster")

@@ -18,9 +18,8 @@ from paxos_ray.core.log import Entry
 from paxos_ray.core.position import Position
 from paxos_ray.machines import LEVEL, STANDARD, Replica, encode_pass, encode_raise
 from paxos_ray.machines.classes.deployed_class import PYTHON
-from paxos_ray.machines.operations import encode_clock
+from paxos_ray.machines.operations import encode_clock, with_key
 from paxos_ray.machines.pickling.by_value import pack
-from paxos_ray.machines.replica.idempotency import with_key
 from paxos_ray.simulation.workloads.object_schedule import STATE_QUERIES
 from tests.machines.classes.test_deployed_object import Shop
 from tests.machines.conftest import Chronicle

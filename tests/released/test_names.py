@@ -37,6 +37,15 @@ def public(kinds, *packages):
     }
 """
 
+SUBCLASSES = """
+def family(cls):
+    return {cls}.union(*map(family, cls.__subclasses__()))
+
+public(type, "paxos_ray")  # imports all that a program can get errors from
+errors = sorted(family(paxos_ray.PaxosError), key=str)
+errors = [cls for cls in errors if "simulation" not in cls.__module__]
+"""
+
 USER_CLASS = """
 import paxos_ray
 from paxos_ray import LogEntry, NotHeld, StorageError, TimedOut, context, query
@@ -99,6 +108,15 @@ def test_an_earlier_release_finds_the_classes_that_it_knows(wheel: Path) -> None
     found = evaluate(wheel, PUBLIC, check, pickles)
     assert found["paxos_ray", "TimedOut"]
     assert all(found.values())
+
+
+def test_each_subclass_of_a_public_error_is_found_by_both_releases() -> None:
+    """Ray pickles the exception of a task, which may be of a private subclass."""
+    source = f"{PUBLIC}\n{SUBCLASSES}"
+    before = evaluate(BEFORE_THE_MOVE, source, "[pickle.dumps(cls) for cls in errors]")
+    assert len(before) > 50
+    again = [pickle.dumps(pickle.loads(pickled)) for pickled in before]
+    assert evaluate(BEFORE_THE_MOVE, source, "[*map(pickle.loads, argument)] == errors", again)
 
 
 def test_public_names_have_the_digests_that_they_had() -> None:

@@ -23,7 +23,7 @@ from paxos_ray.client.streams.log_reader import LogReader
 from paxos_ray.core.log import Entry
 from paxos_ray.handles import background
 from paxos_ray.machines.operations import Operation as Call
-from paxos_ray.machines.standard.base import kind_in_name
+from paxos_ray.machines.operations import kind_in_name
 from paxos_ray.simulation.histories.exactly_once import OperationId, find_violations
 from paxos_ray.simulation.histories.history import (
     CounterModel,

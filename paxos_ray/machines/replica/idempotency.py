@@ -21,15 +21,12 @@ from math import inf
 from typing import Any, Final
 
 from paxos_ray.machines.errors import IdempotencyConflict, InvalidArguments, TooManyKeys, describe
-from paxos_ray.machines.operations import Operation
+from paxos_ray.machines.operations import KEYED, MAX_KEY_LENGTH, MAX_TTL_MS, Operation, without_key
 from paxos_ray.machines.paging.paged_map import Pages
-from paxos_ray.machines.replies import ERROR, OK, RESULT, Reply
+from paxos_ray.machines.replies import ERROR, OK, REPEATED, RESULT, Reply
 from paxos_ray.machines.standard.base import MAX_ENDED_PER_ENTRY, natural
 from paxos_ray.machines.values.digest import canonical
 from paxos_ray.machines.values.paged_snapshot import Fields, Frozen, thaw
-
-KEYED: Final = "idempotent.call"
-"""The method of an operation with a key. No object has a method of this name."""
 
 CAPACITY_BYTES = 256 << 20
 """The memory for the keys and results of an island. It must be the same on all citizens, so it is
@@ -37,33 +34,6 @@ not a setting."""
 
 KEY_BYTES: Final = 700
 """The memory that a stored key needs besides its text, its object's name and its result."""
-
-MAX_KEY_LENGTH: Final = 256
-"""The longest key, in characters."""
-
-MAX_TTL_MS: Final = 7 * 24 * 3_600_000
-"""The longest time for which a key is stored: a week."""
-
-_REPEATED: Final = "repeated"
-
-
-def with_key(operation: Operation, key: str, ttl_ms: int, digest: bytes) -> Operation:
-    """The operation with an idempotency key. `digest` stands for its method and arguments."""
-    name, method, arguments = operation
-    return name, KEYED, (key, ttl_ms, digest, method, *arguments)
-
-
-def without_key(operation: Operation) -> Operation:
-    """The operation that `with_key` was given. Any other operation is returned as it is."""
-    name, method, arguments = operation
-    if method != KEYED or len(arguments) < 4 or type(arguments[3]) is not str:
-        return operation
-    return name, arguments[3], arguments[4:]
-
-
-def is_repeated(reply: Reply) -> bool:
-    """Whether the reply has the stored result of an earlier call, so that nothing was applied."""
-    return reply.status is RESULT and reply.value[2:] == (_REPEATED,)
 
 
 class IdempotencyKeys:
@@ -96,7 +66,7 @@ class IdempotencyKeys:
             if until < stamp:
                 self._remove(until, name, key)
             elif digest == first_digest:
-                return Reply(RESULT, (result_digest, *self._results[until, name, key], _REPEATED))
+                return Reply(RESULT, (result_digest, *self._results[until, name, key], REPEATED))
             else:
                 return _error(_conflict(name, key))
         while self._size >= CAPACITY_BYTES:

@@ -27,19 +27,11 @@ from paxos_ray.machines.errors import (
 )
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.machine import Change, Machine
-from paxos_ray.machines.operations import Operation
-from paxos_ray.machines.replica.idempotency import KEYED, IdempotencyKeys
+from paxos_ray.machines.operations import KEYED, REGISTRY, Operation, kind_in_name, runs_code
+from paxos_ray.machines.replica.idempotency import IdempotencyKeys
 from paxos_ray.machines.replica.scheduling import Alarms, HookContexts
 from paxos_ray.machines.replies import ERROR, OK, Reply
-from paxos_ray.machines.standard.base import (
-    MAX_ENDED_PER_ENTRY,
-    REGISTRY,
-    Owners,
-    Standard,
-    kind_in_name,
-    runs_code,
-    session_of,
-)
+from paxos_ray.machines.standard.base import MAX_ENDED_PER_ENTRY, Owners, Standard, session_of
 from paxos_ray.machines.standard.kinds import KINDS, new
 
 DEPLOYED = "object"

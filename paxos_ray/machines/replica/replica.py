@@ -31,13 +31,14 @@ from paxos_ray.machines.operations import (
     SetClock,
     decode,
     may_deploy,
+    runs_code,
+    without_key,
 )
-from paxos_ray.machines.replica.idempotency import without_key
 from paxos_ray.machines.replica.registry import DEPLOYED, ObjectRegistry
 from paxos_ray.machines.replica.scheduling import HookContexts
 from paxos_ray.machines.replica.sessions import Sessions
 from paxos_ray.machines.replies import ERROR, EXPIRED, Reply
-from paxos_ray.machines.standard.base import natural, runs_code
+from paxos_ray.machines.standard.base import natural
 from paxos_ray.machines.values.digest import digest, digesting, run_steps
 from paxos_ray.machines.values.paged_snapshot import snapshot_level
 

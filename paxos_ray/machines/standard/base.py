@@ -15,39 +15,16 @@ from typing import Any, ClassVar, TypeVar, cast
 from paxos_ray.machines.context import Context
 from paxos_ray.machines.errors import InvalidSnapshot, UnknownMethod
 from paxos_ray.machines.level import FIRST, Feature
-from paxos_ray.machines.operations import Operation
+from paxos_ray.machines.operations import qualified
 from paxos_ray.machines.paging.deferred_free import release
 from paxos_ray.machines.standard.method_spec import CHANGE_MARK, QUERY_MARK, MethodSpec
 from paxos_ray.machines.values.checks import Duration
-
-REGISTRY = ""
-"""The name by which the registry of objects is called."""
 
 MAX_ENDED_PER_ENTRY = 1_000
 """From `Feature.PAGED_STATE` on, the maximum number of leases, or of a session's holdings, that end
 in an object before one entry. The rest end before the next entries."""
 
 T = TypeVar("T")
-
-
-def qualified(kind: str, method: str) -> str:
-    """The method's name with its kind, such as `"lock.acquire"`."""
-    return f"{kind}.{method}"
-
-
-def kind_in_name(method: str) -> str | None:
-    """The kind that is part of a method's name, or None."""
-    kind, dot, _ = method.partition(".")
-    return kind if dot else None
-
-
-def runs_code(operation: Operation) -> bool:
-    """Whether the operation is for a deployed object, so that it runs code of a user's class."""
-    name, method, arguments = operation
-    if name == REGISTRY:
-        return method in ("deploy", "upgrade")
-    packed = len(arguments) == 1 and type(arguments[0]) is bytes
-    return packed and kind_in_name(method) is None
 
 
 class Standard:

@@ -11,8 +11,8 @@ from typing import Any
 from paxos_ray.client.response import Response
 from paxos_ray.machines import Operation
 from paxos_ray.machines.classes.deployed_class import pack_for_deployment
+from paxos_ray.machines.operations import REGISTRY
 from paxos_ray.machines.pickling.by_value import pack, pack_function, unpack
-from paxos_ray.machines.standard.base import REGISTRY
 from paxos_ray.simulation.workloads.bank import CLASSES, MIGRATIONS
 from paxos_ray.simulation.workloads.models import BANK, Refusal
 from paxos_ray.simulation.workloads.models.bank import hashable

@@ -19,9 +19,8 @@ from typing import Any
 from paxos_ray.core.log import Entry
 from paxos_ray.core.position import Position
 from paxos_ray.machines.errors import Malformed
-from paxos_ray.machines.operations import Batch, Close, Open, decode
+from paxos_ray.machines.operations import Batch, Close, Open, decode, kind_in_name
 from paxos_ray.machines.operations import Operation as Call
-from paxos_ray.machines.standard.base import kind_in_name
 from paxos_ray.simulation.histories.exactly_once import AppliedOperation, OperationId
 from paxos_ray.simulation.histories.history import CounterModel
 from paxos_ray.simulation.workloads.bank_calls import from_operation

@@ -21,7 +21,7 @@ from paxos_ray.machines.classes.decorators import (
 )
 from paxos_ray.machines.classes.deployed_class import pack_arguments, pack_for_deployment
 from paxos_ray.machines.classes.upgrade import successor_of
-from paxos_ray.machines.standard.base import REGISTRY
+from paxos_ray.machines.operations import REGISTRY
 from paxos_ray.machines.values.checks import Duration, milliseconds
 from paxos_ray.testing.determinism.pair import FOREVER_MS, CallDescription, Pair, PairSession
 from paxos_ray.testing.determinism.replica_process import NAME

@@ -25,11 +25,11 @@ from paxos_ray.machines.errors import (
     TooManyKeys,
 )
 from paxos_ray.machines.level import Feature
-from paxos_ray.machines.operations import encode_runs
+from paxos_ray.machines.operations import KEYED, encode_runs, with_key
 from paxos_ray.machines.pickling.by_value import pack
 from paxos_ray.machines.pickling.result_size import CLASS_BYTES, result_size
 from paxos_ray.machines.replica import idempotency
-from paxos_ray.machines.replica.idempotency import KEY_BYTES, KEYED, with_key
+from paxos_ray.machines.replica.idempotency import KEY_BYTES
 from paxos_ray.machines.standard.base import MAX_ENDED_PER_ENTRY
 from tests.machines.classes.test_deployed_object import Shop
 from tests.machines.conftest import Chronicle
