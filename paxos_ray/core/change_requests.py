@@ -14,7 +14,7 @@ from paxos_ray.core.state import State
 
 Admission = tuple[int | None, str | None]
 """The answer to a request: a ticket and the reason for any delay, or None and the reason for the
-refusal. Records contain these reasons, so their texts must not change."""
+refusal."""
 
 
 class ChangeRequests(Dissemination):
@@ -73,7 +73,7 @@ class ChangeRequests(Dissemination):
         if id != self.government.leader and id in self.government.citizens:
             self.successor = id
             self._invalidate_cache()
-            after = self._decide_next_government()
+            after = self._next_government()
             if after is None or after.leader != id:
                 self.successor = None
                 self._invalidate_cache()
@@ -90,26 +90,23 @@ class ChangeRequests(Dissemination):
             self.state.resolve(ticket, position)
         self.changes.clear()
 
-    def _decide_next_government(self) -> Government | None:
-        """Take note of the latest report and of the time, and return the next change, or None."""
-        state = self.state
-        if self._report.loading or self._loading:
-            self.update_loading()
-        if state.unseatable and min(state.unseatable.values()) <= state.now:
-            state.unseatable = {id: state.unseatable[id] for id in self._unseatable()}
-            self._invalidate_cache()
-        return self._next_government()
-
     def _next_government(self) -> Government | None:
-        """The next change, or None. This has no effect on later decisions: it only fills a cache,
-        so that the change is computed again only if one of its inputs has changed."""
-        report = self._report
-        stuck = self._stuck() if self._loading else ()
-        if report is self._cached_report and not stuck and not self.state.unseatable:
+        """The next change, or None. It is computed again only if something has changed that it
+        depends on."""
+        state, report = self.state, self._report
+        if report is not self._cached_report:
+            self._cached_report = report
+            if report.loading or self._loading:
+                self.update_loading()
+        elif not state.unseatable and not (self._loading and self._stuck()):
             return self._cached_change
-        self._cached_report = report
-        unseatable = self._unseatable() if self.state.unseatable else ()
-        key = (report.acclimated, report.reached, report.silent, report.loading, stuck, unseatable)
+        if state.unseatable:
+            state.unseatable = {
+                id: until for id, until in state.unseatable.items() if until > state.now
+            }
+        stuck = self._stuck() if self._loading else ()
+        reported = (report.acclimated, report.reached, report.silent, report.loading)
+        key = (*reported, stuck, tuple(state.unseatable))
         if key != self._cache_key:
             self._cache_key = key
             self._cached_change = next_change(self.government, self._view(report))
@@ -123,29 +120,19 @@ class ChangeRequests(Dissemination):
     def update_loading(self) -> None:
         """Update which citizens lack the application's state: those not listed as acclimated, and
         those that report so, until they report otherwise."""
-        before, report, acclimated = self._loading, self._report, self.government.acclimated
+        state, report = self.state, self._report
+        before, acclimated = self._loading, self.government.acclimated
+        denied = {state.id, *report.reached}.difference(report.loading)
         self._loading = {
-            id: before.get(id, self.state.now)
+            id: before.get(id, state.now)
             for id in self.government.citizens
-            if (id not in acclimated or id in report.loading or id in before)
-            and not self._has_loaded(id)
+            if id not in acclimated or id in report.loading or (id in before and id not in denied)
         }
-
-    def _has_loaded(self, id: str) -> bool:
-        """Whether a citizen is listed as acclimated, and the latest report confirms that."""
-        report = self._report
-        reported = id == self.state.id or id in report.reached
-        return reported and id not in report.loading and id in self.government.acclimated
 
     def _stuck(self) -> tuple[str, ...]:
         """The citizens that have lacked the application's state for longer than the limit."""
         since = self.state.now - self.state.limits.acclimation
-        overdue = (id for id, began in self._loading.items() if began <= since)
-        return tuple(id for id in overdue if not self._has_loaded(id))
-
-    def _unseatable(self) -> tuple[str, ...]:
-        """The citizens that get no seat at present, because this leader could not reach them."""
-        return tuple(id for id, until in self.state.unseatable.items() if until > self.state.now)
+        return tuple(id for id, began in self._loading.items() if began <= since)
 
     def _view(self, report: Report) -> LeaderView:
         state, limits = self.state, self.state.limits
@@ -153,7 +140,7 @@ class ChangeRequests(Dissemination):
         stuck = [id for id in self._stuck() if id not in report.acclimated]
         return LeaderView(
             reached=(state.id, *report.reached),
-            away=(*(id for id, _ in report.silent), *self._unseatable()),
+            away=(*(id for id, _ in report.silent), *state.unseatable),
             lost=lost,
             loading=report.loading,
             stuck=stuck,

@@ -232,7 +232,7 @@ class Leader(ChangeRequests):
         `synchronize`."""
         state = self.state
         if not (self._batch_goes_next and self.queue):
-            government = self._decide_next_government()
+            government = self._next_government()
             if government is not None:
                 self._batch_goes_next = True
                 proposal = Entry(government.position, state.log.top, self._next_stamp(), government)

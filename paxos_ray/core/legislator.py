@@ -306,7 +306,9 @@ class Legislator(LegislatorView):
     @property
     def wakeup(self) -> int | None:
         """When to call `tick` and `outbox` next, in ms; None if only a message can bring new work.
-        Reading it has no effect."""
+
+        Reading it is an input, which records contain: a leader then notes which citizens lack
+        their state."""
         state = self._state
         soonest = state.role.wakeup()
         for flight in state.flights.values():

@@ -297,24 +297,3 @@ def test_it_hurries_while_a_citizen_lacks_more_than_a_pulse_can_bring() -> None:
     carry("a")
     assert carry("b", answered=False) == [True]
     assert not island["b"].hurries, "c does not answer"
-
-
-def test_reading_wakeup_does_not_start_the_time_limit_of_a_snapshot() -> None:
-    """The leader learns that d has lost its state, and its outbox is read much later. The time that
-    d has for a snapshot counts from then, whether `wakeup` was read in between or not."""
-
-    def is_kept(read_wakeup: bool) -> bool:
-        island = Island("ab", "c", "d", acclimation=PING, loads=False)
-        island.pass_time(PING)
-        pulse = island.take("a")
-        reply = island.deliver(pulse)["b"]
-        assert isinstance(reply, Received)
-        report = reply.report._replace(loading=("d",))
-        island.answer(pulse, {"b": Received(reply.top, report)})
-        if read_wakeup:
-            assert island["a"].wakeup == island.now + PING
-        island.pass_time(PING)
-        return isinstance(island.take("a").envelopes[0].request, Synchronize)
-
-    assert is_kept(read_wakeup=False)
-    assert is_kept(read_wakeup=True)

@@ -210,7 +210,7 @@ WRITING = {
     "a citizen that the leader cannot reach is seated at once": Bug(
         Leader,
         "_view",
-        "(*(id for id, _ in report.silent), *self._unseatable())",
+        "(*(id for id, _ in report.silent), *state.unseatable)",
         "tuple(id for id, _ in report.silent)",
     ),
 }
