@@ -96,6 +96,7 @@ class WorkerObject:
         outcome, checkpoint = new._runner.inherit(self._state, pack_old, successor, context)
         gc.enable()
         if outcome.failed:
+            self._state.code.restore_constants()  # `migrate` can run old code
             return self, (outcome, b"")
         self.savepoints.discard()
         return new, (outcome._replace(events=_plain(events), due=new.due()), checkpoint)

@@ -92,4 +92,8 @@ def uses_reflection(function: FunctionType, special_names: set[str]) -> bool:
     names = {name for code in nested_code(function.__code__) for name in code.co_names}
     if "type" in names and assignments(function.__code__).of_locals:
         return True  # as in `cls = type(self); cls.calls = 1`
+    if assignments(function.__code__).attributes and any(
+        isinstance(function.__globals__.get(name), FunctionType) for name in names
+    ):
+        return True  # as in `helper.calls = 1`
     return not names.isdisjoint(_REFLECTION | special_names)

@@ -252,6 +252,11 @@ class _ConstantFinder:
         elif is_user_module(cls.__module__):
             self.visit(cls, name, None)
             self._attributes(value, name)
+            if any(
+                base.__module__ not in ("abc", "typing") and not is_user_module(base.__module__)
+                for base in cls.__mro__[:-1]
+            ):
+                self._unwatched.append(value)  # an installed base can have state of its own
         else:
             self._installed_object(value, name, setter)
 

@@ -10,6 +10,7 @@ from typing import Any
 
 from paxos_ray.core.position import Position
 from paxos_ray.machines.classes.class_cache import ClassCache
+from paxos_ray.machines.classes.deployed_class import DeployedClass
 from paxos_ray.machines.classes.deployed_object import DeployedObject
 from paxos_ray.machines.classes.host import ObjectHost
 from paxos_ray.machines.classes.missing_class import ObjectWithoutClass, restored
@@ -249,7 +250,9 @@ class ObjectRegistry:
                 f"{name!r} was upgraded to another {existing.code.name} at the same time: look "
                 "at its present code, and upgrade it again if that is still right"
             )
-        code = self._classes.load(successor.fingerprint, successor.packed, guarded=True)
+        # `migrate` can change the class unnoticed, so it gets a copy that no other object has.
+        load = DeployedClass if successor.migrate else self._classes.load
+        code = load(successor.fingerprint, successor.packed, guarded=True)
         upgraded, reply = existing.upgraded(code, successor, context)
         if upgraded is not None:
             self._retire(name)

@@ -221,6 +221,39 @@ def test_an_upgrade_has_the_same_result_in_both_processes() -> None:
     pair.agree()
 
 
+CHANGES_A_CONSTANT = """
+import paxos_ray
+
+SEEN = []
+
+class Crate:
+    def convert(self):
+        SEEN.append(1)
+
+@paxos_ray.replicated
+class Shelf:
+    def __init__(self):
+        self.crate = Crate()
+
+    def check(self):
+        assert not SEEN
+"""
+
+
+def test_a_failed_migration_leaves_the_constants_unchanged_in_both_processes() -> None:
+    def migrate(shelf: Any) -> None:
+        shelf.crate.convert()
+        raise KeyError("no")
+
+    pair = Pair(program(CHANGES_A_CONSTANT).Shelf)
+    pair.shop.chronicle.append(encode_raise(LEVEL, ()))
+    pair.compare()
+    old = pair.here.query("", "describe", ("x",))["fingerprint"]
+    upgrade = "", "upgrade", ("x", old, *successor_of(Diary, migrate))
+    pair.shop.send(upgrade, ("x", "check", (pack(((), {})),)))
+    assert pair.compare() == [RAISED, RESULT]
+
+
 def test_a_state_that_cannot_be_pickled_raises_an_error() -> None:
     pair = Pair(Inventory, "a", each=1)
     assert pair.call(("lock",)) == [RESULT]

@@ -111,6 +111,8 @@ def test_usual_classes_are_shared(shop: Shop, constant: str, use: str) -> None:
         ("@functools.cache\ndef seen():\n    return []", "seen().append(1) or len(seen())"),
         ("class A:\n    __seen__ = []", "A.__seen__.append(1) or len(A.__seen__)"),
         ("class A(enum.Enum):\n    ONE = []", "A.ONE.value.append(1) or len(A.ONE.value)"),
+        ("import random\nclass Dice(random.Random): ...\nDICE = Dice(1)", "DICE.random()"),
+        ("def up():\n    up.n = getattr(up, 'n', 0) + 1\n    return up.n", "up()"),
         ("", "setattr(Cart, 'n', getattr(Cart, 'n', 0) + 1) or Cart.n"),
         ("", "globals().update(n=globals().get('n', 0) + 1) or globals()['n']"),
         (
@@ -212,6 +214,18 @@ def test_an_upgrade_changes_one_object_and_upgraded_objects_share_again(shop: Sh
         assert value_of(shop.send(("", "upgrade", (name, old, *successor)))[0]) is True
         assert [shop.call("use", name=name) for name in "xy"] == results
     assert shares(shop.replica)
+
+
+def test_a_migration_that_changes_the_class_reaches_no_other_object(shop: Shop) -> None:
+    def migrate(instance: Any) -> None:
+        type(instance).rate += 1
+
+    deploy_all(shop, cart())
+    old, new = shop.replica.deployed("x").code.fingerprint, cart(use="self.rate")
+    new.rate = 1
+    successor = successor_of(new, migrate)
+    shop.send(*(("", "upgrade", (name, old, *successor)) for name in "xy"))
+    assert [shop.call("use", name=name) for name in "xy"] == [2, 2]
 
 
 def test_the_fingerprint_does_not_choose_the_class(shop: Shop) -> None:
