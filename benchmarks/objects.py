@@ -70,8 +70,8 @@ class Donor:
     def __init__(self) -> None:
         self.replica = Replica()
         self.lock = RecordingLock()
-        self.upkeep = Maintenance(self.lock)
-        self.upkeep.adopt(self.replica)
+        self.maintenance = Maintenance(self.lock)
+        self.maintenance.adopt(self.replica)
         self._position = NOTHING
         self._append(object(), Position(1, 0))
         self._session = self._append(encode_open(10**12))
@@ -165,17 +165,17 @@ def _pauses(report: Report, console: Console, kind: str, trials: int) -> None:
 def _longest(donor: Donor, snapshots: SnapshotSender, what: str) -> float:
     longest, began = 0.0, perf_counter()
     number: int | None = None
-    hosted = donor.replica.deployed("stock")
+    deployed = donor.replica.deployed("stock")
     position = donor.replica.applied
-    checkpoint = hosted.snapshot()["checkpoint"]
+    checkpoint = deployed.snapshot()["checkpoint"]
     last = perf_counter()
     with donor.lock:
         if what == "snapshot":
             number = snapshots.freeze(donor.replica.snapshot())
         elif what == "checkpoint":
-            donor.upkeep.renew(hosted)
+            donor.maintenance.renew(deployed)
         elif what == "audit":
-            donor.upkeep.audit(donor.replica, position)
+            donor.maintenance.audit(donor.replica, position)
     while True:
         donor.call("add", "key 1", 1)
         now = perf_counter()
@@ -187,9 +187,9 @@ def _longest(donor: Donor, snapshots: SnapshotSender, what: str) -> float:
         elif number is not None:
             done = snapshots.fetch(number) is not None
         elif what == "checkpoint":
-            done = hosted.snapshot()["checkpoint"] is not checkpoint
+            done = deployed.snapshot()["checkpoint"] is not checkpoint
         else:
-            done = donor.upkeep.audited(position, donor.replica.applied) is not None
+            done = donor.maintenance.audited(position, donor.replica.applied) is not None
         if done:
             return 1e3 * longest
 

@@ -21,7 +21,7 @@ from benchmarks.size.kinds import KINDS, Kind
 from benchmarks.size.memory import Memory, free_mib, of_family_mib
 from benchmarks.size.steps import CITIZENS, STEPS, Scene, Step, await_whole
 from benchmarks.size.table import Row, report_of, show
-from benchmarks.size.witness import Chronicle, Client, Waits, elections, start
+from benchmarks.size.witness import Client, GovernmentLog, Waits, elections, start
 
 FILLED_S = 900.0  # how long filling may take
 WHOLE_S = 120.0
@@ -94,7 +94,7 @@ class Stage:
     island: paxos_ray.Island
     object: Kind
     client: Any
-    chronicle: Any
+    government_log: Any
     bare_mib: float
     rest_mib: float
     filled_s: float
@@ -121,10 +121,10 @@ def _filled(kind: str, parts: int) -> Iterator[Stage]:
                 raise RuntimeError(f"{count:,} of {parts:,} parts are there")
         took_s = perf_counter() - began
         rest_mib = _resting_mib(island)
-        actors += [start(Client, island.name, 0.0), start(Chronicle, island.name)]
+        actors += [start(Client, island.name, 0.0), start(GovernmentLog, island.name)]
         ray.get([actor.take.remote() for actor in actors])
-        client, chronicle = actors
-        yield Stage(island, filled, client, chronicle, bare_mib, rest_mib, took_s)
+        client, government_log = actors
+        yield Stage(island, filled, client, government_log, bare_mib, rest_mib, took_s)
     finally:
         for actor in actors:
             ray.kill(actor)
@@ -134,7 +134,7 @@ def _filled(kind: str, parts: int) -> Iterator[Stage]:
 def _run(stage: Stage, idle: Any, kind: str, parts: int, step: Step) -> Row:
     """Run one step, and measure its effects on other clients."""
     watchers = [stage.client, idle]
-    ray.get([watcher.take.remote() for watcher in (*watchers, stage.chronicle)])
+    ray.get([watcher.take.remote() for watcher in (*watchers, stage.government_log)])
     trouble, gone, notes = "", set[str](), list[str]()
     with Memory(_pids(stage.island)) as memory:
         began = perf_counter()
@@ -147,7 +147,7 @@ def _run(stage: Stage, idle: Any, kind: str, parts: int, step: Step) -> Row:
             memory.citizens += [pid for pid in _pids(stage.island) if pid not in memory.citizens]
         waits, beside = (Waits(*each) for each in ray.get([w.take.remote() for w in watchers]))
         peak_mib = memory.peak_mib()
-    governments, missed = ray.get(stage.chronicle.take.remote())
+    governments, missed = ray.get(stage.government_log.take.remote())
     troubles = [trouble, *waits.troubles, "governments were missed" if missed else ""]
     if memory.short:
         troubles.insert(0, "the machine ran out of memory")

@@ -94,7 +94,7 @@ class Client:
                 self.waits = self.waits._replace(late_ms=max(self.waits.late_ms, late_ms))
 
 
-class Chronicle:
+class GovernmentLog:
     """An actor that follows the log, and stores its governments."""
 
     def __init__(self, island: str) -> None:

@@ -21,7 +21,7 @@ from paxos_ray.machines.errors import CannotSnapshot
 from paxos_ray.machines.pickling.by_value import pack
 from tests.citizen.object_process.test_behavior import Pair
 from tests.machines.classes.test_deployed_object import Shop
-from tests.machines.conftest import Chronicle
+from tests.machines.conftest import ScriptedLog
 from tests.machines.users import Inventory
 from tests.support.soon import until
 
@@ -121,7 +121,7 @@ def test_an_unexpected_error_in_maintenance_changes_no_reply(
     monkeypatch.setattr(checkpoints, "SMALL_BYTES", 1_000)
     monkeypatch.setattr(checkpoints, "OWN_PROCESS_BYTES", 1_000 if moves else 1 << 30)
     monkeypatch.setattr(undo, "LONG_CALL_S", -1.0)  # small objects use a copy, too
-    shop, lock = Shop(Chronicle()), threading.Lock()
+    shop, lock = Shop(ScriptedLog()), threading.Lock()
     maintenance = Maintenance(lock)
     maintenance.adopt(shop.replica)
     shop.deploy(Inventory, "a", each=0)
@@ -147,4 +147,4 @@ def test_an_unexpected_error_in_maintenance_changes_no_reply(
 
     until(has_a_new_checkpoint)
     with lock:
-        assert shop.replica.digests() == shop.chronicle.replay(Replica()).digests()
+        assert shop.replica.digests() == shop.log.replay(Replica()).digests()

@@ -25,7 +25,7 @@ T = TypeVar("T")
 
 CALL_S = 120.0
 _CONNECT_S = 60.0
-_LOOK_S = 0.5
+_POLL_INTERVAL_S = 0.5
 
 
 class NoConnection(Exception):
@@ -62,7 +62,7 @@ class Client:
         self._lock = threading.Lock()
         try:
             deadline = time.monotonic() + _CONNECT_S
-            while not self._line.poll(_LOOK_S):
+            while not self._line.poll(_POLL_INTERVAL_S):
                 waiting()
                 if time.monotonic() > deadline:
                     self.close()

@@ -12,7 +12,7 @@ from typing import Any
 import paxos_ray
 from paxos_ray import IslandStatus, StoredIsland
 from tests.island.test_survival import Load
-from tests.support.soon import LOOK_S, SOON_S
+from tests.support.soon import POLL_INTERVAL_S, SOON_S
 
 _sockets: dict[int, socket.socket] = {}
 
@@ -87,7 +87,7 @@ def await_status(
                 return seen
         if time.monotonic() > deadline:
             raise TimeoutError(str(seen))
-        time.sleep(LOOK_S)
+        time.sleep(POLL_INTERVAL_S)
 
 
 def without(seen: IslandStatus, id: str) -> bool:

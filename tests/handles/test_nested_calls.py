@@ -13,7 +13,7 @@ from paxos_ray import NestedCall, testing
 from paxos_ray.machines import LEVEL, Replica, encode_raise
 from paxos_ray.machines.classes.running_method import running
 from tests.machines.classes.test_deployed_object import Shop
-from tests.machines.conftest import Chronicle
+from tests.machines.conftest import ScriptedLog
 
 LIMIT_S = 20.0
 
@@ -112,13 +112,13 @@ def test_timers_and_hooks_are_refused(island: Any) -> None:
 
 
 def test_an_entry_of_an_earlier_level_replays_as_it_ran(island: Any) -> None:
-    shop = Shop(Chronicle())
-    shop.chronicle.append(encode_raise(7, ()))
+    shop = Shop(ScriptedLog())
+    shop.log.append(encode_raise(7, ()))
     shop.deploy(Caller)
     shop.replica.deployed("x").checkpoints.large = True  # so that an undo repeats the journal
     shop.call("write", "remote")
-    shop.chronicle.append(encode_raise(LEVEL, ()))
+    shop.log.append(encode_raise(LEVEL, ()))
     with pytest.raises(NestedCall):
         shop.call("write", "remote")
     assert shop.ask("read") == 1
-    assert shop.chronicle.replay(Replica()).digest() == shop.replica.digest()
+    assert shop.log.replay(Replica()).digest() == shop.replica.digest()

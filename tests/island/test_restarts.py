@@ -36,7 +36,7 @@ from paxos_ray.transport.ray_calls import names
 from paxos_ray.wire.codec import seal
 from paxos_ray.wire.settings import CITIZEN, COORDINATOR, DEPUTY, namespace
 from tests.island.test_stored import files, is_free
-from tests.machines.conftest import Chronicle
+from tests.machines.conftest import ScriptedLog
 from tests.machines.users import Inventory
 from tests.support.crash import crash
 from tests.support.soon import SOON_S, await_status, is_whole, until
@@ -71,7 +71,7 @@ def test_a_recovery_has_the_latest_options(name: str, tmp_path: Path) -> None:
 
 
 def test_a_backup_of_another_python_is_restored_without_storage(name: str, tmp_path: Path) -> None:
-    log = Chronicle()
+    log = ScriptedLog()
     log.append(encode_raise(LEVEL, ()))
     log.append(encode_runs("2.7"))
     path, origin = tmp_path / "backup", ("shop", "republic", log.replica.applied)

@@ -12,7 +12,7 @@ from paxos_ray.core.position import Position
 from paxos_ray.machines import Applied, Operation, Replica, Reply, encode_batch, encode_open
 
 
-class Chronicle:
+class ScriptedLog:
     """Entries in order. Each is applied to `replica` when it is appended. Tests choose the
     stamps."""
 
@@ -64,13 +64,13 @@ class Chronicle:
 
 
 @pytest.fixture
-def chronicle() -> Chronicle:
-    return Chronicle()
+def log() -> ScriptedLog:
+    return ScriptedLog()
 
 
 @pytest.fixture
-def chronicles() -> type[Chronicle]:
-    return Chronicle
+def new_log() -> type[ScriptedLog]:
+    return ScriptedLog
 
 
 def increment(name: str, n: Any = 1) -> Operation:

@@ -22,7 +22,7 @@ from paxos_ray.machines.operations import encode_clock, with_key
 from paxos_ray.machines.pickling.by_value import pack
 from paxos_ray.simulation.workloads.object_schedule import STATE_QUERIES
 from tests.machines.classes.test_deployed_object import Shop
-from tests.machines.conftest import Chronicle
+from tests.machines.conftest import ScriptedLog
 from tests.machines.standard.test_bad_input import TWICE
 
 HERE = Path(__file__).parent
@@ -71,7 +71,7 @@ def timers(shop: Shop) -> None:
 
 def clock(shop: Shop) -> None:
     """Deploy an object whose journal and timer use the wall clock."""
-    shop.chronicle.append(encode_clock(1_900_000_000_000, bytes(range(16))))
+    shop.log.append(encode_clock(1_900_000_000_000, bytes(range(16))))
     shop.deploy(_without_path(Visits), name="visits")
     shop.call("note", name="visits")
 
@@ -124,8 +124,8 @@ def main() -> None:
     """Write the file."""
     written = {}
     for fill in (standard, timers, clock, keys):
-        shop = Shop(Chronicle())
-        shop.chronicle.append(encode_raise(LEVEL, ()))
+        shop = Shop(ScriptedLog())
+        shop.log.append(encode_raise(LEVEL, ()))
         fill(shop)
         replica = shop.replica
         stored = {"snapshot": b85encode(pickle.dumps(replica.snapshot())).decode()}

@@ -7,17 +7,17 @@ import sys
 
 from paxos_ray.citizen.object_process.proxy import ProcessProxy
 from tests.machines.classes.test_deployed_object import Shop
-from tests.machines.conftest import Chronicle
+from tests.machines.conftest import ScriptedLog
 from tests.machines.users import Inventory
 
 
 def main() -> None:
-    shop = Shop(Chronicle())
+    shop = Shop(ScriptedLog())
     shop.deploy(Inventory, "a")
-    hosted = shop.replica.deployed("x")
-    apart = ProcessProxy("x", hosted.snapshot())
-    apart.take_over()
-    hosted.move_to(apart)
+    deployed = shop.replica.deployed("x")
+    proxy = ProcessProxy("x", deployed.snapshot())
+    proxy.take_over()
+    deployed.move_to(proxy)
     while True:
         sys.stdout.write(f"{shop.call('add', 'a')}\n")
         sys.stdout.flush()

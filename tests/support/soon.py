@@ -15,7 +15,7 @@ PAUSE_S = 0.005
 """The pause of clients that call as long as a test lasts. Without it, they would take the processor
 from the work that the test waits for."""
 
-LOOK_S = 0.15
+POLL_INTERVAL_S = 0.15
 """The pause between two requests for the status, which cost all processes of the island time."""
 
 
@@ -33,7 +33,7 @@ def await_status(island: Island, condition: Callable[[IslandStatus], Any]) -> Is
     deadline = time.monotonic() + SOON_S
     while not condition(status := island.status(timeout_s=SOON_S)):
         assert time.monotonic() < deadline, status
-        time.sleep(LOOK_S)
+        time.sleep(POLL_INTERVAL_S)
     return status
 
 

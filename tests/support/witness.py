@@ -65,7 +65,7 @@ class Witness(Client):
         self.writes.append(write)
         response = super()._write_admitted(operation, weight)
         write.operation_ids = self._places.setdefault(response, write.operation_ids)
-        self._when_told(response, open, method, write)
+        self._record_when_done(response, open, method, write)
         return response
 
     def _read_admitted(self, query: Call, weight: int, consistency: Consistency) -> Response[Any]:
@@ -74,7 +74,7 @@ class Witness(Client):
         open = self._recorder.begin(self.name, name, method, *arguments)
         self.reads.append(open)
         response = super()._read_admitted(query, weight, consistency)
-        self._when_told(response, open, method, None)
+        self._record_when_done(response, open, method, None)
         return response
 
     def _send(self, call: Sent) -> None:
@@ -86,7 +86,7 @@ class Witness(Client):
                     places.append((session.name, number))
         super()._send(call)
 
-    def _when_told(
+    def _record_when_done(
         self, response: Response[Any], open: OpenCall, method: str, write: PendingWrite | None
     ) -> None:
         results: list[Any] = []

@@ -40,7 +40,7 @@ from paxos_ray.machines.pickling.by_value import pack
 from paxos_ray.machines.replies import deterministic_part
 from tests.machines.classes.test_constant_guard import Begins
 from tests.machines.classes.test_deployed_object import Shop
-from tests.machines.conftest import Chronicle
+from tests.machines.conftest import ScriptedLog
 from tests.machines.programs import FIRST, SECOND, program
 from tests.machines.shared import WRONG, Keeper
 from tests.machines.users import Cellar, Descent, Diary, Inventory, Reminders
@@ -52,8 +52,8 @@ class Pair:
     """Two replicas that apply the same log. One of them runs its object in a separate process."""
 
     def __init__(self, cls: type, *args: Any, prepare: Any = (), **kwargs: Any) -> None:
-        self.shop = Shop(Chronicle())
-        self.shop.chronicle.append(encode_raise(2, ()))
+        self.shop = Shop(ScriptedLog())
+        self.shop.log.append(encode_raise(2, ()))
         self.shop.deploy(cls, *args, **kwargs)
         for call in (*prepare, ("fill", 500)):
             if hasattr(cls, call[0]):
@@ -73,7 +73,7 @@ class Pair:
 
     def compare(self) -> list[int]:
         """Apply the last entry to both replicas, and compare the results."""
-        entry = self.shop.chronicle.entries[-1]
+        entry = self.shop.log.entries[-1]
         one, other = self.here.apply(entry), self.there.apply(entry)
         assert comparable(one) == comparable(other)
         assert self.here.due() == self.there.due()
@@ -154,7 +154,7 @@ def test_the_recursion_limit_is_the_same_in_both_processes() -> None:
 
 def test_hooks_are_called_and_alarms_go_off() -> None:
     pair = Pair(Diary)
-    log = pair.shop.chronicle
+    log = pair.shop.log
     for alarm, every in ((100, 40), (400, -1), (500, 0), (None, 0)):
         pair.call(("set_alarm", alarm, every))
         for stamp in range(log.stamp, log.stamp + 150, 30):
@@ -172,7 +172,7 @@ def test_hooks_are_called_and_alarms_go_off() -> None:
 
 def test_timers_call_their_methods() -> None:
     pair = Pair(Reminders)
-    log = pair.shop.chronicle
+    log = pair.shop.log
     log.append(encode_raise(LEVEL, ()))
     pair.compare()
     pair.call(("set", 30, "again"), ("fail", 10), ("set", 30, "wrong"), ("repeat", 20, "beat"))
@@ -193,7 +193,7 @@ def test_a_class_with_a_snapshot_method() -> None:
 
 def test_an_upgrade_has_the_same_result_in_both_processes() -> None:
     pair = Pair(program(FIRST).Stall)
-    pair.shop.chronicle.append(encode_raise(LEVEL, ()))
+    pair.shop.log.append(encode_raise(LEVEL, ()))
     pair.compare()
     order = program(FIRST).Order(1)
     assert pair.call(("add", "a", 2), ("place", order), ("quote",)) == [RESULT, RESULT, RAISED]
@@ -246,7 +246,7 @@ def test_a_failed_migration_leaves_the_constants_unchanged_in_both_processes() -
         raise KeyError("no")
 
     pair = Pair(program(CHANGES_A_CONSTANT).Shelf)
-    pair.shop.chronicle.append(encode_raise(LEVEL, ()))
+    pair.shop.log.append(encode_raise(LEVEL, ()))
     pair.compare()
     old = pair.here.query("", "describe", ("x",))["fingerprint"]
     upgrade = "", "upgrade", ("x", old, *successor_of(Diary, migrate))
@@ -268,7 +268,7 @@ def test_a_state_that_cannot_be_pickled_raises_an_error() -> None:
 
 
 def test_an_object_that_cannot_be_loaded_says_why() -> None:
-    shop = Shop(Chronicle())
+    shop = Shop(ScriptedLog())
     shop.deploy(Inventory)
     snapshot = {**shop.replica.deployed("x").snapshot(), "checkpoint": b"no pickle"}
     with pytest.raises(CannotSnapshot, match="invalid load key"):
@@ -395,11 +395,11 @@ def growing(monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.mark.parametrize("level", [2, 3])
 @pytest.mark.usefixtures("growing")
 def test_an_object_that_grows_is_moved_while_it_is_called(level: int) -> None:
-    shop, lock = Shop(Chronicle()), threading.Lock()
+    shop, lock = Shop(ScriptedLog()), threading.Lock()
     other = Replica()
     maintenance = Maintenance(lock)
     maintenance.adopt(shop.replica)
-    shop.chronicle.append(encode_raise(level, ()))
+    shop.log.append(encode_raise(level, ()))
     shop.deploy(Inventory, "a", each=1)
     shop.deploy(Inventory, name="large")
     shop.replica.deployed("large").checkpoints.large = True
@@ -418,7 +418,7 @@ def test_an_object_that_grows_is_moved_while_it_is_called(level: int) -> None:
         position = shop.replica.applied
         maintenance.audit(shop.replica, position)
         whole = maintenance.digest(shop.replica)
-        expected = shop.chronicle.replay(other).digests()
+        expected = shop.log.replay(other).digests()
         snapshot = shop.replica.snapshot()
     while (audited := maintenance.audited(position, position)) is None:
         assert time.monotonic() < deadline
@@ -437,7 +437,7 @@ def test_an_object_that_grows_is_moved_while_it_is_called(level: int) -> None:
 def test_a_long_call_is_undone_if_the_state_cannot_be_pickled_afterwards(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    shop = Shop(Chronicle())
+    shop = Shop(ScriptedLog())
     Maintenance(threading.Lock()).adopt(shop.replica)
     monkeypatch.setattr(undo, "LONG_CALL_S", -1.0)
     shop.deploy(Inventory, "a", each=1)
@@ -452,7 +452,7 @@ def test_a_long_call_is_undone_if_the_state_cannot_be_pickled_afterwards(
 def test_a_checkpoint_that_a_later_one_has_overtaken_is_dropped(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    shop, maintenance = Shop(Chronicle()), Maintenance(threading.Lock())
+    shop, maintenance = Shop(ScriptedLog()), Maintenance(threading.Lock())
     started: list[Any] = []
     monkeypatch.setattr(
         maintenance, "_in_background", lambda start, done, _: started.append((start(), done))

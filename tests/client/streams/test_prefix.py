@@ -105,14 +105,14 @@ def test_maps_and_objects_can_be_watched_by_prefix(island: Island) -> None:
     crier = island.deploy(uuid.uuid4().hex, Crier)
 
     async def listen() -> list[Any]:
-        heard = []
+        keys = []
         async with crier.watch(prefix="") as every_text:
             await crier.cry.remote(None, "a", 5, "b")
-            heard += [(await anext(every_text)).key for _ in range(2)]
+            keys += [(await anext(every_text)).key for _ in range(2)]
         async for change in users.watch(prefix="user/", after=after):
-            heard.append(change.key)
-            if len(heard) == 5:
-                return heard
+            keys.append(change.key)
+            if len(keys) == 5:
+                return keys
         return []
 
     assert asyncio.run(listen()) == ["a", "b", "user/bob", "user/ann", "user/bob"]

@@ -59,9 +59,9 @@ def version(kind: str, fields: str = FIELDS, more: str = "") -> Any:
 
 
 @pytest.fixture
-def shop(chronicle: Any) -> Shop:
-    chronicle.append(encode_raise(LEVEL, ()))
-    return Shop(chronicle)
+def shop(log: Any) -> Shop:
+    log.append(encode_raise(LEVEL, ()))
+    return Shop(log)
 
 
 def store(shop: Shop, kind: str, source: str = ANN, fields: str = FIELDS) -> Any:
@@ -95,10 +95,10 @@ def test_fields_are_removed_moved_and_added(shop: Shop, kind: str, python: str) 
         assert shop.ask("read", f"self.kept[{expected}]") == 1
 
 
-def test_below_the_feature_level_fields_go_over_by_position(chronicle: Any) -> None:
+def test_below_the_feature_level_fields_go_over_by_position(log: Any) -> None:
     """Logs of release 0.3 are replayed as they were applied."""
-    chronicle.append(encode_raise(Feature.FIELDS_BY_NAME - 1, ()))
-    shop = Shop(chronicle)
+    log.append(encode_raise(Feature.FIELDS_BY_NAME - 1, ()))
+    shop = Shop(log)
     old = store(shop, FROZEN)
     upgrade(shop, version(FROZEN, WITHOUT).Store)
     assert shop.ask("read", "self.kept.admin") is True
@@ -202,7 +202,7 @@ def test_the_arguments_of_timers(shop: Shop) -> None:
     shop.call("later", old.User("ann"))
     refused(shop, version(FROZEN, f"age: int; {FIELDS}"), r"timer 'reminder'.*User\.age")
     upgrade(shop, version(FROZEN, WITHOUT).Store)
-    shop.chronicle.append(encode_pass(), stamp=100)
+    shop.log.append(encode_pass(), stamp=100)
     assert shop.ask("read", "repr(self.reminded)") == "User(name='ann', admin=False)"
 
 

@@ -19,7 +19,7 @@ from paxos_ray.machines.errors import ConstantChanged
 from paxos_ray.machines.pickling.by_value import pack
 from tests.machines.classes.test_constant_guard import Begins, Careless, UsesOdd
 from tests.machines.classes.test_deployed_object import Shop, Stray
-from tests.machines.conftest import Chronicle
+from tests.machines.conftest import ScriptedLog
 from tests.machines.programs import program
 from tests.machines.users import Diary, Inventory, OutOfStock, Reminders
 
@@ -50,8 +50,8 @@ def cart(constant: str = "", use: str = "None") -> type:
 
 
 def shop_at(level: int) -> Shop:
-    shop = Shop(Chronicle())
-    shop.chronicle.append(encode_raise(level, ()))
+    shop = Shop(ScriptedLog())
+    shop.log.append(encode_raise(level, ()))
     return shop
 
 
@@ -152,11 +152,11 @@ def test_a_class_that_cannot_be_inspected_is_not_shared(shop: Shop) -> None:
 
 
 def test_below_level_2_each_object_has_its_own_constants() -> None:
-    shop = Shop(Chronicle())
+    shop = Shop(ScriptedLog())
     deploy_all(shop, Careless)
     assert [shop.call("note", name=name) for name in "xxy"] == [1, 2, 1]
     assert not shares(shop.twin())
-    shop.chronicle.append(encode_raise(2, ()))
+    shop.log.append(encode_raise(2, ()))
     deploy_all(shop, Careless, "z")
     assert shop.call("add") == 3
     assert not shop.replica.deployed("y").snapshot()["guarded"]
@@ -177,7 +177,7 @@ def test_a_shared_constant_in_two_states_becomes_a_copy_in_each(
         shop.twin()
         for name in "xy":
             shop.call("again", name=name)
-    assert shop.chronicle.replay(Replica()).digest() == shop.replica.digest()
+    assert shop.log.replay(Replica()).digest() == shop.replica.digest()
 
 
 def test_a_changed_constant_is_restored_before_another_object_runs(shop: Shop) -> None:
@@ -236,7 +236,7 @@ def test_the_fingerprint_does_not_choose_the_class(shop: Shop) -> None:
 
 def test_replicas_share_nothing(shop: Shop) -> None:
     deploy_all(shop, Inventory)
-    replicas = shop.replica, shop.twin(), shop.chronicle.replay(Replica())
+    replicas = shop.replica, shop.twin(), shop.log.replay(Replica())
     assert len({replica.deployed("x").code.cls for replica in replicas}) == 3
 
 
@@ -273,5 +273,5 @@ def test_a_small_object_takes_less_than_3_kb(shop: Shop) -> None:
         replica.restore(pickle.loads(snapshot))
         return replica
 
-    assert allocated(lambda: shop.chronicle.replay(Replica())) < 3_000 * len(names)
+    assert allocated(lambda: shop.log.replay(Replica())) < 3_000 * len(names)
     assert allocated(restore) < 3_000 * len(names)

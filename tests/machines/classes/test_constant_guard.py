@@ -20,14 +20,14 @@ from tests.machines.shared import WRONG, Keeper
 
 
 @pytest.fixture
-def old(chronicle: Any) -> Shop:
+def old(log: Any) -> Shop:
     """An island below feature level 2."""
-    return Shop(chronicle)
+    return Shop(log)
 
 
 @pytest.fixture
 def shop(old: Shop) -> Shop:
-    old.chronicle.append(encode_raise(2, ()))
+    old.log.append(encode_raise(2, ()))
     return old
 
 
@@ -63,7 +63,7 @@ def test_a_query_must_not_change_a_constant(shop: Shop) -> None:
     for _ in range(2):
         with pytest.raises(ConstantChanged, match=r"`Keeper\.seen`"):
             shop.ask("asks")
-    shop.chronicle.replica = shop.twin()
+    shop.log.replica = shop.twin()
     with pytest.raises(ConstantChanged, match=r"`Keeper\.seen`"):
         shop.ask("asks")
 
@@ -82,7 +82,7 @@ def test_a_hook_that_changes_a_constant_is_undone(
     shop.deploy(Keeper)
     shop.call("add", "ticks")
     before = shop.ask("read")
-    shop.chronicle.append(encode_pass(), stamp=100)
+    shop.log.append(encode_pass(), stamp=100)
     assert "Keeper.tick of 'x'" in caplog.text
     assert "`Keeper.seen` was changed" in caplog.text
     assert shop.ask("read") == before
@@ -136,7 +136,7 @@ def test_below_level_2_constants_may_be_changed(old: Shop) -> None:
     """Replaying such calls at level 2 has the same result."""
     old.deploy(Careless)
     assert [old.call("note") for _ in range(3)] == [1, 2, 3]
-    old.chronicle.append(encode_raise(2, ()))
+    old.log.append(encode_raise(2, ()))
     old.twin()
     assert old.call("add") == 4
     with pytest.raises(ConstantChanged):
@@ -153,10 +153,10 @@ def test_a_journal_is_replayed_without_checks_of_constants(
     old.deploy(Careless)
     old.call("note")
     snapshot = pickle.dumps(old.replica.snapshot())
-    old.chronicle.append(encode_raise(2, ()))
+    old.log.append(encode_raise(2, ()))
     twin = Replica()
     twin.restore(pickle.loads(snapshot))
-    twin.apply(old.chronicle.entries[-1])
+    twin.apply(old.log.entries[-1])
     assert twin.digest() == old.replica.digest()
 
 
@@ -209,16 +209,16 @@ def test_a_constant_in_the_state_becomes_a_copy_on_all_citizens(
     newcomer = shop.twin()
     for number, expected in ((1, [1]), (2, [1, 2])):
         assert shop.call("add", number) == expected
-    newcomer.apply(shop.chronicle.entries[-2])
-    newcomer.apply(shop.chronicle.entries[-1])
+    newcomer.apply(shop.log.entries[-2])
+    newcomer.apply(shop.log.entries[-1])
     assert newcomer.digest() == shop.replica.digest()
     shop.call("again")
     newcomers = [newcomer, shop.twin()]
-    newcomer.apply(shop.chronicle.entries[-1])
+    newcomer.apply(shop.log.entries[-1])
     assert shop.call("add", 3) == [3]
     newcomers.append(shop.twin())
     for each in newcomers[:2]:
-        each.apply(shop.chronicle.entries[-1])
+        each.apply(shop.log.entries[-1])
     assert {each.digest() for each in newcomers} == {shop.replica.digest()}
     assert shop.call("add", 4) == [3, 4]
 
@@ -227,9 +227,9 @@ def test_a_constant_in_the_state_is_kept_when_the_level_is_raised(old: Shop) -> 
     old.deploy(Begins)
     assert [old.call("add", n) for n in (1, 2)] == [[1], [1, 2]]
     twin = old.twin()
-    old.chronicle.append(encode_raise(2, ()))
+    old.log.append(encode_raise(2, ()))
     assert old.call("add", 3) == [1, 2, 3]
-    for entry in old.chronicle.entries[-2:]:
+    for entry in old.log.entries[-2:]:
         twin.apply(entry)
     assert twin.digest() == old.replica.digest()
 

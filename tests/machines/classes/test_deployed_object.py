@@ -59,14 +59,14 @@ from tests.machines.users import (
 class Shop:
     """A replica with deployed objects, and one client."""
 
-    def __init__(self, chronicle: Any) -> None:
-        self.chronicle = chronicle
-        self.session = chronicle.open(10**9)
+    def __init__(self, log: Any) -> None:
+        self.log = log
+        self.session = log.open(10**9)
         self.sequence = 1
 
     @property
     def replica(self) -> Replica:
-        replica: Replica = self.chronicle.replica
+        replica: Replica = self.log.replica
         return replica
 
     @property
@@ -77,7 +77,7 @@ class Shop:
 
     def send(self, *operations: Any) -> list[Reply]:
         first, self.sequence = self.sequence, self.sequence + len(operations)
-        return self.chronicle.batch(self.session, first, list(operations), acknowledged=first - 1)
+        return self.log.batch(self.session, first, list(operations), acknowledged=first - 1)
 
     def deploy(self, cls: type, *args: Any, name: str = "x", **kwargs: Any) -> bool:
         (reply,) = self.send(deployment(cls, *args, name=name, **kwargs))
@@ -103,8 +103,8 @@ def deployment(cls: type, *args: Any, name: str = "x", **kwargs: Any) -> Any:
 
 
 @pytest.fixture
-def shop(chronicle: Any) -> Shop:
-    return Shop(chronicle)
+def shop(log: Any) -> Shop:
+    return Shop(log)
 
 
 def test_an_object_is_deployed_called_asked_and_retired(shop: Shop) -> None:
@@ -228,7 +228,7 @@ def test_a_class_that_was_sent_with_a_call_is_part_of_the_snapshot(
     twin = shop.twin()
     assert value_of(twin.ask("x", "left", (pack((("c",), {})),))) == 7
     shop.call("put", Stray("d"))
-    twin.apply(shop.chronicle.entries[-1])
+    twin.apply(shop.log.entries[-1])
     assert twin.digest() == shop.replica.digest()
     again = Replica()
     again.restore(pickle.loads(pickle.dumps(twin.snapshot())))
@@ -331,14 +331,14 @@ def test_a_query_that_writes_is_detected_and_undone(shop: Shop) -> None:
 
 def test_the_context_is_the_same_on_all_citizens_and_new_for_each_call(shop: Shop) -> None:
     shop.deploy(Inventory)
-    shop.chronicle.stamp = 70
+    shop.log.stamp = 70
     draw = ("x", "draw", (pack(((), {})),))
     drawn = [value_of(reply) for reply in shop.send(draw, ("n", "increment", (1,)), draw)]
-    top = shop.chronicle.entries[-1].position
+    top = shop.log.entries[-1].position
     assert drawn[0][1:] == (f"{top}.0-1", f"{top}.0-2", 70, tuple(top))
     assert drawn[2][1:3] == (f"{top}.2-1", f"{top}.2-2")
     assert drawn[0][0] != drawn[2][0]
-    assert shop.chronicle.replay(Replica()).digest() == shop.replica.digest()
+    assert shop.log.replay(Replica()).digest() == shop.replica.digest()
     assert shop.ask("when") == (70, tuple(top))
     with pytest.raises(NoContext, match="a query has no random"):
         shop.ask("draws")
@@ -352,7 +352,7 @@ def test_readers_of_the_log_see_calls_as_they_were_made(shop: Shop) -> None:
     body = encode_batch(
         shop.session, 2, 1, [("x", method, (pack((args, named)),)) for method, args, named in calls]
     )
-    applied = shop.chronicle.append(body)
+    applied = shop.log.append(body)
     entry = read_entry(applied.position, 0, body, applied.fresh, encode_replies(applied.replies))
     assert [(operation.method, operation.arguments) for operation in entry.operations] == [
         ("add", ("a", {"n": 2})),
@@ -367,12 +367,12 @@ def test_events_of_successful_calls_are_published_in_order(shop: Shop) -> None:
     shop.deploy(Inventory)
     draw, fail = (("x", method, (pack(((), {})),)) for method in ("draw", "publish_and_fail"))
     body = encode_batch(shop.session, 2, 1, [draw, fail, draw])
-    applied = shop.chronicle.append(body)
+    applied = shop.log.append(body)
     assert [reply.status for reply in applied.replies] == [RESULT, RAISED, RESULT]
     assert list(applied.events) == [
         Event(applied.position, index, "x", "draw", {"drawn": index}) for index in (0, 2)
     ]
-    assert list(shop.chronicle.append(body).events) == []  # sent again, not applied again
+    assert list(shop.log.append(body).events) == []  # sent again, not applied again
 
 
 def test_a_users_class_is_the_same_class_in_every_call(shop: Shop) -> None:
@@ -381,7 +381,7 @@ def test_a_users_class_is_the_same_class_in_every_call(shop: Shop) -> None:
     assert shop.call("put", Item("a", 1)) is True
     assert shop.call("put", Item("b", 1)) is False
     twin = shop.twin()
-    shop.chronicle.replica = twin
+    shop.log.replica = twin
     assert shop.call("put", Item("b", 1)) is True
     assert twin.digest() == shop.replica.digest()
 
@@ -392,7 +392,7 @@ def test_a_class_with_its_own_snapshot_methods(shop: Shop) -> None:
     with pytest.raises(OutOfStock):
         shop.call("store", "broken")
     assert shop.call("store", "red") == 3
-    shop.chronicle.replica = shop.twin()
+    shop.log.replica = shop.twin()
     assert shop.call("store", "red") == 4
 
 
@@ -415,11 +415,11 @@ def test_replaying_the_journal_leads_to_the_same_state(
         shop.send(("x", call[0], (pack((call[1:], {})),)))
         if step % 20 == 0:
             twins.append(shop.twin())
-        entry = shop.chronicle.entries[-1]
+        entry = shop.log.entries[-1]
         for twin in twins:
             twin.apply(entry)
     assert {twin.digest() for twin in twins} == {shop.replica.digest()}
-    assert shop.chronicle.replay(Replica()).digest() == shop.replica.digest()
+    assert shop.log.replay(Replica()).digest() == shop.replica.digest()
     assert shop.replica.deployed("x").checkpoints.large is large
 
 
@@ -447,7 +447,7 @@ def test_calls_that_fail_together_and_change_nothing_load_the_state_once(
     add = ("x", "add", (pack((("a",), {})),))
     replies = shop.send(fails, changes, add, fails, changes, fails, add)
     assert [value_of(reply) for reply in replies if reply.status is RESULT] == [2, 3]
-    assert shop.chronicle.replay(Replica()).digests() == shop.replica.digests()
+    assert shop.log.replay(Replica()).digests() == shop.replica.digests()
 
 
 def test_a_checkpoint_can_be_made_in_the_background(
@@ -486,7 +486,7 @@ def test_a_class_that_checks_first_is_not_undone(shop: Shop) -> None:
     with pytest.raises(ValueError, match="below 0"):
         shop.call("add", -1)
     assert shop.call("add", 1) == 4
-    shop.chronicle.replica = shop.twin()
+    shop.log.replica = shop.twin()
     assert shop.call("add", 1) == 5
 
 
@@ -564,12 +564,12 @@ def test_classes_that_cannot_be_replicated(shop: Shop) -> None:
 def test_a_duplicate_of_a_session_gets_the_first_reply(shop: Shop) -> None:
     shop.deploy(Inventory, "a", each=1)
     call = ("x", "reserve", (pack((("a", 1), {})),))
-    replies = shop.chronicle.batch(shop.session, 2, [call, call])
+    replies = shop.log.batch(shop.session, 2, [call, call])
     assert [reply.status for reply in replies] == [RESULT, RAISED]
-    assert shop.chronicle.batch(shop.session, 2, [call, call]) == replies
+    assert shop.log.batch(shop.session, 2, [call, call]) == replies
     twin = shop.twin()
-    shop.chronicle.replica = twin
-    assert shop.chronicle.batch(shop.session, 2, [call, call]) == replies
+    shop.log.replica = twin
+    assert shop.log.batch(shop.session, 2, [call, call]) == replies
     assert shop.ask("left", "a") == 0
 
 
@@ -589,9 +589,9 @@ def test_an_object_whose_due_time_raises_system_exit_is_never_due(
     assert shop.replica.due() is None
 
 
-def test_the_text_of_an_error_is_not_part_of_the_state(shop: Shop, chronicles: Any) -> None:
+def test_the_text_of_an_error_is_not_part_of_the_state(shop: Shop, new_log: Any) -> None:
     """It may contain an address, or depend on the order of a set."""
-    other = Shop(chronicles())
+    other = Shop(new_log())
     for one, by in ((shop, "the first"), (other, "the second")):
         one.deploy(Telltale)
         with pytest.raises(OperationFailed, match=f"as {by} at"):

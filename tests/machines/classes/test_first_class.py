@@ -72,9 +72,9 @@ class First:
 
 
 @pytest.fixture
-def shop(chronicle: Any) -> Shop:
-    chronicle.append(encode_raise(2, ()))
-    shop = Shop(chronicle)
+def shop(log: Any) -> Shop:
+    log.append(encode_raise(2, ()))
+    shop = Shop(log)
     shop.deploy(First)
     return shop
 
@@ -82,7 +82,7 @@ def shop(chronicle: Any) -> Shop:
 def test_decorators_of_functools_work_on_all_citizens(shop: Shop) -> None:
     assert [shop.call("add", "rope") for _ in range(2)] == [4, 8]
     assert [shop.call("most") for _ in range(2)] == [7, 7]
-    shop.chronicle.replica = shop.twin()
+    shop.log.replica = shop.twin()
     assert shop.call("add", "rope") == 12
 
 

@@ -56,9 +56,9 @@ class Bell:
 
 
 @pytest.fixture
-def shop(chronicle: Any, monkeypatch: pytest.MonkeyPatch) -> Shop:
+def shop(log: Any, monkeypatch: pytest.MonkeyPatch) -> Shop:
     monkeypatch.setitem(objects_module.KINDS, "bell", Bell)
-    return Shop(chronicle)
+    return Shop(log)
 
 
 def govern(shop: Shop, number: int, ids: str, acclimated: str, stamp: int = 0) -> Any:
@@ -72,10 +72,10 @@ def govern(shop: Shop, number: int, ids: str, acclimated: str, stamp: int = 0) -
         arrived={id: Position("abcd".index(id) + 1, 0) for id in ids},
         citizens=citizens,
     )
-    previous = shop.chronicle.entries[-1].position
-    shop.chronicle.entries.append(Entry(Position(number, 0), previous, stamp, government))
-    shop.chronicle.stamp = stamp
-    return shop.replica.apply(shop.chronicle.entries[-1])
+    previous = shop.log.entries[-1].position
+    shop.log.entries.append(Entry(Position(number, 0), previous, stamp, government))
+    shop.log.stamp = stamp
+    return shop.replica.apply(shop.log.entries[-1])
 
 
 def test_an_object_is_notified_of_governments_in_order(shop: Shop) -> None:
@@ -96,7 +96,7 @@ def test_an_object_is_notified_of_governments_in_order(shop: Shop) -> None:
     assert [event.index for event in applied.events] == [1, 2, 3, 4, 5, 6]
     twin = shop.twin()
     govern(shop, 14, "bc", "b", stamp=5)
-    twin.apply(shop.chronicle.entries[-1])
+    twin.apply(shop.log.entries[-1])
     assert twin.digest() == shop.replica.digest()
     assert [tuple(note[2:]) for note in shop.ask("read")][7:] == [
         ("depart", "d"),
@@ -107,13 +107,13 @@ def test_an_object_is_notified_of_governments_in_order(shop: Shop) -> None:
 def test_sessions_end_in_the_order_of_their_deadlines(shop: Shop) -> None:
     shop.deploy(Diary)
     shop.send(("", "create", ("bell", "bell")))
-    late, early, used = (shop.chronicle.open(time, stamp=0) for time in (50, 30, 40))
+    late, early, used = (shop.log.open(time, stamp=0) for time in (50, 30, 40))
     assert shop.replica.due() == 31
-    shop.chronicle.batch(used, 1, [], stamp=20)
+    shop.log.batch(used, 1, [], stamp=20)
     twin = shop.twin()
     assert shop.replica.due() == twin.due() == 31
-    applied = shop.chronicle.append(encode_pass(), stamp=70)
-    twin.apply(shop.chronicle.entries[-1])
+    applied = shop.log.append(encode_pass(), stamp=70)
+    twin.apply(shop.log.entries[-1])
     ended = [("ended", str(session)) for session in (early, late, used)]
     assert [tuple(note[2:]) for note in shop.ask("read")] == [("bootstrap",), *ended]
     assert shop.ask("read")[-1][1] == 70
@@ -129,9 +129,9 @@ def test_everything_due_is_done_before_an_entry(shop: Shop) -> None:
     assert shop.replica.due() == 30
     twin = shop.twin()
     assert twin.due() == 30
-    shop.chronicle.append(encode_pass(), stamp=29)
+    shop.log.append(encode_pass(), stamp=29)
     assert shop.replica.query("b", "rung") == []
-    shop.chronicle.append(encode_pass(), stamp=50)
+    shop.log.append(encode_pass(), stamp=50)
     assert [each[:3] for each in shop.replica.query("b", "rung")] == [
         ("tick", due, 50) for due in (30, 40, 50)
     ]
@@ -140,13 +140,13 @@ def test_everything_due_is_done_before_an_entry(shop: Shop) -> None:
     assert len(set(ids)) == 4
     shop.send(("b", "set", (None,)), ("a", "set", (None,)))
     assert shop.replica.due() == shop.session_deadline
-    assert shop.chronicle.replay(twin).digest() == shop.replica.digest()
+    assert shop.log.replay(twin).digest() == shop.replica.digest()
 
 
 def test_an_alarm_of_a_users_object(shop: Shop) -> None:
     shop.deploy(Diary)
     shop.call("set_alarm", 30, every=10)
-    shop.chronicle.append(encode_pass(), stamp=55)
+    shop.log.append(encode_pass(), stamp=55)
     assert [note[1:] for note in shop.ask("read")][1:] == [
         (55, "tick", alarm) for alarm in (30, 40, 50)
     ]
@@ -161,7 +161,7 @@ def test_a_tick_that_raises_is_undone_and_not_repeated(
     shop.deploy(Diary)
     shop.call("set_alarm", 30, every=-1)
     before = shop.replica.digests()["x"]
-    shop.chronicle.append(encode_pass(), stamp=55)
+    shop.log.append(encode_pass(), stamp=55)
     assert shop.replica.digests()["x"] != before, "it will not be ticked again"
     assert "Diary.tick of 'x'" in caplog.text
     assert [note[2] for note in shop.ask("read")] == ["bootstrap"]
@@ -170,7 +170,7 @@ def test_a_tick_that_raises_is_undone_and_not_repeated(
     assert twin.due() == shop.session_deadline
     shop.call("set_alarm", 80, every=5)
     assert shop.replica.due() == 80
-    assert shop.chronicle.replay(twin).digest() == shop.replica.digest()
+    assert shop.log.replay(twin).digest() == shop.replica.digest()
 
 
 def test_an_object_that_is_always_due_does_not_stop_the_log(
@@ -179,13 +179,13 @@ def test_an_object_that_is_always_due_does_not_stop_the_log(
     monkeypatch.setattr(objects_module, "MAX_TICKS", 3)
     shop.deploy(Diary)
     shop.call("set_alarm", -1_000_000, every=1)
-    shop.chronicle.append(encode_pass())
+    shop.log.append(encode_pass())
     assert [note[3] for note in shop.ask("read")[1:]] == [-1_000_000, -999_999, -999_998]
     assert shop.replica.due() == -999_997
     twin = shop.twin()
     assert twin.due() == -999_997
-    shop.chronicle.append(encode_pass())
-    assert shop.chronicle.replay(twin).digest() == shop.replica.digest()
+    shop.log.append(encode_pass())
+    assert shop.log.replay(twin).digest() == shop.replica.digest()
     shop.send(("", "retire", ("x",)))
     assert shop.replica.due() is None
 
@@ -194,9 +194,9 @@ def test_standard_kinds_publish(shop: Shop) -> None:
     shop.send(("", "create", ("b", "bell")))
     replies = shop.send(("b", "ring", (1,)), ("b", "fail", ()), ("b", "ring", ([2],)))
     assert [reply.status.name for reply in replies] == ["OK", "ERROR", "OK"]
-    entry = shop.chronicle.entries[-1]
+    entry = shop.log.entries[-1]
     other = Replica()
-    for each in shop.chronicle.entries[:-1]:
+    for each in shop.log.entries[:-1]:
         other.apply(each)
     applied = other.apply(entry)
     assert applied is not None
@@ -207,14 +207,14 @@ def test_standard_kinds_publish(shop: Shop) -> None:
 
 
 def test_an_audit_is_reported(shop: Shop) -> None:
-    assert shop.chronicle.append(encode_pass(audit=True)).audit is True
-    assert shop.chronicle.append(encode_pass()).audit is False
+    assert shop.log.append(encode_pass(audit=True)).audit is True
+    assert shop.log.append(encode_pass()).audit is False
     assert value_of(shop.send(("n", "increment", (1,)))[0]) == 1
     assert set(shop.replica.digests()) == {"", "n"}
 
 
-def test_nothing_is_due_without_an_object_that_listens(chronicle: Any) -> None:
-    chronicle.open(10)
-    assert chronicle.replica.due() is None
-    assert pickle.loads(pickle.dumps(chronicle.replica.snapshot()))["applied"] > NOTHING
+def test_nothing_is_due_without_an_object_that_listens(log: Any) -> None:
+    log.open(10)
+    assert log.replica.due() is None
+    assert pickle.loads(pickle.dumps(log.replica.snapshot()))["applied"] > NOTHING
     assert pack(7) == pickle.dumps(7, protocol=5)

@@ -45,9 +45,9 @@ def install(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Install
         cache.cache_clear()
 
 
-def test_all_replicas_run_the_code_that_an_upgrade_sent(install: Install, chronicle: Any) -> None:
-    chronicle.append(encode_raise(LEVEL, ()))
-    shop, first = Shop(chronicle), install(FIRST)
+def test_all_replicas_run_the_code_that_an_upgrade_sent(install: Install, log: Any) -> None:
+    log.append(encode_raise(LEVEL, ()))
+    shop, first = Shop(log), install(FIRST)
     assert user_modules.is_user_module("stalls") is False
     shop.deploy(first.Stall)
     assert b"stalls" in shop.replica.deployed("x").code.packed[:60], "sent by its name"
@@ -57,18 +57,16 @@ def test_all_replicas_run_the_code_that_an_upgrade_sent(install: Install, chroni
     second = install(SECOND)
     assert upgrade(shop, second.Stall) is True
     newer = install(SECOND.replace("100", "7").replace("10 *", "9 *"))  # on the node of a newcomer
-    shop.chronicle.replica = shop.twin()
+    shop.log.replica = shop.twin()
     assert shop.call("add", "a", 1) == 30
     assert shop.call("place", newer.Order(2)) == 200
     returned = shop.call("last")
     assert type(returned) is newer.Order, "callers get instances of their own classes"
 
 
-def test_an_installed_class_is_recognised_after_an_upgrade(
-    install: Install, chronicle: Any
-) -> None:
-    chronicle.append(encode_raise(LEVEL, ()))
-    shop, first = Shop(chronicle), install(FIRST)
+def test_an_installed_class_is_recognised_after_an_upgrade(install: Install, log: Any) -> None:
+    log.append(encode_raise(LEVEL, ()))
+    shop, first = Shop(log), install(FIRST)
     shop.deploy(first.Stall)
     assert upgrade(shop, first.Stall) is True, "from now on its code does not depend on the nodes"
     assert upgrade(shop, first.Stall) is False

@@ -26,9 +26,9 @@ from tests.machines.users import Reminders
 
 
 @pytest.fixture
-def shop(chronicle: Any) -> Shop:
-    chronicle.append(encode_raise(LEVEL, ()))
-    return Shop(chronicle)
+def shop(log: Any) -> Shop:
+    log.append(encode_raise(LEVEL, ()))
+    return Shop(log)
 
 
 def move(shop: Shop) -> None:
@@ -37,7 +37,7 @@ def move(shop: Shop) -> None:
     for state in snapshot["objects"]["object"].values():
         state["python"] = "2.7"
         state["class"] = state["class"].replace(b"CodeType", b"NoSuchOp")
-    shop.chronicle.replica = Replica()
+    shop.log.replica = Replica()
     shop.replica.restore(snapshot)
 
 
@@ -63,7 +63,7 @@ def test_calls_are_refused_until_the_class_is_deployed(shop: Shop) -> None:
     assert shop.replica.query("", "objects") == [("sold", "counter", ""), ("x", "object", "Stall")]
     assert shop.replica.query("", "describe", ("x",))["methods"]["read"] is True
     assert value_of(shop.send(("sold", "increment", (1,)))[0]) == 2
-    shop.chronicle.replica = shop.twin()
+    shop.log.replica = shop.twin()
     assert wake(shop, program(FIRST).Stall) is True
     assert shop.call("add", "a", 1) == 3
     follow(shop)
@@ -129,15 +129,15 @@ def test_calls_after_the_checkpoint_are_not_repeated_by_other_code(
 
 def test_missed_hooks_are_called_later(shop: Shop) -> None:
     shop.deploy(program(FIRST + HOOKS).Stall)
-    shop.chronicle.open(100)
+    shop.log.open(100)
     move(shop)
     assert shop.replica.due() == 101
-    shop.chronicle.open(10**6, stamp=200)
+    shop.log.open(10**6, stamp=200)
     assert shop.replica.due() == 10**6 + 201, "nothing is due"
-    shop.chronicle.replica = shop.twin()
+    shop.log.replica = shop.twin()
     wake(shop, program(FIRST + HOOKS).Stall)
     assert shop.call("close") == ["ended"]
-    shop.chronicle.open(10**6, stamp=600)
+    shop.log.open(10**6, stamp=600)
     assert shop.call("close") == ["ended", "ticked"]
 
 
@@ -145,7 +145,7 @@ def test_another_python_cannot_repeat_calls_from_the_log(
     shop: Shop, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Their results were acknowledged, so they must not be refused now."""
-    old, log = shop.replica, shop.chronicle
+    old, log = shop.replica, shop.log
     log.append(encode_runs("2.7"))
     monkeypatch.setattr(replica, "PYTHON", "2.7")
     shop.deploy(program(FIRST).Stall)
@@ -174,14 +174,14 @@ def test_the_calls_of_timers_are_not_left_out(shop: Shop) -> None:
     """Only the other Python can repeat it, also if no client has called."""
     shop.deploy(Reminders)
     shop.call("set", 10, "tea")
-    shop.chronicle.append(encode_runs("2.7"))
-    since = len(shop.chronicle.entries)
+    shop.log.append(encode_runs("2.7"))
+    since = len(shop.log.entries)
     snapshot: Any = pickle.loads(pickle.dumps(shop.replica.snapshot()))
     snapshot["objects"]["object"]["x"]["python"] = "2.7"
     waits = Replica()
     waits.restore(snapshot)
-    shop.chronicle.append(encode_pass(), stamp=9)
-    waits.check(shop.chronicle.entries[since:])
-    shop.chronicle.append(encode_pass(), stamp=10)
+    shop.log.append(encode_pass(), stamp=9)
+    waits.check(shop.log.entries[since:])
+    shop.log.append(encode_pass(), stamp=10)
     with pytest.raises(ClassNeeded, match=r"only Python 2\.7"):
-        waits.check(shop.chronicle.entries[since:])
+        waits.check(shop.log.entries[since:])

@@ -29,7 +29,7 @@ def deeper(work: Callable[[], Any], frames: int) -> Any:
 
 
 def descend(
-    chronicles: Any,
+    new_log: Any,
     frames: int,
     depths: list[int],
     load_at: int | None = None,
@@ -37,57 +37,57 @@ def descend(
 ) -> Any:
     """Call `go` with these depths on a citizen with `frames` fewer free stack frames. At the call
     `load_at`, it is restored from a snapshot. Return the log and the replies."""
-    chronicle = chronicles()
-    session: Position = chronicle.open(10**9)
+    log = new_log()
+    session: Position = log.open(10**9)
     payload = (("", "deploy", ("x", *pack_for_deployment(cls), pack(((), {})))),)
-    chronicle.batch(session, 1, payload)
+    log.batch(session, 1, payload)
     replies: list[Reply] = []
     for sequence, depth in enumerate(depths, 2):
         call = [("x", "go", (pack(((depth,), {})),))]
-        replies += deeper(lambda: chronicle.batch(session, sequence, call), frames)  # noqa: B023
+        replies += deeper(lambda: log.batch(session, sequence, call), frames)  # noqa: B023
         if sequence == load_at:
-            snapshot = chronicle.replica.snapshot()
-            deeper(lambda: chronicle.replica.restore(snapshot), frames)  # noqa: B023
-    return chronicle, replies
+            snapshot = log.replica.snapshot()
+            deeper(lambda: log.replica.restore(snapshot), frames)  # noqa: B023
+    return log, replies
 
 
-def test_a_call_that_runs_out_of_stack_has_the_same_result_with_less(chronicles: Any) -> None:
+def test_a_call_that_runs_out_of_stack_has_the_same_result_with_less(new_log: Any) -> None:
     least = sys.getrecursionlimit() - 3 * FRAMES
     depths = list(range(least, least + 6 * FRAMES, FEW))
-    shallow, replies = descend(chronicles, 0, depths)
+    shallow, replies = descend(new_log, 0, depths)
     assert {reply.status for reply in replies} == {RESULT, RAISED}
     for frames in (FEW, FRAMES):
-        deep, others = descend(chronicles, frames, depths, load_at=frames)
+        deep, others = descend(new_log, frames, depths, load_at=frames)
         assert [reply[0] for reply in others] == [reply[0] for reply in replies]
         # Random ids are the same, too, when the call is repeated.
         assert [r[1][0] for r in others] == [r[1][0] for r in replies]
         assert deep.replica.digests() == shallow.replica.digests()
 
 
-def test_events_of_a_call_that_ran_out_of_stack_are_published_once(chronicles: Any) -> None:
-    chronicle, _ = descend(chronicles, 0, [])
+def test_events_of_a_call_that_ran_out_of_stack_are_published_once(new_log: Any) -> None:
+    log, _ = descend(new_log, 0, [])
     depth = sys.getrecursionlimit() - 60
     body = [("x", "go", (pack(((depth,), {})),))]
-    session = chronicle.entries[1].position
-    replies = deeper(lambda: chronicle.batch(session, 2, body), FRAMES)
+    session = log.entries[1].position
+    replies = deeper(lambda: log.batch(session, 2, body), FRAMES)
     assert replies[0].status is RESULT
-    entry = chronicle.entries[-1]
-    again, _ = descend(chronicles, FRAMES, [])
+    entry = log.entries[-1]
+    again, _ = descend(new_log, FRAMES, [])
     applied = deeper(lambda: again.replica.apply(entry), FRAMES)
     assert [event.value for event in applied.events] == [depth]
 
 
-def test_a_journal_is_replayed_with_less_stack(chronicles: Any) -> None:
+def test_a_journal_is_replayed_with_less_stack(new_log: Any) -> None:
     limit = sys.getrecursionlimit()
     depths = [1, limit - 40, limit + 50, limit + 2 * FRAMES, 2]
-    chronicle, replies = descend(chronicles, 0, depths, cls=Plunge)
+    log, replies = descend(new_log, 0, depths, cls=Plunge)
     assert [reply.status for reply in replies] == [RESULT, RESULT, RESULT, RAISED, RESULT]
-    other = chronicles().replica
-    snapshot = chronicle.replica.snapshot()
+    other = new_log().replica
+    snapshot = log.replica.snapshot()
     deeper(lambda: other.restore(snapshot), FRAMES)
-    assert other.digests() == chronicle.replica.digests()
+    assert other.digests() == log.replica.digests()
     assert len(other.deployed("x").checkpoints.journal) == 4
-    assert chronicle.replica.deployed("x").state().depths == [1, limit - 40, limit + 50, 2]
+    assert log.replica.deployed("x").state().depths == [1, limit - 40, limit + 50, 2]
 
 
 def test_exceptions_caused_by_a_full_stack_are_recognized() -> None:

@@ -63,16 +63,16 @@ def _modules(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.fixture
-def shop(chronicle: Any) -> Shop:
-    chronicle.append(encode_raise(LEVEL, ()))
-    return Shop(chronicle)
+def shop(log: Any) -> Shop:
+    log.append(encode_raise(LEVEL, ()))
+    return Shop(log)
 
 
 @pytest.fixture
-def below(chronicle: Any) -> Shop:
+def below(log: Any) -> Shop:
     """A shop at the feature level of release 0.3, whose logs must replay as before."""
-    chronicle.append(encode_raise(Feature.FIELDS_BY_NAME - 1, ()))
-    return Shop(chronicle)
+    log.append(encode_raise(Feature.FIELDS_BY_NAME - 1, ()))
+    return Shop(log)
 
 
 @pytest.mark.parametrize("source", [ORDERS, COUNTS], ids=["referred to", "only in calls"])
@@ -85,7 +85,7 @@ def test_classes_follow_their_module(shop: Shop, source: str, module: str) -> No
     for version, name in enumerate((module, module, "orders"), 2):
         new = program(STATE + edited(source, version), name)
         assert upgrade(shop, new.Orders) is True
-        shop.chronicle.replica = shop.twin()
+        shop.log.replica = shop.twin()
         for caller in (new, old):
             count += 1
             assert shop.call("add", caller.State.OPEN) == count
@@ -210,7 +210,7 @@ def test_a_method_must_take_the_arguments_of_its_timers(
     with pytest.raises(InvalidClass, match=rf"Orders\.expire .* timer 'rope' of 'x': {message}"):
         wake(shop, program(TIMED.format(parameters)).Orders)
     wake(shop, program(TIMED.format("order, reason, when=0")).Orders)
-    shop.chronicle.append(encode_pass(), stamp=100)
+    shop.log.append(encode_pass(), stamp=100)
     assert shop.call("read") == "rope"
     assert wake(shop, program(TIMED.format(parameters)).Orders) is True, "no timer waits"
 

@@ -30,15 +30,15 @@ from tests.machines.users import Reminders
 
 
 @pytest.fixture
-def shop(chronicle: Any) -> Shop:
-    chronicle.append(encode_raise(LEVEL, ()))
-    shop = Shop(chronicle)
+def shop(log: Any) -> Shop:
+    log.append(encode_raise(LEVEL, ()))
+    shop = Shop(log)
     shop.deploy(Reminders)
     return shop
 
 
 def passes(shop: Shop, stamp: int) -> None:
-    shop.chronicle.append(encode_pass(), stamp=stamp)
+    shop.log.append(encode_pass(), stamp=stamp)
 
 
 def test_a_timer_calls_its_method_once(shop: Shop) -> None:
@@ -146,7 +146,7 @@ def test_snapshots_have_the_timers(shop: Shop, size: int) -> None:
     assert twin.due() == shop.replica.due() == 15
     for stamp in (20, 21, 40):
         passes(shop, stamp)
-        twin.apply(shop.chronicle.entries[-1])
+        twin.apply(shop.log.entries[-1])
     assert twin.digest() == shop.replica.digest()
     expected = [10, 20, 30]
     assert [what for _, what in shop.ask("read") if what != "beat"] == expected
@@ -234,7 +234,7 @@ def test_sharing_in_memory_does_not_matter(shop: Shop, size: int) -> None:
     twin = shop.twin()
     shop.replica.renew()
     shop.call("send", name="mail")
-    twin.apply(shop.chronicle.entries[-1])
+    twin.apply(shop.log.entries[-1])
     assert twin.digest() == shop.replica.digest()
     shop.twin()
     with pytest.raises(ValueError, match="as announced"):
@@ -290,9 +290,9 @@ def test_timers_of_one_entry_have_different_names(shop: Shop) -> None:
         def read(self) -> list[str]:
             return self.names
 
-    other = shop.chronicle.open(10**9)
+    other = shop.log.open(10**9)
     shop.deploy(Watcher, name="watcher")
-    shop.chronicle.append(encode_close(other), stamp=10)
+    shop.log.append(encode_close(other), stamp=10)
     assert len(set(shop.ask("read", name="watcher"))) == 2
 
 

@@ -31,9 +31,9 @@ from tests.machines.programs import FIRST, SECOND, program
 
 
 @pytest.fixture
-def shop(chronicle: Any) -> Shop:
-    chronicle.append(encode_raise(LEVEL, ()))
-    return Shop(chronicle)
+def shop(log: Any) -> Shop:
+    log.append(encode_raise(LEVEL, ()))
+    return Shop(log)
 
 
 @pytest.fixture(params=["small", "large"])
@@ -56,7 +56,7 @@ def upgrade(shop: Shop, cls: type, migrate: Any = None, present: str = "", name:
 def agree(shop: Shop) -> None:
     """Check that replicas that have applied the whole log, or have loaded a snapshot, are equal."""
     shop.twin()
-    replayed = shop.chronicle.replay(Replica())
+    replayed = shop.log.replay(Replica())
     assert replayed.digests() == shop.replica.digests()
 
 
@@ -75,7 +75,7 @@ def test_classes_that_came_with_calls_get_the_new_code_too(stall: Shop) -> None:
     assert stall.call("place", program(FIRST).Order(1)) == 1
     new = program(SECOND)
     upgrade(stall, new.Stall)
-    stall.chronicle.replica = stall.twin()
+    stall.log.replica = stall.twin()
     assert stall.call("place", new.Order(2)) == 200
     (old, _) = stall.replica.deployed("x").state().orders
     assert old.total() == 100
@@ -175,9 +175,9 @@ def test_of_two_upgrades_at_once_the_second_is_refused_unless_it_is_the_same(sho
     assert shop.call("add", "a", 1) == 10
 
 
-def test_below_the_feature_level_there_are_no_upgrades(chronicle: Any) -> None:
-    chronicle.append(encode_raise(Feature.UPGRADES - 1, ()))
-    shop = Shop(chronicle)
+def test_below_the_feature_level_there_are_no_upgrades(log: Any) -> None:
+    log.append(encode_raise(Feature.UPGRADES - 1, ()))
+    shop = Shop(log)
     shop.deploy(program(FIRST).Stall)
     with pytest.raises(UnknownMethod, match="'upgrade'"):
         upgrade(shop, program(SECOND).Stall)
@@ -236,12 +236,12 @@ HOOKS = """
 
 def test_an_object_gets_and_loses_hooks(shop: Shop) -> None:
     shop.deploy(program(FIRST).Stall)
-    shop.chronicle.open(100)
+    shop.log.open(100)
     upgrade(shop, program(FIRST + HOOKS).Stall)
     assert shop.replica.due() == 101
-    shop.chronicle.append(encode_pass(), 600)
+    shop.log.append(encode_pass(), 600)
     assert shop.call("close") == ["ended", "ticked"]
-    shop.chronicle.open(100)
+    shop.log.open(100)
     upgrade(shop, program(FIRST).Stall)
     assert shop.replica.due() is None
     agree(shop)
@@ -269,7 +269,7 @@ def test_deploying_changed_code_changes_no_other_object(shop: Shop) -> None:
     shop.deploy(notebook.Other, name="other")
     for _ in range(2):
         assert [shop.call("limit", name=name) for name in ("one", "other")] == [5, 6]
-        shop.chronicle.replica = shop.twin()
+        shop.log.replica = shop.twin()
 
 
 def test_code_that_was_changed_in_place_is_sent_anew(shop: Shop) -> None:
@@ -313,7 +313,7 @@ def test_all_replicas_use_the_same_code_of_a_class_that_came_with_a_call(
         shop.ask("ask", old)
     twin = shop.twin()
     assert shop.call("quote", program(SECOND).Order(1)) == (1 if how == "returned" else 100)
-    twin.apply(shop.chronicle.entries[-1])
+    twin.apply(shop.log.entries[-1])
     assert twin.digests() == shop.replica.digests()
 
 
@@ -323,7 +323,7 @@ def test_a_snapshot_of_the_last_release_is_read(shop: Shop) -> None:
     snapshot: Any = pickle.loads(pickle.dumps(shop.replica.snapshot()))
     for added in ("python", "key", "hooks", "about"):
         del snapshot["objects"]["object"]["x"][added]
-    shop.chronicle.replica = Replica()
+    shop.log.replica = Replica()
     shop.replica.restore(snapshot)
     upgrade(shop, program(SECOND).Stall)
     assert shop.call("add", "a", 1) == 30

@@ -22,7 +22,7 @@ from paxos_ray.machines.operations import encode_clock
 from paxos_ray.machines.pickling.by_value import pack
 from tests.citizen.object_process.test_behavior import Pair
 from tests.machines.classes.test_deployed_object import Shop, deployment
-from tests.machines.conftest import Chronicle
+from tests.machines.conftest import ScriptedLog
 
 NOON = datetime(2030, 1, 1, 12, tzinfo=UTC)
 NOON_MS = int(NOON.timestamp() * 1000)
@@ -56,16 +56,16 @@ class Orders:
 
 
 def shop_at_noon(padding: int = 0, seed: bytes = b"seed", level: int = LEVEL) -> Shop:
-    shop = Shop(Chronicle())
-    shop.chronicle.append(encode_raise(level, ()))
-    shop.chronicle.append(encode_clock(NOON_MS, seed))
+    shop = Shop(ScriptedLog())
+    shop.log.append(encode_raise(level, ()))
+    shop.log.append(encode_clock(NOON_MS, seed))
     shop.deploy(Orders, padding)
     return shop
 
 
 def test_now_moves_with_log_time() -> None:
     shop = shop_at_noon()
-    shop.chronicle.stamp = 1_500
+    shop.log.stamp = 1_500
     assert shop.call("place")[0] == NOON + timedelta(milliseconds=1_500)
     with pytest.raises(NoContext, match="a query has no now"):
         shop.ask("time")
@@ -84,7 +84,7 @@ def test_replays_snapshots_and_undoing_keep_the_values_though_the_clock_is_set(
 ) -> None:
     shop = shop_at_noon(padding)
     placed = [shop.call("place")]
-    shop.chronicle.append(encode_clock(NOON_MS + 3_600_000, b"next leader"))
+    shop.log.append(encode_clock(NOON_MS + 3_600_000, b"next leader"))
     placed.append(shop.call("place"))
     assert placed[1][0] == NOON + timedelta(hours=1)
     with pytest.raises(KeyError):
@@ -93,20 +93,20 @@ def test_replays_snapshots_and_undoing_keep_the_values_though_the_clock_is_set(
     twin = shop.twin()
     shop.call("place")
     for replica in (twin, Replica()):
-        assert shop.chronicle.replay(replica).digest() == shop.replica.digest()
+        assert shop.log.replay(replica).digest() == shop.replica.digest()
 
 
 def test_a_timer_that_is_due_when_the_clock_is_set_gets_the_new_time() -> None:
     shop = shop_at_noon()
     shop.call("place_later", 1_000)
-    shop.chronicle.append(encode_clock(NOON_MS + 86_400_000, b"after a restart"), stamp=1_000)
+    shop.log.append(encode_clock(NOON_MS + 86_400_000, b"after a restart"), stamp=1_000)
     assert shop.ask("all")[0][0] == NOON + timedelta(days=1, seconds=1)
 
 
 def test_an_object_in_its_own_process_gets_the_same_values() -> None:
     pair = Pair(Orders)
     for body in (encode_raise(LEVEL, ()), encode_clock(NOON_MS, b"seed")):
-        pair.shop.chronicle.append(body)
+        pair.shop.log.append(body)
         pair.compare()
     pair.call(("place",), ("fail",), ("place",))
     pair.agree()
@@ -117,17 +117,17 @@ def test_an_object_in_its_own_process_gets_the_same_values() -> None:
 
 def test_below_its_level_the_entry_and_the_attributes_fail_as_in_earlier_releases() -> None:
     shop = shop_at_noon(level=7)
-    assert shop.chronicle.append(encode_clock(0, b"")).replies[0].status is ERROR
+    assert shop.log.append(encode_clock(0, b"")).replies[0].status is ERROR
     assert "clock" not in shop.replica.snapshot()  # type: ignore[operator]
     with pytest.raises(AttributeError, match="renew the island"):
         shop.call("place")
 
 
 def test_only_an_island_with_deployed_objects_needs_the_clock() -> None:
-    shop = Shop(Chronicle())
+    shop = Shop(ScriptedLog())
     deploying = encode_batch(shop.session, 1, 0, [deployment(Orders)])
     assert not shop.replica.needs_clock(deploying), "not at this level"
-    shop.chronicle.append(encode_raise(LEVEL, ()))
+    shop.log.append(encode_raise(LEVEL, ()))
     assert not shop.replica.needs_clock(encode_pass())
     assert shop.replica.needs_clock(deploying)
     shop.deploy(Orders)

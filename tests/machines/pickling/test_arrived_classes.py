@@ -13,7 +13,7 @@ from paxos_ray.machines import LEVEL, encode_raise, value_of
 from paxos_ray.machines.classes.deployed_class import pack_for_deployment
 from paxos_ray.machines.classes.upgrade import successor_of
 from tests.machines.classes.test_deployed_object import Shop
-from tests.machines.conftest import Chronicle
+from tests.machines.conftest import ScriptedLog
 
 
 class State(enum.Enum):
@@ -67,8 +67,8 @@ RIGHT = (True, True, True)
 
 
 def shop_at(level: int) -> Shop:
-    shop = Shop(Chronicle())
-    shop.chronicle.append(encode_raise(level, ()))
+    shop = Shop(ScriptedLog())
+    shop.log.append(encode_raise(level, ()))
     shop.deploy(Box)
     return shop
 
@@ -76,7 +76,7 @@ def shop_at(level: int) -> Shop:
 def checked(shop: Shop) -> Any:
     """The object's answer, which must be the same after a snapshot."""
     answer = shop.ask("check")
-    shop.chronicle.replica = shop.twin()
+    shop.log.replica = shop.twin()
     assert shop.ask("check") == answer
     return answer
 
@@ -127,7 +127,7 @@ def test_classes_that_arrived_at_level_8_keep_their_copies_until_an_upgrade(
     shop.call("add", TICKET)
     (as_before,) = checked(shop)
     assert as_before[:2] == (False, False)
-    shop.chronicle.append(encode_raise(LEVEL, ()))
+    shop.log.append(encode_raise(LEVEL, ()))
     shop.call("add", Other())
     assert checked(shop) == [as_before, "other"]
     upgrade(shop, with_companions)

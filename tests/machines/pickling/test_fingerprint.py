@@ -159,10 +159,10 @@ def test_each_process_has_the_same_fingerprints(present: PackedClasses, tmp_path
 
 
 def test_objects_of_the_last_release_are_recognised(
-    present: PackedClasses, tmp_path: Path, chronicle: Any
+    present: PackedClasses, tmp_path: Path, log: Any
 ) -> None:
-    chronicle.append(encode_raise(LEVEL, ()))
-    shop, released = Shop(chronicle), packed_classes(LIBRARY, RELEASED, 3, tmp_path)
+    log.append(encode_raise(LEVEL, ()))
+    shop, released = Shop(log), packed_classes(LIBRARY, RELEASED, 3, tmp_path)
     assert released["model"][0][0] != present["model"][0][0]
     assert released["standard library"][0][0] == present["standard library"][0][0]
     for name, (_, deployed) in released.items():
@@ -192,9 +192,9 @@ def test_objects_of_the_last_release_are_recognised(
         ("flag", "WRITE = 2", "WRITE = 4"),
     ],
 )
-def test_a_real_change_counts(chronicle: Any, name: str, old: str, new: str) -> None:
+def test_a_real_change_counts(log: Any, name: str, old: str, new: str) -> None:
     assert old in LIBRARY
-    shop, first = Shop(chronicle), program(LIBRARY).CLASSES[name]
+    shop, first = Shop(log), program(LIBRARY).CLASSES[name]
     shop.deploy(first)
     assert fingerprint(program(LIBRARY).CLASSES[name]) == fingerprint(first)
     second = pack_for_deployment(program(LIBRARY.replace(old, new)).CLASSES[name])

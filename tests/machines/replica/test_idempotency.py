@@ -32,7 +32,7 @@ from paxos_ray.machines.replica import idempotency
 from paxos_ray.machines.replica.idempotency import KEY_BYTES
 from paxos_ray.machines.standard.base import MAX_ENDED_PER_ENTRY
 from tests.machines.classes.test_deployed_object import Shop
-from tests.machines.conftest import Chronicle
+from tests.machines.conftest import ScriptedLog
 
 
 @dataclass
@@ -65,36 +65,36 @@ def stored(shop: Shop) -> int:
 
 
 @pytest.fixture
-def shop(chronicle: Chronicle) -> Shop:
-    chronicle.append(encode_raise(LEVEL, ()))
-    return Shop(chronicle)
+def shop(log: ScriptedLog) -> Shop:
+    log.append(encode_raise(LEVEL, ()))
+    return Shop(log)
 
 
 def test_a_key_is_applied_once_in_any_session_until_it_expires(shop: Shop) -> None:
-    other = Shop(shop.chronicle)
+    other = Shop(shop.log)
     replies = shop.send(increment("a"), ("c", "increment", (10,)), increment("a"), increment("b"))
     assert [value_of(reply) for reply in replies] == [1, 11, 1, 12]
-    shop.chronicle.stamp = 100
+    shop.log.stamp = 100
     assert send(other, increment("a", ttl_ms=10_000)) == 1
     with pytest.raises(IdempotencyConflict, match="'a' of 'c' was used with"):
         send(other, increment("a", 2))
     assert send(other, increment("a", name="d")) == 1
-    shop.chronicle.stamp = 101
+    shop.log.stamp = 101
     assert send(other, increment("a", 2)) == 14
     assert stored(shop) == 2
 
 
 def test_keys_are_in_snapshots_and_digests_only_while_there_are_any(shop: Shop) -> None:
-    plain = Shop(chronicle := Chronicle())
-    chronicle.entries[:], chronicle.replica = shop.chronicle.entries, shop.twin()
+    plain = Shop(log := ScriptedLog())
+    log.entries[:], log.replica = shop.log.entries, shop.twin()
     plain.session = shop.session
     send(plain, ("c", "increment", (1,)))
     send(shop, increment("a"))
     assert shop.replica.digest() != plain.replica.digest()
     restored = shop.twin()
     assert send(shop, increment("a")) == 1
-    assert shop.chronicle.replay(restored).digest() == shop.replica.digest()
-    shop.chronicle.append(encode_pass(), 101)
+    assert shop.log.replay(restored).digest() == shop.replica.digest()
+    shop.log.append(encode_pass(), 101)
     assert shop.replica.snapshot().keys() == plain.replica.snapshot().keys()  # type: ignore[attr-defined]
 
 
@@ -110,12 +110,12 @@ def test_a_full_table_refuses_new_keys_and_forgets_none(
 ) -> None:
     monkeypatch.setattr(idempotency, "CAPACITY_BYTES", 3 * KEY_BYTES)
     assert [send(shop, increment(key, ttl_ms=ord(key))) for key in "abc"] == [1, 2, 3]
-    shop.chronicle.replica = shop.twin()
+    shop.log.replica = shop.twin()
     with pytest.raises(TooManyKeys, match="3 idempotency keys"):
         send(shop, increment("d"))
     assert [send(shop, increment(key)) for key in "abc"] == [1, 2, 3]
     assert send(shop, ("c", "increment", (1,))) == 4
-    shop.chronicle.stamp = ord("a") + 1
+    shop.log.stamp = ord("a") + 1
     assert send(shop, increment("d")) == 5
 
 
@@ -132,13 +132,13 @@ def test_large_results_fill_the_table(shop: Shop, monkeypatch: pytest.MonkeyPatc
 def test_many_keys_expire_over_several_entries_and_count_as_gone_at_once(shop: Shop) -> None:
     count = 2 * MAX_ENDED_PER_ENTRY + 10
     shop.send(*(increment(f"{n:05}") for n in range(count)))
-    shop.chronicle.stamp = 101
+    shop.log.stamp = 101
     assert send(shop, increment(f"{count - 1:05}")) == count + 1
     assert stored(shop) == count - MAX_ENDED_PER_ENTRY
     restored = shop.twin()
-    shop.chronicle.append(encode_pass())
-    assert shop.chronicle.replay(restored).digest() == shop.replica.digest()
-    shop.chronicle.append(encode_pass())
+    shop.log.append(encode_pass())
+    assert shop.log.replay(restored).digest() == shop.replica.digest()
+    shop.log.append(encode_pass())
     assert stored(shop) == 1
 
 
@@ -161,7 +161,7 @@ def test_citizens_agree_on_the_size_of_results_whose_pickles_differ(shop: Shop) 
     call = with_key(("x", "both", (pack(((), {})),)), "a", 100, b"")
     assert [value_of(reply) for reply in shop.send(call, call)] == [texts, texts]
     assert shop.replica.deployed("x").state().calls == 1
-    shop.chronicle.replay(other)
+    shop.log.replay(other)
     sizes = {len(pickle.dumps(each._objects.keys.snapshot())) for each in (other, shop.replica)}
     assert len(sizes) == 2
     assert other.digest() == shop.replica.digest()
@@ -185,20 +185,20 @@ def test_an_object_in_its_own_process_stores_the_same_keys(shop: Shop) -> None:
     other.deployed("x").move_to(proxy)
     call = with_key(("x", "both", (pack(((), {})),)), "a", 100, b"")
     shop.send(call, call)
-    assert shop.chronicle.replay(other).digest() == shop.replica.digest()
+    assert shop.log.replay(other).digest() == shop.replica.digest()
     assert shop.twin().deployed("x").state().calls == 1
 
 
 def test_only_the_same_python_repeats_a_call_with_a_key(shop: Shop) -> None:
     shop.deploy(Texts)
-    shop.chronicle.append(encode_runs("2.7"))
+    shop.log.append(encode_runs("2.7"))
     with pytest.raises(ClassNeeded):
         shop.send(with_key(("x", "both", (pack(((), {})),)), "a", 100, b""))
 
 
 def test_below_its_level_a_call_with_a_key_fails_as_in_earlier_releases() -> None:
-    shop = Shop(Chronicle())
-    shop.chronicle.append(encode_raise(Feature.IDEMPOTENCY_KEYS - 1, ()))
+    shop = Shop(ScriptedLog())
+    shop.log.append(encode_raise(Feature.IDEMPOTENCY_KEYS - 1, ()))
     shop.send(("c", "increment", (1,)))
     existing, new = shop.send(increment("a"), increment("a", name="d"))
     assert existing == (ERROR, ("WrongKind", "'c' is a counter, not a idempotent"))

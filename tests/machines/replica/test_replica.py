@@ -48,15 +48,15 @@ def test_a_new_replica_is_empty() -> None:
         replica.query("a", "value")
 
 
-def test_a_replica_reports_the_last_entry_it_applied(chronicle: Any, increment: Any) -> None:
-    session = chronicle.open(1_000, stamp=40)
-    applied = chronicle.append(encode_batch(session, 1, 0, [increment("b"), increment("a")]), 70)
-    assert applied.position == chronicle.replica.applied == Position(1, 2)
-    assert chronicle.replica.last_stamp == 70
-    assert chronicle.replica.objects() == {"a": "counter", "b": "counter"}
-    assert list(chronicle.replica.objects()) == ["a", "b"]
-    chronicle.govern(stamp=80)
-    assert (chronicle.replica.applied, chronicle.replica.last_stamp) == (Position(2, 0), 80)
+def test_a_replica_reports_the_last_entry_it_applied(log: Any, increment: Any) -> None:
+    session = log.open(1_000, stamp=40)
+    applied = log.append(encode_batch(session, 1, 0, [increment("b"), increment("a")]), 70)
+    assert applied.position == log.replica.applied == Position(1, 2)
+    assert log.replica.last_stamp == 70
+    assert log.replica.objects() == {"a": "counter", "b": "counter"}
+    assert list(log.replica.objects()) == ["a", "b"]
+    log.govern(stamp=80)
+    assert (log.replica.applied, log.replica.last_stamp) == (Position(2, 0), 80)
 
 
 @pytest.mark.parametrize(
@@ -71,22 +71,22 @@ def test_a_replica_reports_the_last_entry_it_applied(chronicle: Any, increment: 
 )
 @pytest.mark.parametrize("known", [False, True])
 def test_an_error_is_a_reply_and_changes_nothing(
-    chronicle: Any, increment: Any, operation: Any, error: type[MachineError], known: bool
+    log: Any, increment: Any, operation: Any, error: type[MachineError], known: bool
 ) -> None:
-    session = chronicle.open()
-    chronicle.batch(session, 1, [increment("a", 4)] if known else [])
-    objects = chronicle.replica.objects()
+    session = log.open()
+    log.batch(session, 1, [increment("a", 4)] if known else [])
+    objects = log.replica.objects()
     first = 2 if known else 1
-    replies = chronicle.batch(session, first, [operation, increment("z"), operation])
+    replies = log.batch(session, first, [operation, increment("z"), operation])
     assert [reply.status for reply in replies] == [ERROR, OK, ERROR]
     raised = from_reply(replies[0].value)
     assert type(raised) is error
     assert str(raised) == replies[0].value[1]
-    assert chronicle.replica.objects() == {**objects, "z": "counter"}
+    assert log.replica.objects() == {**objects, "z": "counter"}
     if known:
-        assert chronicle.replica.query("a", "value") == 4
-    assert chronicle.batch(session, first, [operation, increment("z"), operation]) == replies
-    assert chronicle.replica.query("z", "value") == 1
+        assert log.replica.query("a", "value") == 4
+    assert log.batch(session, first, [operation, increment("z"), operation]) == replies
+    assert log.replica.query("z", "value") == 1
 
 
 class Faulty:
@@ -96,12 +96,10 @@ class Faulty:
         raise {"key": KeyError("k"), "memory": MemoryError()}[method]
 
 
-def test_an_error_of_a_machine_is_replicated(
-    chronicle: Any, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_an_error_of_a_machine_is_replicated(log: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(KINDS, "counter", Faulty)
-    session = chronicle.open()
-    (reply,) = chronicle.batch(session, 1, [("a", "key", ())])
+    session = log.open()
+    (reply,) = log.batch(session, 1, [("a", "key", ())])
     assert reply == (ERROR, ("KeyError", "'k'"))
     raised = from_reply(reply.value)
     assert type(raised) is OperationFailed
@@ -109,63 +107,59 @@ def test_an_error_of_a_machine_is_replicated(
 
 
 def test_a_lack_of_memory_on_one_citizen_is_not_replicated(
-    chronicle: Any, monkeypatch: pytest.MonkeyPatch
+    log: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setitem(KINDS, "counter", Faulty)
-    session = chronicle.open()
+    session = log.open()
     with pytest.raises(MemoryError):
-        chronicle.batch(session, 1, [("a", "memory", ())])
+        log.batch(session, 1, [("a", "memory", ())])
 
 
 @pytest.mark.parametrize("body", [b"", b"junk", None, 7, pickle.dumps(("batch", 1))])
-def test_all_replicas_skip_a_malformed_body(chronicle: Any, increment: Any, body: object) -> None:
-    session = chronicle.open(100, stamp=0)
-    chronicle.batch(session, 1, [increment("a")])
-    applied = chronicle.append(body, stamp=50)
-    assert applied.position == chronicle.replica.applied
+def test_all_replicas_skip_a_malformed_body(log: Any, increment: Any, body: object) -> None:
+    session = log.open(100, stamp=0)
+    log.batch(session, 1, [increment("a")])
+    applied = log.append(body, stamp=50)
+    assert applied.position == log.replica.applied
     assert [reply.status for reply in applied.replies] == [ERROR]
-    assert chronicle.replica.last_stamp == 50
-    assert chronicle.batch(session, 2, [increment("a")]) == [Reply(OK, 2)]
-    assert chronicle.replay(Replica()).digest() == chronicle.replica.digest()
+    assert log.replica.last_stamp == 50
+    assert log.batch(session, 2, [increment("a")]) == [Reply(OK, 2)]
+    assert log.replay(Replica()).digest() == log.replica.digest()
 
 
-def test_applied_entries_are_skipped_and_others_must_be_in_order(
-    chronicle: Any, increment: Any
-) -> None:
-    session = chronicle.open()
-    chronicle.batch(session, 1, [increment("a")])
-    before = chronicle.replica.digest()
-    for entry in chronicle.entries:
-        assert chronicle.replica.apply(entry) is None
-    assert chronicle.replica.digest() == before
+def test_applied_entries_are_skipped_and_others_must_be_in_order(log: Any, increment: Any) -> None:
+    session = log.open()
+    log.batch(session, 1, [increment("a")])
+    before = log.replica.digest()
+    for entry in log.entries:
+        assert log.replica.apply(entry) is None
+    assert log.replica.digest() == before
     with pytest.raises(AssertionError):
-        chronicle.replica.apply(Entry(Position(1, 5), Position(1, 4), 0, encode_open(1)))
+        log.replica.apply(Entry(Position(1, 5), Position(1, 4), 0, encode_open(1)))
     with pytest.raises(AssertionError):
-        chronicle.replica.apply(Entry(Position(1, 3), Position(1, 2), -1, encode_open(1)))
-    assert chronicle.replica.digest() == before
+        log.replica.apply(Entry(Position(1, 3), Position(1, 2), -1, encode_open(1)))
+    assert log.replica.digest() == before
 
 
-def test_a_snapshot_is_an_independent_copy(chronicle: Any, increment: Any) -> None:
-    session = chronicle.open()
-    chronicle.batch(session, 1, [increment("a"), increment("b", 2), increment("b", "x")])
-    snapshot = chronicle.replica.snapshot()
-    before = chronicle.replica.digest()
-    chronicle.batch(session, 4, [increment("a"), increment("c")], acknowledged=3)
+def test_a_snapshot_is_an_independent_copy(log: Any, increment: Any) -> None:
+    session = log.open()
+    log.batch(session, 1, [increment("a"), increment("b", 2), increment("b", "x")])
+    snapshot = log.replica.snapshot()
+    before = log.replica.digest()
+    log.batch(session, 4, [increment("a"), increment("c")], acknowledged=3)
     newcomer, other = Replica(), Replica()
     newcomer.restore(pickle.loads(pickle.dumps(snapshot)))
     other.restore(snapshot)
     assert newcomer.digest() == other.digest() == before
-    assert chronicle.replay(newcomer).digest() == chronicle.replica.digest()
+    assert log.replay(newcomer).digest() == log.replica.digest()
     assert other.digest() == before
     assert newcomer.query("a", "value") == 2
 
 
-def test_a_malformed_snapshot_is_refused_and_changes_nothing(
-    chronicle: Any, increment: Any
-) -> None:
-    session = chronicle.open()
-    chronicle.batch(session, 1, [increment("a")])
-    good, before = chronicle.replica.snapshot(), chronicle.replica.digest()
+def test_a_malformed_snapshot_is_refused_and_changes_nothing(log: Any, increment: Any) -> None:
+    session = log.open()
+    log.batch(session, 1, [increment("a")])
+    good, before = log.replica.snapshot(), log.replica.digest()
     bad = [
         None,
         {},
@@ -184,12 +178,12 @@ def test_a_malformed_snapshot_is_refused_and_changes_nothing(
     ]
     for snapshot in bad:
         with pytest.raises(InvalidSnapshot):
-            chronicle.replica.restore(snapshot)
-        assert chronicle.replica.digest() == before
-    chronicle.batch(session, 2, [increment("a")])
+            log.replica.restore(snapshot)
+        assert log.replica.digest() == before
+    log.batch(session, 2, [increment("a")])
     with pytest.raises(InvalidSnapshot, match="at 1/3"):
-        chronicle.replica.restore(good)
-    assert chronicle.replica.query("a", "value") == 2
+        log.replica.restore(good)
+    assert log.replica.query("a", "value") == 2
 
 
 @pytest.mark.parametrize(
@@ -206,33 +200,33 @@ def test_a_malformed_snapshot_is_refused_and_changes_nothing(
         ("acclimated", (1,)),
     ],
 )
-def test_a_field_of_another_type_is_refused(chronicle: Any, field: str, value: Any) -> None:
+def test_a_field_of_another_type_is_refused(log: Any, field: str, value: Any) -> None:
     fresh = Replica()
     with pytest.raises(InvalidSnapshot):
-        fresh.restore({**chronicle.replica.snapshot(), field: value})
+        fresh.restore({**log.replica.snapshot(), field: value})
     assert (fresh.applied, fresh.last_stamp) == (NOTHING, 0)
 
 
-def test_changing_an_answer_does_not_change_the_state(chronicle: Any) -> None:
-    session = chronicle.open()
-    chronicle.batch(session, 1, [("m", "map.put", ("k", [1, 2]))])
-    before = chronicle.replica.digest()
-    chronicle.replica.query("m", "get", ("k",)).append(3)
-    assert chronicle.replica.query("m", "get", ("k",)) == [1, 2]
-    assert chronicle.replica.digest() == before
+def test_changing_an_answer_does_not_change_the_state(log: Any) -> None:
+    session = log.open()
+    log.batch(session, 1, [("m", "map.put", ("k", [1, 2]))])
+    before = log.replica.digest()
+    log.replica.query("m", "get", ("k",)).append(3)
+    assert log.replica.query("m", "get", ("k",)) == [1, 2]
+    assert log.replica.digest() == before
 
 
-def test_the_digest_depends_on_every_part_of_the_state(chronicles: Any, increment: Any) -> None:
+def test_the_digest_depends_on_every_part_of_the_state(new_log: Any, increment: Any) -> None:
     def digest_after(
         *, name: str = "a", n: int = 1, lifetime: int = 1_000, stamp: int = 5, **more: int
     ) -> str:
-        chronicle = chronicles()
-        session = chronicle.open(lifetime, stamp=0)
-        chronicle.batch(session, 1, [increment(name, n)], stamp=stamp)
-        chronicle.batch(session, 2, [], acknowledged=more.get("acknowledged", 0))
+        log = new_log()
+        session = log.open(lifetime, stamp=0)
+        log.batch(session, 1, [increment(name, n)], stamp=stamp)
+        log.batch(session, 2, [], acknowledged=more.get("acknowledged", 0))
         if "late" in more:
-            chronicle.append(b"malformed")
-        return chronicle.replica.digest()
+            log.append(b"malformed")
+        return log.replica.digest()
 
     digests = [
         digest_after(),
@@ -248,15 +242,15 @@ def test_the_digest_depends_on_every_part_of_the_state(chronicles: Any, incremen
     assert len(digests[0]) == 64
 
 
-def test_the_digest_does_not_depend_on_the_order_of_calls(chronicles: Any, increment: Any) -> None:
+def test_the_digest_does_not_depend_on_the_order_of_calls(new_log: Any, increment: Any) -> None:
     digests = []
     for names in (["a", "b", "c"], ["c", "a", "b"]):
-        chronicle = chronicles()
-        session = chronicle.open()
+        log = new_log()
+        session = log.open()
         for sequence, name in enumerate(names, 1):
-            chronicle.batch(session, sequence, [increment(name)], acknowledged=sequence - 1)
-        chronicle.batch(session, 4, [], acknowledged=3)
-        digests.append(chronicle.replica.digest())
+            log.batch(session, sequence, [increment(name)], acknowledged=sequence - 1)
+        log.batch(session, 4, [], acknowledged=3)
+        digests.append(log.replica.digest())
     assert digests[0] == digests[1]
 
 
@@ -411,13 +405,13 @@ def test_large_batches_are_applied_whole() -> None:
 
 
 def test_digests_in_steps_leave_out_objects_with_slow_digests(
-    chronicle: Any, increment: Any, monkeypatch: pytest.MonkeyPatch
+    log: Any, increment: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    session = chronicle.open()
+    session = log.open()
     deploy = ("", "deploy", ("x", *pack_for_deployment(Inventory), pack(((), {}))))
-    chronicle.batch(session, 1, [deploy, increment("a")])
-    whole = chronicle.replica.digests()
-    assert run_steps(chronicle.replica.digesting()) == whole
+    log.batch(session, 1, [deploy, increment("a")])
+    whole = log.replica.digests()
+    assert run_steps(log.replica.digesting()) == whole
     monkeypatch.setattr(DeployedObject, "has_slow_digest", True)
-    assert run_steps(chronicle.replica.digesting()) == {name: whole[name] for name in ("", "a")}
-    assert chronicle.replica.digests() == whole
+    assert run_steps(log.replica.digesting()) == {name: whole[name] for name in ("", "a")}
+    assert log.replica.digests() == whole

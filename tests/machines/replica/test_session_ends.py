@@ -39,7 +39,7 @@ def tell_everybody(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(Standard, "owned", None)
 
 
-def run_history(chronicle: Any, seed: int) -> list[Any]:
+def run_history(log: Any, seed: int) -> list[Any]:
     """Return the results of entries that create and retire objects and end many sessions at
     once."""
     rng = random.Random(seed)
@@ -47,9 +47,9 @@ def run_history(chronicle: Any, seed: int) -> list[Any]:
     calls: dict[Position, int] = {}
 
     def append(body: bytes) -> Position:
-        chronicle.stamp += rng.choice((0, 0, 1, 1, 5, 60))
-        applied = chronicle.append(body)
-        outcomes.append((applied, chronicle.replica.due(), chronicle.replica.digest()))
+        log.stamp += rng.choice((0, 0, 1, 1, 5, 60))
+        applied = log.append(body)
+        outcomes.append((applied, log.replica.due(), log.replica.digest()))
         return applied.position
 
     def call(session: Position, name: str, method: str, arguments: tuple[Any, ...]) -> None:
@@ -62,7 +62,7 @@ def run_history(chronicle: Any, seed: int) -> list[Any]:
         call(registrar, "", "create", (name, kind))
     for _ in range(200):
         name, what = rng.choice("abcdefgh"), rng.random()
-        kind = chronicle.replica.objects().get(name, "")
+        kind = log.replica.objects().get(name, "")
         if what < 0.05:
             call(registrar, "", "create", (name, rng.choice(KINDS)))
         elif what < 0.07:
@@ -73,8 +73,8 @@ def run_history(chronicle: Any, seed: int) -> list[Any]:
             append(encode_close(rng.choice(list(calls)[1:] or [Position(9, 9)])))
         elif what < 0.35:
             copy = Replica()
-            copy.restore(chronicle.replica.snapshot())
-            chronicle.replica = copy
+            copy.restore(log.replica.snapshot())
+            log.replica = copy
         elif kind in ASKS:
             call(rng.choice(list(calls)[-5:]), name, *rng.choice(ASKS[kind]))
     return outcomes
@@ -82,12 +82,12 @@ def run_history(chronicle: Any, seed: int) -> list[Any]:
 
 @pytest.mark.parametrize("seed", range(30))
 def test_notifying_only_the_objects_concerned_has_the_same_results(
-    chronicles: Any, seed: int, monkeypatch: pytest.MonkeyPatch
+    new_log: Any, seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    outcomes = run_history(chronicles(), seed)
+    outcomes = run_history(new_log(), seed)
     assert any(event.index < 0 for applied, *_ in outcomes for event in applied.events)
     tell_everybody(monkeypatch)
-    assert run_history(chronicles(), seed) == outcomes
+    assert run_history(new_log(), seed) == outcomes
 
 
 MANY = 2_500
@@ -98,46 +98,46 @@ def level_3(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("paxos_ray.machines.replica.replica.LEVEL", Feature.PAGED_STATE)
 
 
-def drained(chronicle: Any, reload: bool = False) -> tuple[list[int], list[Any]]:
+def drained(log: Any, reload: bool = False) -> tuple[list[int], list[Any]]:
     """Append entries that let time pass until nothing is due. Return how many things ended before
     each entry, and the items in the queue. With `reload`, a replica restored from a snapshot
     continues after each entry."""
     counts = []
     while True:
-        events = chronicle.append(encode_pass()).events
+        events = log.append(encode_pass()).events
         counts.append(sum(event.value[0] in ("ended", "expired") for event in events))
-        due = chronicle.replica.due()
-        if due is None or due > chronicle.stamp:
-            return counts, chronicle.replica.query("q", "peek", (MANY,))
+        due = log.replica.due()
+        if due is None or due > log.stamp:
+            return counts, log.replica.query("q", "peek", (MANY,))
         if reload:
             other = Replica()
-            other.restore(pickle.loads(pickle.dumps(chronicle.replica.snapshot())))
-            assert other.digest() == chronicle.replica.digest()
-            chronicle.replica = other
+            other.restore(pickle.loads(pickle.dumps(log.replica.snapshot())))
+            assert other.digest() == log.replica.digest()
+            log.replica = other
 
 
-def many_taken(chronicle: Any, level: int, sessions: int, lease_ms: int | None) -> None:
+def many_taken(log: Any, level: int, sessions: int, lease_ms: int | None) -> None:
     """Put `MANY` items into a queue, and let `sessions` sessions take equal shares of them."""
-    chronicle.replica.level = level
-    lasts = chronicle.open(10**6)
-    chronicle.batch(lasts, 1, [("q", "queue.put", (item, item % 3)) for item in range(MANY)])
+    log.replica.level = level
+    lasts = log.open(10**6)
+    log.batch(lasts, 1, [("q", "queue.put", (item, item % 3)) for item in range(MANY)])
     share = MANY // sessions
     for _ in range(sessions):
-        chronicle.batch(chronicle.open(1_000), 1, [("q", "take", (lease_ms,))] * share)
+        log.batch(log.open(1_000), 1, [("q", "take", (lease_ms,))] * share)
 
 
 @pytest.mark.usefixtures("level_3")
 @pytest.mark.parametrize("sessions", [1, MANY // 2])
 @pytest.mark.parametrize("lease_ms", [None, 500])
 def test_a_mass_expiry_continues_before_the_next_entries(
-    chronicles: Any, sessions: int, lease_ms: int | None
+    new_log: Any, sessions: int, lease_ms: int | None
 ) -> None:
     ends = []
     for level, reload in ((2, False), (Feature.PAGED_STATE, False), (Feature.PAGED_STATE, True)):
-        chronicle = chronicles()
-        many_taken(chronicle, level, sessions, lease_ms)
-        chronicle.stamp += 700 if lease_ms else 1_001
-        ends.append(drained(chronicle, reload))
+        log = new_log()
+        many_taken(log, level, sessions, lease_ms)
+        log.stamp += 700 if lease_ms else 1_001
+        ends.append(drained(log, reload))
     (before, items), *later = ends
     assert before == [MANY]
     assert len(items) == MANY
@@ -147,19 +147,19 @@ def test_a_mass_expiry_continues_before_the_next_entries(
     assert later[0][1] == items
 
 
-def test_a_restored_replica_ends_a_session_like_the_others(chronicle: Any) -> None:
+def test_a_restored_replica_ends_a_session_like_the_others(log: Any) -> None:
     """The session has used very many locks, and holds one of them."""
-    chronicle.append(encode_raise(LEVEL, ()))
-    ends, other = chronicle.open(1_000), chronicle.open(10**9)
+    log.append(encode_raise(LEVEL, ()))
+    ends, other = log.open(1_000), log.open(10**9)
     names = [f"lock {number}" for number in range(MAX_ENDED_PER_ENTRY + 100)]
     calls = [
         (name, *call) for name in names for call in (("lock.acquire", ()), ("lock.release", (1,)))
     ]
-    chronicle.batch(ends, 1, [*calls, (names[-1], "lock.acquire", ())])
+    log.batch(ends, 1, [*calls, (names[-1], "lock.acquire", ())])
     twin = Replica()
-    twin.restore(pickle.loads(pickle.dumps(chronicle.replica.snapshot())))
+    twin.restore(pickle.loads(pickle.dumps(log.replica.snapshot())))
     ask = (names[-1], "lock.acquire", (None, False))
-    (reply,) = chronicle.batch(other, 1, [ask], stamp=5_000)
-    applied = twin.apply(chronicle.entries[-1])
+    (reply,) = log.batch(other, 1, [ask], stamp=5_000)
+    applied = twin.apply(log.entries[-1])
     assert applied is not None and applied.replies == [reply]
-    assert reply.value == (True, 3) and twin.digest() == chronicle.replica.digest()
+    assert reply.value == (True, 3) and twin.digest() == log.replica.digest()

@@ -30,191 +30,185 @@ LEFT_OUT = Reply(GAP, None)
 CLOSED = Reply(EXPIRED, None)
 
 
-def test_a_session_is_named_by_the_position_of_its_opening(chronicle: Any) -> None:
-    applied = chronicle.append(encode_open(1_000))
+def test_a_session_is_named_by_the_position_of_its_opening(log: Any) -> None:
+    applied = log.append(encode_open(1_000))
     assert (applied.position, applied.replies, applied.events) == (Position(1, 1), [], [])
-    chronicle.govern()
-    assert chronicle.open() == Position(2, 1)
+    log.govern()
+    assert log.open() == Position(2, 1)
 
 
-def test_a_retry_gets_the_first_answer(chronicle: Any, increment: Any) -> None:
-    session = chronicle.open()
-    first = chronicle.batch(session, 1, [increment("a", 5), increment("a"), increment("b")])
+def test_a_retry_gets_the_first_answer(log: Any, increment: Any) -> None:
+    session = log.open()
+    first = log.batch(session, 1, [increment("a", 5), increment("a"), increment("b")])
     assert first == [Reply(OK, 5), Reply(OK, 6), Reply(OK, 1)]
-    assert chronicle.batch(session, 1, [increment("a", 5), increment("a"), increment("b")]) == first
-    assert chronicle.replica.query("a", "value") == 6
+    assert log.batch(session, 1, [increment("a", 5), increment("a"), increment("b")]) == first
+    assert log.replica.query("a", "value") == 6
 
 
-def test_a_retry_that_overlaps_applies_only_what_is_new(chronicle: Any, increment: Any) -> None:
-    session = chronicle.open()
-    chronicle.batch(session, 1, [increment("a")] * 3)
-    replies = chronicle.batch(session, 2, [increment("a")] * 4)
+def test_a_retry_that_overlaps_applies_only_what_is_new(log: Any, increment: Any) -> None:
+    session = log.open()
+    log.batch(session, 1, [increment("a")] * 3)
+    replies = log.batch(session, 2, [increment("a")] * 4)
     assert replies == [Reply(OK, 2), Reply(OK, 3), Reply(OK, 4), Reply(OK, 5)]
-    assert chronicle.replica.query("a", "value") == 5
+    assert log.replica.query("a", "value") == 5
 
 
 def test_acknowledged_replies_are_deleted_but_operations_never_repeated(
-    chronicle: Any, increment: Any
+    log: Any, increment: Any
 ) -> None:
-    session = chronicle.open()
-    chronicle.batch(session, 1, [increment("a")] * 3)
-    chronicle.batch(session, 4, [increment("a")], acknowledged=2)
-    late = chronicle.batch(session, 1, [increment("a")] * 5)
+    session = log.open()
+    log.batch(session, 1, [increment("a")] * 3)
+    log.batch(session, 4, [increment("a")], acknowledged=2)
+    late = log.batch(session, 1, [increment("a")] * 5)
     assert late == [GONE, GONE, Reply(OK, 3), Reply(OK, 4), Reply(OK, 5)]
-    assert chronicle.replica.query("a", "value") == 5
+    assert log.replica.query("a", "value") == 5
 
 
-def test_a_late_acknowledgement_restores_nothing(chronicle: Any, increment: Any) -> None:
-    session = chronicle.open()
-    chronicle.batch(session, 1, [increment("a")] * 3)
-    chronicle.batch(session, 4, [increment("a")], acknowledged=3)
-    chronicle.batch(session, 2, [increment("a")], acknowledged=1)
-    assert chronicle.batch(session, 3, [increment("a")]) == [GONE]
-    assert chronicle.batch(session, 5, [increment("a")]) == [Reply(OK, 5)]
+def test_a_late_acknowledgement_restores_nothing(log: Any, increment: Any) -> None:
+    session = log.open()
+    log.batch(session, 1, [increment("a")] * 3)
+    log.batch(session, 4, [increment("a")], acknowledged=3)
+    log.batch(session, 2, [increment("a")], acknowledged=1)
+    assert log.batch(session, 3, [increment("a")]) == [GONE]
+    assert log.batch(session, 5, [increment("a")]) == [Reply(OK, 5)]
 
 
-def test_an_acknowledgement_of_unapplied_operations_has_no_effect(
-    chronicle: Any, increment: Any
-) -> None:
-    session = chronicle.open()
-    assert chronicle.batch(session, 100, [increment("a")], acknowledged=99) == [LEFT_OUT]
-    assert chronicle.batch(session, 1, [increment("a")]) == [Reply(OK, 1)]
-    assert chronicle.batch(session, 1, [increment("a")]) == [Reply(OK, 1)]
+def test_an_acknowledgement_of_unapplied_operations_has_no_effect(log: Any, increment: Any) -> None:
+    session = log.open()
+    assert log.batch(session, 100, [increment("a")], acknowledged=99) == [LEFT_OUT]
+    assert log.batch(session, 1, [increment("a")]) == [Reply(OK, 1)]
+    assert log.batch(session, 1, [increment("a")]) == [Reply(OK, 1)]
 
 
-def test_attack_26_a_gap_is_no_outcome(chronicle: Any, increment: Any) -> None:
+def test_attack_26_a_gap_is_no_outcome(log: Any, increment: Any) -> None:
     """No operation of a call after a gap is applied. When sent again in order, each is applied
     once."""
-    session = chronicle.open()
-    assert chronicle.batch(session, 1, [increment("a")]) == [Reply(OK, 1)]
-    assert chronicle.batch(session, 3, [increment("a", 10), increment("b")]) == [LEFT_OUT] * 2
-    assert chronicle.replica.query("a", "value") == 1
-    assert list(chronicle.replica.objects()) == ["a"]
-    replies = chronicle.batch(session, 2, [increment("a", 100), increment("a", 10), increment("b")])
+    session = log.open()
+    assert log.batch(session, 1, [increment("a")]) == [Reply(OK, 1)]
+    assert log.batch(session, 3, [increment("a", 10), increment("b")]) == [LEFT_OUT] * 2
+    assert log.replica.query("a", "value") == 1
+    assert list(log.replica.objects()) == ["a"]
+    replies = log.batch(session, 2, [increment("a", 100), increment("a", 10), increment("b")])
     assert replies == [Reply(OK, 101), Reply(OK, 111), Reply(OK, 1)]
 
 
 def test_attack_26_late_copies_in_any_order_apply_each_once_and_in_order(
-    chronicle: Any, increment: Any
+    log: Any, increment: Any
 ) -> None:
-    session = chronicle.open()
+    session = log.open()
     bodies = [encode_batch(session, n, 0, [increment("a", 10**n)]) for n in range(1, 5)]
     for body in (bodies[3], bodies[0], bodies[2], bodies[0], bodies[1], bodies[3], bodies[2]):
-        chronicle.append(body)
-    assert chronicle.replica.query("a", "value") == 1_110
-    chronicle.append(bodies[3])
-    assert chronicle.replica.query("a", "value") == 11_110
+        log.append(body)
+    assert log.replica.query("a", "value") == 1_110
+    log.append(bodies[3])
+    assert log.replica.query("a", "value") == 11_110
     # in another order, some intermediate value would not be a sum of the first operations
-    replies = chronicle.batch(session, 1, [increment("a")] * 4)
+    replies = log.batch(session, 1, [increment("a")] * 4)
     assert [reply.value for reply in replies] == [10, 110, 1_110, 11_110]
 
 
 def test_attack_11_a_late_copy_of_the_opening_opens_another_session(
-    chronicle: Any, increment: Any
+    log: Any, increment: Any
 ) -> None:
     opening = encode_open(1_000)
-    session = chronicle.append(opening, stamp=0).position
+    session = log.append(opening, stamp=0).position
     work = encode_batch(session, 1, 0, [increment("a")])
-    assert chronicle.append(work, stamp=0).replies == [Reply(OK, 1)]
-    another = chronicle.append(opening, stamp=5_000).position
+    assert log.append(work, stamp=0).replies == [Reply(OK, 1)]
+    another = log.append(opening, stamp=5_000).position
     assert another != session
-    assert chronicle.append(work, stamp=5_000).replies == [CLOSED]
-    assert chronicle.replica.query("a", "value") == 1
-    assert chronicle.batch(another, 1, [increment("a")]) == [Reply(OK, 2)]
+    assert log.append(work, stamp=5_000).replies == [CLOSED]
+    assert log.replica.query("a", "value") == 1
+    assert log.batch(another, 1, [increment("a")]) == [Reply(OK, 2)]
 
 
-def test_attack_11_a_late_copy_leaves_the_open_session_alone(
-    chronicle: Any, increment: Any
-) -> None:
+def test_attack_11_a_late_copy_leaves_the_open_session_alone(log: Any, increment: Any) -> None:
     opening = encode_open(1_000)
-    session = chronicle.append(opening).position
-    chronicle.batch(session, 1, [increment("a")])
-    chronicle.append(opening)
-    assert chronicle.batch(session, 1, [increment("a")]) == [Reply(OK, 1)]
-    assert chronicle.batch(session, 2, [increment("a")]) == [Reply(OK, 2)]
+    session = log.append(opening).position
+    log.batch(session, 1, [increment("a")])
+    log.append(opening)
+    assert log.batch(session, 1, [increment("a")]) == [Reply(OK, 1)]
+    assert log.batch(session, 2, [increment("a")]) == [Reply(OK, 2)]
 
 
-def test_sessions_are_independent(chronicle: Any, increment: Any) -> None:
-    one, two = chronicle.open(), chronicle.open()
-    assert chronicle.batch(one, 1, [increment("a")]) == [Reply(OK, 1)]
-    assert chronicle.batch(two, 1, [increment("a")]) == [Reply(OK, 2)]
-    assert chronicle.batch(one, 1, [increment("a")]) == [Reply(OK, 1)]
+def test_sessions_are_independent(log: Any, increment: Any) -> None:
+    one, two = log.open(), log.open()
+    assert log.batch(one, 1, [increment("a")]) == [Reply(OK, 1)]
+    assert log.batch(two, 1, [increment("a")]) == [Reply(OK, 2)]
+    assert log.batch(one, 1, [increment("a")]) == [Reply(OK, 1)]
 
 
-def test_an_unknown_session_is_not_open(chronicle: Any, increment: Any) -> None:
+def test_an_unknown_session_is_not_open(log: Any, increment: Any) -> None:
     for name in (Position(0, 0), Position(1, 0), Position(9, 9)):
-        assert chronicle.batch(name, 1, [increment("a")] * 2) == [CLOSED] * 2
-        assert chronicle.batch(name, 1, []) == [CLOSED]
-    assert chronicle.replica.objects() == {}
+        assert log.batch(name, 1, [increment("a")] * 2) == [CLOSED] * 2
+        assert log.batch(name, 1, []) == [CLOSED]
+    assert log.replica.objects() == {}
 
 
-def test_expired_sessions_are_removed_before_the_entry_is_applied(
-    chronicle: Any, increment: Any
-) -> None:
-    session = chronicle.open(1_000, stamp=10)
-    assert chronicle.batch(session, 1, [increment("a")], stamp=1_010) == [Reply(OK, 1)]
-    assert chronicle.batch(session, 2, [increment("a")], stamp=2_010) == [Reply(OK, 2)]
-    assert chronicle.batch(session, 3, [increment("a")], stamp=3_011) == [CLOSED]
-    assert chronicle.batch(session, 3, [increment("a")], stamp=3_011) == [CLOSED]
-    assert chronicle.replica.query("a", "value") == 2
+def test_expired_sessions_are_removed_before_the_entry_is_applied(log: Any, increment: Any) -> None:
+    session = log.open(1_000, stamp=10)
+    assert log.batch(session, 1, [increment("a")], stamp=1_010) == [Reply(OK, 1)]
+    assert log.batch(session, 2, [increment("a")], stamp=2_010) == [Reply(OK, 2)]
+    assert log.batch(session, 3, [increment("a")], stamp=3_011) == [CLOSED]
+    assert log.batch(session, 3, [increment("a")], stamp=3_011) == [CLOSED]
+    assert log.replica.query("a", "value") == 2
 
 
-def test_any_entry_of_a_session_keeps_it_open(chronicle: Any, increment: Any) -> None:
-    session = chronicle.open(100, stamp=0)
-    assert chronicle.batch(session, 1, [], stamp=100) == []
-    assert chronicle.batch(session, 9, [increment("a")], stamp=200) == [LEFT_OUT]
-    assert chronicle.batch(session, 1, [increment("a")], stamp=300) == [Reply(OK, 1)]
-    assert chronicle.batch(session, 1, [increment("a")], stamp=400) == [Reply(OK, 1)]
-    assert chronicle.batch(session, 2, [increment("a")], stamp=500) == [Reply(OK, 2)]
-    assert chronicle.batch(session, 1, [], stamp=601) == [CLOSED]
+def test_any_entry_of_a_session_keeps_it_open(log: Any, increment: Any) -> None:
+    session = log.open(100, stamp=0)
+    assert log.batch(session, 1, [], stamp=100) == []
+    assert log.batch(session, 9, [increment("a")], stamp=200) == [LEFT_OUT]
+    assert log.batch(session, 1, [increment("a")], stamp=300) == [Reply(OK, 1)]
+    assert log.batch(session, 1, [increment("a")], stamp=400) == [Reply(OK, 1)]
+    assert log.batch(session, 2, [increment("a")], stamp=500) == [Reply(OK, 2)]
+    assert log.batch(session, 1, [], stamp=601) == [CLOSED]
 
 
-def test_sessions_also_expire_at_a_government(chronicle: Any, increment: Any) -> None:
-    session = chronicle.open(100, stamp=0)
-    chronicle.govern(stamp=101)
-    assert chronicle.batch(session, 1, [increment("a")]) == [CLOSED]
+def test_sessions_also_expire_at_a_government(log: Any, increment: Any) -> None:
+    session = log.open(100, stamp=0)
+    log.govern(stamp=101)
+    assert log.batch(session, 1, [increment("a")]) == [CLOSED]
 
 
-def test_attack_27_only_differences_of_stamps_count(chronicles: Any, increment: Any) -> None:
+def test_attack_27_only_differences_of_stamps_count(new_log: Any, increment: Any) -> None:
     """The same sessions expire wherever the stamps begin. Only a real pause ends a session."""
     outcomes = []
     for origin in (0, 1, 10**6, 10**15, 2**80):
-        chronicle = chronicles()
-        session = chronicle.open(1_000, stamp=origin)
+        log = new_log()
+        session = log.open(1_000, stamp=origin)
         outcomes.append(
             [
-                chronicle.batch(session, 1, [increment("a")], stamp=origin + 900),
-                chronicle.batch(session, 2, [increment("a")], stamp=origin + 1_900),
-                chronicle.batch(session, 3, [increment("a")], stamp=origin + 2_901),
+                log.batch(session, 1, [increment("a")], stamp=origin + 900),
+                log.batch(session, 2, [increment("a")], stamp=origin + 1_900),
+                log.batch(session, 3, [increment("a")], stamp=origin + 2_901),
             ]
         )
     assert all(outcome == outcomes[0] for outcome in outcomes)
     assert outcomes[0] == [[Reply(OK, 1)], [Reply(OK, 2)], [CLOSED]]
 
 
-def test_lifetimes_differ(chronicle: Any, increment: Any) -> None:
-    long, short = chronicle.open(10_000, stamp=0), chronicle.open(10, stamp=0)
-    chronicle.batch(long, 1, [increment("a")], stamp=9)
-    assert chronicle.batch(short, 1, [increment("a")], stamp=11) == [CLOSED]
-    assert chronicle.batch(long, 2, [increment("a")], stamp=10_009) == [Reply(OK, 2)]
+def test_lifetimes_differ(log: Any, increment: Any) -> None:
+    long, short = log.open(10_000, stamp=0), log.open(10, stamp=0)
+    log.batch(long, 1, [increment("a")], stamp=9)
+    assert log.batch(short, 1, [increment("a")], stamp=11) == [CLOSED]
+    assert log.batch(long, 2, [increment("a")], stamp=10_009) == [Reply(OK, 2)]
 
 
-def test_sessions_are_in_the_snapshot(chronicle: Any, increment: Any) -> None:
+def test_sessions_are_in_the_snapshot(log: Any, increment: Any) -> None:
     """Otherwise a new citizen would apply a retry a second time."""
-    session = chronicle.open(1_000, stamp=0)
-    chronicle.batch(session, 1, [increment("a"), increment("a", None)], stamp=500)
-    chronicle.batch(session, 3, [increment("a")], acknowledged=1, stamp=500)
+    session = log.open(1_000, stamp=0)
+    log.batch(session, 1, [increment("a"), increment("a", None)], stamp=500)
+    log.batch(session, 3, [increment("a")], acknowledged=1, stamp=500)
     newcomer = Replica()
-    newcomer.restore(chronicle.replica.snapshot())
+    newcomer.restore(log.replica.snapshot())
     retry = [increment("a"), increment("a", None), increment("a"), increment("a")]
-    replies = chronicle.batch(session, 1, retry, stamp=1_500)
+    replies = log.batch(session, 1, retry, stamp=1_500)
     assert [reply.status.name for reply in replies] == ["ACKNOWLEDGED", "ERROR", "OK", "OK"]
-    applied = newcomer.apply(chronicle.entries[-1])
+    applied = newcomer.apply(log.entries[-1])
     assert applied is not None
     assert applied.replies == replies
-    assert newcomer.digest() == chronicle.replica.digest()
-    assert chronicle.batch(session, 5, [], stamp=2_501) == [CLOSED]
-    applied = newcomer.apply(chronicle.entries[-1])
+    assert newcomer.digest() == log.replica.digest()
+    assert log.batch(session, 5, [], stamp=2_501) == [CLOSED]
+    applied = newcomer.apply(log.entries[-1])
     assert applied is not None
     assert applied.replies == [CLOSED]
 

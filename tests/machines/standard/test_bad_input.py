@@ -337,21 +337,21 @@ HUGE = 10**5_000  # by default, Python refuses to convert it to decimal text
         "election.resign",
     ],
 )
-def test_the_text_of_an_error_does_not_depend_on_the_process(chronicle: Any, method: str) -> None:
-    session = chronicle.open()
+def test_the_text_of_an_error_does_not_depend_on_the_process(log: Any, method: str) -> None:
+    session = log.open()
     first = [("s", "semaphore.configure", (1,)), ("q", "queue.configure", (1,))]
     first += [("b", "barrier.arrive", (2,))]
-    replies = chronicle.batch(session, 1, first)
+    replies = log.batch(session, 1, first)
     assert not any(reply.status == ERROR for reply in replies)
-    (reply,) = chronicle.batch(session, 4, [(method[0], method, (HUGE,))])
+    (reply,) = log.batch(session, 4, [(method[0], method, (HUGE,))])
     assert reply.status == ERROR
     assert reply.value[0] in ("NotHeld", "ConfiguredOtherwise", "InvalidArguments")
     assert len(reply.value[1]) < 200
 
 
-def test_an_error_reaches_the_caller_by_its_name(chronicle: Any) -> None:
-    session = chronicle.open()
-    replies = chronicle.batch(
+def test_an_error_reaches_the_caller_by_its_name(log: Any) -> None:
+    session = log.open()
+    replies = log.batch(
         session,
         1,
         [
@@ -370,5 +370,5 @@ def test_an_error_reaches_the_caller_by_its_name(chronicle: Any) -> None:
     errors = [type(from_reply(r.value)).__name__ for r in replies if r.status is ERROR]
     assert errors == ["NotHeld", "QueueFull", "ConfiguredOtherwise", "WrongValue"]
     other = Replica()
-    other.restore(chronicle.replica.snapshot())
-    assert other.digest() == chronicle.replica.digest()
+    other.restore(log.replica.snapshot())
+    assert other.digest() == log.replica.digest()

@@ -37,9 +37,9 @@ CALLS: list[Operation] = [
 
 
 @pytest.fixture
-def island(chronicle: Any) -> Any:
-    chronicle.replica.level = LEVEL
-    return chronicle
+def island(log: Any) -> Any:
+    log.replica.level = LEVEL
+    return log
 
 
 def test_extended_values_are_stored_and_published(island: Any) -> None:
@@ -78,18 +78,16 @@ def test_a_snapshot_restores_the_same_extended_values(island: Any) -> None:
     assert other.query("m", "get", ("k",)) == ORDER
 
 
-def test_before_feature_level_2_extended_values_are_malformed(chronicle: Any) -> None:
+def test_before_feature_level_2_extended_values_are_malformed(log: Any) -> None:
     """As in release 0.1.0, with the same message."""
-    assert chronicle.replica.level == FIRST
-    session = chronicle.open()
-    before = pickle.dumps(chronicle.replica.snapshot())
+    assert log.replica.level == FIRST
+    session = log.open()
+    before = pickle.dumps(log.replica.snapshot())
     for call in CALLS:
-        assert chronicle.batch(session, 1, [call]) == [
+        assert log.batch(session, 1, [call]) == [
             Reply(ERROR, ("Malformed", "a body is a pickle of plain values"))
         ]
-    before, after = (
-        pickle.loads(each) for each in (before, pickle.dumps(chronicle.replica.snapshot()))
-    )
+    before, after = (pickle.loads(each) for each in (before, pickle.dumps(log.replica.snapshot())))
     assert (after["objects"], after["sessions"]) == (before["objects"], before["sessions"])
 
 
@@ -101,14 +99,14 @@ class Clock:
 
 @pytest.mark.parametrize("level", [FIRST, LEVEL])
 def test_users_classes_publish_extended_values_from_feature_level_2_on(
-    chronicle: Any, level: int
+    log: Any, level: int
 ) -> None:
     """Citizens of release 0.1.0 refuse such events, and the call with them."""
-    chronicle.replica.level = level
+    log.replica.level = level
     deployed = (*pack_for_deployment(Clock), pack_arguments("Clock", (), {}, 1_000))
     call = ("clock", "announce", (pack_arguments("announce", (), {}, 1_000),))
-    body = encode_batch(chronicle.open(), 1, 0, [("", "deploy", ("clock", *deployed)), call])
-    applied = chronicle.append(body)
+    body = encode_batch(log.open(), 1, 0, [("", "deploy", ("clock", *deployed)), call])
+    applied = log.append(body)
     events = [(event.key, event.value) for event in applied.events]
     assert events == ([] if level == FIRST else [(NOON, {"at": NOON})])
     assert (applied.replies[1].status is RAISED) is (level == FIRST)

@@ -34,8 +34,8 @@ from tests.machines.users import Inventory
 
 
 @pytest.fixture
-def shop(chronicle: Any) -> Shop:
-    return Shop(chronicle)
+def shop(log: Any) -> Shop:
+    return Shop(log)
 
 
 def error_of(reply: Reply) -> Exception:
@@ -59,7 +59,7 @@ def test_the_first_call_creates_the_object_and_is_applied(shop: Shop) -> None:
 
 def test_a_first_call_that_fails_creates_and_publishes_nothing(shop: Shop) -> None:
     before = shop.replica.digests()
-    applied = shop.chronicle.append(
+    applied = shop.log.append(
         encode_batch(
             shop.session,
             shop.sequence,
@@ -88,13 +88,13 @@ def test_a_first_call_that_fails_creates_and_publishes_nothing(shop: Shop) -> No
 
 def test_a_first_call_publishes_the_usual_events(shop: Shop) -> None:
     body = encode_batch(shop.session, shop.sequence, 0, [("m", "map.put", ("a", 1))])
-    (event,) = shop.chronicle.append(body).events
+    (event,) = shop.log.append(body).events
     assert (event.object, event.key, event.value) == ("m", "a", ("put", 1, 1))
 
 
 @pytest.mark.parametrize("kind", [*KINDS, "object"])
 def test_an_object_of_another_kind_is_not_touched(shop: Shop, kind: str) -> None:
-    shop.chronicle.append(encode_raise(LEVEL, ()))
+    shop.log.append(encode_raise(LEVEL, ()))
     if kind == "object":
         shop.deploy(Inventory)
     else:
@@ -126,7 +126,7 @@ def test_a_kind_exists_from_its_feature_level_on(shop: Shop, kind: str) -> None:
             f"there is no kind {kind!r}, only counter, barrier, election, lock, map, queue, "
             "semaphore, sequence"
         )
-    shop.chronicle.append(encode_raise(LEVEL, ()))
+    shop.log.append(encode_raise(LEVEL, ()))
     assert [value_of(reply) for reply in shop.send(first, create)] == [0, False]
     (machine,) = (each for each in STANDARD if each.kind == kind)
     methods = (*machine.changes.values(), *machine.queries.values())
@@ -148,12 +148,12 @@ def test_a_missing_object_answers_queries_like_a_new_one(shop: Shop) -> None:
     assert shop.replica.objects() == {}
 
 
-def test_a_lease_of_the_first_call_ends_in_time(chronicle: Any) -> None:
-    session = chronicle.open(stamp=100)
-    chronicle.batch(session, 1, [("l", "lock.acquire", (50,))])
-    assert chronicle.replica.due() == 150
-    chronicle.batch(session, 2, [], stamp=150)
-    assert chronicle.replica.query("l", "lock.holder") is None
+def test_a_lease_of_the_first_call_ends_in_time(log: Any) -> None:
+    session = log.open(stamp=100)
+    log.batch(session, 1, [("l", "lock.acquire", (50,))])
+    assert log.replica.due() == 150
+    log.batch(session, 2, [], stamp=150)
+    assert log.replica.query("l", "lock.holder") is None
 
 
 def test_a_retired_object_can_be_used_again_as_another_kind(shop: Shop) -> None:
@@ -172,14 +172,14 @@ def test_all_citizens_reach_the_same_state(shop: Shop) -> None:
     newcomer = Replica()
     newcomer.restore(shop.replica.snapshot())
     shop.send(("m", "map.put", ("a", 2)), ("l", "map.put", ("a", 2)), ("b", "barrier.hold", ()))
-    assert shop.chronicle.replay(newcomer).digest() == shop.replica.digest()
-    assert shop.chronicle.replay(Replica()).digest() == shop.replica.digest()
+    assert shop.log.replay(newcomer).digest() == shop.replica.digest()
+    assert shop.log.replay(Replica()).digest() == shop.replica.digest()
 
 
 def test_readers_of_the_log_get_the_method_name_without_the_kind(shop: Shop) -> None:
     body = encode_batch(shop.session, shop.sequence, 0, [("m", "map.put", ("a", 1))])
-    applied = shop.chronicle.append(body)
-    entry = shop.chronicle.entries[-1]
+    applied = shop.log.append(body)
+    entry = shop.log.entries[-1]
     replies = encode_replies(applied.replies)
     (operation,) = read_entry(entry.position, entry.stamp, entry.body, 1, replies).operations
     assert (operation.object, operation.method, operation.arguments, operation.value) == (
@@ -193,5 +193,5 @@ def test_readers_of_the_log_get_the_method_name_without_the_kind(shop: Shop) -> 
 def test_watchers_learn_that_an_object_is_retired(shop: Shop) -> None:
     shop.send(("m", "map.put", ("a", 1)))
     body = encode_batch(shop.session, shop.sequence, 0, [("", "retire", ("m",))])
-    (event,) = shop.chronicle.append(body).events
+    (event,) = shop.log.append(body).events
     assert (event.object, event.key, event.value) == ("m", None, ("retired",))

@@ -145,14 +145,14 @@ def test_a_snapshot_pickles_as_earlier_releases_read_it() -> None:
     assert list(snapshot["items"]) == [1, 2, 3]
 
 
-def test_a_retired_queue_is_freed_in_pieces(chronicle: Any) -> None:
+def test_a_retired_queue_is_freed_in_pieces(log: Any) -> None:
     released: list[Any] = []
-    session = chronicle.open()
+    session = log.open()
     puts = [("q", "queue.put", (item,)) for item in range(600)]
-    chronicle.batch(session, 1, puts)
+    log.batch(session, 1, puts)
     set_release_handler(released.append)
     try:
-        chronicle.batch(session, 601, [("", "retire", ("q",))])
+        log.batch(session, 601, [("", "retire", ("q",))])
     finally:
         set_release_handler(None)
     assert 600 in [len(each) for each in released if isinstance(each, Pages)]
