@@ -115,10 +115,10 @@ class IslandObjects:
         description of its class and methods."""
         return handles.Handle(self._client, name, about)
 
-    def objects(self) -> dict[str, str]:
+    def objects(self, timeout_s: Duration = 120.0) -> dict[str, str]:
         """All objects of the island, as a dict from name to kind. The kind is `"counter"`,
-        `"lock"`, …, or the name of the deployed class."""
-        return handles.list_objects(self._client)
+        `"lock"`, …, or the name of the deployed class. Raises `TimedOut`."""
+        return handles.list_objects(self._client, seconds("timeout_s", timeout_s))
 
     def retire(self, name: str) -> None:
         """Delete the object `name` and its state. Raises `UnknownObject`."""

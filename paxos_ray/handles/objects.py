@@ -344,9 +344,9 @@ def find(client: Client, name: str, cls: type[T] | None) -> Handle[T]:
     return Handle(client, name, about)
 
 
-def list_objects(client: Client) -> dict[str, str]:
+def list_objects(client: Client, timeout_s: float = REGISTRY_TIMEOUT_S) -> dict[str, str]:
     """See `Island.objects`."""
-    rows = client.read((REGISTRY, "objects", ())).result(REGISTRY_TIMEOUT_S)
+    rows = client.read((REGISTRY, "objects", ())).result(timeout_s)
     return {name: class_name or kind for name, kind, class_name in rows}
 
 

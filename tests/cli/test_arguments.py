@@ -81,7 +81,7 @@ def test_a_command_has_the_same_timeout_as_the_function_it_calls(
     assert default == inspect.signature(called).parameters["timeout_s"].default
 
 
-@pytest.mark.parametrize("command", ["status", "shutdown"])
+@pytest.mark.parametrize("command", ["status", "shutdown", "objects"])
 def test_a_command_passes_its_timeout_on(
     program: Any, monkeypatch: pytest.MonkeyPatch, command: str
 ) -> None:
@@ -91,6 +91,9 @@ def test_a_command_passes_its_timeout_on(
 
         def shutdown(self, timeout_s: float, archive: bool) -> None:
             self.status(digests=False, timeout_s=timeout_s)
+
+        def objects(self, timeout_s: float = 120) -> None:
+            self.status(timeout_s=timeout_s)
 
     monkeypatch.setattr(islands.cluster, "running", lambda address: nullcontext())
     monkeypatch.setattr(islands.secret, "attach", lambda name: Silent())

@@ -380,7 +380,7 @@ def objects(
 ) -> None:
     """List the objects of an island, with their kinds."""
     with cluster.running(address):
-        found = secret.attach(name).objects()
+        found = secret.attach(name).objects(timeout)
     if as_json:
         print_json({"island": name, "objects": found})
         return
