@@ -67,7 +67,7 @@ class _LargeObjectDigest:
     def __init__(self, deployed: DeployedObject, states: Callable[[], Mapping[str, bytes]]) -> None:
         self.deployed = deployed
         self._as_of = deployed.checkpoints.journal, len(deployed.checkpoints.journal)
-        self._with_class = deployed.digest_maker()
+        self._with_class = deployed.digest_function()
         self._known = deployed.known_digest
         self._state = b""
         self._wait: Callable[[], bytes] = lambda: states()[deployed.name]

@@ -180,7 +180,7 @@ class Persistence:
         can use another Python. Returns its position; None if this citizen lacks the state, or the
         disk space for it."""
         position = self._try_checkpoint(portable=True)
-        self.disk.empty_journal()
+        self.disk.truncate_wal()
         return position
 
     def store_initial_state(self) -> None:

@@ -51,7 +51,7 @@ from paxos_ray.wire.signing import Credentials
 log = logging.getLogger("paxos_ray")
 
 IDENTIFY_TIMEOUT_S = 20.0
-"""How long to wait for an island to say which founding of its name it is."""
+"""How long to wait for an island to say its cluster id."""
 
 CHECK_INTERVAL_S = 0.025
 """How often unanswered calls are checked."""
@@ -89,7 +89,7 @@ class Client:
         self.answered_at = float("-inf")
         """When the coordinator last answered, in monotonic time."""
         self.core = self
-        """The client itself, also in the copies that `hand_out` returns."""
+        """The client itself, also in the copies that `reference_for_task` returns."""
         self._calls = LeaderCalls(self.flow_control.leave)
         self._retries = Retries(self, self._calls, self._loop.time)
         self._queries: deque[tuple[Operation, Response[Any]]] = deque()  # from other threads
@@ -253,7 +253,7 @@ class Client:
         if isinstance(self._closed, IslandShutDown):
             raise self._closed
 
-    def hand_out(self) -> Client:
+    def reference_for_task(self) -> Client:
         """Another reference to this client, for the handles in a task. The session ends when the
         task has returned and none of its handles is left. Call it from one thread at a time."""
         reference = None if self._task_reference is None else self._task_reference()
@@ -357,7 +357,7 @@ class Client:
             self.close(error)
 
     def _on_relay_lost(self) -> None:
-        """The coordinator seems to have ended: make its calls at another relay."""
+        """The coordinator seems to have ended: resend its calls through another relay."""
         if self._calls.open:
             self._retries.retry_overdue(lost=True)
             self._dispatch()
@@ -438,7 +438,7 @@ class Client:
         self.flow_control.reject_waiting(error)
 
     def _end_with_task(self) -> None:
-        """End the session if the task that used it has returned, see `hand_out`."""
+        """End the session if the task that used it has returned, see `reference_for_task`."""
         session = self.session
         if self._task_reference is None or session is None or not self.link.is_idle():
             return

@@ -1,4 +1,4 @@
-"""The role of the leader. Its steady state is a two-phase commit with the majority.
+"""The role of the leader. Its steady state is one accept round with the majority.
 
 A change of government is written in the same way, to the old and the new majority.
 """
@@ -209,7 +209,7 @@ class Leader(ChangeRequests):
 
     @override
     def tick(self) -> None:
-        """Read the island's report again, as time has passed."""
+        """Recompute the report of the citizens' progress, as time has passed."""
         self._refresh_report()
 
     @override

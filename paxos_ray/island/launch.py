@@ -1,4 +1,4 @@
-"""`launch` and `restore`: their arguments, and the checks of these. `launcher` does the work."""
+"""`launch` and `restore`: their arguments, and their validation. `launcher` does the work."""
 
 from __future__ import annotations
 
@@ -63,7 +63,7 @@ def launch(
     accept_loss: bool = False,
 ) -> Island:
     """Create the island `name` with `citizens` replicas. Return it when all of them have caught up
-    and the parliament (the citizens that vote) has its size.
+    and the parliament (the citizens that vote) has reached its size.
 
     - `parliament_size`: how many citizens vote, at most. An odd number.
     - `parliament_floor`: the parliament never shrinks below this. An odd number.

@@ -149,11 +149,11 @@ class Disk:
         with self._file_lock:
             self._guarded(self.file.store_options, settings, target)
 
-    def empty_journal(self) -> None:
+    def truncate_wal(self) -> None:
         """Move SQLite's journal into the file itself. If that fails, the changes stay in the
         journal."""
         with self._file_lock, suppress(StorageError):
-            self.file.empty_journal()
+            self.file.truncate_wal()
 
     def _guarded(self, write: Callable[..., Any], *arguments: Any) -> Any:
         try:

@@ -255,7 +255,7 @@ class CitizenFile:
             with _as_storage_error(self.path):
                 self._db.execute("UPDATE citizen SET about = ?", (about,))
 
-    def empty_journal(self) -> None:
+    def truncate_wal(self) -> None:
         """Move all changes from SQLite's journal into the file itself."""
         with _as_storage_error(self.path):
             self._db.execute("PRAGMA wal_checkpoint(TRUNCATE)")

@@ -112,7 +112,7 @@ def _for_caller(present: Client) -> Client:
     if not in_worker() or when_actor_ends(ray_shutdown.leave):
         return present
     with _lock:
-        return present.hand_out()
+        return present.reference_for_task()
 
 
 def _serves(present: Client, coordinator: Any) -> bool:

@@ -71,7 +71,7 @@ def _parse_argument(text: str, exact: bool) -> Any:
 
 
 def _value_text(value: Any) -> str:
-    """The value for people: text as it is, all else as JSON if possible."""
+    """The human-readable form of a value: text as it is, all else as JSON if possible."""
     if isinstance(value, str):
         return value
     return to_json(value) if is_json(value) else repr(value)

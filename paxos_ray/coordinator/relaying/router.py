@@ -145,7 +145,7 @@ class Router:
         return self._loop.time() - self.queue.asked_at < BUSY_S
 
     def _on_leader_lost(self) -> None:
-        """Hold all calls back for a moment: the leader does not answer, or leads no more."""
+        """Hold all calls back for a moment: the leader does not answer, or no longer leads."""
         if self._ready:
             self._ready = False
             self._loop.call_later(RETRY_DELAY_S, self._resume_calls)
@@ -175,7 +175,7 @@ class Router:
     def _on_turn_due(self, member: Member) -> None:
         """Run the round of a citizen that is due."""
         if member.busy:
-            # A round that began later says itself when the next one is due.
+            # A later round schedules its own successor.
             member.turn_pending = member.turn_pending or not member.turn_started
         elif member is self.leader:
             self._run_leader_round(member)
@@ -335,7 +335,7 @@ class Router:
         return turn
 
     def _check_disks(self) -> None:
-        """Hold writes back while they would cost the majority, see `lack_of_room`."""
+        """Hold writes back while too few voters have disk space, see `lack_of_room`."""
         why = lack_of_room(self.government, self.members)
         if why != self.queue.held:
             log.warning("island %s: %s", self.island, why or "writes continue")
@@ -446,7 +446,7 @@ class Router:
 
     def close(self) -> None:
         """Stop relaying, when the rounds in progress are over: the citizens wait for their
-        replies, and would take them for lost."""
+        replies, and would consider them lost."""
         self._detector.close()
         self.discovery.close()
         self.scheduler.close(self.members.values())

@@ -130,7 +130,7 @@ class DeployedObject:
         return retry_on_recursion_error(self._state.pack)
 
     def deliver_missed_hooks(self, successor: DeployedObject, context: Context) -> None:
-        """Call the successor's hooks that could not be called on this object: none, as a rule."""
+        """Call the successor's hooks that could not be called on this object. Most have none."""
 
     # -- calls --------------------------------------------------------------------------------
 
@@ -295,14 +295,14 @@ class DeployedObject:
         state = self._state
         if state.known_digest is None:
             of_state = b"broken" if state.broken else self.digest_state()
-            state.known_digest = self.digest_maker()(of_state)
+            state.known_digest = self.digest_function()(of_state)
         return state.known_digest
 
     def digest_state(self) -> bytes:
         """The digest of `state`; empty if it cannot be made."""
         return self._runner.digest_state()
 
-    def digest_maker(self) -> Callable[[bytes], bytes]:
+    def digest_function(self) -> Callable[[bytes], bytes]:
         """A function that returns the present `digest`, given the present `digest_state`."""
         fingerprint, muted = self.code.fingerprint, self._muted
         return lambda of_state: structural_digest((fingerprint, muted, of_state))
@@ -314,7 +314,7 @@ class DeployedObject:
 
     def remember_digest(self, of_state: bytes) -> None:
         """Use `of_state` as the result of `digest_state` until the state changes."""
-        self._state.known_digest = self.digest_maker()(of_state)
+        self._state.known_digest = self.digest_function()(of_state)
 
     @property
     def has_slow_digest(self) -> bool:
