@@ -105,22 +105,22 @@ class Worker:
     def prepare(self) -> None:
         for method, arguments in SETUP.get(self._kind) or setup_calls(self._kind):
             self._call(method, arguments)
-        self._hear()
+        self._collect()
 
     def act(self) -> None:
         drawn = self._random.random()
         if drawn < 0.2:
-            getattr(self, f"_wait_{self._kind}", self._look)()
+            getattr(self, f"_wait_{self._kind}", self._query)()
         elif drawn < 0.4:
-            self._look()
+            self._query()
         else:
             self._call(*self._choose())
         if len(self._open) > 2 or self._random.random() < 0.7:
-            self._hear()
+            self._collect()
 
     def last(self) -> None:
         """Read the final state."""
-        self._hear()
+        self._collect()
         for method, *arguments in STATE_QUERIES.get(self._kind, (("value",),)):
             getattr(self._handle, method).remote(*arguments).result(SOON_S)
 
@@ -137,17 +137,17 @@ class Worker:
         response = getattr(self._handle, called).remote(*arguments)
         self._open.append((method, arguments, response))
 
-    def _hear(self) -> None:
+    def _collect(self) -> None:
         for method, arguments, response in self._open:
             with suppress(MachineError):
                 self._known.learn(method, arguments, response.result(SOON_S))
         self._open.clear()
 
-    def _look(self) -> None:
+    def _query(self) -> None:
         method, arguments = "value", ()
         if self._kind != "counter":
             method, arguments = random_query(self._kind, self._known)
-        self._open.append(("look", (), getattr(self._handle, method).remote(*arguments)))
+        self._open.append(("query", (), getattr(self._handle, method).remote(*arguments)))
 
     # -- calls that wait: some time out before an election is over ---------------------------------
 
@@ -156,17 +156,17 @@ class Worker:
 
     def _hold(self, holding: Any) -> None:
         with suppress(TimedOut, MachineError), holding:
-            self._look()
-            self._hear()
+            self._query()
+            self._collect()
 
     def _wait_lock(self) -> None:
-        self._hold(self._handle.held(timeout_s=self._limit_s(), label=self._known.who))
+        self._hold(self._handle.held(timeout_s=self._limit_s(), label=self._known.client))
 
     def _wait_semaphore(self) -> None:
         self._hold(self._handle.held(timeout_s=self._limit_s()))
 
     def _wait_election(self) -> None:
-        self._hold(self._handle.leading(self._known.who, timeout_s=self._limit_s()))
+        self._hold(self._handle.leading(self._known.client, timeout_s=self._limit_s()))
 
     def _wait_barrier(self) -> None:
         with suppress(TimedOut, MachineError):
@@ -177,7 +177,7 @@ class Worker:
             self._hold(self._handle.taking(timeout_s=self._limit_s()))
         else:
             with suppress(TimedOut):
-                self._handle.put(f"{self._known.who} waits", timeout_s=self._limit_s())
+                self._handle.put(f"{self._known.client} waits", timeout_s=self._limit_s())
 
 
 @pytest.mark.parametrize("kind", sorted(HANDLES))
@@ -189,11 +189,11 @@ def test_histories_are_linearizable_while_leaders_are_killed(island: Island, kin
         workers = [Worker(kind, name, witness) for witness in witnesses]
         for worker in workers:
             worker.prepare()
-        with Crowd(workers) as crowd:
+        with WorkerThreads(workers) as threads:
             for _ in range(2):
-                crowd.has_done(CALLS)
+                threads.has_done(CALLS)
                 kill_leader(island)
-            crowd.has_done(CALLS)
+            threads.has_done(CALLS)
         for witness in witnesses:
             witness.finish()
         workers[0].last()
@@ -208,7 +208,7 @@ def test_histories_are_linearizable_while_leaders_are_killed(island: Island, kin
     assert len({citizen.digest for citizen in island.settled(SOON_S).citizens}) == 1
 
 
-class Crowd:
+class WorkerThreads:
     """Runs each of `workers` in a thread of its own, until the end of the `with`."""
 
     def __init__(self, workers: list[Worker]) -> None:
@@ -219,7 +219,7 @@ class Crowd:
             threading.Thread(target=self._run, args=(worker.act,)) for worker in workers
         ]
 
-    def __enter__(self) -> Crowd:
+    def __enter__(self) -> WorkerThreads:
         for thread in self._threads:
             thread.start()
         return self
