@@ -27,22 +27,22 @@ def is_url(text: str) -> bool:
     return "://" in text and not text.startswith(("file:", "/"))
 
 
-def local_path(place: object, argument: str = "the path") -> Path:
+def local_path(place: object, what: str = "the path") -> Path:
     """The path that a user means by `place`: a `str`, an `os.PathLike` or a `file:` URL. A `~` at
     its start is the home directory. Relative paths stay relative, and links are kept.
 
-    Raises `InvalidArgument`, which names the `argument`, for anything else, such as another URL."""
+    Raises `InvalidArgument`, which calls the argument `what`, for anything else."""
     text = _text_of(place)
     if not text or "\0" in text:
-        raise InvalidArgument(f"{argument} must be a path, as str or Path, not {_quoted(place)}")
+        raise InvalidArgument(f"{what} must be a path, as str or Path, not {_quoted(place)}")
     if text.startswith("file:"):
-        text = _path_in(text, argument)
+        text = _path_in(text, what)
     elif is_url(text) or _SCHEME.match(text):
-        raise InvalidArgument(f"{argument} must be a path on a disk, not the URL {_quoted(text)}")
+        raise InvalidArgument(f"{what} must be a path on a disk, not the URL {_quoted(text)}")
     if text.startswith("~"):
         text = os.path.expanduser(text)
         if text.startswith("~") and not os.path.lexists(text.partition("/")[0]):
-            raise InvalidArgument(f"{argument} {text!r} begins with an unknown home directory")
+            raise InvalidArgument(f"{what} {text!r} begins with an unknown home directory")
     path = Path(text)
     # `Path` drops the dot of `./~`, so the result would mean something else if it is read again.
     return path.absolute() if re.match(r"~|[^/]*:", str(path)) else path

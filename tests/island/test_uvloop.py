@@ -1,7 +1,7 @@
 """An island on uvloop. Ray runs asynchronous actors on uvloop if it is installed.
 
 Ray's images include it. `.ci/run` also runs the demo on uvloop, which grows and shrinks an island.
-The other tests run on asyncio's own loop: see `tests/conftest.py`.
+The other tests run on asyncio's own loop: see `tests/support/lean_ray.py`.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ import paxos_ray
 from paxos_ray.wire.settings import COORDINATOR, namespace
 
 def loop_of(coordinator):
-    return type(coordinator._engine._loop).__module__
+    return type(coordinator._router._loop).__module__
 
 def loop():
     coordinator = ray.get_actor(COORDINATOR, namespace=namespace("shop"))

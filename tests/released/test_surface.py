@@ -85,7 +85,7 @@ def test_the_json_output_of_commands_is_compatible(name: str) -> None:
 GONE = object()
 ISLAND = "classes/paxos_ray.actors.island:Island/members"
 REMOTE = "classes/paxos_ray.handles.counter:Increment/members/remote/arguments"
-ERROR = "classes/paxos_ray.actors.errors:NoQuorum/bases"
+ERROR = "classes/paxos_ray:NoQuorum/bases"
 LIMITS = "classes/paxos_ray.actors.settings:Limits/fields/names"
 INSIDE = "classes/paxos_ray.actors.standard.barrier:Inside/fields/names"
 SCALE = "commands/paxos-ray scale"

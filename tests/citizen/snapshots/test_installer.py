@@ -42,7 +42,7 @@ class Setup:
         self.installer.begin([seal(Replica().snapshot())])
 
     def _create_log(self, replica: Replica) -> Any:
-        return SimpleNamespace(replica=replica, perform=self._perform)
+        return SimpleNamespace(replica=replica, apply=self._apply)
 
     def _entries_after(self, applied: Position) -> Sequence[Any] | None:
         assert self.lock.locked()
@@ -51,7 +51,7 @@ class Setup:
         self._left = int(self._left * self._grows)
         return entries if self._left >= 0 else None
 
-    def _perform(self, entry: object) -> None:
+    def _apply(self, entry: object) -> None:
         self.now += ENTRY_S
         if self.lock.locked():
             self.held_s[-1] += ENTRY_S
