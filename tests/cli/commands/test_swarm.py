@@ -88,7 +88,7 @@ def test_many_seeds_are_submitted_a_few_at_a_time(monkeypatch: pytest.MonkeyPatc
     monkeypatch.setattr(ProcessPoolExecutor, "submit", counted)
     with closing(swarm.run_schedules(range(10**12), jobs=2)) as summaries:
         assert next(summaries).seed == 0
-    assert 2 <= len(submitted) <= 2 * swarm.AHEAD + 1
+    assert 2 <= len(submitted) <= 2 * swarm.QUEUED_PER_PROCESS + 1
 
 
 def test_a_failure_is_reported_with_its_seed(
