@@ -45,6 +45,7 @@ PURE = {"core", "procession"}
 # The exceptions: modules whose purpose is to let a caller wait.
 MAY_WAIT = {
     "paxos_ray.procession.waiting": {"asyncio"},
+    "paxos_ray.procession.wakeup": {"threading"},
     "paxos_ray.procession.throttle": {"asyncio", "threading"},
 }
 

@@ -7,11 +7,11 @@ import contextlib
 import threading
 from collections import deque
 from collections.abc import Callable, Iterator
-from queue import Empty, SimpleQueue
 from typing import NamedTuple
 
 from paxos_ray.machines import Operation
 from paxos_ray.machines.values.sizes import memory_of
+from paxos_ray.procession.wakeup import Wakeup
 from paxos_ray.released_names import keep_names
 from paxos_ray.wire.errors import Overloaded
 from paxos_ray.wire.settings import Limits
@@ -92,9 +92,9 @@ class FlowControl:
         An interrupted call is not admitted."""
         if patience_s != 0 and in_event_loop():
             raise self._refusal("; in a coroutine, `await method.submit(…)` waits")
-        woken: SimpleQueue[None] = SimpleQueue()  # safe to use from finalizers
-        with self._queued(weight, lambda: woken.put(None)), contextlib.suppress(Empty):
-            woken.get(timeout=patience_s)
+        wakeup = Wakeup()
+        with self._queued(weight, wakeup.set):
+            wakeup.wait(patience_s)
 
     async def wait_async(self, weight: int, patience_s: float | None) -> None:
         """Async version of `wait`. A cancelled call is not admitted."""

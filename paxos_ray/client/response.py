@@ -6,13 +6,13 @@ import asyncio
 import contextlib
 from collections.abc import Callable, Generator
 from functools import partial
-from queue import Empty, SimpleQueue
 from typing import Any, Final, Generic, Self, TypeVar
 
 from paxos_ray.client.live_iterator import limit_of
 from paxos_ray.client.program_end import end_daemon_thread, suspend_daemon_task
 from paxos_ray.machines.errors import UnknownObject
 from paxos_ray.machines.values.checks import Duration
+from paxos_ray.procession.wakeup import Wakeup
 from paxos_ray.released_names import keep_names
 from paxos_ray.wire.errors import TimedOut
 
@@ -83,13 +83,12 @@ class Response(Generic[T], metaclass=_WithAdvice):
     def result_within(self, limit_s: float | None, spent_s: float = 0.0) -> T:
         """For handles: like `result`, if `spent_s` of `limit_s` seconds have passed already."""
         if not self.done():
-            woken: SimpleQueue[None] = SimpleQueue()  # safe to use from finalizers
-            wake = partial(woken.put, None)
+            wakeup = Wakeup()
+            wake = wakeup.set
             self._call_when_done(wake)
             try:
-                woken.get(timeout=None if limit_s is None else max(0.0, limit_s - spent_s))
-            except Empty:
-                if not self.done():
+                woken = wakeup.wait(None if limit_s is None else limit_s - spent_s)
+                if not woken and not self.done():
                     raise TimedOut(f"no result within {limit_s:g} s; the call goes on") from None
             finally:
                 self._forget(wake)

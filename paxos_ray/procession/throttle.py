@@ -2,12 +2,10 @@
 
 from __future__ import annotations
 
-import contextlib
 import threading
 from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass
-from queue import Empty, SimpleQueue
 from typing import Generic, TypeVar
 
 from paxos_ray.procession.consumer import Consumer
@@ -17,6 +15,7 @@ from paxos_ray.procession.node import EMPTY, END, Absent
 from paxos_ray.procession.queue import BITS, Procession
 from paxos_ray.procession.shifter import Shifter
 from paxos_ray.procession.waiting import wake
+from paxos_ray.procession.wakeup import Wakeup
 
 T = TypeVar("T")
 
@@ -59,13 +58,10 @@ class Throttle(Generic[T]):
         Raises `TimedOut`, in which case the value was not pushed, and `Ended`, also if the stream
         ends while it waits.
         """
-        # `SimpleQueue.put` is reentrant: garbage collection may call it in the middle of any call
-        # here.
-        wakeups: SimpleQueue[None] = SimpleQueue()
-        waiter = self._enter(value, lambda: wakeups.put(None))
+        wakeup = Wakeup()
+        waiter = self._enter(value, wakeup.set)
         if waiter is not None:
-            with contextlib.suppress(Empty):
-                wakeups.get(timeout=None if timeout_s is None else max(0.0, timeout_s))
+            wakeup.wait(timeout_s)
             self._raise_unless_pushed(waiter, timeout_s)
 
     async def enqueue_async(self, value: T, timeout_s: float | None = None) -> None:

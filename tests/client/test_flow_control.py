@@ -116,20 +116,17 @@ def test_a_call_that_is_cancelled_as_it_is_admitted_returns_its_capacity() -> No
 
 
 @pytest.mark.parametrize("its_turn", [False, True])
-def test_who_is_interrupted_leaves_nothing_behind(
+def test_an_interrupted_wait_leaves_nothing_behind(
     monkeypatch: pytest.MonkeyPatch, its_turn: bool
 ) -> None:
     flow = full()
 
-    class Interrupted(list[None]):
-        put = list[None].append
+    def interrupted(*_: object) -> None:
+        if its_turn:
+            flow.leave(60, 1)
+        raise KeyboardInterrupt
 
-        def get(self, **_: object) -> None:
-            if its_turn:
-                flow.leave(60, 1)
-            raise KeyboardInterrupt
-
-    monkeypatch.setattr(module, "SimpleQueue", Interrupted)
+    monkeypatch.setattr(module.Wakeup, "wait", interrupted)
     with pytest.raises(KeyboardInterrupt):
         flow.wait(50, None)
     if not its_turn:

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import subprocess
+import sys
 import threading
-from types import SimpleNamespace
 from typing import Any
 
 import cloudpickle
@@ -29,6 +30,22 @@ def test_a_timeout_leaves_nothing_behind() -> None:
     assert response.result(SOON_S) == 5
 
 
+def test_a_wait_ends_although_its_time_is_up_before_it_blocks() -> None:
+    """A signal can take that long, and so can a busy machine."""
+    program = """
+import signal, time
+from paxos_ray import Response, TimedOut
+signal.signal(signal.SIGALRM, lambda *_: time.sleep(0.3))
+signal.setitimer(signal.ITIMER_REAL, 0.05)
+try:
+    Response().result(0.2)
+except TimedOut:
+    print("timed out")
+"""
+    ran = subprocess.run([sys.executable, "-c", program], capture_output=True, timeout=SOON_S)
+    assert ran.stdout == b"timed out\n"
+
+
 def test_a_cancelled_wait_leaves_nothing_behind() -> None:
     response: Response[int] = Response()
 
@@ -44,14 +61,14 @@ def test_a_cancelled_wait_leaves_nothing_behind() -> None:
     assert asyncio.run(poll()) == 5
 
 
-def test_who_is_interrupted_leaves_nothing_behind(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_interrupted_wait_leaves_nothing_behind(monkeypatch: pytest.MonkeyPatch) -> None:
     response: Response[int] = Response()
 
-    def interrupted(**_: object) -> None:
+    def interrupted(*_: object) -> None:
         raise KeyboardInterrupt
 
     with monkeypatch.context() as patched:
-        patched.setattr(responses, "SimpleQueue", lambda: SimpleNamespace(get=interrupted, put=id))
+        patched.setattr(responses.Wakeup, "wait", interrupted)
         with pytest.raises(KeyboardInterrupt):
             response.result()
     assert not response._callbacks
