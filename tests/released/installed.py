@@ -7,13 +7,17 @@ processes keep the release that they have loaded, and new ones load the new rele
 
 from __future__ import annotations
 
+import atexit
 import compileall
 import json
 import os
 import select
+import shutil
 import subprocess
 import sys
+import tempfile
 import zipfile
+from functools import cache
 from pathlib import Path
 from typing import Any
 
@@ -22,6 +26,16 @@ import paxos_ray
 CLIENT = Path(__file__).with_name("client.py")
 LIMIT_S = 150
 ENDS_S = 20
+
+
+@cache
+def unpacked(wheel: Path) -> Path:
+    """A directory to import a release from. Tests share it, so that Python compiles it once."""
+    folder = Path(tempfile.mkdtemp(prefix="paxos-ray-release-"))
+    atexit.register(shutil.rmtree, folder, ignore_errors=True)
+    with zipfile.ZipFile(wheel) as packed:
+        packed.extractall(folder)
+    return folder
 
 
 class Packages:

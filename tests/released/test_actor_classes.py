@@ -8,7 +8,6 @@ from __future__ import annotations
 import os
 import subprocess
 import sys
-import zipfile
 from pathlib import Path
 
 import pytest
@@ -18,6 +17,7 @@ from paxos_ray.citizen.actor import CitizenActor
 from paxos_ray.citizen.endpoints import CONCURRENCY_GROUPS
 from paxos_ray.coordinator.coordinator import CoordinatorActor
 from paxos_ray.transport.ray_calls import as_remote
+from tests.released.installed import unpacked
 
 WHEELS = [
     path for path in sorted(Path(__file__).parent.glob("*/*.whl")) if path.parent.name >= "0.3"
@@ -36,14 +36,13 @@ pickle.load(sys.stdin.buffer)
     ids=["citizen", "coordinator"],
 )
 @pytest.mark.parametrize("path", WHEELS, ids=lambda path: path.parent.name)
-def test_the_earlier_release_loads_the_class(actor, path: Path, tmp_path: Path) -> None:
-    with zipfile.ZipFile(path) as wheel:
-        wheel.extractall(tmp_path)
+def test_the_earlier_release_loads_the_class(actor, path: Path) -> None:
+    release = unpacked(path)
     loaded = subprocess.run(
-        [sys.executable, "-c", LOAD, str(tmp_path)],
+        [sys.executable, "-c", LOAD, str(release)],
         input=cloudpickle.dumps(as_remote(*actor).__ray_metadata__.modified_class),
-        env={**os.environ, "PYTHONPATH": str(tmp_path)},
-        cwd=tmp_path,
+        env={**os.environ, "PYTHONPATH": str(release)},
+        cwd=release,
         capture_output=True,
     )
     assert loaded.returncode == 0, loaded.stderr.decode()

@@ -8,10 +8,11 @@ import os
 import pickle
 import subprocess
 import sys
-import zipfile
 from pathlib import Path
 
 import pytest
+
+from tests.released.installed import unpacked
 
 WHEELS = sorted(Path(__file__).parent.glob("*/*.whl"))
 ACTORS = ("coordinator:CoordinatorActor", "deputy:DeputyActor", "doors:CitizenActor")
@@ -28,16 +29,13 @@ sys.stdout.buffer.write(cloudpickle.dumps(actor.__ray_metadata__.modified_class)
 
 
 @pytest.mark.parametrize("wheel", WHEELS, ids=lambda path: path.parts[-2])
-def test_pickled_actor_classes_of_earlier_releases_can_be_loaded(
-    wheel: Path, tmp_path: Path
-) -> None:
-    with zipfile.ZipFile(wheel) as packed:
-        packed.extractall(tmp_path)
-    environment = {**os.environ, "PYTHONPATH": str(tmp_path)}
+def test_pickled_actor_classes_of_earlier_releases_can_be_loaded(wheel: Path) -> None:
+    release = unpacked(wheel)
+    environment = {**os.environ, "PYTHONPATH": str(release)}
     for actor in ACTORS:
         command = [sys.executable, "-c", PICKLE, actor]
         sent = subprocess.run(
-            command, cwd=tmp_path, env=environment, capture_output=True, check=True
+            command, cwd=release, env=environment, capture_output=True, check=True
         ).stdout
         name = actor.split(":")[1]
         if wheel.parent.name in ("0.1.0", "0.2.0"):

@@ -17,6 +17,7 @@ import paxos_ray
 from paxos_ray.machines.pickling.fingerprint import fingerprint
 from paxos_ray.machines.pickling.structural_digest import structural_digest
 from paxos_ray.released_names import NAMES
+from tests.released.installed import unpacked
 
 WHEELS = sorted(Path(__file__).parent.glob("*/*.whl"))
 (BEFORE_THE_MOVE,) = Path(__file__).with_name("0.5.0").glob("*.whl")
@@ -71,7 +72,7 @@ def evaluate(wheel: Path, source: str, expression: str, argument: Any = None) ->
     """The value of an expression in a process of an earlier release, which runs `source` first."""
     program = f"""
 import pickle, sys
-sys.path.insert(0, {str(wheel)!r})
+sys.path.insert(0, {str(unpacked(wheel))!r})
 import paxos_ray
 assert paxos_ray.__file__.startswith(sys.path[0])
 argument = pickle.load(sys.stdin.buffer)
