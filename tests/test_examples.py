@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 import ray
 
-pytestmark = pytest.mark.usefixtures("cluster")
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("cluster")]
 
 ROOT = Path(__file__).parents[1]
 LIMIT_S = 180

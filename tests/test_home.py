@@ -46,6 +46,7 @@ def test_the_home_is_switched(arguments: tuple[str, ...], tmp_path: Path) -> Non
     assert environment["PYENV_ROOT"] == str(own / ".pyenv")
 
 
+@pytest.mark.slow
 def test_the_processes_of_ray_have_that_home(cluster: str) -> None:
     home = ray.get(ray.remote(lambda: os.environ["HOME"]).remote())
     assert Path(home).name.startswith("paxos_ray_home_")

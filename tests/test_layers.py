@@ -167,6 +167,7 @@ def imports() -> dict[str, set[str]]:
     return graph(sources)
 
 
+@pytest.mark.slow
 def test_there_are_no_import_cycles(imports: dict[str, set[str]]) -> None:
     assert find_cycle(imports) == []
 
@@ -274,6 +275,7 @@ def test_allowed_imports(source: str, module: str, is_package: bool) -> None:
     assert violations(source, module, is_package) == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("layer", LAYERS[: LAYERS.index("transport")])
 def test_pure_layers_load_without_ray(layer: str) -> None:
     """Indirect imports count, too, above all those of `paxos_ray/__init__.py`."""
@@ -287,6 +289,7 @@ def test_layers_that_never_wait_do_not_load_asyncio(layer: str) -> None:
     assert subprocess.run([sys.executable, "-c", code], cwd=ROOT, check=False).returncode == 0
 
 
+@pytest.mark.slow
 def test_a_handle_loads_without_the_code_that_the_actors_run() -> None:
     """The first call of each new worker waits for these imports. Ray adds the actors' classes."""
     code = "from paxos_ray import Island, Counter; import paxos_ray.coordinator.coordinator"

@@ -22,6 +22,7 @@ COMMANDS = (
 )
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("cluster")
 @pytest.mark.parametrize("program", PROGRAMS, ids=range(1, len(PROGRAMS) + 1))
 def test_each_program_prints_what_its_comments_say(program: str, tmp_path: Path) -> None:

@@ -49,6 +49,7 @@ def test_the_reference_has_each_public_name_once() -> None:
     assert shown == Counter(paxos_ray.__all__)
 
 
+@pytest.mark.slow
 def test_a_method_of_a_handle_is_shown_as_a_method(package: Any) -> None:
     put = package["Map.put"]
     assert [parameter.name for parameter in put.parameters] == [
@@ -112,6 +113,7 @@ def programs(page: str) -> list[str]:
     return re.findall(r"^```python\n(.*?)^```$", text, re.MULTILINE | re.DOTALL)
 
 
+@pytest.mark.slow
 def test_the_first_program_prints_what_it_says(tmp_path: Path) -> None:
     (program,) = programs("index.md")
     ran = subprocess.run(
@@ -120,6 +122,7 @@ def test_the_first_program_prints_what_it_says(tmp_path: Path) -> None:
     assert (ran.returncode, ran.stdout) == (0, "2\n"), ran.stderr
 
 
+@pytest.mark.slow
 def test_the_program_that_checks_a_history_runs(cluster: str) -> None:
     (program,) = programs("how-it-is-tested.md")
     name = f"site-{uuid.uuid4().hex[:8]}"

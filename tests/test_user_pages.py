@@ -73,6 +73,7 @@ def serve(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(ray, "serve", module, raising=False)
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("serve")
 @pytest.mark.parametrize("page", ON_AN_ISLAND)
 def test_examples_on_an_island(page: str, shop: Island, capsys: pytest.CaptureFixture[str]) -> None:
@@ -81,6 +82,7 @@ def test_examples_on_an_island(page: str, shop: Island, capsys: pytest.CaptureFi
         shop.retire(name)
 
 
+@pytest.mark.slow
 def test_getting_started(
     shop: Island, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -91,6 +93,7 @@ def test_getting_started(
     run("getting-started", {"__name__": "page"}, capsys)
 
 
+@pytest.mark.slow
 @pytest.mark.filterwarnings("ignore::paxos_ray.SharedDisk")
 @pytest.mark.parametrize("page", ["backups", "storage"])
 def test_islands_that_come_back(
@@ -107,6 +110,7 @@ def test_islands_that_come_back(
     paxos_ray.attach("shop").shutdown()
 
 
+@pytest.mark.slow
 def test_the_examples_for_testing_an_application(cluster: str, tmp_path: Path) -> None:
     """Write the examples to a test file, and run it with pytest on the Ray cluster that the tests
     share."""

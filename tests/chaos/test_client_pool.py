@@ -14,6 +14,8 @@ from paxos_ray.chaos.random_calls import Load
 from paxos_ray.wire.errors import TimedOut
 from paxos_ray.wire.signing import Credentials, credentials_of
 
+pytestmark = pytest.mark.slow
+
 LOAD = Load("chaos-x", 1, 2, 10.0, 0, 600.0)
 CREDENTIALS = credentials_of("shop", "correct horse battery staple")
 

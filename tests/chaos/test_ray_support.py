@@ -11,6 +11,8 @@ from paxos_ray import TimedOut, start
 from paxos_ray.chaos import ray_support
 from paxos_ray.chaos.ray_support import Ledger, NodeAgents, own_node_id
 
+pytestmark = pytest.mark.slow
+
 SOON_S = 60.0
 
 

@@ -40,7 +40,7 @@ from paxos_ray.wire.messages import READ, WRITE, EventRequest, LogExtract, Relay
 from paxos_ray.wire.reports import Identity, InitialState
 from paxos_ray.wire.settings import Limits, Settings, TargetSize
 
-pytestmark = pytest.mark.usefixtures("cluster")
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("cluster")]
 
 OWNER = "coordinator"
 SOON_S = 60.0

@@ -56,6 +56,7 @@ def test_released_pages_are_freed() -> None:
         assert time.monotonic() < deadline
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("cluster")
 def test_only_processes_of_ray_are_recognised_as_such() -> None:
     """`is_ray_worker` relies on behaviour that Ray does not document."""

@@ -14,7 +14,7 @@ from paxos_ray import Island, launch, replicated
 from paxos_ray.wire.settings import Settings
 from tests.support.soon import SOON_S, until
 
-pytestmark = pytest.mark.usefixtures("cluster")
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("cluster")]
 
 TIMEOUT_S = Settings().timeout_ms / 1000
 

@@ -56,6 +56,7 @@ def unexpected(*_: object) -> Any:
     raise AttributeError("unexpected")
 
 
+@pytest.mark.slow
 def test_copies_work_with_high_descriptors_and_close_them() -> None:
     with crowded(free=100):
         before = open_files()
@@ -64,6 +65,7 @@ def test_copies_work_with_high_descriptors_and_close_them() -> None:
         assert open_files() == before
 
 
+@pytest.mark.slow
 def test_the_process_of_an_object_works_with_high_descriptors() -> None:
     with crowded(free=100):
         pair = Pair(Inventory, "a", each=1)
@@ -74,6 +76,7 @@ def test_the_process_of_an_object_works_with_high_descriptors() -> None:
         assert open_files() == before
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("free", [0, 1, 2])
 def test_a_copy_that_lacks_descriptors_leaks_none(free: int) -> None:
     before = open_files()
@@ -97,6 +100,7 @@ class Slow:
         return sum(range(10_000_000))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("free", [0, 1])
 def test_a_result_whose_files_cannot_be_received_is_an_error(free: int) -> None:
     pair, arguments = Pair(Slow), (pack(((), {})),)
@@ -111,6 +115,7 @@ def test_a_result_whose_files_cannot_be_received_is_an_error(free: int) -> None:
     assert pair.there.deployed("x").pack_state()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("broken", "moves"),
     [("os.fork", False), ("threading.Thread.start", False), ("threading.Thread.start", True)],

@@ -19,6 +19,8 @@ from paxos_ray.wire.settings import Settings, TargetSize
 from tests.citizen.test_fork import no_thread
 from tests.support.soon import SOON_S, until
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.usefixtures("cluster")  # a citizen asks Ray for its node
 def test_an_older_checkpoint_does_not_replace_a_newer_one(

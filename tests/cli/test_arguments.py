@@ -15,6 +15,7 @@ from paxos_ray import Island
 from paxos_ray.cli.commands import islands, recovery
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "arguments",
     [

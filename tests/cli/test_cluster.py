@@ -35,6 +35,7 @@ def test_an_address_without_a_cluster(free_port: int, scheme: str) -> None:
         pass
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("unconnected")
 @pytest.mark.parametrize(
     "arguments",

@@ -18,6 +18,7 @@ URL = "memory://ann:hunter2@host/shop"
 SHOWN = "memory://ann:***@host/shop"
 
 
+@pytest.mark.slow
 @pytest.mark.filterwarnings("ignore::paxos_ray.FewCitizens")
 def test_the_url_of_a_backup_or_archive(
     cluster: str, program: Any, name: str, monkeypatch: pytest.MonkeyPatch

@@ -178,6 +178,7 @@ def test_a_wrong_command_is_found(wrong: str) -> None:
         parse(command)
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("_no_island_is_left")
 @pytest.mark.filterwarnings("ignore::paxos_ray.SharedDisk")
 @pytest.mark.parametrize("page", [page for page in PAGES if any(c.is_run for c in PAGES[page])])

@@ -47,6 +47,7 @@ def same(one: Any, other: Any) -> bool:
     return one == other and repr(type(one)) == repr(type(other)) and encode(one) == encode(other)
 
 
+@pytest.mark.slow
 @settings(deadline=None)
 @given(VALUES)
 def test_an_encoded_value_is_decoded_to_the_same_value(value: Any) -> None:

@@ -26,6 +26,7 @@ def codes(page: str) -> list[int]:
     return [int(code) for code in re.findall(r"^ +(\d+) +\S", listed, re.MULTILINE)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("columns", [80, 60])
 @pytest.mark.parametrize("command", ["", *ON_RAY, *WITHOUT_RAY])
 def test_each_page_fits_the_terminal(
@@ -40,6 +41,7 @@ def test_each_page_fits_the_terminal(
     assert program(*command.split(), "-h") == ran
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("command", [*ON_RAY, *WITHOUT_RAY])
 def test_each_page_lists_the_exit_codes_of_the_command(program: Any, command: str) -> None:
     listed = codes(program(*command.split(), "--help").out)

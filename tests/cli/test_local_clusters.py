@@ -55,6 +55,7 @@ def test_a_process_of_another_user_counts(processes: Path) -> None:
     assert clusters() == {"10.0.0.2:6379": False}
 
 
+@pytest.mark.slow
 def test_the_cluster_of_these_tests(cluster: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """Ray's processes look as expected, in `/proc` and to `ps`."""
     needs_token = clusters()[cluster]

@@ -60,6 +60,7 @@ def test_ctrl_c_while_the_program_is_imported(module: str) -> None:
     assert interrupted(module, ["status"]) == (130, "", "")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("module", ["ray", "ray._raylet"])
 @pytest.mark.parametrize("command", COMMANDS)
 def test_ctrl_c_while_ray_is_imported(module: str, command: str) -> None:
@@ -84,6 +85,7 @@ main({arguments!r})
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "arguments",
     [
@@ -108,6 +110,7 @@ def test_the_authentication_mode_is_set_before_ray_is_imported(arguments: list[s
     assert (ran.stdout, ran.stderr) == ("token", "")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("arguments", [["--help"], ["swarm", "--seeds", "1"], ["swarm", "--json"]])
 def test_output_that_nobody_reads(arguments: list[str]) -> None:
     read, write = os.pipe()
@@ -125,6 +128,7 @@ def test_output_that_is_closed() -> None:
     assert (ran.returncode, ran.stderr) == (0, "")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("arguments", ["--version", "--help", "swarm --seeds 1 --json"])
 def test_a_full_disk_is_reported(arguments: str) -> None:
     with open("/dev/full", "w") as full:
@@ -134,6 +138,7 @@ def test_a_full_disk_is_reported(arguments: str) -> None:
         assert ran.returncode == 6
 
 
+@pytest.mark.slow
 def test_the_log_command_ends_when_its_reader_does(cluster: str, name: str) -> None:
     """This works even if there are no new entries to print."""
     paxos_ray.launch(name, 3, progress=False)
@@ -146,6 +151,7 @@ def test_the_log_command_ends_when_its_reader_does(cluster: str, name: str) -> N
         assert ran.stderr.read() == ""
 
 
+@pytest.mark.slow
 def test_sigterm_ends_a_command_cleanly(cluster: str, name: str) -> None:
     paxos_ray.launch(name, 3, progress=False)
     arguments = ("log", name, "--since", "earliest", "--address", cluster)
@@ -157,6 +163,7 @@ def test_sigterm_ends_a_command_cleanly(cluster: str, name: str) -> None:
         assert ran.stderr.read() == ""
 
 
+@pytest.mark.slow
 def test_shutdown_asks_on_a_terminal(cluster: str, name: str) -> None:
     paxos_ray.launch(name, 3, progress=False)
     for answer, code in (("n", 4), ("", 4), ("y", 0)):

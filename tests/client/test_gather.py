@@ -175,6 +175,7 @@ def test_many_threads_can_wait_for_the_same_responses() -> None:
     assert sorted(result) == list(range(1, 201, 10))
 
 
+@pytest.mark.slow
 def test_responses_of_an_object_under_test_are_finished_at_once() -> None:
     with twice(Inventory, "a", each=1) as stock:
         answers: list[Any] = [stock.add.remote("a"), stock.add.remote("a", 5)]

@@ -17,6 +17,8 @@ from tests.cluster.client import Client
 from tests.cluster.conftest import MUST
 from tests.cluster.nodes import HEAD, Cluster
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def near(nodes: Cluster) -> Client:

@@ -18,6 +18,8 @@ from tests.cluster import work
 from tests.cluster.client import Client
 from tests.cluster.nodes import HEAD, Cluster
 
+pytestmark = pytest.mark.slow
+
 NAME = "healing"
 
 

@@ -13,6 +13,8 @@ from tests.cluster import work
 from tests.cluster.client import Client
 from tests.cluster.nodes import HEAD, Cluster
 
+pytestmark = pytest.mark.slow
+
 NAME = "lines"
 PORTS = (29_000, 29_099)
 SOME_S = 3.0

@@ -11,6 +11,8 @@ from tests.cluster.client import Client
 from tests.cluster.network import address
 from tests.cluster.nodes import HEAD, Cluster
 
+pytestmark = pytest.mark.slow
+
 
 def test_the_driver_runs_each_command(nodes: Cluster, user: Client) -> None:
     """It is called as by a user of the cluster: on the head, from the command line."""

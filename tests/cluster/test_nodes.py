@@ -10,10 +10,14 @@ import time
 from collections.abc import Callable
 from pathlib import Path
 
+import pytest
+
 from tests.cluster import network as networks
 from tests.cluster import work
 from tests.cluster.network import address
 from tests.cluster.nodes import NETWORK, ROOT, Cluster, living_addresses
+
+pytestmark = pytest.mark.slow
 
 SOON_S = 60.0
 

@@ -6,11 +6,15 @@ import json
 import subprocess
 import sys
 
+import pytest
+
 from tests.cluster import work
 from tests.cluster.client import Client
 from tests.cluster.conftest import NODES
 from tests.cluster.network import address
 from tests.cluster.nodes import HEAD, Cluster
+
+pytestmark = pytest.mark.slow
 
 
 def test_citizens_spread_over_nodes_and_zones_with_the_leader_beside_the_coordinator(

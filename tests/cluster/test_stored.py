@@ -2,8 +2,12 @@
 
 from __future__ import annotations
 
+import pytest
+
 from tests.cluster import work
 from tests.cluster.nodes import DISK, HEAD, Cluster
+
+pytestmark = pytest.mark.slow
 
 
 def test_an_island_is_back_after_its_whole_cluster_was_lost(nodes: Cluster, name: str) -> None:

@@ -13,7 +13,7 @@ from paxos_ray.coordinator.relaying.router import Router
 from paxos_ray.machines import encode_pass
 from paxos_ray.wire.settings import Settings, TargetSize
 
-pytestmark = pytest.mark.usefixtures("cluster")  # a relay asks Ray on which node it is
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("cluster")]
 
 
 def test_unanswered_and_new_calls_fail_at_once_when_a_relay_leaves() -> None:

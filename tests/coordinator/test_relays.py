@@ -79,6 +79,7 @@ def test_both_relays_answer_their_clients(perform: Callable[[Play], None]) -> No
     perform(play)
 
 
+@pytest.mark.slow
 def test_a_relay_that_hangs_with_a_pulse_of_the_leader_delays_others_only_briefly(
     perform: Callable[[Play], None],
 ) -> None:
@@ -104,6 +105,7 @@ def test_a_relay_that_hangs_with_a_pulse_of_the_leader_delays_others_only_briefl
     perform(play)
 
 
+@pytest.mark.slow
 def test_a_relay_that_gets_no_answers_from_ray_serves_its_clients(
     perform: Callable[[Play], None], monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -261,6 +263,7 @@ def test_a_relay_has_a_leader_replaced_that_ray_has_given_up(
     perform(play)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("lost", ["b", "c"])
 def test_a_follower_is_replaced_that_ray_has_given_up(
     lost: str, perform: Callable[[Play], None], monkeypatch: pytest.MonkeyPatch

@@ -10,6 +10,8 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 from paxos_ray.core import Citizen, Government, Position
 from tests.core.harness import PING, REPUBLIC, Island, citizen, government
 
@@ -67,6 +69,7 @@ def in_other_process(seed: int, hash_seed: str) -> str:
     return done.stdout.strip()
 
 
+@pytest.mark.slow
 def test_the_same_calls_give_the_same_bytes_in_any_process() -> None:
     local = history(7)
     assert history(8) != local

@@ -17,6 +17,8 @@ from tests.core.state_machine import IslandMachine
 from tests.mutants.catalogue import MUTANTS
 from tests.mutants.mutant import INVALID, bounded
 
+pytestmark = pytest.mark.slow
+
 EXAMPLES = 120
 # The examples depend on which modules are imported. Usually a tenth of this number is enough.
 EXAMPLES_FOR_A_BUG = 600

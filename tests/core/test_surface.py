@@ -12,6 +12,7 @@ from paxos_ray.core.messages import Outcome, Received, Synchronize, Write
 from tests.core.harness import PING, REPUBLIC, TIMEOUT, Island, citizen, cookie_of, government
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
 def test_wakeup_announces_every_pulse_and_nothing_else(seed: int) -> None:
     """If `wakeup` is None or in the future, `outbox` has no pulse. After a tick, and when the

@@ -151,6 +151,7 @@ def test_an_object_under_test() -> None:
     assert alarm.read() == [1_000]
 
 
+@pytest.mark.slow
 @pytest.mark.filterwarnings("ignore::paxos_ray.FewCitizens")
 def test_the_settings_of_an_island(name: str) -> None:
     for setting in ("audit_s", "session_ms", "timeout_s"):

@@ -241,6 +241,7 @@ def test_an_island_with_older_citizens_gets_no_call_with_a_key(
         assert sold.increment() == 1
 
 
+@pytest.mark.slow
 def test_an_object_under_test_honours_keys() -> None:
     with testing.twice(Till) as till:
         assert keyed(till.sell)({"a", "b", "c"}).number == 1

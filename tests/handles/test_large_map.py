@@ -18,6 +18,8 @@ from paxos_ray import Island, LargeMap, StorageError, ValueLost
 from paxos_ray.wire import large_values
 from tests.support.soon import await_status, is_whole, until
 
+pytestmark = pytest.mark.slow
+
 LIMIT_S = 120.0
 LAST = 2_500_000
 

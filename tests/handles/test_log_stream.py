@@ -27,7 +27,7 @@ from paxos_ray import (
 )
 from tests.support.soon import SOON_S, await_status, is_whole
 
-pytestmark = pytest.mark.usefixtures("cluster")
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("cluster")]
 
 
 @pytest.fixture(scope="module")

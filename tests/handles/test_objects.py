@@ -199,6 +199,7 @@ def test_a_handle_can_be_passed_to_tasks(island: Island, name: str) -> None:
     assert stock.left("a") == 0
 
 
+@pytest.mark.slow
 def test_each_call_is_applied_once_though_the_leader_is_killed(island: Island, name: str) -> None:
     status = await_status(island, is_whole)
     stock = island.deploy(name, Inventory, "a", each=2_000)
@@ -236,6 +237,7 @@ def audited(cluster: str) -> Iterator[Island]:
     island.shutdown()
 
 
+@pytest.mark.slow
 def test_a_citizen_that_diverges_is_reported_and_replaced(audited: Island) -> None:
     forked = audited.deploy("forked", Forked)
     counter = audited.counter("beside")
@@ -257,6 +259,7 @@ def test_a_citizen_that_diverges_is_reported_and_replaced(audited: Island) -> No
     agree(audited)
 
 
+@pytest.mark.slow
 def test_if_no_majority_agrees_the_leaders_copy_wins(audited: Island) -> None:
     forked = audited.deploy("forked", Forked)
     forked.grow(0.5, timeout_s=SOON_S)  # from now on it has a journal, which newcomers repeat
@@ -279,6 +282,7 @@ def test_if_no_majority_agrees_the_leaders_copy_wins(audited: Island) -> None:
     assert forked.last_seen(timeout_s=SOON_S) == acknowledged
 
 
+@pytest.mark.slow
 def test_a_new_citizen_gets_a_large_object_though_the_sender_dies(name: str) -> None:
     island = launch(f"large-{name[:8]}", citizens=5, audit_s=1.0)
     try:

@@ -50,6 +50,7 @@ def test_the_partitions_of_a_dead_process_go_to_the_others(shop: testing.LocalIs
     lost.close()
 
 
+@pytest.mark.slow
 def test_no_partition_is_ever_worked_on_twice(shop: testing.LocalIsland) -> None:
     busy: dict[int, int] = {}
     highest: dict[int, int] = {}

@@ -15,7 +15,7 @@ from paxos_ray import Island, TimedOut, launch
 from paxos_ray.client import live_iterator as feed
 from tests.support.soon import SOON_S
 
-pytestmark = pytest.mark.usefixtures("cluster")
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("cluster")]
 
 
 @pytest.fixture(autouse=True)

@@ -387,6 +387,7 @@ def test_a_value_that_was_removed_is_in_the_error(local: LocalIsland) -> None:
     assert pickle.loads(pickle.dumps(unreadable.value)).stored == {"number": 1}
 
 
+@pytest.mark.slow
 @pytest.mark.filterwarnings("ignore::paxos_ray.FewCitizens")
 def test_a_handle_keeps_its_type_in_a_task(name: str) -> None:
     @dataclass

@@ -198,6 +198,7 @@ def publish_all(ticker: Any, calls: int) -> None:
         ticker.announce.remote("remote", 2).result(SOON_S)
 
 
+@pytest.mark.slow
 def test_each_event_arrives_once_and_in_order_though_citizens_are_killed(name: str) -> None:
     """While others write, the leader is killed, then the citizen that sends the events and the
     coordinator. Then the citizen that sends the events is stopped. New citizens hold no earlier
@@ -241,6 +242,7 @@ def test_each_event_arrives_once_and_in_order_though_citizens_are_killed(name: s
         assert next_events(again, 480) == events
 
 
+@pytest.mark.slow
 def test_a_slow_watch_raises_after_all_events_before_the_gap(name: str) -> None:
     limits = Limits(event_bytes=20_000)
     island = launch(name, limits=limits, audit_s=0)

@@ -19,6 +19,7 @@ from tests.machines.users import Inventory
 from tests.support.soon import await_status
 
 pytestmark = [
+    pytest.mark.slow,
     pytest.mark.usefixtures("cluster"),
     pytest.mark.filterwarnings("ignore::paxos_ray.FewCitizens"),
     pytest.mark.filterwarnings("ignore::paxos_ray.SharedDisk"),

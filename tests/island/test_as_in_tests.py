@@ -10,6 +10,8 @@ import pytest
 from paxos_ray import Island, launch
 from tests.testing.both import PROGRAMS
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(scope="module")
 def island(cluster: str) -> Iterator[Island]:

@@ -22,6 +22,7 @@ from tests.machines.users import Inventory
 from tests.support.soon import PAUSE_S, SOON_S
 
 pytestmark = [
+    pytest.mark.slow,
     pytest.mark.usefixtures("cluster"),
     pytest.mark.filterwarnings("ignore::paxos_ray.SharedDisk"),
     pytest.mark.filterwarnings("ignore::paxos_ray.FewCitizens"),

@@ -26,17 +26,20 @@ def island(cluster: str) -> Iterator[Island]:
     island.shutdown()
 
 
+@pytest.mark.slow
 def test_an_unknown_island(cluster: str) -> None:
     with pytest.raises(paxos_ray.UnknownIsland, match="no island named 'atlantis'"):
         attach("atlantis")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["", 7, None])
 def test_an_invalid_counter_name(island: Island, name: Any) -> None:
     with pytest.raises(paxos_ray.InvalidArgument):
         island.counter(name)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("n", [True, 1.0, "1", None, [1]])
 def test_an_increment_by_something_other_than_an_integer(island: Island, n: Any) -> None:
     counter = island.counter("strict")
@@ -46,6 +49,7 @@ def test_an_increment_by_something_other_than_an_integer(island: Island, n: Any)
     assert counter.value(timeout_s=SOON_S) == before
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("arguments", [(True, 1), (0, 1.0), ("0", 1), (0, None)])
 def test_a_compare_and_set_with_other_values_than_integers(island: Island, arguments: Any) -> None:
     counter = island.counter("strict")
@@ -55,6 +59,7 @@ def test_a_compare_and_set_with_other_values_than_integers(island: Island, argum
     assert counter.value(timeout_s=SOON_S) == before
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("timeout_s", ["5", -1, float("nan"), True])
 def test_a_call_with_an_invalid_timeout_is_not_made(island: Island, timeout_s: Any) -> None:
     counter = island.counter("kept")
@@ -67,6 +72,7 @@ def test_a_call_with_an_invalid_timeout_is_not_made(island: Island, timeout_s: A
     assert counter.value(timeout_s=SOON_S) == before
 
 
+@pytest.mark.slow
 def test_a_second_launch_of_a_name(island: Island) -> None:
     before = island.counter("kept").increment(1, timeout_s=SOON_S)
     with pytest.raises(paxos_ray.NameTaken, match=re.escape(repr(island.name))):
@@ -74,6 +80,7 @@ def test_a_second_launch_of_a_name(island: Island) -> None:
     assert island.counter("kept").value(timeout_s=SOON_S) == before
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("citizens", [0, -1, 2.0, "3", True, None])
 def test_an_invalid_number_of_citizens(island: Island, citizens: Any) -> None:
     with pytest.raises(paxos_ray.InvalidArgument, match="whole number"):
@@ -84,18 +91,21 @@ def test_an_invalid_number_of_citizens(island: Island, citizens: Any) -> None:
     assert "nobody" not in islands()
 
 
+@pytest.mark.slow
 def test_a_parliament_below_its_floor(island: Island) -> None:
     with pytest.raises(paxos_ray.NotEnoughCitizens, match="always keeps at least 3"):
         island.scale(2)
     assert island.status().population == 3
 
 
+@pytest.mark.slow
 def test_more_citizens_than_the_cluster_has_cpus_for(cluster: str) -> None:
     with pytest.raises(paxos_ray.ClusterTooSmall, match="3 citizens with 1000 CPUs"):
         launch("giants", 3, num_cpus=1000)
     assert "giants" not in islands()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "settings",
     [
@@ -113,18 +123,21 @@ def test_settings_that_make_no_sense(cluster: str, settings: dict[str, Any]) -> 
     assert "nonsense" not in islands()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["", "a/b", 7, None])
 def test_an_invalid_island_name(cluster: str, name: Any) -> None:
     with pytest.raises(paxos_ray.InvalidArgument):
         launch(name)
 
 
+@pytest.mark.slow
 def test_a_launch_that_takes_too_long_leaves_nothing_behind(cluster: str) -> None:
     with pytest.raises(paxos_ray.TimedOut, match="'hasty'"):
         launch("hasty", timeout_s=0.01)
     assert "hasty" not in islands()
 
 
+@pytest.mark.slow
 def test_launching_a_single_citizen_emits_a_warning(name: str) -> None:
     with pytest.warns(paxos_ray.FewCitizens, match="one death can lose data"):
         island = launch(name, 1)
@@ -135,6 +148,7 @@ def test_launching_a_single_citizen_emits_a_warning(name: str) -> None:
     assert counter.value(timeout_s=SOON_S) == 5_000
 
 
+@pytest.mark.slow
 def test_calls_after_shutdown(name: str) -> None:
     island = launch(name)
     counter = island.counter("late")
@@ -155,6 +169,7 @@ def test_calls_after_shutdown(name: str) -> None:
         attach(name)
 
 
+@pytest.mark.slow
 def test_ray_that_is_not_initialised() -> None:
     program = (
         "import paxos_ray\n"
@@ -172,6 +187,7 @@ def test_ray_that_is_not_initialised() -> None:
     assert done.stdout.count("call ray.init()") == 3
 
 
+@pytest.mark.slow
 def test_ray_that_was_shut_down(cluster: str, island: Island) -> None:
     """Calls after `ray.shutdown()` do not make Ray start a cluster, in any thread."""
     program = (
@@ -226,6 +242,7 @@ def test_an_invalid_timeout(timeout_s: Any) -> None:
             call()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("timeout_s", [float("inf"), 10**400])
 def test_an_unlimited_timeout(island: Island, timeout_s: float) -> None:
     assert island.government(timeout_s) == island.settled(timeout_s).government
@@ -253,6 +270,7 @@ def test_every_error_is_a_paxos_error() -> None:
         assert issubclass(each, paxos_ray.PaxosError | UserWarning), each
 
 
+@pytest.mark.slow
 def test_a_session_that_expired(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
     counter = launch(name).counter("late")
     counter.increment(1, timeout_s=SOON_S)

@@ -28,7 +28,7 @@ from paxos_ray.simulation import HistoryRecorder
 from tests.support.soon import SOON_S, until
 from tests.support.witness import Witness
 
-pytestmark = pytest.mark.usefixtures("cluster")
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("cluster")]
 
 SESSION_MS = 8_000
 FOR_EVER_MS = 10**9

@@ -16,7 +16,7 @@ import ray
 from paxos_ray import Island, launch
 from tests.support.soon import await_status, is_whole
 
-pytestmark = pytest.mark.usefixtures("cluster")
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("cluster")]
 
 SOON_S = 90.0
 CLIENTS, ROUNDS = 4, 15

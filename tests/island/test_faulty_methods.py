@@ -17,6 +17,8 @@ from paxos_ray import Island, NestedCall, launch
 from tests.machines.classes.test_wall_clock import Orders
 from tests.support.soon import SOON_S, await_status, is_whole
 
+pytestmark = pytest.mark.slow
+
 LARGE = 2 << 20
 
 

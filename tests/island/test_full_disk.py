@@ -13,6 +13,8 @@ import pytest
 from paxos_ray import StorageError, TimedOut, launch, restore
 from tests.support.soon import SOON_S, await_status
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def disk(tmp_path: Path) -> Iterator[Path]:

@@ -11,9 +11,10 @@ from paxos_ray import StorageError, erase, launch, restore, stored_islands
 from paxos_ray.coordinator.membership import placement, stored_files
 from paxos_ray.wire.reports import Node
 
-pytestmark = pytest.mark.filterwarnings(
-    "ignore::paxos_ray.FewCitizens", "ignore::paxos_ray.SharedDisk"
-)
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.filterwarnings("ignore::paxos_ray.FewCitizens", "ignore::paxos_ray.SharedDisk"),
+]
 
 HEAD = Node("0" * 56, "head", "", cpus=0.0)
 

@@ -10,11 +10,14 @@ from collections.abc import Callable
 from random import Random
 from typing import Any
 
+import pytest
 import ray
 
 from paxos_ray import Island, OutcomeUnknown, TimedOut, attach, launch
 from paxos_ray.simulation import HistoryRecorder, Operation, check
 from tests.support.soon import PAUSE_S, SOON_S
+
+pytestmark = pytest.mark.slow
 
 COUNTERS = ("left", "right")
 

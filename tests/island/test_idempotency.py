@@ -14,9 +14,10 @@ import paxos_ray
 from paxos_ray import Island, launch, restore
 from tests.support.soon import SOON_S, await_status, is_whole
 
-pytestmark = pytest.mark.filterwarnings(
-    "ignore::paxos_ray.SharedDisk", "ignore::paxos_ray.NotStored"
-)
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.filterwarnings("ignore::paxos_ray.SharedDisk", "ignore::paxos_ray.NotStored"),
+]
 
 
 def test_a_retried_task_counts_once_whatever_happens_to_the_island(

@@ -147,6 +147,7 @@ def test_handles_are_pickled_by_name(island: Island) -> None:
     assert pickle.loads(pickle.dumps(island)).name == island.name
 
 
+@pytest.mark.slow
 def test_islands_do_not_share_counters(island: Island, name: str) -> None:
     other = launch(name)
     shared = counter_name()
@@ -160,6 +161,7 @@ def test_islands_do_not_share_counters(island: Island, name: str) -> None:
     assert island.counter(shared).value(timeout_s=SOON_S) == 1
 
 
+@pytest.mark.slow
 def test_an_island_outlives_the_driver_that_launched_it(cluster: str, name: str) -> None:
     program = (
         "import ray, paxos_ray, sys\n"
@@ -174,6 +176,7 @@ def test_an_island_outlives_the_driver_that_launched_it(cluster: str, name: str)
     assert counter.increment(1, timeout_s=SOON_S) == 6
 
 
+@pytest.mark.slow
 def test_nothing_is_left_of_an_island_that_was_shut_down(name: str) -> None:
     island = launch(name)
     pids = [citizen.pid for citizen in island.status().citizens]

@@ -10,6 +10,8 @@ import pytest
 from paxos_ray import EventsGone, Island, Limits, TooLarge, launch
 from tests.support.soon import SOON_S
 
+pytestmark = pytest.mark.slow
+
 KEYS = 1_500  # more than fit into one answer
 
 

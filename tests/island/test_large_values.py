@@ -17,7 +17,7 @@ from tests.island.test_full_disk import disk as disk
 from tests.support.damage import flip
 from tests.support.soon import SOON_S, await_status, until
 
-pytestmark = pytest.mark.filterwarnings("ignore::paxos_ray.SharedDisk")
+pytestmark = [pytest.mark.slow, pytest.mark.filterwarnings("ignore::paxos_ray.SharedDisk")]
 
 
 @pytest.fixture

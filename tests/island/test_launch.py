@@ -29,7 +29,7 @@ from paxos_ray.wire.settings import COORDINATOR, namespace
 from tests.island.test_recovery import await_lost, kill_but
 from tests.support.soon import SOON_S
 
-pytestmark = pytest.mark.usefixtures("cluster")
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("cluster")]
 
 
 def get(name: str, **settings: Any) -> Island:

@@ -18,7 +18,7 @@ from paxos_ray.transport.ray_calls import actors_of
 from paxos_ray.wire.settings import CITIZEN
 from tests.support.soon import until
 
-pytestmark = pytest.mark.usefixtures("cluster")
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("cluster")]
 
 SOON_S = 60.0
 

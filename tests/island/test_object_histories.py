@@ -44,7 +44,7 @@ from paxos_ray.simulation.workloads.random_calls import (
 from tests.support.soon import PAUSE_S, await_status, is_whole
 from tests.support.witness import Log, Witness, judge, refuses_what_is_planted
 
-pytestmark = pytest.mark.usefixtures("cluster")
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("cluster")]
 
 SOON_S = 90.0
 CLIENTS = 4

@@ -15,7 +15,7 @@ from paxos_ray import InvalidArgument, Island, IslandStatus, Limits, Overloaded,
 from paxos_ray.client.flow_control import CALL_BYTES
 from tests.support.soon import await_status
 
-pytestmark = pytest.mark.usefixtures("cluster")
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("cluster")]
 
 SOON_S = 60.0
 CALLS = 20

@@ -19,7 +19,7 @@ from tests.island.test_recovery import await_lost, citizens
 from tests.support.soon import SOON_S, until
 from tests.support.witness import Witness
 
-pytestmark = pytest.mark.usefixtures("cluster")
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("cluster")]
 
 SESSION_MS = 8_000
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 import ray
 from ray.util import get_current_placement_group, placement_group, remove_placement_group
 from ray.util.scheduling_strategies import PlacementGroupSchedulingStrategy
@@ -9,6 +10,8 @@ from ray.util.scheduling_strategies import PlacementGroupSchedulingStrategy
 import paxos_ray
 from paxos_ray.island.ray_cluster import start
 from tests.support.soon import SOON_S
+
+pytestmark = pytest.mark.slow
 
 
 def in_group() -> bool:

@@ -124,6 +124,7 @@ def test_commands_read_paths_as_the_api_does(home: Path) -> None:
     assert not os.listdir()
 
 
+@pytest.mark.slow
 def test_large_values_are_restored_through_a_link(name: str, tmp_path: Path) -> None:
     island, value = paxos_ray.launch(name), os.urandom(2 << 20)
     island.large_map("models").put("a", value)

@@ -4,11 +4,14 @@ from __future__ import annotations
 
 import os
 
+import pytest
 import ray
 
 from paxos_ray import launch
 from paxos_ray.transport.ray_calls import actors_of
 from tests.support.soon import until
+
+pytestmark = pytest.mark.slow
 
 
 def nicenesses(name):

@@ -16,6 +16,8 @@ import ray
 
 from paxos_ray import Island, Lock, attach, launch
 
+pytestmark = pytest.mark.slow
+
 ROOT = Path(__file__).resolve().parents[2]
 SOON_S = 60.0
 LONG_MS = 10**8

@@ -11,7 +11,11 @@ import sys
 import venv
 from pathlib import Path
 
+import pytest
+
 import paxos_ray
+
+pytestmark = [pytest.mark.slow, pytest.mark.ray]
 
 SUPPORT = Path(__file__).parents[1] / "support"
 

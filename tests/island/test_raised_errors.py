@@ -7,7 +7,11 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 import paxos_ray
+
+pytestmark = pytest.mark.slow
 
 SHOP = '''
 import sys

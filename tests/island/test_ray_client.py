@@ -13,6 +13,8 @@ import pytest
 
 from tests.support.soon import SOON_S, until
 
+pytestmark = pytest.mark.slow
+
 HOST = "127.0.0.1"
 PROGRAM = Path(__file__).with_name("ray_client_program.py")
 

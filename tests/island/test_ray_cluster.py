@@ -7,8 +7,11 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
 import ray
 from packaging.version import Version
+
+pytestmark = pytest.mark.slow
 
 CONNECT = """
 import sys

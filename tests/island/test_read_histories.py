@@ -9,11 +9,14 @@ import time
 from random import Random
 from typing import Any
 
+import pytest
 import ray
 
 from paxos_ray import Island, attach, launch
 from paxos_ray.simulation import HistoryRecorder, Operation, check_sessions
 from tests.support.soon import PAUSE_S, SOON_S
+
+pytestmark = pytest.mark.slow
 
 WRITES = ("increment",)
 EVENTUAL = "eventual"

@@ -16,7 +16,7 @@ import paxos_ray
 from paxos_ray import InvalidArgument, Island, NoQuorum, launch
 from tests.support.soon import SOON_S, await_status, is_whole
 
-pytestmark = pytest.mark.usefixtures("cluster")
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("cluster")]
 
 
 @paxos_ray.replicated

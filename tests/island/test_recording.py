@@ -24,7 +24,7 @@ from paxos_ray.wire.settings import Settings, TargetSize
 from tests.island.test_survival import Load, kill
 from tests.support.soon import await_status, is_whole
 
-pytestmark = pytest.mark.usefixtures("cluster")
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("cluster")]
 
 FIRST = 1
 """How many entries a founder writes by itself: one, which raises the feature level."""

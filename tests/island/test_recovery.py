@@ -36,7 +36,7 @@ from paxos_ray.wire.signing import NO_SECRET
 from tests.island.test_survival import kill
 from tests.support.soon import SOON_S, await_status, is_whole, until
 
-pytestmark = pytest.mark.usefixtures("cluster")
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("cluster")]
 
 
 def citizens(island: Island) -> dict[str, int]:

@@ -13,6 +13,8 @@ from paxos_ray import FewCitizens, NotEnoughCitizens, launch
 from paxos_ray.machines import FIRST
 from tests.support.soon import SOON_S
 
+pytestmark = pytest.mark.slow
+
 
 def test_all_citizens_are_renewed_once_there_are_enough_and_nothing_is_lost(name: str) -> None:
     with pytest.warns(FewCitizens):

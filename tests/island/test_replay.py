@@ -25,6 +25,7 @@ from tests.support.crash import crash
 from tests.support.soon import until
 
 pytestmark = [
+    pytest.mark.slow,
     pytest.mark.filterwarnings("ignore::paxos_ray.SharedDisk"),
     pytest.mark.filterwarnings("ignore::paxos_ray.FewCitizens"),
 ]

@@ -42,6 +42,7 @@ from tests.support.crash import crash
 from tests.support.soon import SOON_S, await_status, is_whole, until
 
 pytestmark = [
+    pytest.mark.slow,
     pytest.mark.usefixtures("cluster"),
     pytest.mark.filterwarnings("ignore::paxos_ray.SharedDisk"),
     pytest.mark.filterwarnings("ignore::paxos_ray.FewCitizens"),

@@ -18,7 +18,7 @@ from paxos_ray.wire.signing import Credentials
 from tests.island.test_recovery import await_lost, kill_but
 from tests.support.soon import SOON_S
 
-pytestmark = pytest.mark.usefixtures("cluster")
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("cluster")]
 
 SECRET = "correct horse battery staple"
 

@@ -34,7 +34,7 @@ from paxos_ray.wire.settings import CITIZEN, COORDINATOR, DEPUTY, namespace
 from paxos_ray.wire.signing import NO_SECRET, SECRET_VARIABLE, Credentials, credentials_of
 from tests.support.soon import await_status, is_whole, until
 
-pytestmark = pytest.mark.usefixtures("cluster")
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("cluster")]
 
 SOON_S = 60.0
 SECRET = "correct horse battery staple"

@@ -75,6 +75,7 @@ def test_the_status_is_not_shaped_if_voters_have_not_answered() -> None:
     assert not status.shaped and "a does not answer" in status.underway
 
 
+@pytest.mark.slow
 def test_an_island_is_not_shaped_while_a_killed_citizen_has_a_vote(name: str) -> None:
     island = launch(name)
     killed = island.status(timeout_s=SOON_S).leader

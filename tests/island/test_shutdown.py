@@ -141,6 +141,7 @@ def test_an_island_s_own_actors_are_killed_and_no_others(
         assert len(cluster.of("second")) == (4 if happens is replaces else 0), at
 
 
+@pytest.mark.slow
 def test_the_names_are_free_afterwards(cluster: Cluster) -> None:
     """Ray may still list an actor that it does not find any more."""
     first = cluster.launch("first")
@@ -149,6 +150,7 @@ def test_the_names_are_free_afterwards(cluster: Cluster) -> None:
     assert names("rome") == []
 
 
+@pytest.mark.slow
 def test_an_island_that_was_already_replaced_counts_as_shut_down(cluster: Cluster) -> None:
     first = cluster.launch("first")
     replaces(cluster)
@@ -156,6 +158,7 @@ def test_an_island_that_was_already_replaced_counts_as_shut_down(cluster: Cluste
     assert len(cluster.of("second")) == 4
 
 
+@pytest.mark.slow
 def test_actors_without_a_coordinator_are_recognised_by_their_cluster_id(cluster: Cluster) -> None:
     first = cluster.launch("first")
     cluster.of("first")[0].dead = True
@@ -167,6 +170,7 @@ def test_actors_without_a_coordinator_are_recognised_by_their_cluster_id(cluster
     assert len(cluster.of("second")) == 3
 
 
+@pytest.mark.slow
 def test_an_island_is_shut_down_after_a_recovery_too(cluster: Cluster) -> None:
     first = cluster.launch("first")
     cluster.end("first")
@@ -175,6 +179,7 @@ def test_an_island_is_shut_down_after_a_recovery_too(cluster: Cluster) -> None:
     assert not cluster.of("first+1-x")
 
 
+@pytest.mark.slow
 def test_an_island_whose_actors_hang_can_be_shut_down(cluster: Cluster) -> None:
     first = cluster.launch("first")
     for each in cluster.of("first"):
@@ -183,6 +188,7 @@ def test_an_island_whose_actors_hang_can_be_shut_down(cluster: Cluster) -> None:
     assert not cluster.of("first")
 
 
+@pytest.mark.slow
 def test_the_error_names_actors_that_do_not_answer(cluster: Cluster) -> None:
     first = cluster.launch("first")
     for each in cluster.of("first"):
@@ -192,6 +198,7 @@ def test_the_error_names_actors_that_do_not_answer(cluster: Cluster) -> None:
         kill_actors("rome", first, 0.0)
 
 
+@pytest.mark.slow
 def test_the_coordinator_is_killed_before_the_actors_that_it_would_replace(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:

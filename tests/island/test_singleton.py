@@ -17,7 +17,7 @@ from paxos_ray import InvalidArgument, Island, NestedObjectRef, launch
 from paxos_ray.transport.ray_calls import find_named
 from tests.support.soon import SOON_S, until
 
-pytestmark = pytest.mark.usefixtures("cluster")
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("cluster")]
 
 
 class Scheduler:

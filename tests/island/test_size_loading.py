@@ -7,8 +7,12 @@ import time
 from pathlib import Path
 from typing import Any
 
+import pytest
+
 from paxos_ray import launch, replicated
 from paxos_ray.wire.settings import Settings
+
+pytestmark = pytest.mark.slow
 
 LOADS_S = Settings().timeout_ms / 1000 + 1.5
 """Longer than a citizen may be silent before it is assumed lost."""

@@ -315,6 +315,7 @@ def test_clients_contend_for_a_lock(island: Island, name: str) -> None:
     ray.kill(other)
 
 
+@pytest.mark.slow
 def test_each_call_counts_once_though_the_leader_is_killed(name: str) -> None:
     """Some of the objects are created while the leader dies."""
     island = launch(f"killed-{name[:8]}")

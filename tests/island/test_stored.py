@@ -101,6 +101,7 @@ def test_nothing_is_lost_when_all_processes_end(
     assert len(files(tmp_path, name)) == 3
 
 
+@pytest.mark.slow
 def test_a_leader_that_loses_its_file_is_replaced(name: str, tmp_path: Path) -> None:
     island = launch(name, storage=tmp_path)
     counter, leader = island.counter("visits"), island.settled(SOON_S).leader
@@ -117,6 +118,7 @@ def ids_of(status: IslandStatus) -> list[str]:
     return [citizen.id for citizen in status.citizens]
 
 
+@pytest.mark.slow
 def test_files_that_are_lost_are_named_and_given_up_by_consent(name: str, tmp_path: Path) -> None:
     island = launch(name, storage=tmp_path)
     island.counter("visits").increment(5)
@@ -149,6 +151,7 @@ def is_free(path: Path) -> bool:
     return True
 
 
+@pytest.mark.slow
 def test_objects_of_classes_are_stored_so_that_another_python_can_read_them(
     name: str, tmp_path: Path
 ) -> None:
@@ -174,6 +177,7 @@ def test_objects_of_classes_are_stored_so_that_another_python_can_read_them(
     island.shutdown()
 
 
+@pytest.mark.slow
 def test_damage_that_only_the_citizen_finds_is_named(name: str, tmp_path: Path, caplog) -> None:
     island = launch(name, storage=tmp_path)
     island.counter("visits").increment(5)

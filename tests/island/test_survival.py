@@ -107,6 +107,7 @@ def test_the_leader_is_killed_again_and_again(island: Island, counter: Counter) 
     agree(island, 3)
 
 
+@pytest.mark.slow
 def test_timers_call_once_though_the_leader_is_killed(island: Island) -> None:
     name, asked = uuid.uuid4().hex, range(0, 3_000, 20)
     reminders = island.deploy(name, Reminders)
@@ -137,6 +138,7 @@ def test_the_coordinator_is_killed(island: Island, counter: Counter) -> None:
     agree(island, 3)
 
 
+@pytest.mark.slow
 def test_leader_and_coordinator_are_killed_at_once(island: Island, counter: Counter) -> None:
     with Load(counter).under_way() as load:
         status = await_status(island, is_whole)
@@ -146,6 +148,7 @@ def test_leader_and_coordinator_are_killed_at_once(island: Island, counter: Coun
     agree(island, 3)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seat", ["majority", "minority"])
 def test_a_dead_citizen_is_replaced_automatically(
     island: Island, counter: Counter, seat: str
@@ -163,6 +166,7 @@ def test_a_dead_citizen_is_replaced_automatically(
     agree(island, 3)
 
 
+@pytest.mark.slow
 def test_the_leader_is_killed_while_it_grows(island: Island, counter: Counter) -> None:
     with Load(counter).under_way() as load:
         growing = threading.Thread(target=island.scale, args=(5,))
@@ -176,6 +180,7 @@ def test_the_leader_is_killed_while_it_grows(island: Island, counter: Counter) -
     island.scale(3)
 
 
+@pytest.mark.slow
 def test_a_leader_that_hangs_is_replaced(island: Island, counter: Counter) -> None:
     counter.increment(1, timeout_s=SOON_S)
     pid = island.status().leader_pid
@@ -193,6 +198,7 @@ def test_a_leader_that_hangs_is_replaced(island: Island, counter: Counter) -> No
     agree(island, 3)
 
 
+@pytest.mark.slow
 def test_the_latest_target_size_counts(island: Island) -> None:
     errors: list[Exception] = []
 

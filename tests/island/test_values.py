@@ -16,6 +16,8 @@ import pytest
 from paxos_ray import InvalidArguments, Island, UpgradeNeeded, attach, launch
 from paxos_ray.machines import FIRST
 
+pytestmark = pytest.mark.slow
+
 SOON_S = 60.0
 TOKYO = datetime(2026, 1, 1, 12, tzinfo=ZoneInfo("Asia/Tokyo"))
 ORDER = {"at": TOKYO, "price": Decimal("1.10"), "id": uuid.UUID(int=1)}

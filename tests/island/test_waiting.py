@@ -19,7 +19,7 @@ import paxos_ray
 from paxos_ray import Island, NotHeld, TimedOut, launch
 from tests.support.soon import SOON_S, await_status, is_whole, until
 
-pytestmark = pytest.mark.usefixtures("cluster")
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("cluster")]
 
 
 @pytest.fixture(scope="module")

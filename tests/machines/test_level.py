@@ -188,6 +188,7 @@ def test_digests_of_a_map_are_those_of_the_release_that_added_the_level() -> Non
     assert replica.digests() == run_steps(replica.digesting()) == DIGESTS_AT_2
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("level", range(FIRST, LEVEL + 1))
 def test_a_snapshot_of_any_level_restores_the_same_state(level: int) -> None:
     story, newcomer = OfAMap(level), Replica()

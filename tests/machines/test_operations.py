@@ -42,6 +42,7 @@ plain = st.recursive(
 operations = st.lists(st.tuples(st.text(), st.text(), st.lists(plain).map(tuple)), max_size=8)
 
 
+@pytest.mark.slow
 @settings(max_examples=40, deadline=None)
 @given(operations, st.integers(1, 10**20), st.integers(0, 10**20))
 def test_a_batch_is_decoded_as_it_was_encoded(ops: list, first: int, back: int) -> None:

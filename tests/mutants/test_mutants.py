@@ -25,6 +25,7 @@ def test_the_table_is_what_was_measured() -> None:
     assert len(BY_SEED) >= 25
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", BY_SEED)
 def test_a_mutant_is_caught(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
     planted, seed = MUTANTS[name], FOUND[name].seed

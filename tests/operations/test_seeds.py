@@ -8,6 +8,8 @@ import pytest
 
 from tests.operations.run import run
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.usefixtures("cluster")
 @pytest.mark.parametrize("seed", [1, 2])

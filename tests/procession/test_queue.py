@@ -136,6 +136,7 @@ def test_a_long_queue_is_freed(long: Any) -> None:
     assert last() is None
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("copy_of", [copy.deepcopy, lambda each: pickle.loads(pickle.dumps(each))])
 def test_a_long_queue_is_copied(long: Any, copy_of: Callable[[Any], Any]) -> None:
     _, one, other = long

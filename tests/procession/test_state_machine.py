@@ -38,6 +38,8 @@ from paxos_ray.procession import (
     Walk,
 )
 
+pytestmark = pytest.mark.slow
+
 PLACE = st.integers(0, 5)
 
 

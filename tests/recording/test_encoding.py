@@ -152,6 +152,7 @@ def round_trip(value: object) -> Any:
     return decoded
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", every_type, ids=lambda kind: kind.__name__)
 def test_each_type_is_read_back(kind: type) -> None:
     @settings(deadline=None, max_examples=25)
@@ -299,6 +300,7 @@ def test_receipts_and_outcomes_are_short() -> None:
     ]  # fmt: skip
 
 
+@pytest.mark.slow
 def test_the_text_is_the_same_in_any_process() -> None:
     code = (
         "from tests.recording.test_encoding import *\n"

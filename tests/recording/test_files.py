@@ -396,6 +396,7 @@ def test_forged_options_are_refused(record: Path, options: bytes) -> None:
 # -- recording changes nothing ---------------------------------------------------------------
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(8))
 def test_recording_does_not_change_a_schedule(tmp_path: Path, seed: int) -> None:
     """And each record replays."""

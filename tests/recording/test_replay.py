@@ -35,6 +35,7 @@ def differences(directory: Path) -> list[Difference]:
     return [replayed.difference for replayed in replays if replayed.difference is not None]
 
 
+@pytest.mark.slow
 def test_every_record_replays(recorded: Path) -> None:
     assert len(records(recorded)) > 3 * len(SEEDS)
     assert differences(recorded) == []
@@ -55,6 +56,7 @@ def other_process(hash_seed: str, *arguments: object) -> str:
     return ran.stdout
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("hash_seed", ["1", "31337"])
 def test_another_process_replays_the_same(recorded: Path, hash_seed: str) -> None:
     content = json.loads(
@@ -104,6 +106,7 @@ def only_difference(path: Path) -> Difference:
     return difference
 
 
+@pytest.mark.slow
 def test_another_seed_is_found(recorded: Path) -> None:
     """The seed determines when a candidate tries again."""
 
@@ -150,6 +153,7 @@ def planted_rules() -> dict[str, Callable[[pytest.MonkeyPatch], None]]:
     return {"nobody stands": nobody_stands, "no promise": no_promise, "asserts": asserts}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", planted_rules())
 def test_a_changed_rule_is_found(
     recorded: Path, monkeypatch: pytest.MonkeyPatch, name: str

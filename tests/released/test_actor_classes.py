@@ -19,6 +19,8 @@ from paxos_ray.coordinator.coordinator import CoordinatorActor
 from paxos_ray.transport.ray_calls import as_remote
 from tests.released.installed import unpacked
 
+pytestmark = pytest.mark.slow
+
 WHEELS = [
     path for path in sorted(Path(__file__).parent.glob("*/*.whl")) if path.parent.name >= "0.3"
 ]

@@ -14,6 +14,8 @@ import pytest
 
 from tests.released.installed import unpacked
 
+pytestmark = pytest.mark.slow
+
 WHEELS = sorted(Path(__file__).parent.glob("*/*.whl"))
 ACTORS = ("coordinator:CoordinatorActor", "deputy:DeputyActor", "doors:CitizenActor")
 

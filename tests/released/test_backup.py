@@ -4,7 +4,11 @@ from __future__ import annotations
 
 from pathlib import Path
 
+import pytest
+
 from tests.released.installed import Packages, Program
+
+pytestmark = [pytest.mark.slow, pytest.mark.ray]
 
 (WHEEL,) = Path(__file__).parent.glob("0.3.0/*.whl")
 

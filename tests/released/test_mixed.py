@@ -5,8 +5,12 @@ from __future__ import annotations
 
 from pathlib import Path
 
+import pytest
+
 from tests.released.installed import Packages, Program, has_deputy
 from tests.support.soon import until
+
+pytestmark = [pytest.mark.slow, pytest.mark.ray]
 
 (WHEEL,) = Path(__file__).parent.glob("0.2.0/*.whl")
 

@@ -19,6 +19,8 @@ from paxos_ray.machines.pickling.structural_digest import structural_digest
 from paxos_ray.released_names import NAMES
 from tests.released.installed import unpacked
 
+pytestmark = pytest.mark.slow
+
 WHEELS = sorted(Path(__file__).parent.glob("*/*.whl"))
 (BEFORE_THE_MOVE,) = Path(__file__).with_name("0.5.0").glob("*.whl")
 

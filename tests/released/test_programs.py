@@ -16,6 +16,8 @@ from pathlib import Path
 import pytest
 import ray
 
+pytestmark = pytest.mark.slow
+
 HERE = Path(__file__).parent
 ROOT = HERE.parents[1]
 LIMIT_S = 180

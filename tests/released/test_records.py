@@ -9,6 +9,8 @@ import pytest
 
 from tests.released.commands import ran
 
+pytestmark = pytest.mark.slow
+
 RECORDS = sorted(Path(__file__).parent.glob("*/records/**/*.jsonl"))
 
 INTENDED: dict[str, str] = {}

@@ -29,6 +29,7 @@ pytestmark = [
 ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("form", ["crashed", "stopped", "backup", "archive"])
 def test_the_island_goes_on(release: Path, form: str, name: str, tmp_path: Path) -> None:
     stored = release / "stored" / form

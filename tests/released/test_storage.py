@@ -112,6 +112,7 @@ def test_an_archive_is_read_whole(path: Path) -> None:
     assert (span.island, span.last) == (path.name, replica.applied)
 
 
+@pytest.mark.slow
 @pytest.mark.filterwarnings("ignore::paxos_ray.SharedDisk", "ignore::paxos_ray.FewCitizens")
 @pytest.mark.parametrize("folder", FOLDERS, ids=lambda folder: folder.name)
 def test_an_island_with_a_users_class_goes_on(folder: Path, name: str, tmp_path: Path) -> None:

@@ -66,12 +66,14 @@ def offered(release: Path) -> dict[str, Any]:
     return surface
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("release", RELEASES, ids=lambda path: path.name)
 def test_the_api_of_earlier_releases_is_complete(release: Path, present: dict[str, Any]) -> None:
     broken = Comparison(offered(release), present).breaks()
     assert [each for each in broken if not is_intended(each)] == []
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("cluster")
 def test_the_json_output_of_commands_is_compatible(name: str) -> None:
     came = commands.outcomes(name, Path(__file__).parent)  # with the records of all releases
@@ -135,6 +137,7 @@ def edited(surface: dict[str, Any], path: str, value: Any) -> dict[str, Any]:
     return whole
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("says", "path", "value"), BREAKS, ids=[says for says, *_ in BREAKS])
 def test_a_break_is_found(says: str, path: str, value: Any, present: dict[str, Any]) -> None:
     found = Comparison(present, edited(present, path, value)).breaks()

@@ -10,6 +10,8 @@ import pytest
 from tests.released.installed import DEPUTY, Failed, Packages, Program, has_deputy
 from tests.support.soon import until
 
+pytestmark = [pytest.mark.slow, pytest.mark.ray]
+
 (WHEEL,) = Path(__file__).parent.glob("0.1.0/*.whl")
 
 DAY = "stock.put('day', __import__('datetime').date(2026, 1, 2))"

@@ -47,6 +47,7 @@ def test_every_rate_of_a_fault_is_tried_without() -> None:
     assert rates - calmed == {"reads_at_oldest"}, "that is no fault"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(12))
 def test_the_commands_of_a_schedule_repeat_it(seed: int) -> None:
     schedule = schedule_of(seed, kind=ScenarioWriter)
@@ -87,6 +88,7 @@ def test_a_violation_shrinks_to_its_cause(monkeypatch: pytest.MonkeyPatch) -> No
     assert "Faults that are needed: none." in shrunk.scenario
 
 
+@pytest.mark.slow
 def test_a_blocked_island_shrinks_to_its_cause(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Follower, "may_stand", lambda self: False)
     shrunk = shrink(smallest("progress after healing"), patience=80)
@@ -96,6 +98,7 @@ def test_a_blocked_island_shrinks_to_its_cause(monkeypatch: pytest.MonkeyPatch) 
     assert perform(parse(shrunk.scenario)).violation is None
 
 
+@pytest.mark.slow
 def test_an_error_within_the_core_is_a_failure_too(monkeypatch: pytest.MonkeyPatch) -> None:
     def broken(self: Any, ballot: Any) -> Any:
         raise AssertionError("planted")

@@ -279,6 +279,7 @@ def test_a_file_that_was_changed_is_not_used(tmp_path: Path) -> None:
     assert spans(str(tmp_path / "other")) == []
 
 
+@pytest.mark.slow
 def test_an_archive_can_be_at_an_s3_server(bucket: str) -> None:
     url = f"{bucket}/shop"
     own = begun(url)

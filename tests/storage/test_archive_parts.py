@@ -180,6 +180,7 @@ class Driven(test_archiver.Citizen):
             self.archiver._prune()
 
 
+@pytest.mark.slow
 def test_one_request_a_second_and_none_when_idle(
     bucket: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

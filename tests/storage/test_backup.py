@@ -102,6 +102,7 @@ def test_a_backup_that_cannot_be_read_is_named(tmp_path: Path, harm: str) -> Non
 # -- an S3 server ----------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 def test_a_backup_can_be_at_an_s3_server(bucket: str) -> None:
     url = f"{bucket}/shop.backup"
     assert written(url).url == url

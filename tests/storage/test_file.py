@@ -25,6 +25,7 @@ def found(contents: FileContents) -> StoredLog:
     return StoredLog(contents.start, entries, contents.register, contents.promised, reflected)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", [3, 7, 12])
 def test_it_has_what_a_simulated_disk_has(
     seed: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch

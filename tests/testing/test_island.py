@@ -201,6 +201,7 @@ class Clocks:
         return self.rung
 
 
+@pytest.mark.slow
 def test_an_overdue_timer_delays_no_other_timer(island: testing.LocalIsland) -> None:
     rung = [("now", 0), ("often", 10), ("often", 20), ("often", 30)]
     clocks = island.deploy("clocks", Clocks)
@@ -213,6 +214,7 @@ def test_an_overdue_timer_delays_no_other_timer(island: testing.LocalIsland) -> 
         assert copies.history() == rung
 
 
+@pytest.mark.slow
 def test_time_passes_though_something_is_always_due(island: testing.LocalIsland) -> None:
     clocks = island.deploy("clocks", Clocks)
     clocks.again("ring")

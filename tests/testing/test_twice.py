@@ -55,6 +55,7 @@ def until_diverged(call: Callable[[int], object]) -> Diverged:
     raise AssertionError("nobody noticed")
 
 
+@pytest.mark.slow
 def test_a_correct_class_passes() -> None:
     with twice(Inventory, "a", each=3) as shop:
         assert shop.add("a", n=2) == 5
@@ -136,6 +137,7 @@ FLAWS: list[tuple[str, tuple[Any, ...], str]] = [
 """A method with a flaw, its arguments, and where the copies differ."""
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("method", "args", "path"), FLAWS, ids=[flaw[0] for flaw in FLAWS])
 def test_a_flaw_is_reported_at_the_call_that_has_it(
     method: str, args: tuple[Any, ...], path: str
@@ -203,6 +205,7 @@ def test_a_snapshot_that_restores_another_state_is_found() -> None:
     assert (caught.call, caught.path) == (RENEWED_EVERY, ".total")
 
 
+@pytest.mark.slow
 def test_flaws_of_a_large_object_are_found_immediately() -> None:
     for method, error in (("lock", CannotSnapshot), ("writes", QueryWrites)):
         flawed = twice(Flawed)
@@ -271,6 +274,7 @@ def test_objects_cannot_be_pickled_or_called_after_close() -> None:
         shop.add("a")
 
 
+@pytest.mark.slow
 def test_a_fork_server_that_has_died_is_replaced() -> None:
     for number in range(FORK_SERVERS + 1):
         fork_server(number).close()
@@ -279,6 +283,7 @@ def test_a_fork_server_that_has_died_is_replaced() -> None:
         assert shop.left("a") == 1
 
 
+@pytest.mark.slow
 def test_classes_of_a_program_outside_of_the_repository_are_found(tmp_path: Path) -> None:
     """Ray is not loaded, and the output of a class does not disturb the copies."""
     program = tmp_path / "program.py"

@@ -62,6 +62,7 @@ class Awaited:
         os.kill(os.getpid(), signal.SIGKILL)
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("cluster")
 def test_a_method_s_concurrency_group_is_kept_in_its_dict() -> None:
     """`signed_methods` copies it: a released `hold` shows that `release` did not wait for it."""
@@ -72,6 +73,7 @@ def test_a_method_s_concurrency_group_is_kept_in_its_dict() -> None:
     assert held.get(LIMIT_S) is True
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("cluster")
 def test_asynchronous_constructors_are_awaited_and_an_actor_s_death_has_its_id() -> None:
     actor = ray.remote(Awaited).options(num_cpus=0).remote()
@@ -81,6 +83,7 @@ def test_asynchronous_constructors_are_awaited_and_an_actor_s_death_has_its_id()
     assert died.value.actor_id == actor_id(actor)
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("cluster")
 def test_the_description_of_a_node() -> None:
     (node,) = living_nodes()
@@ -89,6 +92,7 @@ def test_the_description_of_a_node() -> None:
     assert node.address
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("cluster")
 def test_workers_are_forked_in_tests() -> None:
     """`tests/conftest.py` uses a private option of Ray for this."""
@@ -134,6 +138,7 @@ def value_of(given: tuple[Any, Counter]) -> int:
     return given[1].value(timeout_s=LIMIT_S)
 
 
+@pytest.mark.slow
 def test_a_handle_can_be_unpickled_while_results_arrive(name: str) -> None:
     """Ray unpickles both under one lock."""
     counter = paxos_ray.launch(name).counter("sold")
@@ -152,6 +157,7 @@ class Awaiting:
         return int(await counter.value.remote())
 
 
+@pytest.mark.slow
 def test_a_task_s_result_with_the_first_handle_can_be_awaited(name: str) -> None:
     """Ray unpickles it in the thread that takes in all answers, also that of `ray.get_actor`."""
     counter = paxos_ray.launch(name).counter("sold")

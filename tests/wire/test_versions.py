@@ -335,6 +335,7 @@ def launched(name: str, version: int) -> tuple[Any, str]:
     return island, id
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("cluster")
 def test_a_citizen_one_version_ahead_can_join_and_lead(name: str) -> None:
     island, id = launched(name, VERSION + 1)
@@ -354,6 +355,7 @@ def test_a_citizen_one_version_ahead_can_join_and_lead(name: str) -> None:
     assert island.settled(timeout_s=SOON_S).leader.id == id
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("cluster")
 def test_a_citizen_two_versions_ahead_is_reported_and_not_added(name: str) -> None:
     island, id = launched(name, VERSION + 2)

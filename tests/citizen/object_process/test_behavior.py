@@ -94,6 +94,7 @@ def comparable(applied: Applied | None) -> Any:
     return [deterministic_part(reply) for reply in applied.replies], list(applied.events)
 
 
+@pytest.mark.slow
 def test_calls_have_the_same_results_in_both_processes() -> None:
     pair = Pair(Inventory, "a", "b", each=2)
     rng = random.Random(7)
@@ -132,6 +133,7 @@ def test_calls_have_the_same_results_in_both_processes() -> None:
         assert deterministic_part(one) == deterministic_part(other)
 
 
+@pytest.mark.slow
 def test_changes_of_constants_are_undone_and_copies_in_the_state_are_kept() -> None:
     pair = Pair(Keeper)
     for method in WRONG:
@@ -143,6 +145,7 @@ def test_changes_of_constants_are_undone_and_copies_in_the_state_are_kept() -> N
     pair.agree()
 
 
+@pytest.mark.slow
 def test_the_recursion_limit_is_the_same_in_both_processes() -> None:
     pair = Pair(Descent)
     limit = sys.getrecursionlimit()
@@ -170,6 +173,7 @@ def test_hooks_are_called_and_alarms_go_off() -> None:
     pair.agree()
 
 
+@pytest.mark.slow
 def test_timers_call_their_methods() -> None:
     pair = Pair(Reminders)
     log = pair.shop.log
@@ -184,6 +188,7 @@ def test_timers_call_their_methods() -> None:
     pair.agree()
 
 
+@pytest.mark.slow
 def test_a_class_with_a_snapshot_method() -> None:
     pair = Pair(Cellar)
     for name in ("red", "broken", "red", "white", "broken"):
@@ -191,6 +196,7 @@ def test_a_class_with_a_snapshot_method() -> None:
     pair.agree()
 
 
+@pytest.mark.slow
 def test_an_upgrade_has_the_same_result_in_both_processes() -> None:
     pair = Pair(program(FIRST).Stall)
     pair.shop.log.append(encode_raise(LEVEL, ()))
@@ -254,6 +260,7 @@ def test_a_failed_migration_leaves_the_constants_unchanged_in_both_processes() -
     assert pair.compare() == [RAISED, RESULT]
 
 
+@pytest.mark.slow
 def test_a_state_that_cannot_be_pickled_raises_an_error() -> None:
     pair = Pair(Inventory, "a", each=1)
     assert pair.call(("lock",)) == [RESULT]
@@ -336,6 +343,7 @@ def await_none(watcher: int) -> None:
         time.sleep(0.02)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("which", ["watcher", "savepoint", "server"])
 def test_a_citizen_ends_if_a_process_of_its_object_dies(
     relying: subprocess.Popen[str], which: str
@@ -354,6 +362,7 @@ def test_a_citizen_ends_if_a_process_of_its_object_dies(
     await_none(watcher)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("how", [signal.SIGKILL, signal.SIGTERM, None])
 def test_a_citizen_that_ends_leaves_no_processes_behind(
     relying: subprocess.Popen[str], how: signal.Signals | None
@@ -392,6 +401,7 @@ def growing(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(checkpoints, "SMALL_BYTES", 1_000)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("level", [2, 3])
 @pytest.mark.usefixtures("growing")
 def test_an_object_that_grows_is_moved_while_it_is_called(level: int) -> None:
@@ -449,6 +459,7 @@ def test_a_long_call_is_undone_if_the_state_cannot_be_pickled_afterwards(
     assert shop.call("add", "a") == 2
 
 
+@pytest.mark.slow
 def test_a_checkpoint_that_a_later_one_has_overtaken_is_dropped(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -487,6 +498,7 @@ def test_unused_objects_are_freed_in_steps_and_shared_ones_are_kept() -> None:
     assert len(shared["kept"]) == 1 and shared["kept"][0].parts == ()
 
 
+@pytest.mark.slow
 def test_a_citizen_continues_if_it_cannot_open_files_or_start_threads(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:

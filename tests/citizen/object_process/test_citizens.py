@@ -21,6 +21,8 @@ from tests.machines.users import Inventory
 from tests.support import fake_cluster
 from tests.support.fake_cluster import FakeCluster
 
+pytestmark = pytest.mark.slow
+
 LIMIT_S = 120.0
 
 

@@ -36,6 +36,7 @@ def finished(reply: Reply, max_bytes: int = MAX_BYTES) -> Any:
     return value_of(with_pauses(reply.encode(max_bytes), 0.5))
 
 
+@pytest.mark.slow
 def test_a_long_answer_shows_the_state_at_the_time_of_the_query(pair: Pair) -> None:
     before = ask(pair, "all")
     pair.call(("fill", 3))

@@ -10,6 +10,8 @@ import pytest
 
 from paxos_ray import attach, launch
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.filterwarnings("ignore::paxos_ray.FewCitizens")
 def test_an_island_is_written_and_restored(

@@ -16,6 +16,7 @@ from paxos_ray.cli.commands import chaos
 from paxos_ray.cli.exit_codes import Exit
 
 
+@pytest.mark.slow
 def test_a_run_with_faults_is_good(
     name: str, cluster: str, tmp_path: Path, program: Callable[..., Any]
 ) -> None:
@@ -37,6 +38,7 @@ def test_a_run_with_faults_is_good(
     assert island.status().population == 3
 
 
+@pytest.mark.slow
 def test_chaos_clients_use_the_secret_of_the_island(
     name: str, cluster: str, tmp_path: Path, program: Callable[..., Any]
 ) -> None:
@@ -50,6 +52,7 @@ def test_chaos_clients_use_the_secret_of_the_island(
     assert island.objects() == {}
 
 
+@pytest.mark.slow
 def test_a_run_in_which_a_fault_never_took_place_is_bad(name: str) -> None:
     """The only citizen of an island is never killed. So the fault was not tried, which fails the
     run."""
@@ -62,6 +65,7 @@ def test_a_run_in_which_a_fault_never_took_place_is_bad(name: str) -> None:
     assert not any(event.happened for event in findings.events)
 
 
+@pytest.mark.slow
 def test_unavailable_faults_are_refused_before_anything_is_done(
     name: str, cluster: str, program: Callable[..., Any]
 ) -> None:

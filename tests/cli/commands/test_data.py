@@ -24,6 +24,7 @@ def shop(monkeypatch: pytest.MonkeyPatch) -> Iterator[testing.LocalIsland]:
         yield island
 
 
+@pytest.mark.slow
 def test_maps(shop: testing.LocalIsland, program: Any) -> None:
     assert program("map", "put", "shop", "stock", "rope", "5")[:2] == (0, "1\n")
     assert shop.map("stock").get("rope") == "5", "text stays text"
@@ -42,6 +43,7 @@ def test_maps(shop: testing.LocalIsland, program: Any) -> None:
     assert program("map", "delete", "shop", "stock", "r").out == "0\n"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("value", ["-5", "-0.5", "-.5", "-5 °C"])
 def test_a_value_can_begin_with_a_minus(
     shop: testing.LocalIsland, program: Any, value: str
@@ -188,6 +190,7 @@ def test_a_command_with_an_idempotency_key_can_be_repeated(
     assert shop.queue("jobs").size() == 1
 
 
+@pytest.mark.slow
 def test_any_method_can_be_called(shop: testing.LocalIsland, program: Any) -> None:
     shop.deploy("inventory", Inventory).add("rope", 3)
     assert program("call", "shop", "inventory", "add", '"rope"', "2", "--exact").out == "5\n"

@@ -47,6 +47,7 @@ def test_the_result_does_not_depend_on_the_number_of_jobs(program: Callable[...,
     assert ran.out.startswith("10 states, 11 transitions")
 
 
+@pytest.mark.slow
 def test_a_violation_is_reported(
     program: Callable[..., Any], monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -18,7 +18,7 @@ import paxos_ray
 from paxos_ray.cli.commands.ui import island_endpoints
 from paxos_ray.cli.exact import exactly
 
-pytestmark = pytest.mark.usefixtures("cluster")
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("cluster")]
 
 
 @pytest.fixture

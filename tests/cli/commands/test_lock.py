@@ -101,6 +101,7 @@ def command(script: str, session_s: float = 600.0) -> list[str]:
     return [sys.executable, "-c", PROGRAM, str(session_s), script]
 
 
+@pytest.mark.slow
 def test_a_command_holds_a_lock(shop: testing.LocalIsland, program: Any) -> None:
     ran = program("lock", "shop", "till", "--", "sh", "-c", "exit $((PAXOS_RAY_TOKEN + 6))")
     assert (ran.code, ran.err) == (7, "")
@@ -113,6 +114,7 @@ def test_a_command_holds_a_lock(shop: testing.LocalIsland, program: Any) -> None
     assert shop.lock("other").holder() is None
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("_each_system")
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT, signal.SIGHUP])
 def test_after_a_signal_all_end_before_the_next_holder_begins(
@@ -134,6 +136,7 @@ def test_a_script_can_clean_up(run: Any) -> None:
     assert (ran.code, Path("clean").exists()) == (143, True)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "lose",
     [
@@ -149,6 +152,7 @@ def test_all_end_when_the_lock_is_lost(shop: testing.LocalIsland, run: Any, lose
     assert (ran.code, "lock 'till' was lost" in ran.err, running()) == (4, True, [])
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("_each_system")
 def test_children_that_outlive_the_script_are_ended(run: Any) -> None:
     ran = run("sleep 300 & echo $! >> pids; exit 3", lambda: None, count=1)
@@ -172,6 +176,7 @@ def test_all_end_when_the_supervisor_is_killed(run: Any) -> None:
     assert (ran.code, running()) == (6, [])
 
 
+@pytest.mark.slow
 def test_all_end_when_the_program_and_its_group_are_killed() -> None:
     with subprocess.Popen(command(FAMILY), start_new_session=True) as process:
         started()
@@ -179,6 +184,7 @@ def test_all_end_when_the_program_and_its_group_are_killed() -> None:
     until(lambda: not running())
 
 
+@pytest.mark.slow
 def test_all_end_when_the_lock_is_not_renewed() -> None:
     """The script stops the program, which is as if the island could not be reached."""
     script = "sleep 300 & echo $! >> pids; kill -STOP $(ps -o ppid= -p $PPID); wait"
@@ -189,6 +195,7 @@ def test_all_end_when_the_lock_is_not_renewed() -> None:
     assert (process.returncode, "could not be renewed for 1.6 s" in err) == (4, True), err
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("linux", [True, False])
 def test_a_command_reads_the_terminal_and_ends_by_ctrl_c(linux: bool) -> None:
     keyboard, terminal = pty.openpty()

@@ -11,7 +11,7 @@ import pytest
 import paxos_ray
 from tests.island.test_recovery import await_lost, kill_but
 
-pytestmark = pytest.mark.usefixtures("cluster")
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("cluster")]
 
 SOON_S = 90.0
 

@@ -36,6 +36,7 @@ def change_timeout(path: Path) -> None:
     resealed(path, lambda ls: [ls[0].replace(b'"timeout":', b'"timeout":1'), *ls[1:]])
 
 
+@pytest.mark.slow
 def test_matching_records(program: Any, recorded: Path) -> None:
     ran = program("replay", recorded)
     assert ran.code == 0, ran.err
@@ -127,6 +128,7 @@ def test_a_difference_of_types_alone_is_shown(program: Any, recorded: Path) -> N
     assert f"gives, replayed: {ticket.decode()}\n" in ran.out
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["[bold]x.jsonl", f"{'long-' * 30}.jsonl"])
 def test_a_file_name_is_shown_unchanged(program: Any, recorded: Path, name: str) -> None:
     (recorded / "a.jsonl").rename(recorded / name)
@@ -143,6 +145,7 @@ def test_a_torn_header_is_refused(program: Any, recorded: Path, length: int) -> 
     assert "--up-to-torn" not in ran.err
 
 
+@pytest.mark.slow
 def test_a_torn_record_is_refused_unless_told_otherwise(program: Any, recorded: Path) -> None:
     path = recorded / "a.jsonl"
     lines = len(path.read_bytes().splitlines())
@@ -215,6 +218,7 @@ COMMANDS = (
 )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("command", COMMANDS, ids=lambda command: command[0])
 def test_output_errors_have_their_own_exit_codes(
     recorded: Path, command: tuple[str | None, ...]

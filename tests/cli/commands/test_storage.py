@@ -125,6 +125,7 @@ def test_the_command_that_starts_an_island_again_has_its_archive() -> None:
     assert again in islands._where_stored(stored)
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("cluster")
 def test_an_island_from_its_launch_to_its_deletion(
     program: Any, name: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch

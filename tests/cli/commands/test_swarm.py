@@ -78,6 +78,7 @@ def test_more_seeds_than_can_be_counted_are_wrong_usage(program: Callable[..., A
     assert "more seeds than" in ran.err
 
 
+@pytest.mark.slow
 def test_many_seeds_are_submitted_a_few_at_a_time(monkeypatch: pytest.MonkeyPatch) -> None:
     submitted, submit = [], ProcessPoolExecutor.submit
 
@@ -228,6 +229,7 @@ def test_a_dead_worker_does_not_count_as_a_failed_seed(
     assert "of 12 schedules" in ran.out
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("number", "code"), [(signal.SIGTERM, 143), (signal.SIGKILL, -9)])
 def test_the_child_processes_end_with_the_command(number: signal.Signals, code: int) -> None:
     ended = run_and_signal(number, 2, "swarm", "--seeds", "0..99999", "--jobs", "2")
@@ -236,6 +238,7 @@ def test_the_child_processes_end_with_the_command(number: signal.Signals, code: 
     until(lambda: not any(map(is_running, ended.children)))
 
 
+@pytest.mark.slow
 def test_existing_records_are_reported_before_anything_is_run(
     program: Callable[..., Any], tmp_path: Path
 ) -> None:
@@ -309,6 +312,7 @@ def test_a_failure_that_does_not_recur_does_not_stop_the_shrinking(
     assert (tmp_path / "seed_1.txt").exists()
 
 
+@pytest.mark.slow
 def test_a_failure_that_only_clients_see_has_no_scenario(
     program: Callable[..., Any], monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:

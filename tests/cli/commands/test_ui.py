@@ -147,6 +147,7 @@ def browser(tmp_path: Path) -> Iterator[Any]:
     browser.quit()
 
 
+@pytest.mark.slow
 def test_a_user_sees_how_the_leader_was_replaced(
     run: Path, browser: Any, request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch
 ) -> None:

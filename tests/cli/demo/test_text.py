@@ -20,6 +20,7 @@ def test_words() -> None:
     assert words("हिन्दी में İZMİR x\u0302y") == ["हिन्दी", "में", "i\u0307zmi\u0307r", "x\u0302y"]
 
 
+@pytest.mark.slow
 @given(st.lists(st.text(alphabet="ab '\n.1", max_size=40), max_size=6), st.integers(1, 9))
 def test_chunks_hold_every_word_once(texts: list[str], size: int) -> None:
     whole = Counter(word for text in texts for word in words(text))
@@ -37,6 +38,7 @@ def test_a_short_text_is_repeated() -> None:
     assert cut == ["one two\nthree", "one two\nthree", "one two"]
 
 
+@pytest.mark.slow
 def test_the_generated_text_is_long_enough_and_always_the_same() -> None:
     texts = list(sample_text(200_000))
     assert 200_000 <= sum(len(words(text)) for text in texts) < 240_000

@@ -85,6 +85,7 @@ class Crier:
             paxos_ray.context().publish("heard", key)
 
 
+@pytest.mark.slow
 def test_maps_and_objects_can_be_watched_by_prefix(island: Island) -> None:
     users = island.map(uuid.uuid4().hex)
     with users.watch(prefix="user/") as below, users.watch() as whole:

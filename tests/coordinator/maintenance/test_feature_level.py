@@ -8,6 +8,8 @@ from paxos_ray import UpgradeNeeded, launch
 from paxos_ray.client.feature_level import require
 from paxos_ray.machines import FIRST, LEVEL
 
+pytestmark = pytest.mark.slow
+
 
 def test_a_new_island_has_the_newest_level_from_its_first_answer_on(name: str) -> None:
     island = launch(name, citizens=3)

@@ -46,6 +46,7 @@ def exported(monkeypatch: pytest.MonkeyPatch) -> dict[str, Any]:
     return Recorder.exported
 
 
+@pytest.mark.slow
 def test_the_metrics_follow_the_activity_of_an_island(
     cluster: str, name: str, tmp_path: Path, exported: dict[str, Any]
 ) -> None:

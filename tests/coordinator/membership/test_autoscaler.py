@@ -17,7 +17,7 @@ from paxos_ray.transport.ray_calls import names
 from paxos_ray.wire.settings import CITIZEN
 from tests.support.soon import PAUSE_S, SOON_S, await_status, until
 
-pytestmark = pytest.mark.usefixtures("cluster")
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("cluster")]
 
 RULES = Autoscale(3, 5, reads_per_citizen=10, window_s=1, calm_s=2)
 

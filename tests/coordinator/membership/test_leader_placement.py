@@ -35,6 +35,7 @@ async def island(cluster: FakeCluster, near: str) -> tuple[Any, Any]:
     return router, SimpleNamespace(shaped=True, nodes=nodes)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("near", ["b", "c"])
 def test_a_citizen_on_the_coordinators_node_leads_soon_and_writes_hardly_wait(
     near: str, monkeypatch: pytest.MonkeyPatch

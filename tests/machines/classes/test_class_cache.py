@@ -240,6 +240,7 @@ def test_replicas_share_nothing(shop: Shop) -> None:
     assert len({replica.deployed("x").code.cls for replica in replicas}) == 3
 
 
+@pytest.mark.slow
 def test_a_class_is_freed_with_its_last_object(shop: Shop) -> None:
     deploy_all(shop, Inventory)
     code = weakref.ref(shop.replica.deployed("x").code)
@@ -261,6 +262,7 @@ def allocated(create: Callable[[], Replica]) -> int:
         tracemalloc.stop()
 
 
+@pytest.mark.slow
 def test_a_small_object_takes_less_than_3_kb(shop: Shop) -> None:
     names = [f"cart {number}" for number in range(300)]
     deploy_all(shop, cart(), names)

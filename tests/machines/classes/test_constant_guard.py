@@ -31,6 +31,7 @@ def shop(old: Shop) -> Shop:
     return old
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("large", [False, True])
 @pytest.mark.parametrize("method", WRONG)
 def test_a_change_is_undone_and_reported(shop: Shop, method: str, large: bool) -> None:

@@ -167,6 +167,7 @@ def test_an_exception_is_raised_at_the_caller_and_undone(shop: Shop) -> None:
     assert shop.call("reserve", "a", 1) == Item("a", 0)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("method", "error", "message"),
     [
@@ -423,6 +424,7 @@ def test_replaying_the_journal_leads_to_the_same_state(
     assert shop.replica.deployed("x").checkpoints.large is large
 
 
+@pytest.mark.slow
 def test_calls_that_fail_together_and_change_nothing_load_the_state_once(
     shop: Shop, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -51,6 +51,7 @@ def descend(
     return log, replies
 
 
+@pytest.mark.slow
 def test_a_call_that_runs_out_of_stack_has_the_same_result_with_less(new_log: Any) -> None:
     least = sys.getrecursionlimit() - 3 * FRAMES
     depths = list(range(least, least + 6 * FRAMES, FEW))

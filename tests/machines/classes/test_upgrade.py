@@ -60,6 +60,7 @@ def agree(shop: Shop) -> None:
     assert replayed.digests() == shop.replica.digests()
 
 
+@pytest.mark.slow
 def test_the_new_code_has_the_old_state(stall: Shop) -> None:
     assert upgrade(stall, program(SECOND).Stall) is True
     assert stall.call("add", "a", 1) == 30
@@ -112,6 +113,7 @@ def sink(stall: Any) -> None:
     sink(stall)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("migrate", "error", "message"),
     [

@@ -301,6 +301,7 @@ sys.stdout.buffer.write(pickle.dumps(replies))
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("deployed_by", ["program", "import"])
 @pytest.mark.parametrize("called_by", ["program", "import"])
 def test_an_exception_of_any_module_is_caught_in_another_process(

@@ -80,6 +80,7 @@ def run_history(log: Any, seed: int) -> list[Any]:
     return outcomes
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(30))
 def test_notifying_only_the_objects_concerned_has_the_same_results(
     new_log: Any, seed: int, monkeypatch: pytest.MonkeyPatch
@@ -126,6 +127,7 @@ def many_taken(log: Any, level: int, sessions: int, lease_ms: int | None) -> Non
         log.batch(log.open(1_000), 1, [("q", "take", (lease_ms,))] * share)
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("level_3")
 @pytest.mark.parametrize("sessions", [1, MANY // 2])
 @pytest.mark.parametrize("lease_ms", [None, 500])

@@ -57,6 +57,7 @@ class Log:
         self.other.restore(pickle.loads(pickle.dumps(snapshot)))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("level", [2, 3])
 @pytest.mark.parametrize("seed", range(5))
 def test_a_restored_queue_behaves_like_the_original(level: int, seed: int) -> None:

@@ -67,6 +67,7 @@ def driven(machine: type[Standard]) -> type[RuleBasedStateMachine]:
     return Driven
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("machine", KINDS, ids=lambda machine: machine.kind)
 def test_a_machine_agrees_with_its_model(machine: type[Standard]) -> None:
     profile = settings(max_examples=EXAMPLES, stateful_step_count=30, deadline=None)
@@ -111,6 +112,7 @@ def grant_is_not_published(patch: pytest.MonkeyPatch) -> None:
     plant(patch, Grants, "serve", rule, "pass")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("planted", "machine"),
     [

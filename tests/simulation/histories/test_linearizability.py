@@ -165,6 +165,7 @@ def test_the_recorder_orders_what_one_process_does() -> None:
     assert check(history) is None
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("increments", [(1, 1, 2, 3, -1), (1, -1)])
 def test_many_calls_that_add_and_take_away_need_few_steps(increments: tuple[int, ...]) -> None:
     history = benchmark.history(calls=3_000, unknown=0.05, increments=increments)
@@ -191,6 +192,7 @@ def anything(draw: st.DrawFn) -> list[Operation]:
     return history
 
 
+@pytest.mark.slow
 @settings(max_examples=400, deadline=None)
 @given(anything())
 def test_the_search_agrees_with_trying_every_order(history: list[Operation]) -> None:
@@ -258,6 +260,7 @@ def small(seed: int) -> list[Operation]:
     return history
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("model", [CounterModel(), Blind()], ids=["counter", "blind"])
 def test_verdict_and_window_are_right_for_thousands_of_small_histories(
     model: CounterModel,

@@ -41,6 +41,7 @@ def test_scenario(path: Path, request: pytest.FixtureRequest) -> None:
     assert performance.violation is None
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("path", "name"), GUARDED, ids=[f"{path.stem}: {name}" for path, name in GUARDED]
 )

@@ -38,6 +38,7 @@ def test_some_schedules_are_as_patient_as_an_island_on_ray() -> None:
     assert limits == {0.5, 0.8, 1.0, 2.0}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("hash_seed", ["0", "12345"])
 def test_a_run_does_not_depend_on_the_process(hash_seed: str) -> None:
     code = (
@@ -54,6 +55,7 @@ def test_a_run_does_not_depend_on_the_process(hash_seed: str) -> None:
     assert output.stdout.strip() == str([run_schedule(seed).digest for seed in SAME])
 
 
+@pytest.mark.slow
 def test_a_small_swarm_holds_and_does_all_it_should() -> None:
     tally = Tally()
     for summary in run_schedules(SMALL):
@@ -109,6 +111,7 @@ def test_a_trace_has_one_line_for_each_event() -> None:
         assert word in output
 
 
+@pytest.mark.slow
 def test_the_number_of_processes_does_not_change_the_results() -> None:
     alone: list[Summary] = list(run_schedules(range(45)))
     assert list(run_schedules(range(45), jobs=2)) == alone

@@ -18,6 +18,8 @@ from paxos_ray.simulation.schedules.schedule import Schedule
 from paxos_ray.simulation.workloads.counter_schedule import CounterSchedule
 from tests.core.harness import plant
 
+pytestmark = pytest.mark.slow
+
 SEEDS = range(40)
 LARGEST = ENTRY_HEFT + 64 + 512
 """The largest entry of these schedules, a batch of operations."""

@@ -21,6 +21,7 @@ from paxos_ray.simulation.workloads.replica_application import ReplicaApplicatio
 Replace = Callable[[Any, str, Any], None]
 
 
+@pytest.mark.slow
 def test_the_calls_are_linearizable_and_applied_once() -> None:
     acknowledged = unknown = sessions = repeated = 0
     for seed in range(40):
@@ -60,6 +61,7 @@ def test_a_session_is_not_opened_again_by_a_duplicate_answer(
     assert {run_customers(seed).failure for seed in range(10)} == {None}
 
 
+@pytest.mark.slow
 def test_the_network_repeats_old_batches_and_clients_leave_gaps() -> None:
     """Sessions are tested only if batches come out of order: after later ones, and too early."""
     outdated = gaps = 0
@@ -145,6 +147,7 @@ def test_a_history_too_costly_to_check_is_counted(monkeypatch: pytest.MonkeyPatc
     assert tally.undecided == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("plant", "found_by", "first_seed"),
     [
@@ -170,6 +173,7 @@ def test_a_planted_bug_is_found(
     pytest.fail("no schedule found the bug")
 
 
+@pytest.mark.slow
 def test_a_history_alone_shows_a_lost_increment(monkeypatch: pytest.MonkeyPatch) -> None:
     """That is, without the log."""
     lost_increment(monkeypatch.setattr)

@@ -13,6 +13,7 @@ from paxos_ray.simulation.workloads.object_schedule import ObjectSchedule
 from paxos_ray.simulation.workloads.replica_application import EVENT_BYTES, ReplicaApplication
 
 
+@pytest.mark.slow
 def test_all_citizens_publish_the_same_events_also_after_a_snapshot() -> None:
     published = late = trimmed = 0
     for seed in range(12):

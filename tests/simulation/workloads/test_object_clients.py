@@ -37,6 +37,7 @@ from tests.support.object_invariants import broken
 SEEDS = 56
 
 
+@pytest.mark.slow
 def test_clients_of_objects_get_right_answers() -> None:
     used: Counter[str] = Counter()
     bank: Counter[str] = Counter()
@@ -379,6 +380,7 @@ BUGS = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("bug", BUGS.values(), ids=BUGS)
 def test_a_planted_bug_is_found(bug: Bug, monkeypatch: pytest.MonkeyPatch) -> None:
     assert run_objects(bug.seed).failure is None, "without the bug, too"

@@ -15,6 +15,7 @@ from tests.simulation.workloads.readers import READ, Reader, ReaderSchedule
 Replace = Callable[[Any, str, Any], None]
 
 
+@pytest.mark.slow
 def test_no_answer_is_older_than_what_a_session_had_seen() -> None:
     answered = lost = 0
     for seed in range(60):
