@@ -41,9 +41,8 @@ def test_an_island_goes_on_from_its_archive(name: str, tmp_path: Path) -> None:
     stock.add("rope", 3)
     assert counter.increment(7) == 7
     await_archive(island)
-    time.sleep(0.01)
+    time.sleep(1.1)  # a restored state may be up to a second older than the time asked for
     then = datetime.now()
-    time.sleep(1.1)  # times are noted once a second, and those in between are replaced
     # Another citizen takes over when the one that writes the archive has ended.
     status = island.status()
     writing = next(c for c in status.citizens if c.archive_lag_s is not None)
