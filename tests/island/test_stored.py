@@ -73,10 +73,10 @@ def test_nothing_is_lost_when_all_processes_end(
     thread.join()
     assert answers == list(range(1, len(answers) + 1))
 
-    living = [citizen.id for citizen in island.status().citizens]
-    monkeypatch.setattr(
-        stored_files, "FILES_POLL_INTERVAL_S", None
-    )  # nobody waits for the files of the living
+    # Writes need only two citizens, so the third may still be starting.
+    living = [citizen.id for citizen in await_status(island, is_whole).citizens]
+    # Nobody waits for the files of the living.
+    monkeypatch.setattr(stored_files, "FILES_POLL_INTERVAL_S", None)
     _, found = stored_files.list_files(str(tmp_path / name), living=living)
     assert [file.used for file in found] == [True] * 3
     monkeypatch.undo()

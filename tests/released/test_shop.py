@@ -19,6 +19,7 @@ from paxos_ray.machines.operations import encode_pass
 from paxos_ray.machines.pickling.by_value import pack
 from paxos_ray.storage.file import SUFFIX, CitizenFile
 from tests.released.shop import HERE, LARGE_VALUES, SUMMARY, shop_module
+from tests.support.old_enums import needs_enums_by_value
 
 RELEASES = [path.parent for path in sorted(HERE.glob("*/stored"))]
 
@@ -63,6 +64,7 @@ def test_the_island_goes_on(release: Path, form: str, name: str, tmp_path: Path)
         assert orders.summary() == {**SUMMARY, "stock": 0, "open": [*SUMMARY["open"], "keel"]}
 
 
+@needs_enums_by_value
 def test_the_log_replays_to_the_same_state_and_its_timers_fire(
     release: Path, tmp_path: Path
 ) -> None:
