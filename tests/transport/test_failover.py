@@ -52,10 +52,13 @@ class Scene:
         self.failover = Failover("island", self.coordinator)
 
     def choose_relay(self, silent_s: float, lost: bool = False) -> bool:
-        """Call `Failover.choose_relay` 0.1 s later. Returns whether calls in progress must be
-        repeated."""
+        """Call `Failover.choose_relay` 0.1 s later, and wait for any lookup of the deputy that it
+        starts. Returns whether calls in progress must be repeated."""
         self.now += 0.1
-        return self.failover.choose_relay(silent_s, lost)
+        repeat = self.failover.choose_relay(silent_s, lost)
+        if self.failover._lookup_thread is not None:
+            self.failover._lookup_thread.join()
+        return repeat
 
     def get_actor(self, name: str, namespace: str) -> FakeRelay:
         return self.deputy if name == DEPUTY else self.named
@@ -90,6 +93,7 @@ def test_a_client_without_answers_switches_to_the_deputy(scene: Scene) -> None:
 
 def test_a_client_does_not_switch_to_the_deputy_of_another_island(scene: Scene) -> None:
     scene.named = FakeRelay()
+    assert not scene.choose_relay(0.0)
     assert not scene.choose_relay(0.0, lost=True)
     assert scene.relay is scene.coordinator
 
@@ -113,6 +117,7 @@ def test_a_client_returns_to_the_coordinator_if_the_deputy_does_not_answer(scene
 
 
 def test_a_client_switches_at_once_if_ray_reports_a_lost_relay(scene: Scene) -> None:
+    assert not scene.choose_relay(0.0), "this looks up the deputy"
     assert scene.choose_relay(0.0, lost=True)
     assert scene.relay is scene.deputy
     assert scene.choose_relay(0.0, lost=True)
@@ -123,9 +128,6 @@ def test_the_deputy_is_found_before_ray_s_control_service_fails(
     scene: Scene, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     assert not scene.choose_relay(0.0)
-    seeking = scene.failover._lookup_thread
-    assert seeking is not None
-    seeking.join()
     assert scene.deputy.asked, "it was called, so that this process knows where it is"
     monkeypatch.setattr(failover.ray, "get_actor", None)
     assert scene.choose_relay(0.0, lost=True)
@@ -147,8 +149,8 @@ def test_a_client_does_not_wait_while_ray_looks_for_the_deputy(
         return scene.get_actor(name, namespace)
 
     monkeypatch.setattr(failover.ray, "get_actor", get_actor)
-    assert not scene.choose_relay(0.0, lost=True)
-    assert not scene.choose_relay(0.0, lost=True)
+    assert not scene.failover.choose_relay(0.0, lost=True)
+    assert not scene.failover.choose_relay(0.0, lost=True)
     assert scene.relay is scene.coordinator
     begun.wait()
     (finding,) = asked
@@ -166,9 +168,7 @@ def test_the_deputy_is_not_looked_for_without_ray(
     monkeypatch.setattr(failover.ray, "is_initialized", lambda: False)
     monkeypatch.setattr(failover.ray, "get_actor", lambda *_, **__: asked.append(1))
     assert not scene.choose_relay(0.0, lost=True)
-    finding = scene.failover._lookup_thread
-    assert finding is not None
-    finding.join()
+    assert scene.failover._lookup_thread is not None
     assert not asked
     assert scene.relay is scene.coordinator
     assert capfd.readouterr().err == ""
