@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 from copy import copy
 from functools import partial
-from typing import Any, Generic, Literal, Self, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, Literal, Self, TypeVar
 
 from paxos_ray.client import feature_level
 from paxos_ray.client.client import Client
@@ -14,11 +14,13 @@ from paxos_ray.client.live_iterator import limit_of
 from paxos_ray.client.reads.read_batches import Consistency, check_consistency
 from paxos_ray.client.response import Response
 from paxos_ray.handles.idempotency import IdempotencyKey
-from paxos_ray.handles.local_answer import FIRST_ANSWER_TIMEOUT_S, LocalAnswer
 from paxos_ray.machines import FIRST, Operation
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.values.checks import Duration, seconds
 from paxos_ray.wire.errors import InvalidArgument, IslandError, Overloaded, TimedOut
+
+if TYPE_CHECKING:
+    from paxos_ray.handles.local_answer import LocalAnswer
 
 T = TypeVar("T")
 
@@ -113,6 +115,9 @@ class Method(Generic[T]):
 
         Raises `InvalidArgument` if the method is not a query; `TimedOut`, `NoQuorum`,
         `IslandShutDown`, and errors of the arguments."""
+        # Imported late, with the log's reader: imports are most of a new worker's first call.
+        from paxos_ray.handles.local_answer import FIRST_ANSWER_TIMEOUT_S, LocalAnswer
+
         if not self._reads:
             raise InvalidArgument(f"only a query has a local copy: {self!r} goes through the log")
         timeout_s = self._timeout_of(kwargs)

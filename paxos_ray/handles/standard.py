@@ -27,7 +27,6 @@ from typing import (
 from paxos_ray.client.client import Client
 from paxos_ray.client.response import Response
 from paxos_ray.client.streams.event_buffer import Change
-from paxos_ray.handles.local_answer import LocalAnswer
 from paxos_ray.handles.methods import Method
 from paxos_ray.handles.objects import check_name
 from paxos_ray.handles.typed import Convert, DecodedResponse, convert_values, has_values
@@ -41,6 +40,7 @@ from paxos_ray.machines.values.argument_kinds import V
 from paxos_ray.machines.values.checks import Duration
 
 if TYPE_CHECKING:
+    from paxos_ray.handles.local_answer import LocalAnswer
     from paxos_ray.handles.value_type import ValueType
 
 P = ParamSpec("P")
