@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from hashlib import sha256
 from random import Random
-from typing import Any, Protocol
+from typing import TYPE_CHECKING, Any, Protocol
 from uuid import UUID
 
 from paxos_ray.core.errors import InvalidArgument
@@ -63,7 +63,7 @@ class Event:
 
 
 class Orders(Protocol):
-    """The timers that a call sets and cancels, see `classes.timers`."""
+    """The timers and messages of a call, see `classes.timers`."""
 
     def add(
         self, name: str, stamp: int, every: int | None, method: object, arguments: tuple[Any, ...]
@@ -72,6 +72,9 @@ class Orders(Protocol):
 
     def cancel(self, name: str) -> None:
         """Cancel the timer `name`."""
+
+    def send(self, operation: tuple[str, str, Any], delay_ms: int, size: int) -> None:
+        """Send a message."""
 
 
 class Context:
@@ -90,6 +93,7 @@ class Context:
         "_operations",
         "_replies",
         "clock",
+        "full",
         "keyed",
         "level",
         "orders",
@@ -131,6 +135,29 @@ class Context:
         one."""
         self.keyed = False
         """Whether the call has an idempotency key, so that the island keeps its result."""
+        self.full: tuple[str, ...] = ()
+        """The stores of messages that are full, see `handles.sending`."""
+
+    if TYPE_CHECKING:  # only in durable actors, whose context is a `durable.context.ActorContext`
+        key: Any
+        call_id: str
+        attempt: int
+        actors: Any
+        island: Any
+
+        def at(
+            self,
+            time: datetime,
+            method: str | Callable[..., Any],
+            /,
+            *args: Any,
+            name: str | None = None,
+            every_ms: Duration | None = None,
+        ) -> str:
+            """In a durable actor: as `after`, at a time of the wall clock."""
+
+        def delete(self) -> None:
+            """In a durable actor: delete it when this call has succeeded."""
 
     @property
     def promise(self) -> Position:
@@ -338,26 +365,28 @@ class Reading:
         )
 
 
-_current: ContextVar[Context | Reading | None] = ContextVar("paxos_ray context", default=None)
+current_context: ContextVar[Any] = ContextVar("paxos_ray context", default=None)
+"""The context of the method that is running; None outside of one."""
 
 
 def context() -> Context:
     """The place in the log at which the calling method is applied. Raises `NoContext` outside of
     one.
 
-    In a query it only has `position` and `stamp`, those of the last applied entry.
+    In a query it only has `position` and `stamp`, those of the last applied entry. In a durable
+    actor it is an `ActorContext`.
     """
-    current = _current.get()
+    current = current_context.get()
     if current is None:
         raise NoContext("context() can only be called in a method of a replicated object")
-    return current  # type: ignore[return-value]
+    return current  # type: ignore[no-any-return]
 
 
 @contextmanager
 def within(current: Context | Reading) -> Iterator[None]:
     """In this block, `context()` returns `current`."""
-    token = _current.set(current)
+    token = current_context.set(current)
     try:
         yield
     finally:
-        _current.reset(token)
+        current_context.reset(token)

@@ -121,6 +121,22 @@ class NestedCall(MachineError, RuntimeError):
     the island would wait for itself, and every citizen would make the call."""
 
 
+class TooManyMessages(MachineError):
+    """The message was not sent, because its target has as many waiting as its limit allows."""
+
+
+class MigrationFailed(MachineError):
+    """A durable actor's state cannot be loaded by its present code. It is stored as it was."""
+
+
+class HostCrashed(MachineError):
+    """The call was given up, because its host died each time while it ran."""
+
+
+class CircularCall(MachineError):
+    """The call was not run, because durable actors wait for each other. The message names them."""
+
+
 _ERRORS_BY_NAME = {error.__name__: error for error in MachineError.__subclasses__()}
 
 

@@ -16,6 +16,7 @@ that needs the new level is refused at its caller, with `UpgradeNeeded`.
 | 7 | 0.3.0 | an item of a queue can be given back as if it had never been taken |
 | 8 | 0.4.0 | methods have the wall-clock time and UUIDs, and cannot call other objects; upgrades match fields by name and moved classes, and check the arguments of timers |
 | 9 | 0.5.0 | calls can have idempotency keys; items of queues can be removed by their id, and results kept for a time; a delivery that nobody received is no attempt |
+| 10 | 0.6.0 | durable actors; messages, also from methods of replicated objects |
 """  # noqa: E501 - a table
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ from typing import Final, final
 FIRST: Final = 1
 """The level of an island that was never raised, and of a citizen that reports no level."""
 
-LEVEL: Final = 9
+LEVEL: Final = 10
 """The highest level that this release knows."""
 
 
@@ -110,6 +111,9 @@ class Feature:
     ARCHIVE_PARTS: Final = 9
     """All citizens can continue an archived log file that is in parts. Below this level, each write
     to a URL is a whole file."""
+
+    DURABLE_ACTORS: Final = 10
+    """There are stores of durable actors, and programs and methods can send messages."""
 
 
 # Earlier releases have these names here.

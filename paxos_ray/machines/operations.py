@@ -51,6 +51,20 @@ def runs_code(operation: Operation) -> bool:
     return packed and kind_in_name(method) is None
 
 
+def sends_to_code(operation: Operation) -> bool:
+    """Whether the operation may deliver a message to a deployed object."""
+    match operation:
+        case "", "messages.post", (str(name), str(method), tuple(arguments), 0, _):
+            return runs_code(without_key((name, method, arguments)))
+        case _, "actors.commit", (_, _, _, _, _, _, list(messages), _, _):
+            return any(
+                runs_code(without_key(row[1:4]))
+                for row in messages
+                if type(row) is tuple and tuple(map(type, row[1:4])) == (str, str, tuple)
+            )
+    return False
+
+
 def with_key(operation: Operation, key: str, ttl_ms: int, digest: bytes) -> Operation:
     """The operation with an idempotency key. `digest` stands for its method and arguments."""
     name, method, arguments = operation

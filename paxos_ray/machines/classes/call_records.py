@@ -19,7 +19,7 @@ number of bytes."""
 
 CallRecord = tuple[Any, ...]
 """The kind of call, its data, and the position, stamp, session, index, level (above 1), clock
-(if it is set) and `keyed` (if it is true) of its context."""
+(if it is set), `keyed` (if it is true) and `full` (if any store is) of its context."""
 
 
 def call_record(kind: str, data: Any, context: Context) -> CallRecord:
@@ -27,6 +27,8 @@ def call_record(kind: str, data: Any, context: Context) -> CallRecord:
     whose data are its arguments."""
     position, session = tuple(context.position), tuple(context.session)
     record = (kind, data, position, context.stamp, session, context.index)
+    if context.full:
+        return (*record, context.level, context.clock, context.keyed, context.full)
     if context.keyed:
         return (*record, context.level, context.clock, True)
     if context.clock is not None:
@@ -41,7 +43,8 @@ def context_of(record: CallRecord, object: str, events: list[Event] | None = Non
     level = optional[0] if optional else FIRST
     clock = optional[1] if len(optional) > 1 else None
     context = Context(*where, index=index, object=object, events=events, level=level, clock=clock)
-    context.keyed = len(optional) > 2
+    context.keyed = len(optional) > 2 and optional[2]
+    context.full = optional[3] if len(optional) > 3 else ()
     return context
 
 
@@ -60,7 +63,7 @@ class CallOutcome(NamedTuple):
     """The result of running a method or a hook.
 
     - `reply`: None for a hook that has succeeded.
-    - `orders`: the timers that the call has set or cancelled.
+    - `orders`: the timers that the call has set or cancelled, and its messages.
 
     Only an object's own process fills in the rest:
 

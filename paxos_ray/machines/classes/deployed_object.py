@@ -7,7 +7,7 @@ may be shared with other objects (see `class_cache`).
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, MutableSequence
 from functools import partial
 from typing import Any
 
@@ -22,7 +22,7 @@ from paxos_ray.machines.classes.recursion import retry_on_recursion_error
 from paxos_ray.machines.classes.results import Refused, failure_of, report_error
 from paxos_ray.machines.classes.runners import LocalRunner, ProcessRunner
 from paxos_ray.machines.classes.state_migration import migrate_timers
-from paxos_ray.machines.classes.timers import Timers
+from paxos_ray.machines.classes.timers import MESSAGE, Timers
 from paxos_ray.machines.classes.undo import ReplayUndo
 from paxos_ray.machines.classes.upgrade import Successor
 from paxos_ray.machines.context import Context, Reading
@@ -43,7 +43,7 @@ class DeployedObject:
 
     __slots__ = (
         *("_host", "_muted", "_pinned", "_runner", "_state"),
-        *("checkpoints", "code", "failures", "name", "timers"),
+        *("checkpoints", "code", "failures", "name", "sent", "timers"),
     )
 
     def __init__(self, name: str, code: DeployedClass, host: ObjectHost) -> None:
@@ -54,6 +54,8 @@ class DeployedObject:
         self.timers = Timers()
         self.failures: Failures | None = None
         """Records the calls that fail; None until the object is part of a replica."""
+        self.sent: MutableSequence[Any] = []
+        """Gets the messages that its calls send. A replica puts its own list here."""
         self._host = host
         self._state = ObjectState(name, code)
         self._runner: LocalRunner | ProcessRunner = self._local_runner()
@@ -118,8 +120,13 @@ class DeployedObject:
         if outcome.failed:
             return None, outcome.reply
         self.checkpoints.write(checkpoint)
-        self.timers.follow(outcome.orders)
+        self._follow(outcome)
         return self, outcome.reply
+
+    def _follow(self, outcome: CallOutcome) -> None:
+        """Set the timers, and send the messages, of a call that has succeeded."""
+        self.timers.follow(outcome.orders)
+        self.sent.extend(fields for name, fields in outcome.orders if name == MESSAGE)
 
     def packed_for_upgrade(self) -> bytes:
         """The pickled state, for an object of another class. Raises `Refused`."""
@@ -179,7 +186,7 @@ class DeployedObject:
         if not outcome.failed:
             self._state.known_digest, self._muted = None, False
             if outcome.orders:
-                self.timers.follow(outcome.orders)
+                self._follow(outcome)
             if self.checkpoints.large:
                 self._maintain()
         return outcome.reply
@@ -215,11 +222,11 @@ class DeployedObject:
         return None if self._muted else self._runner.due()
 
     def _fire_timer(self, context: Context) -> None:
-        name, timer = self.timers.take(context.stamp)
-        record = call_record("call", (timer.method, timer.payload), context)
-        reply = self._recorded(timer.method, context, partial(self._run, record, context))
+        name, (method, payload) = self.timers.take(context.stamp)
+        record = call_record("call", (method, payload), context)
+        reply = self._recorded(method, context, partial(self._run, record, context))
         if reply is not None and reply.status is not RESULT:
-            method = f"{self.code.name}.{timer.method}"
+            method = f"{self.code.name}.{method}"
             report_error(f"{method}, timer {name!r} of {self.name!r}: {failure_of(reply)}")
 
     def _call_hook(self, hook: str, args: tuple[Any, ...], context: Context) -> bool:

@@ -50,8 +50,11 @@ def refuse_nested_call(island: str) -> None:
         return
     if caller.level >= Feature.NO_NESTED_CALLS:
         # This text is part of the replicated state if a method catches the error and stores it.
+        advice = "Make the call in the caller, or keep the state in one object"
+        if caller.level >= Feature.DURABLE_ACTORS:
+            advice = "Send it a message instead, with `handle.method.send(…)`"
         raise NestedCall(
             f"{caller.method} of {caller.object!r} used a handle of an island. A replicated method "
             "cannot call other objects: the island would wait for itself, and every citizen would "
-            "make the call. Make the call in the caller, or keep the state in one object"
+            f"make the call. {advice}"
         )

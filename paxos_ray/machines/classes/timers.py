@@ -15,8 +15,9 @@ from typing import Any, NamedTuple
 from paxos_ray.machines.classes.decorators import unknown_method
 from paxos_ray.machines.classes.deployed_class import DeployedClass
 from paxos_ray.machines.errors import InvalidArguments, UnknownMethod, format_error
-from paxos_ray.machines.paging.paged_map import Pages
+from paxos_ray.machines.operations import Operation
 from paxos_ray.machines.pickling.by_value import Catalogue, pack
+from paxos_ray.machines.standard.schedule import Schedule
 from paxos_ray.machines.values.sizes import heft_of
 
 
@@ -34,9 +35,13 @@ TimerOrder = tuple[str, tuple[Any, ...] | None]
 """The name of a timer, and the fields of the new one; None to cancel it. Plain values, since an
 object may be served by another process."""
 
+MESSAGE = ""
+"""In place of a name, for an order that sends a message: its operation, delay and size."""
+
 
 class TimerOrders:
-    """The timers that one call sets and cancels. They take effect when the call has succeeded.
+    """The timers that one call sets and cancels, and the messages that it sends. They take effect
+    when the call has succeeded.
 
     No answer here depends on the timers that exist: a call may be repeated later, to restore the
     object's state, and must then do the same as before."""
@@ -82,49 +87,35 @@ class TimerOrders:
         """Cancel the timer `name`, if there is one."""
         self.orders.append((name, None))
 
+    def send(self, operation: Operation, delay_ms: int, size: int) -> None:
+        """Send a message."""
+        self.orders.append((MESSAGE, (operation, delay_ms, size)))
 
-class Timers:
-    """The timers of one object, by name."""
 
-    __slots__ = ("_by_name", "_due")
+class Timers(Schedule[str]):
+    """The timers of one object, by name. Each call is the method and the payload of a `Timer`."""
+
+    __slots__ = ()
 
     def __init__(self, snapshot: Iterable[Any] = ()) -> None:
         """Restore the timers of a `snapshot`. Raises `TypeError` and `ValueError` if it is
         malformed."""
-        self._by_name: dict[str, tuple[int, Timer]] = {}
-        # In the order of firing: by stamp, then in the order of setting.
-        self._due: Pages[tuple[int, int], str] = Pages()
+        super().__init__()
         for name, fields in snapshot:
-            self._set(name, Timer(*fields))
-
-    def __len__(self) -> int:
-        return len(self._by_name)
+            self.set(name, *Timer(*fields))
 
     def __iter__(self) -> Iterator[tuple[str, Timer]]:
         """The names and timers, in the order of setting."""
-        return iter([(name, timer) for name, (_, timer) in self._by_name.items()])
+        rows = sorted(self.rows(), key=lambda row: row[1][0])
+        return iter([(name, Timer(*row[1:])) for name, row in rows])
 
     def follow(self, orders: Iterable[TimerOrder]) -> None:
-        """Carry out the orders of a call."""
+        """Carry out the orders of a call that concern timers."""
         for name, fields in orders:
-            self._drop(name)
-            if fields is not None:
-                self._set(name, Timer(*fields))
-
-    def next(self) -> int | None:
-        """The stamp at which the first timer is due, or None."""
-        return self._due.first()[0][0] if self._due else None
-
-    def take(self, stamp: int) -> tuple[str, Timer]:
-        """Remove and return the first timer, which fires at `stamp`. A periodic one is set again:
-        it keeps its rhythm, and skips the times that have passed already."""
-        name = self._due.first()[1]
-        timer = self._by_name[name][1]
-        self._drop(name)
-        if timer.every is not None:
-            missed = (stamp - timer.due) // timer.every
-            self._set(name, timer._replace(due=timer.due + (missed + 1) * timer.every))
-        return name, timer
+            if fields is None:
+                self.cancel(name)
+            elif name != MESSAGE:
+                self.set(name, *fields)
 
     def snapshot(self) -> list[tuple[str, tuple[Any, ...]]]:
         """All timers, in plain values."""
@@ -134,13 +125,3 @@ class Timers:
         """The part that is the same on every citizen. Equal arguments may have different
         pickles."""
         return [(name, *timer[:3]) for name, timer in self]
-
-    def _set(self, name: str, timer: Timer) -> None:
-        last = next(reversed(self._by_name.values()), (0, timer))[0]
-        self._by_name[name] = last + 1, timer
-        self._due[timer.due, last + 1] = name
-
-    def _drop(self, name: str) -> None:
-        number, timer = self._by_name.pop(name, (0, None))
-        if timer is not None:
-            del self._due[timer.due, number]

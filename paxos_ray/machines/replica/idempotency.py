@@ -68,7 +68,7 @@ class IdempotencyKeys:
             elif digest == first_digest:
                 return Reply(RESULT, (result_digest, *self._results[until, name, key], REPEATED))
             else:
-                return _error(_conflict(name, key))
+                return _error(conflict(name, key))
         while self._size >= CAPACITY_BYTES:
             if self.next_expiry >= stamp:
                 return _error(self._full(stamp))
@@ -82,12 +82,32 @@ class IdempotencyKeys:
             result_digest, size = blake2b(encoded, digest_size=16).digest(), len(encoded)
         else:
             return reply
-        until, size = stamp + ttl_ms, size + KEY_BYTES + len(name) + len(key)
-        self._calls[name, key] = until, digest, result_digest, size
+        self._add(name, key, (stamp + ttl_ms, digest, result_digest, size), packed)
+        return reply
+
+    def lookup(self, name: str, key: str) -> tuple[bytes, Any] | bool:
+        """For a call that runs outside of the log, in a durable actor: the digest and the result of
+        the earlier call with this key. If there was none, whether there is room for the key."""
+        stored = self._calls.get((name, key))
+        if stored is None:
+            return self._size < CAPACITY_BYTES
+        return stored[1], pickle.loads(self._results[stored[0], name, key][0])
+
+    def store(self, name: str, key: str, until: int, digest: bytes, result: bytes) -> None:
+        """Store the key of such a call. It has run, so this is never refused."""
+        stored = self._calls.get((name, key))
+        if stored is not None:
+            self._remove(stored[0], name, key)
+        result_digest = blake2b(result, digest_size=16).digest()
+        packed = pickle.dumps(result, protocol=5)
+        self._add(name, key, (until, digest, result_digest, len(result)), packed)
+
+    def _add(self, name: str, key: str, call: Fields, packed: bytes) -> None:
+        until, size = call[0], call[3] + KEY_BYTES + len(name) + len(key)
+        self._calls[name, key] = (*call[:3], size)
         self._results[until, name, key] = (packed,)
         self._size += size
         self.next_expiry = min(self.next_expiry, until)
-        return reply
 
     def expire(self, stamp: int) -> None:
         """Remove keys whose time is over at `stamp`: at most `MAX_ENDED_PER_ENTRY`, to keep the
@@ -153,7 +173,8 @@ def _is_valid(operation: Operation) -> bool:
     return False
 
 
-def _conflict(name: str, key: str) -> IdempotencyConflict:
+def conflict(name: str, key: str) -> IdempotencyConflict:
+    """The error for a call whose key was used for another call."""
     return IdempotencyConflict(
         f"the call was not applied: the idempotency key {key!r} of {name!r} was used with another "
         "method or other arguments. Give each call its own key, and each retry the same arguments"

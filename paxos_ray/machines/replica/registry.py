@@ -16,7 +16,7 @@ from paxos_ray.machines.classes.host import ObjectHost
 from paxos_ray.machines.classes.missing_class import ObjectWithoutClass, restored
 from paxos_ray.machines.classes.recorded_failures import Failures
 from paxos_ray.machines.classes.upgrade import Successor, compare, moved_classes, other_code
-from paxos_ray.machines.context import Context, Reading
+from paxos_ray.machines.context import ClockSetting, Context, Reading
 from paxos_ray.machines.errors import (
     AlreadyDeployed,
     InvalidArguments,
@@ -30,8 +30,10 @@ from paxos_ray.machines.level import Feature
 from paxos_ray.machines.machine import Change, Machine
 from paxos_ray.machines.operations import KEYED, REGISTRY, Operation, kind_in_name, runs_code
 from paxos_ray.machines.replica.idempotency import IdempotencyKeys
+from paxos_ray.machines.replica.message_router import MessageRouter
 from paxos_ray.machines.replica.scheduling import Alarms, HookContexts
 from paxos_ray.machines.replies import ERROR, OK, Reply
+from paxos_ray.machines.standard.actor_store import ActorStore
 from paxos_ray.machines.standard.base import MAX_ENDED_PER_ENTRY, Owners, Standard, session_of
 from paxos_ray.machines.standard.kinds import KINDS, new
 
@@ -54,7 +56,7 @@ class ObjectRegistry:
 
     __slots__ = (
         *("_alarms", "_classes", "_always_notified", "_pending_ends", "_deployed", "_kinds"),
-        *("_listeners", "_machines", "_owners", "failures", "host", "keys"),
+        *("_listeners", "_machines", "_owners", "failures", "host", "keys", "messages"),
     )
 
     def __init__(self, host: ObjectHost) -> None:
@@ -70,6 +72,7 @@ class ObjectRegistry:
         self._alarms = Alarms()
         self.failures = Failures()
         self.keys = IdempotencyKeys()
+        self.messages = MessageRouter(self.keys)
         self.host = host
 
     def perform(
@@ -110,7 +113,7 @@ class ObjectRegistry:
             return self.keys.call((name, method, arguments), context.stamp, apply)
         deployed = self._deployed.get(name)
         if deployed is not None and kind_in_name(method) is None:
-            reply = deployed.apply(method, arguments, context)
+            reply = deployed.apply(method, arguments, self._with_full(context))
             if deployed.timers:
                 self._alarms.due.setdefault(name, None)  # so that `perform` sets its alarm
             return reply
@@ -119,6 +122,28 @@ class ObjectRegistry:
             target = arguments[0] if arguments and type(arguments[0]) is str else ""
             return self.failures.run((context.index, target, method), call)
         return call()
+
+    def _with_full(self, context: Context) -> Context:
+        """The context, ready for a method that may send messages."""
+        if self.messages.stores or self.messages.waiting.was_used:
+            context.full = tuple(sorted(self.messages.full()))
+        return context
+
+    def deliver_messages(self, stamp: int, contexts: HookContexts) -> None:
+        """Deliver the messages of this entry, and those that are due."""
+
+        def apply(operation: Operation) -> Reply:
+            replies: list[Reply] = []
+            self.perform([operation], contexts.context(operation[0]), replies)
+            return replies[0]
+
+        self.messages.deliver(stamp, apply)
+
+    def set_clock(self, clock: ClockSetting | None) -> None:
+        """Note the wall clock, by which some timers of durable actors are due."""
+        self.messages.clock = clock
+        for name in self.messages.stores:
+            self._set_alarm(name)
 
     def _apply_keyed(self, context: Context, operation: Operation) -> Reply:
         replies: list[Reply] = []
@@ -188,6 +213,8 @@ class ObjectRegistry:
         return _wrong_kind(name, present, kind)
 
     def _change_registry(self, method: str, arguments: tuple[Any, ...], context: Context) -> Reply:
+        if context.level >= Feature.DURABLE_ACTORS and kind_in_name(method) == "messages":
+            return Reply(OK, self.messages.waiting.apply(method, arguments, context))
         match method, arguments:
             case "create", (str(name), str(kind)) if name:
                 return Reply(OK, self._create(name, kind, context.level))
@@ -212,6 +239,8 @@ class ObjectRegistry:
         if present is not None and present != kind:
             raise _wrong_kind(name, present, kind)
         machine = new(kind, level)
+        if present is None and isinstance(machine, ActorStore):
+            raise InvalidArguments("durable actors are created by deploying their class")
         if present is None:
             self._add(name, kind, machine)
         return present is None
@@ -273,13 +302,20 @@ class ObjectRegistry:
         if isinstance(machine, Standard):
             machine.discard()
         self._deployed.pop(name, None)
+        self.messages.stores.pop(name, None)
         self._alarms.due.pop(name, None)
         self._always_notified.pop(name, None)
         if self._listens(name):
             del self._listeners[bisect_left(self._listeners, name)]
 
     def _query_registry(self, method: str, arguments: tuple[Any, ...]) -> Any:
+        if kind_in_name(method) == "messages":
+            return self.messages.waiting.query(method, arguments)
         match method, arguments:
+            case "actors", ():
+                return {
+                    name: store.summary() for name, store in sorted(self.messages.stores.items())
+                }
             case "objects", ():
                 return [
                     (name, kind, self._deployed[name].code.name if kind == DEPLOYED else "")
@@ -317,9 +353,13 @@ class ObjectRegistry:
         self._kinds[name] = kind
         if isinstance(machine, DeployedObject):
             machine.failures = self.failures
+            self.messages.sent.extend(machine.sent)  # by its constructor
+            machine.sent = self.messages.sent
             self._deployed[name] = machine
         else:
             self._machines[name] = machine
+        if isinstance(machine, ActorStore):
+            self.messages.add_store(name, machine)
         if _has_hook(machine, "session_ended"):
             insort(self._listeners, name)
             owned = getattr(machine, "owned", None)
@@ -334,9 +374,9 @@ class ObjectRegistry:
         return self._deployed.get(name) or self._machines[name]
 
     @property
-    def has_deployed(self) -> bool:
-        """Whether any object is of a user's class."""
-        return bool(self._deployed)
+    def uses_clock(self) -> bool:
+        """Whether any object is of a user's class, or a store of durable actors."""
+        return bool(self._deployed or self.messages.stores)
 
     @property
     def has_session_listeners(self) -> bool:
@@ -401,7 +441,10 @@ class ObjectRegistry:
 
     def due(self) -> int | None:
         """The least stamp at which there is something to do, or None."""
-        return 0 if self._pending_ends else self._alarms.next()
+        if self._pending_ends:
+            return 0
+        alarm, message = self._alarms.next(), self.messages.waiting.due()
+        return alarm if message is None else message if alarm is None else min(alarm, message)
 
     def tick(self, stamp: int, contexts: HookContexts) -> None:
         """Fire all timers and alarms that are due at `stamp`: the earliest first, then by name."""
@@ -419,7 +462,7 @@ class ObjectRegistry:
             ):
                 late.append((due, name))
                 continue
-            self._machine(name).tick(contexts.context(name))
+            self._machine(name).tick(self._with_full(contexts.context(name)))
             self._set_alarm(name)
         for due, name in late:
             self._alarms.set(name, due)
@@ -470,15 +513,17 @@ class ObjectRegistry:
         return deployed.digest() if deployed is not None else self._machines[name].snapshot()
 
     def missed_by(self, stamp: int) -> bool:
-        """Whether a timer or a `tick` was due at this stamp, of an object whose code cannot run
-        here."""
+        """Whether a timer, a `tick` or a message was due at this stamp, for an object whose code
+        cannot run here."""
         waiting = [
             deployed
             for deployed in self._deployed.values()
             if isinstance(deployed, ObjectWithoutClass)
         ]
+        targets = self.messages.waiting.targets_by(stamp) if waiting else []
         return any(
-            deployed.was_due is not None and deployed.was_due <= stamp for deployed in waiting
+            deployed.name in targets or (deployed.was_due is not None and deployed.was_due <= stamp)
+            for deployed in waiting
         )
 
     def timers(self) -> dict[str, Any]:

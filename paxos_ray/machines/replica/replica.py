@@ -32,6 +32,7 @@ from paxos_ray.machines.operations import (
     decode,
     may_deploy,
     runs_code,
+    sends_to_code,
     without_key,
 )
 from paxos_ray.machines.replica.registry import DEPLOYED, ObjectRegistry
@@ -123,27 +124,25 @@ class Replica:
             decoded = error
         if type(decoded) is SetClock:  # first, so that timers that are due get the new time
             self.clock = (decoded.offset_ms, decoded.seed)
+            self._objects.set_clock(self.clock)
         contexts: HookContexts | None = None
         if ended or self._objects.has_alarms:
             contexts = self._hook_contexts(events)
             for session in ended:
                 self._objects.session_ended(session, contexts)
             self._objects.tick(stamp, contexts)
-        if decoded is None:
+        replies: list[Reply] = []
+        fresh = 0
+        if isinstance(decoded, Batch):
+            replies, fresh = self._batch(decoded, events)
+        elif decoded is None:
             if isinstance(body, Government):
                 self._govern(body, self._hook_contexts(events, step=1))
-            return Applied(position, [], 0, events) if events else None
-        if isinstance(decoded, Batch):
-            fields = (position, *self._batch(decoded, events), events, False)
-            return tuple.__new__(Applied, fields)  # half the time of `Applied(…)`
-        if isinstance(decoded, Malformed):  # it is in the log, so all citizens reply alike
-            return Applied(position, [Reply(ERROR, describe(decoded))], 0, events)
-        if isinstance(decoded, Open):
+        elif isinstance(decoded, Malformed):  # it is in the log, so all citizens reply alike
+            replies = [Reply(ERROR, describe(decoded))]
+        elif isinstance(decoded, Open):
             self._sessions.open(position, decoded.lifetime_ms, stamp)
-            return Applied(position, [], 0, events)
-        if isinstance(decoded, Pass):
-            return Applied(position, [], 0, events, audit=decoded.audit)
-        if isinstance(decoded, Close):
+        elif isinstance(decoded, Close):
             if self._sessions.close(decoded.session):
                 # Below that level, two hooks of the same entry can get the same ids.
                 if contexts is None or self.level < Feature.TIMERS:
@@ -153,7 +152,13 @@ class Replica:
             self.python = decoded.python
         elif isinstance(decoded, Raise) and set(self._citizens) <= set(decoded.citizens):
             self._raise_level(decoded.level)
-        return Applied(position, [], 0, events)
+        messages = self._objects.messages
+        if messages.sent or messages.waiting.was_used:
+            self._objects.deliver_messages(stamp, contexts or self._hook_contexts(events))
+        if decoded is None and not events:
+            return None
+        fields = position, replies, fresh, events, type(decoded) is Pass and decoded.audit
+        return tuple.__new__(Applied, fields)  # half the time of `Applied(…)`
 
     def _hook_contexts(self, events: list[Event], step: int = -1) -> HookContexts:
         return HookContexts(self.applied, self.last_stamp, events, self.level, self.clock, step)
@@ -161,7 +166,7 @@ class Replica:
     def needs_clock(self, body: object = None) -> bool:
         """Whether a user's method may run in the next entry, which has this body, and read the wall
         clock. An island without deployed objects needs no `SetClock`."""
-        return self.level >= Feature.WALL_CLOCK and (self._objects.has_deployed or may_deploy(body))
+        return self.level >= Feature.WALL_CLOCK and (self._objects.uses_clock or may_deploy(body))
 
     @property
     def failures(self) -> Failures:
@@ -252,6 +257,7 @@ class Replica:
         with snapshot_level(self.level):
             objects = self._objects.snapshot()
             keys = {"keys": self._objects.keys.snapshot()} if self._objects.keys else {}
+            messages = self._messages()
         return {
             "version": _VERSIONS.get(self.level, _VERSION),
             "applied": tuple(self.applied),
@@ -264,7 +270,13 @@ class Replica:
             "python": self.python,
             **({} if self.clock is None else {"clock": self.clock}),
             **keys,
+            **messages,
         }
+
+    def _messages(self) -> dict[str, Any]:
+        """The waiting messages to objects, as a part of a snapshot; empty if there never were any."""
+        waiting = self._objects.messages.waiting
+        return {"messages": waiting.snapshot()} if waiting.was_used else {}
 
     def restore(self, snapshot: Any) -> None:
         """Take the state of `snapshot`, or raise `InvalidSnapshot` and change nothing."""
@@ -288,7 +300,10 @@ class Replica:
                 restored.clock = (int(offset_ms), bytes(seed))
             restored._citizens = _ids(snapshot["citizens"])
             restored._acclimated = _ids(snapshot["acclimated"])
+            restored._objects.set_clock(restored.clock)
             restored._objects.restore(snapshot["objects"])
+            if "messages" in snapshot:
+                restored._objects.messages.waiting.restore(snapshot["messages"])
             if "keys" in snapshot:
                 restored._objects.keys.restore(snapshot["keys"])
             stale = restored.applied < self.applied
@@ -343,6 +358,7 @@ class Replica:
             rest["clock"] = self.clock
         if self._objects.keys:
             rest["keys"] = self._objects.keys.snapshot()[0]
+        rest.update(self._messages())
         kinds = self._objects.kinds()
         parts = {name: (kinds[name], self._objects.deterministic_part(name)) for name in names}
         return _digests({"": rest, **parts}, self.level)
@@ -391,7 +407,9 @@ class Replica:
 
 def _check_code(operations: Sequence[Operation], python: str) -> None:
     """Raises `ClassNeeded` if that Python was needed for the results of these operations."""
-    if python not in ("", PYTHON) and any(map(runs_code, map(without_key, operations))):
+    if python not in ("", PYTHON) and any(
+        runs_code(without_key(operation)) or sends_to_code(operation) for operation in operations
+    ):
         raise ClassNeeded(_python_needed(python))
 
 

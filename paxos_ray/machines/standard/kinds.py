@@ -7,6 +7,7 @@ from collections.abc import Callable
 from paxos_ray.machines.errors import InvalidArguments
 from paxos_ray.machines.level import FIRST, LEVEL
 from paxos_ray.machines.machine import Machine
+from paxos_ray.machines.standard.actor_store import ActorStore
 from paxos_ray.machines.standard.barrier import Barrier
 from paxos_ray.machines.standard.base import Standard
 from paxos_ray.machines.standard.counter import Counter
@@ -23,15 +24,15 @@ STANDARD: tuple[type[Standard], ...] = (
     *(Barrier, Election, Lock, Map, Queue, Semaphore, Sequence),
     *(List, Set),
 )
-"""The kinds whose methods are declared in tables, see `Standard`."""
+"""The kinds whose methods are declared in tables (see `Standard`), and are called by users."""
 
 KINDS: dict[str, Callable[[], Machine]] = {
     "counter": Counter,
-    **{machine.kind: machine for machine in STANDARD},
+    **{machine.kind: machine for machine in (*STANDARD, ActorStore)},
 }
 """All kinds, by name."""
 
-_LEVEL_BY_KIND = {machine.kind: machine.since for machine in STANDARD}
+_LEVEL_BY_KIND = {machine.kind: machine.since for machine in (*STANDARD, ActorStore)}
 
 
 def new(kind: str, level: int = LEVEL) -> Machine:

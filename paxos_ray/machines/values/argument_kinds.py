@@ -34,8 +34,26 @@ def maybe(kind: ArgumentKind) -> ArgumentKind:
     return ArgumentKind(f"{kind.description} or None", lambda value: value is None or fits(value))
 
 
+def list_of(kind: ArgumentKind) -> ArgumentKind:
+    """A list of this kind."""
+    fits = kind.fits
+    return ArgumentKind(
+        f"a list, each {kind.description}",
+        lambda values: type(values) is list and all(map(fits, values)),
+    )
+
+
+def rows_of(*types: type) -> ArgumentKind:
+    """A list of tuples whose fields have exactly these types."""
+    names = ", ".join(kind.__name__ for kind in types)
+    return list_of(
+        ArgumentKind(f"({names})", lambda row: type(row) is tuple and (*map(type, row),) == types)
+    )
+
+
 # The descriptions are part of replicated errors: they change only with a feature level.
 TEXT = ArgumentKind("text", lambda value: type(value) is str)
+BYTES = ArgumentKind("bytes", lambda value: type(value) is bytes)
 INTEGER = ArgumentKind("an integer", lambda value: type(value) is int)
 POSITIVE = ArgumentKind("a positive integer", lambda value: type(value) is int and value > 0)
 NATURAL = ArgumentKind("an integer, not below 0", lambda value: type(value) is int and value >= 0)

@@ -63,6 +63,10 @@ def hash_entry(key: Any, fields: tuple[Any, ...]) -> int:
     return int.from_bytes(blake2b(encoded, digest_size=16).digest(), "big")
 
 
+def _hash_opaque(key: Any, fields: tuple[Any, ...]) -> int:
+    return hash_entry(key, fields[:-1])
+
+
 def canonical(value: Any) -> bytes:
     """Bytes that two plain values share only if they are equal, with equal types throughout."""
     kind = type(value)
@@ -114,7 +118,7 @@ def _pieces(value: Any, depth: int) -> Generator[None, None, list[bytes]]:
     """Make `canonical(value)` in steps. The result is in pieces."""
     kind = type(value)
     if kind is Frozen:
-        total = yield from value.pages.summing(hash_entry)
+        total = yield from value.pages.summing(_hash_opaque if value.opaque else hash_entry)
         return [_framed(b"m", canonical((len(value), total)))]
     if not depth or kind not in _TAGS:
         return [canonical(value)]

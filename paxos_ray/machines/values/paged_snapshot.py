@@ -44,11 +44,16 @@ class Frozen(Generic[K]):
     pickled in another thread while the original changes.
 
     If the mapping is in two parts, `extra` is the smaller one. They are joined when they are read.
+    If it is `opaque`, the last field of each value may differ between citizens, as a pickle does,
+    and digests leave it out.
     """
 
-    __slots__ = ("_extra", "_level", "_pages")
+    __slots__ = ("_extra", "_level", "_pages", "opaque")
 
-    def __init__(self, pages: Pages[K, Fields], extra: dict[K, Fields] | None = None) -> None:
+    def __init__(
+        self, pages: Pages[K, Fields], extra: dict[K, Fields] | None = None, opaque: bool = False
+    ) -> None:
+        self.opaque = opaque
         self._level = _level.get()
         self._pages = pages.copy()
         self._extra = dict(extra or {})
@@ -87,6 +92,14 @@ def thaw(stored: Any, width: int) -> Iterator[tuple[Sequence[Any], list[tuple[An
         if len(columns) != width or any(len(column) != len(keys) for column in columns):
             raise ValueError("a page of a snapshot has the wrong number of columns")
         yield keys, columns
+
+
+def load_rows(stored: Any, width: int) -> Pages[Any, Fields]:
+    """A mapping of a snapshot, as `Pages`. Raises as `thaw` does."""
+    rows: Pages[Any, Fields] = Pages()
+    for keys, columns in thaw(stored, width):
+        rows.extend(keys, list(zip(*columns, strict=True)))
+    return rows
 
 
 def batches(items: Iterable[tuple[K, T]]) -> Iterator[list[tuple[K, T]]]:

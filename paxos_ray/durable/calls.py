@@ -1,0 +1,358 @@
+"""One process's calls and messages to one group of durable actors.
+
+It does no input or output, and reads no clock: `caller` drives it on a real island, and the
+simulator in simulated time. Calls to a slot are numbered without gaps. Whenever something may have
+been lost, all that are not confirmed are sent again, to whichever host owns the slot by then.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass, field
+from functools import partial
+from typing import Any, Final
+
+from paxos_ray.client.response import Response
+from paxos_ray.durable.protocol import (
+    HOLD_S,
+    Done,
+    HostResponse,
+    IslandPort,
+    Keyed,
+    Origin,
+    Part,
+    Request,
+    WireCall,
+)
+from paxos_ray.machines.operations import Operation
+from paxos_ray.machines.standard.actor_keys import SLOTS, slot_of
+from paxos_ray.retry import Backoff
+from paxos_ray.wire.errors import OutcomeUnknown
+
+REQUEST_TIMEOUT_S: Final = 5 * HOLD_S
+"""A host that does not respond within this time gets its calls again."""
+
+SILENCE_S: Final = (0.1, 1.0)
+"""The shortest and the longest time between two checks whether a silent host still owns its slots."""
+
+_ROUTES_BACKOFF_S: Final = (0.004, 0.1)
+
+
+@dataclass(slots=True, eq=False)
+class Call:
+    """A call, or a message if it has the `operation` that posts it."""
+
+    key: str
+    method: str
+    payload: bytes
+    response: Response[Any]
+    keyed: Keyed | None = None
+    origin: Origin | None = None
+    operation: Operation | None = None
+    lost_hosts: int = 0
+    answered: bool = False
+
+
+@dataclass(slots=True, eq=False)
+class _Stream:
+    """The calls to one slot. All up to `mark` are answered, and those up to `sent` are at `host`."""
+
+    slot: int
+    calls: dict[int, Call] = field(default_factory=dict)
+    mark: int = 0
+    sent: int = 0
+    message: int = 0
+    host: _Host | None = None
+    last_host: tuple[str, int] | None = None  # and its last call, unless it has declined them
+
+
+@dataclass(slots=True, eq=False)
+class _Host:
+    """A host, with the streams that have unanswered calls there."""
+
+    id: str
+    streams: dict[int, _Stream] = field(default_factory=dict)
+    requests: dict[int, float] = field(default_factory=dict)  # open ones, and when they were sent
+    serial: int = 0
+    silent_since: float = 0.0
+
+
+class ActorCalls:
+    """The calls to the actors called `name`. Call `flush` after each event, and regularly while it
+    is `busy`.
+
+    `exchange` sends a request to a host. `new_id` returns an id that is never used again. `deliver`
+    gives a response its encoded reply. `leave` gets the weight and number of finished calls."""
+
+    def __init__(
+        self,
+        name: str,
+        island: IslandPort,
+        exchange: Callable[[str, Request, Done], None],
+        new_id: Callable[[], str],
+        deliver: Callable[[Response[Any], bytes], None],
+        leave: Callable[[int, int], None] = lambda weight, calls: None,
+    ) -> None:
+        self._name, self._island, self._exchange = name, island, exchange
+        self._new_id, self._deliver, self._leave = new_id, deliver, leave
+        self._now = 0.0
+        self._caller: str | None = None
+        self._registering = False
+        self._new: deque[Call] = deque()  # until the caller is registered
+        self._streams: dict[int, _Stream] = {}
+        self._unsent: dict[int, _Stream] = {}
+        self._hosts: dict[str, _Host] = {}
+        self._requests = 0
+        self._routes = [""] * SLOTS
+        self._reading_routes = False
+        self._routes_read_at = self._next_routes_at = float("-inf")
+        self._backoff = Backoff(*_ROUTES_BACKOFF_S)
+        # Calls and messages take different ways. So one waits in `_held` while the actor has
+        # unfinished ones of the other kind: `_open` counts calls upwards, and messages downwards.
+        self._open: dict[str, int] = {}
+        self._held: dict[str, deque[Call]] = {}
+        self._posting: dict[Call, None] = {}
+
+    @property
+    def busy(self) -> bool:
+        """Whether anything is unanswered."""
+        return bool(self._open)
+
+    @property
+    def lacks_host(self) -> bool:
+        """Whether calls wait because the owner of their slot is not known."""
+        return bool(self._unsent)
+
+    def add(self, call: Call) -> None:
+        """Make a call, or send a message, after all earlier ones to its actor."""
+        count = self._open.get(call.key, 0)
+        if count and (call.key in self._held or (count > 0) != (call.operation is None)):
+            self._held.setdefault(call.key, deque()).append(call)
+        elif call.operation is not None:
+            self._open[call.key] = count - 1
+            self._posting[call] = None
+            self._island.write(call.operation, 0, partial(self._on_posted, call))
+        else:
+            self._open[call.key] = count + 1
+            if self._caller is None:
+                self._new.append(call)
+            else:
+                self._number(call)
+
+    def flush(self, now: float) -> float | None:
+        """Send what can be sent. Returns when to call it again, if that is soon."""
+        self._now = now
+        if self._new and not self._registering:
+            self._registering, caller = True, self._new_id()
+            registration = self._name, "actors.register", (caller,)
+            self._island.write(registration, 0, partial(self._on_registered, caller))
+        parts: dict[_Host, list[Part]] = {}
+        for stream in [stream for stream in self._unsent.values() if self._routes[stream.slot]]:
+            part = self._take_part(stream)
+            assert stream.host is not None
+            parts.setdefault(stream.host, []).append(part)
+        check_at = self._next_routes_at if self._unsent or self._new else float("inf")
+        for host in list(self._hosts.values()):
+            if now - next(iter(host.requests.values()), now) > REQUEST_TIMEOUT_S:
+                self._give_up(host)
+                check_at = now
+            elif host.streams:
+                if host in parts or not host.requests:
+                    self._send(host, parts.get(host, []))
+                pause_s = min(max((now - host.silent_since) / 2, SILENCE_S[0]), SILENCE_S[1])
+                check_at = min(check_at, max(host.silent_since, self._routes_read_at) + pause_s)
+        if now >= check_at and not self._reading_routes:
+            self._reading_routes = True
+            self._island.read((self._name, "actors.routes", ()), self._on_routes)
+        return self._next_routes_at if self._unsent and not self._reading_routes else None
+
+    def session_ended(self) -> None:
+        """The session has ended, and with it the replies. Later calls use a new caller id."""
+        self._caller = None
+        what = "the session has ended; the call was applied once or not at all"
+        self._fail(self._numbered(), OutcomeUnknown(what))
+
+    def end(self, error: Exception) -> None:
+        """Fail all calls and messages with this error."""
+        held = [call for calls in self._held.values() for call in calls]
+        calls = [*self._numbered(), *self._new, *self._posting, *held]
+        self._caller, self._new, self._posting = None, deque(), {}
+        self._open, self._held = {}, {}
+        self._leave(sum(call.response.weight for call in calls), len(calls))
+        for call in calls:
+            call.response.set_error(error)
+
+    def unanswered(self) -> Iterator[Response[Any]]:
+        """The responses of all calls and messages."""
+        streams = (stream.calls.values() for stream in self._streams.values())
+        for calls in (*streams, self._new, self._posting, *self._held.values()):
+            yield from (call.response for call in calls if not call.answered)
+
+    # -- sending ------------------------------------------------------------------------------
+
+    def _stream_of(self, key: str) -> _Stream:
+        slot = slot_of(key)
+        stream = self._streams.get(slot)
+        if stream is None:
+            stream = self._streams[slot] = _Stream(slot)
+        return stream
+
+    def _number(self, call: Call) -> None:
+        stream = self._stream_of(call.key)
+        stream.calls[stream.mark + len(stream.calls) + 1] = call
+        self._unsent[stream.slot] = stream
+
+    def _take_part(self, stream: _Stream) -> Part:
+        """The calls of a stream that its host does not have yet."""
+        id = self._routes[stream.slot]
+        host = stream.host = self._hosts.get(id) or self._hosts.setdefault(id, _Host(id))
+        if not host.streams:
+            host.silent_since = self._now
+        host.streams[stream.slot] = self._unsent.pop(stream.slot)
+        former, had = stream.last_host or (id, 0)
+        first, stream.sent = max(stream.sent, stream.mark) + 1, stream.mark + len(stream.calls)
+        stream.last_host = id, stream.sent
+        calls: list[WireCall] = []
+        for number in range(first, stream.sent + 1):
+            call = stream.calls[number]
+            if former != id and number <= had:
+                call.lost_hosts += 1
+            key = "" if call.answered else call.key
+            calls.append(
+                (number, key, call.method, call.payload, call.lost_hosts, call.keyed, call.origin)
+            )
+        return stream.slot, stream.mark, stream.message, calls
+
+    def _send(self, host: _Host, parts: list[Part]) -> None:
+        assert self._caller is not None
+        self._requests += 1
+        host.requests[self._requests] = self._now
+        done = partial(self._on_response, host, self._requests)
+        self._exchange(host.id, (self._caller, parts), done)
+
+    def _repeat(self, stream: _Stream) -> None:
+        """Send all unconfirmed calls of a stream again."""
+        if stream.host is not None:
+            stream.host.streams.pop(stream.slot, None)
+        stream.host, stream.sent = None, 0
+        if stream.calls:
+            self._unsent[stream.slot] = stream
+
+    def _give_up(self, host: _Host) -> None:
+        """Send nothing more to a host until the routes have been read again."""
+        del self._hosts[host.id]
+        self._routes = ["" if id == host.id else id for id in self._routes]
+        for stream in list(host.streams.values()):
+            self._repeat(stream)
+
+    # -- answers ------------------------------------------------------------------------------
+
+    def _on_registered(self, caller: str, _: None, error: Exception | None) -> None:
+        self._registering = False
+        if error is None:
+            self._caller = caller
+            while self._new:
+                self._number(self._new.popleft())
+        elif not isinstance(error, OutcomeUnknown):
+            self.end(error)
+
+    def _on_routes(self, routes: list[str], error: Exception | None) -> None:
+        self._reading_routes, self._routes_read_at = False, self._now
+        self._next_routes_at = self._now + self._backoff.next_s()
+        if error is not None:
+            self.end(error)
+            return
+        self._routes = routes
+        for host in list(self._hosts.values()):
+            for stream in list(host.streams.values()):
+                if routes[stream.slot] != host.id:
+                    self._repeat(stream)
+            if host.id not in routes:
+                del self._hosts[host.id]
+
+    def _on_response(
+        self, host: _Host, request: int, response: HostResponse, error: Exception | None
+    ) -> None:
+        if self._hosts.get(host.id) is not host:
+            return  # its calls were sent again, or have failed
+        del host.requests[request]
+        if error is not None:
+            self._give_up(host)
+            return
+        serial, replies, moved, has_ended = response
+        answered = [pair for reply in replies if (pair := self._take_reply(*reply)) is not None]
+        if answered:
+            host.silent_since = self._now
+            self._backoff.reset()
+        for slot in moved:
+            if slot in host.streams:
+                self._routes[slot], host.streams[slot].last_host = "", None
+                self._repeat(host.streams[slot])
+        if serial != host.serial + 1:  # a response may have been lost
+            for stream in list(host.streams.values()):
+                self._repeat(stream)
+        host.serial = serial
+        self._finish([call for call, _ in answered])
+        for call, reply in answered:
+            self._deliver(call.response, reply)
+        if has_ended:
+            self.session_ended()
+
+    def _take_reply(self, slot: int, number: int, reply: bytes) -> tuple[Call, bytes] | None:
+        """Mark a call as answered, and return it with its reply; None if it was before."""
+        stream = self._streams[slot]
+        call = stream.calls.get(number)
+        if call is None or call.answered:
+            return None
+        call.answered, call.payload, calls = True, b"", stream.calls
+        while calls and calls[stream.mark + 1].answered:
+            stream.mark += 1
+            del calls[stream.mark]
+        if not calls:
+            self._unsent.pop(slot, None)
+            self._repeat(stream)  # there is nothing to repeat: this only frees it from its host
+            stream.last_host = None
+        return call, reply
+
+    def _on_posted(self, call: Call, number: int, error: Exception | None) -> None:
+        if call not in self._posting:
+            return
+        del self._posting[call]
+        if error is None:
+            stream = self._stream_of(call.key)
+            stream.message = max(stream.message, number)
+        self._finish([call])
+        if error is None:
+            call.response.set_result(None)
+        else:
+            call.response.set_error(error)
+
+    def _numbered(self) -> list[Call]:
+        """Remove and return the unanswered calls of all streams, and forget all hosts."""
+        calls = [call for stream in self._streams.values() for call in stream.calls.values()]
+        self._streams = {
+            slot: _Stream(slot, message=stream.message) for slot, stream in self._streams.items()
+        }
+        self._unsent, self._hosts, self._routes = {}, {}, [""] * SLOTS
+        return [call for call in calls if not call.answered]
+
+    def _fail(self, calls: list[Call], error: Exception) -> None:
+        self._finish(calls)
+        for call in calls:
+            call.response.set_error(error)
+
+    def _finish(self, calls: list[Call]) -> None:
+        """Count these as finished, and begin those that have waited for them."""
+        weight = 0
+        for call in calls:
+            weight += call.response.weight
+            count = self._open[call.key] - (1 if call.operation is None else -1)
+            if count:
+                self._open[call.key] = count
+                continue
+            del self._open[call.key]
+            for held in self._held.pop(call.key, ()):
+                self.add(held)
+        if calls:
+            self._leave(weight, len(calls))

@@ -1,0 +1,380 @@
+"""The protocol of a host of durable actors, as a pure object: it has no threads, network or clock.
+
+A host owns slots, has the turns of their actors run, and commits the outcomes to the store. These
+rules make each call and message change its actor exactly once:
+
+1. A host takes a slot by an entry that raises its epoch, and only reads its state afterwards. The
+   store refuses commits of other epochs, and the host then forgets the slot. So it is always safe
+   to take a slot from a host that only seemed dead.
+2. The commits of an epoch are numbered, and only the next one is accepted: the end of a session may
+   lose some while later ones arrive. A host that does not know the outcome of a commit forgets the
+   slot, and claims it again.
+3. Nothing leaves before its commit: no reply, and no message.
+4. A message is removed by the commit of the turn that has handled it.
+5. A caller numbers its calls to a slot, and the host admits only the next one. One that was
+   admitted is not admitted again, and one that is committed gets its stored reply.
+6. The replies up to a caller's low-water mark are dropped, by the commit that stores the mark. Calls
+   up to the mark are ignored. When the caller's session ends, its marks are dropped, and its calls
+   are refused.
+7. An actor stays in memory until its turns are committed.
+8. A query is answered after the earlier commits of its actor, and after a later linearizable read
+   has shown that the epoch still holds.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import Any, Final
+
+from paxos_ray.durable.host.slots import (
+    BATCH_BYTES,
+    Batch,
+    Caller,
+    HostSettings,
+    Slot,
+    Stream,
+    Turn,
+)
+from paxos_ray.durable.host.store_client import StoreClient
+from paxos_ray.durable.host.turns import Turns
+from paxos_ray.durable.protocol import HOLD_S, HostResponse, IslandPort, Request
+from paxos_ray.machines.standard.actor_hosts import HOSTS_CHANGED
+
+VIEW_INTERVAL_S: Final = 1.0
+"""How often a host reads its slots, in case it has missed an event."""
+
+CALLER_IDLE_S: Final = 60.0
+"""A caller that is silent for this time is dropped from memory."""
+
+DRAIN_S: Final = 0.2
+"""A slot that is to be released begins no turns, unless one has been running for longer than this:
+then it serves on, and tries again later."""
+
+MAX_LEAVING_S: Final = 60.0
+"""After this time it is released in any case. Methods that still run are repeated by its new owner."""
+
+SUSPICIOUS_AFTER: Final = 2
+"""A call may be the cause if this many hosts have died with it."""
+
+
+class Host:
+    """The host `id` of the actors called `name`. After each event call `flush`, and run the turns
+    of `turns`. Call `tick` several times a second."""
+
+    def __init__(
+        self,
+        name: str,
+        id: str,
+        island: IslandPort,
+        settings: HostSettings,
+        batch_bytes: int = BATCH_BYTES,
+    ) -> None:
+        self.id = id
+        self.ended: Exception | None = None
+        """Why this host has to end, if so."""
+        self.full: dict[str, int] = {}
+        """See `IslandServices.full`."""
+        self.slots: dict[int, Slot] = {}
+        self._store = StoreClient(
+            name, id, island, self._on_commit, self._on_news, self._end, batch_bytes
+        )
+        self.turns = Turns(self._store, settings, self._answer, self._confirm)
+        self._callers: dict[str, Caller] = {}
+        self._to_tell: dict[Caller, None] = {}
+        self._confirming: dict[Slot, list[Callable[[], None]]] = {}
+        self._leaving: dict[Slot, None] = {}
+        self._to_claim: list[int] = []
+        self._to_release: list[int] = []
+        self._changing = False  # whether a claim or a release is in progress
+        self._viewed_at = float("-inf")
+        self._viewing = False
+
+    @property
+    def idle(self) -> bool:
+        """Whether it has nothing to do until the next call, message or timer."""
+        return self._store.idle and not any(slot.running for slot in self.slots.values())
+
+    def receive(self, request: Request, respond: Callable[[HostResponse], None]) -> None:
+        """Take a caller's request. `respond` is called once, now or later."""
+        id, parts = request
+        caller = self._callers.get(id)
+        if caller is None:
+            caller = self._callers[id] = Caller(id, self.turns.now)
+        self._respond(caller)  # to its last request
+        caller.respond, caller.seen_at = respond, self.turns.now
+        for index, mark, message, calls in () if caller.has_ended else parts:
+            slot = self.slots.get(index)
+            if slot is None:
+                caller.moved.append(index)
+                continue
+            stream = slot.streams.get(id)
+            if stream is None:
+                stream = slot.streams[id] = Stream(caller, slot)
+                self._load_replies(stream, 0)
+            _raise_mark(stream, mark)
+            for call in calls:
+                if call[0] >= stream.next:
+                    stream.arrived[call[0]] = call
+                elif call[1] and call[0] in stream.replies:
+                    caller.replies.append((index, call[0], stream.replies[call[0]]))
+            self._need_mail(slot, message)
+            self._admit(stream)
+        if caller.replies or caller.moved or caller.has_ended:
+            self._to_tell[caller] = None
+
+    def on_event(self, event: tuple[Any, ...]) -> None:
+        """Take an event of the store: see `actor_mail`."""
+        if event == HOSTS_CHANGED or len(event) < 2:
+            self.refresh()
+        elif (slot := self.slots.get(event[0])) is not None:
+            # Below `needed`, it may be a message that an earlier owner has handled.
+            if event[2:] and event[1] == slot.cursor + 1 and slot.cursor >= slot.needed:
+                self._take_message(slot, *event[1:])
+            else:
+                self._need_mail(slot, event[1])
+
+    def refresh(self) -> None:
+        """Read the slots again soon: events may have been missed."""
+        self._viewed_at = float("-inf")
+
+    def flush(self, now: float) -> None:
+        """Send what can be sent. `now` is the time in seconds."""
+        self.turns.now = now
+        for slot in list(self._leaving):
+            self._drain(slot, now)
+        if not self._changing and (self._to_release or self._to_claim):
+            self._change_slots()
+        if not self._viewing and not self._changing and now - self._viewed_at >= VIEW_INTERVAL_S:
+            self._viewing, self._viewed_at = True, now
+            self._store.fetch(("view", self.id), None, self._on_view)
+        for slot, answers in self._confirming.items():
+            self._store.fetch(("epoch", slot.index), slot, partial(self._on_epoch, slot, answers))
+        self._confirming = {}
+        self._store.flush()
+        callers, self._to_tell = self._to_tell, {}
+        for caller in callers:
+            self._respond(caller)
+
+    def tick(self, now: float) -> None:
+        """Respond to requests that were held long enough, free memory, and `flush`."""
+        self.turns.now = now
+        for caller in list(self._callers.values()):
+            if now - caller.seen_at >= HOLD_S:
+                self._respond(caller)
+            if now - caller.seen_at >= CALLER_IDLE_S:
+                self._drop_caller(caller)
+        self.turns.evict()
+        self.flush(now)
+
+    # -- calls --------------------------------------------------------------------------------
+
+    def _load_replies(self, stream: Stream, after: int) -> None:
+        request = "replies", stream.caller.id, stream.slot.index, after
+        self._store.fetch(request, stream.slot, partial(self._on_replies, stream))
+
+    def _on_replies(self, stream: Stream, answer: tuple[int, list[Any], bool] | None) -> None:
+        if answer is None:
+            self._on_news([stream.caller.id], self.full)
+            return
+        mark, commits, stream.loaded = answer
+        _raise_mark(stream, mark)
+        for numbers, replies in commits:
+            pairs = zip(numbers, replies, strict=True)
+            stream.replies.update(pair for pair in pairs if pair[0] > stream.mark)
+        if stream.loaded:
+            self._admit(stream)
+        else:
+            self._load_replies(stream, max(commits[-1][0]))
+
+    def _admit(self, stream: Stream) -> None:
+        """Give the next calls of a stream to their actors."""
+        slot, caller, turns = stream.slot, stream.caller, self.turns
+        if not stream.loaded or slot.cursor < slot.needed or caller.has_ended:
+            return
+        while (call := stream.arrived.pop(stream.next, None)) is not None:
+            number, key, method, payload, lost_hosts, keyed, origin = call
+            stream.next += 1
+            if not key:
+                continue
+            stream.open += 1
+            if number in stream.replies:
+                self._answer(stream, number, stream.replies[number])
+                continue
+            suspicious = lost_hosts >= SUSPICIOUS_AFTER or (caller.id, number) in slot.starts
+            actor = turns.actor(slot, key)
+            turns.enqueue(Turn(actor, stream, number, method, payload, suspicious, keyed, origin))
+
+    def _answer(self, stream: Stream, number: int, reply: bytes) -> None:
+        stream.open -= 1
+        if number > stream.mark:
+            stream.replies[number] = reply
+            stream.caller.replies.append((stream.slot.index, number, reply))
+            self._to_tell[stream.caller] = None
+
+    def _respond(self, caller: Caller) -> None:
+        """Tell a caller all that there is, if one of its requests is held."""
+        respond, caller.respond = caller.respond, None
+        if respond is not None:
+            caller.serial += 1
+            response = caller.serial, caller.replies, caller.moved, caller.has_ended
+            caller.replies, caller.moved = [], []
+            respond(response)
+
+    def _drop_caller(self, caller: Caller) -> None:
+        """Drop a caller from memory, unless the store does not know all about it yet."""
+        streams = [
+            slot.streams[caller.id] for slot in self.slots.values() if caller.id in slot.streams
+        ]
+        if all(not stream.open and (stream.loaded or caller.has_ended) for stream in streams):
+            del self._callers[caller.id]
+            for stream in streams:
+                stream.arrived.clear()
+                del stream.slot.streams[caller.id]
+
+    # -- commits and queries ------------------------------------------------------------------
+
+    def _on_commit(self, slot: Slot, batch: Batch, accepted: bool) -> None:
+        if not accepted:
+            self._forget(slot)
+            return
+        slot.committed = slot.batches.popleft().number
+        for stream, replies in batch.replies.items():
+            for number, reply in replies.items():
+                self._answer(stream, number, reply)
+        for then in batch.then:
+            then()
+
+    def _on_news(self, ended: list[str], full: dict[str, int]) -> None:
+        self.full = full
+        for caller in filter(None, map(self._callers.get, ended)):
+            caller.has_ended, self._to_tell[caller] = True, None
+
+    def _confirm(self, slot: Slot, answer: Callable[[], None]) -> None:
+        self._confirming.setdefault(slot, []).append(answer)
+
+    def _on_epoch(self, slot: Slot, answers: list[Callable[[], None]], owner: Any) -> None:
+        if owner != (self.id, slot.epoch):
+            self._forget(slot)
+            return
+        for answer in answers:
+            answer()
+
+    # -- messages -----------------------------------------------------------------------------
+
+    def _need_mail(self, slot: Slot, number: int) -> None:
+        """Read the slot's messages up to this number, unless they have arrived."""
+        if number > slot.cursor:
+            slot.needed = max(slot.needed, number)
+            if not slot.fetching:
+                slot.fetching = True
+                then = partial(self._on_mail, slot, slot.needed)
+                self._store.fetch(("mail", slot.index, slot.cursor), slot, then)
+
+    def _on_mail(self, slot: Slot, needed: int, answer: tuple[list[Any], int | None]) -> None:
+        messages, last = answer
+        slot.fetching = False
+        for message in messages:
+            self._take_message(slot, *message)
+        if last is not None:
+            slot.cursor = last
+            if slot.needed == needed:  # a caller may know the numbers of a store that was retired
+                slot.needed = min(needed, last)
+        self._need_mail(slot, slot.needed)
+        for stream in slot.streams.values():
+            self._admit(stream)
+
+    def _take_message(self, slot: Slot, number: int, *message: Any) -> None:
+        key, method, id, timer, name, attempts, _, payload = message
+        slot.cursor = number
+        suspicious = number <= slot.suspicious or ("", number) in slot.starts
+        turn = Turn(self.turns.actor(slot, key), None, number, method, payload, suspicious)
+        turn.message_id, turn.timer, turn.attempts = id, (timer, name) if timer else None, attempts
+        self.turns.enqueue(turn)
+
+    # -- slots --------------------------------------------------------------------------------
+
+    def _on_view(self, view: tuple[list[Any], dict[str, int]] | None) -> None:
+        self._viewing = False
+        if view is None:
+            self._end(LookupError("the island has given up this host"))
+            return
+        rows, self.full = view
+        self._to_claim, self._to_release = [], []
+        for index, assigned, owner, epoch, last_message in rows:
+            slot = self.slots.get(index)
+            if slot is None:
+                if assigned == self.id and owner in ("", self.id):
+                    self._to_claim.append(index)
+                elif owner == self.id:
+                    self._to_release.append(index)
+            elif epoch > slot.epoch:
+                self._forget(slot)
+            elif epoch == slot.epoch:
+                self._need_mail(slot, last_message)
+                if assigned == self.id and slot.leaving_since is not None:
+                    del self._leaving[slot]
+                    slot.leaving_since = None
+                    self._set_draining(slot, False)
+                elif assigned != self.id and slot.leaving_since is None:
+                    slot.leaving_since, self._leaving[slot] = self.turns.now, None
+
+    def _change_slots(self) -> None:
+        """Release or claim slots that are not in memory."""
+        if self._to_release:
+            method, indices, self._to_release = "release", self._to_release, []
+        else:
+            method, indices, self._to_claim = "claim", self._to_claim, []
+        self._changing = True
+        self._store.write(method, [i for i in indices if i not in self.slots], self._on_changed)
+
+    def _on_changed(self, claimed: list[tuple[Any, ...]] | None) -> None:
+        self._changing = False
+        if claimed is None:
+            self.refresh()
+        for index, epoch, last_message, suspicious, starts in claimed or ():
+            slot = self.slots[index] = Slot(index, epoch, 0, suspicious, dict(starts))
+            self._need_mail(slot, last_message)
+
+    def _drain(self, slot: Slot, now: float) -> None:
+        """Release a slot that is assigned to another host as soon as nothing is lost by that."""
+        assert slot.leaving_since is not None
+        oldest = next(iter(slot.running), None)
+        if (oldest is None and not slot.batches) or now - slot.leaving_since >= MAX_LEAVING_S:
+            self._forget(slot)
+            self._to_release.append(slot.index)
+        else:
+            self._set_draining(slot, oldest is None or now - oldest.began < DRAIN_S)
+
+    def _set_draining(self, slot: Slot, draining: bool) -> None:
+        was_draining, slot.draining = slot.draining, draining
+        if was_draining and not draining:
+            for actor in list(slot.actors.values()):
+                self.turns.advance(actor)
+
+    def _forget(self, slot: Slot) -> None:
+        """Drop all about a slot. Its callers send their calls again, to whoever claims it."""
+        slot.forgotten = True
+        del self.slots[slot.index]
+        self._leaving.pop(slot, None)
+        self.turns.forget(slot)
+        for stream in slot.streams.values():
+            stream.caller.moved.append(slot.index)
+            self._to_tell[stream.caller] = None
+        self.refresh()
+
+    def _end(self, reason: Exception) -> None:
+        self.ended = self.ended or reason
+        for slot in list(self.slots.values()):
+            self._forget(slot)
+
+
+def _raise_mark(stream: Stream, mark: int) -> None:
+    """Drop the replies up to a low-water mark, and ignore those calls from now on."""
+    if mark <= stream.mark:
+        return
+    for known in (stream.replies, stream.arrived):
+        few = mark - stream.mark < len(known)
+        for number in range(stream.mark + 1, mark + 1) if few else [n for n in known if n <= mark]:
+            known.pop(number, None)
+    stream.mark, stream.next = mark, max(stream.next, mark + 1)

@@ -1,0 +1,178 @@
+"""What a host keeps in memory about its slots. It may lose all of it at any moment."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field
+from typing import Any, Final, NamedTuple
+
+from paxos_ray.durable.protocol import HostResponse, Keyed, Origin, WireCall
+
+BATCH_BYTES: Final = 1 << 20
+"""A commit takes no more turns when it has this size."""
+
+
+class HostSettings(NamedTuple):
+    """The settings of a group of actors that concern its hosts: see `Island.actors`."""
+
+    attempts: int = 10
+    state_bytes: int = 1 << 20
+    cache_bytes: int = 256 << 20
+    idle_s: float = 300.0
+
+
+class TimerOrder(NamedTuple):
+    """A method sets or cancels the timer `name`: see `actor_mail` for `action` and `time_ms`."""
+
+    name: str
+    action: int
+    time_ms: int = 0
+    every_ms: int = 0
+    method: str = ""
+    payload: bytes = b""
+
+
+class Outcome(NamedTuple):
+    """The result of a turn.
+
+    - `reply`: for the caller, see `protocol`.
+    - `error`: the text of the method's error, if it has failed. Nothing else is set then.
+    - `state`: the new state, of this `version`; None if it is unchanged, and empty if the actor is
+      deleted.
+    - `messages`: `(operation, delay_ms, size)` of each that was sent.
+    - `is_query`: whether it has changed nothing, and need not be committed.
+    """
+
+    reply: bytes
+    error: str | None = None
+    state: bytes | None = None
+    version: int = 0
+    timers: Sequence[TimerOrder] = ()
+    messages: Sequence[tuple[Any, int, int]] = ()
+    is_query: bool = False
+
+
+@dataclass(slots=True, eq=False)
+class Batch:
+    """The outcomes in one commit of a slot; see `ActorStore.commit` for the rows. `then` is called
+    when it has been accepted."""
+
+    number: int
+    size: int = 0
+    states: dict[str, tuple[Any, ...]] = field(default_factory=dict)
+    replies: dict[Stream, dict[int, bytes]] = field(default_factory=dict)
+    rows: dict[str, list[tuple[Any, ...]]] = field(default_factory=dict)
+    then: list[Callable[[], None]] = field(default_factory=list)
+
+    def add(self, kind: str, row: tuple[Any, ...], size: int = 0) -> None:
+        """Add a row to the argument `kind` of the commit."""
+        self.rows.setdefault(kind, []).append(row)
+        self.size += size
+
+
+@dataclass(slots=True, eq=False)
+class Slot:
+    """A slot in one epoch. Another claim makes another instance.
+
+    The host has seen its messages up to the number `cursor`, and admits no call before that has
+    reached `needed`. `suspicious` and `starts` are from the store: see `actor_hosts.Slot`."""
+
+    index: int
+    epoch: int
+    needed: int
+    suspicious: int
+    starts: dict[tuple[str, int], int]
+    cursor: int = 0
+    fetching: bool = False
+    forgotten: bool = False
+    actors: dict[str, Actor] = field(default_factory=dict)
+    streams: dict[str, Stream] = field(default_factory=dict)
+    running: dict[Turn, None] = field(default_factory=dict)  # the oldest first
+    batches: deque[Batch] = field(default_factory=deque)  # those that are not accepted yet
+    sent: int = 0  # the number of the last commit that was sent
+    committed: int = 0
+    last_timer: int = 0
+    leaving_since: float | None = None  # when it was assigned to another host
+    draining: bool = False  # no turns begin, so that it can be released
+
+
+@dataclass(slots=True, eq=False)
+class Caller:
+    """A process that calls this host: its request that is held, and what it is to be told."""
+
+    id: str
+    seen_at: float
+    respond: Callable[[HostResponse], None] | None = None
+    serial: int = 0
+    replies: list[tuple[int, int, bytes]] = field(default_factory=list)
+    moved: list[int] = field(default_factory=list)
+    has_ended: bool = False
+
+
+@dataclass(slots=True, eq=False)
+class Stream:
+    """The calls of one caller to one slot. Those below `next` have been admitted, and `open` of
+    them are not answered. `replies` has those above the low-water `mark`."""
+
+    caller: Caller
+    slot: Slot
+    loaded: bool = False
+    mark: int = 0
+    next: int = 1
+    open: int = 0
+    arrived: dict[int, WireCall] = field(default_factory=dict)
+    replies: dict[int, bytes] = field(default_factory=dict)
+
+
+@dataclass(slots=True, eq=False)
+class Actor:
+    """An actor. `state` is None until it is loaded, and empty if it does not exist. `timers` has
+    the id of each timer, and whether it repeats. `instance` belongs to whoever runs its turns."""
+
+    key: str
+    slot: Slot
+    state: bytes | None = None
+    version: int = 0
+    timers: dict[str, tuple[int, bool]] = field(default_factory=dict)
+    instance: Any = None
+    queue: deque[Turn] = field(default_factory=deque)
+    turn: Turn | None = None
+    waiting: bool = False  # for the island, or for another actor's suspicious turn
+    paused: list[Turn] | None = None  # a message that has failed, and those behind it
+    commit: int = 0  # the number of the last commit with one of its turns
+    size: int = 0
+    used_at: float = 0.0
+
+
+@dataclass(slots=True, eq=False)
+class Turn:
+    """A call of an actor, or a message if it has no `stream`. It is `suspicious` if it may have
+    killed hosts, and `counted` once the store knows that it starts."""
+
+    actor: Actor
+    stream: Stream | None
+    number: int
+    method: str
+    payload: bytes
+    suspicious: bool = False
+    keyed: Keyed | None = None
+    origin: Origin | None = None
+    message_id: str = ""
+    timer: tuple[int, str] | None = None
+    attempts: int = 0
+    key_checked: bool = False
+    counted: bool = False
+    began: float = 0.0
+
+    @property
+    def name(self) -> tuple[str, int]:
+        """Its caller and number, as in `Slot.starts`."""
+        return "" if self.stream is None else self.stream.caller.id, self.number
+
+    @property
+    def id(self) -> str:
+        """An id that it has in every run, and that nothing else has."""
+        if self.stream is None:
+            return self.message_id
+        return f"{self.stream.caller.id}-{self.actor.slot.index}-{self.number}"

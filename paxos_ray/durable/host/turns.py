@@ -1,0 +1,348 @@
+"""The turns of a host's actors: when each may begin, and what its outcome adds to a commit.
+
+An actor has one turn at a time, in the order of arrival. The next one need not wait for the commit
+of the last. See `host` for the rules that make this safe.
+"""
+
+from __future__ import annotations
+
+import pickle
+from collections import OrderedDict, deque
+from collections.abc import Callable
+from functools import partial
+from typing import Any, Final
+
+from paxos_ray.durable.host.slots import (
+    BATCH_BYTES,
+    Actor,
+    Batch,
+    HostSettings,
+    Outcome,
+    Slot,
+    Stream,
+    TimerOrder,
+    Turn,
+)
+from paxos_ray.durable.host.store_client import StoreClient
+from paxos_ray.durable.protocol import DELETE, NO_RESULT, encode_error
+from paxos_ray.machines.errors import (
+    HostCrashed,
+    IdempotencyConflict,
+    MachineError,
+    TooManyKeys,
+    format_error,
+)
+from paxos_ray.machines.standard.actor_mail import AFTER, CANCEL, DEAD, FAILED, HANDLED
+from paxos_ray.machines.standard.messages import pause_ms
+
+MAX_STARTS: Final = 2
+"""A suspicious turn is given up when it has been started this often without an outcome."""
+
+MAX_UNSENT_BYTES: Final = 4 * BATCH_BYTES
+"""No turn begins while the outcomes that wait for a commit have this size."""
+
+ACTOR_BYTES: Final = 1_500
+"""The memory of an actor in a host, besides its state, which counts twice: it is also unpickled."""
+
+RESUME: Final = ""
+"""In place of a method, for the timer that ends the pause after a failed message."""
+
+_TURN_BYTES: Final = 100
+
+
+class Turns:
+    """Has the actors that are in memory. `answer` gives a caller a reply that may leave the host,
+    and `confirm` calls a function once a later read has shown that a slot is still owned."""
+
+    def __init__(
+        self,
+        store: StoreClient,
+        settings: HostSettings,
+        answer: Callable[[Stream, int, bytes], None],
+        confirm: Callable[[Slot, Callable[[], None]], None],
+    ) -> None:
+        self._store, self._settings, self._answer, self._confirm = store, settings, answer, confirm
+        self.now = 0.0
+        self.ready: deque[Turn] = deque()
+        """The turns that can run."""
+        self.nested: dict[Turn, float] = {}
+        """The calls of other actors' methods that wait in a queue, and since when."""
+        self.actors: OrderedDict[Actor, None] = OrderedDict()
+        """All actors in memory, the least recently used first."""
+        self._bytes = 0
+        self._isolated: Turn | None = None  # the one turn that runs again after a crash
+        self._to_isolate: dict[Actor, None] = {}
+
+    def actor(self, slot: Slot, key: str) -> Actor:
+        """The actor with this key, which is about to get a turn."""
+        actor = slot.actors.get(key)
+        if actor is None:
+            actor = slot.actors[key] = Actor(key, slot)
+            self.actors[actor] = None
+        else:
+            self.actors.move_to_end(actor)
+        actor.used_at = self.now
+        return actor
+
+    def enqueue(self, turn: Turn) -> None:
+        """Let an actor take this turn after its earlier ones."""
+        actor = turn.actor
+        if turn.method == RESUME and turn.stream is None:
+            self._store.batch(actor.slot).add("handled", (turn.number, HANDLED, ""))
+            actor.queue.extendleft(reversed(actor.paused or ()))
+            actor.paused = None
+        else:
+            actor.queue.append(turn)
+        if turn.origin is not None:
+            self.nested[turn] = self.now
+            if actor in self._to_isolate:  # the isolated turn may be the one that waits for it
+                del self._to_isolate[actor]
+                actor.waiting = False
+        if actor.turn is None:
+            self.advance(actor)
+
+    def next(self) -> Turn | None:
+        """A turn to run now, or None. Pass its outcome to `finish`."""
+        while self.ready and self._store.unsent_bytes < MAX_UNSENT_BYTES:
+            turn = self.ready.popleft()
+            if not turn.actor.slot.forgotten:
+                return turn
+        return None
+
+    def finish(self, turn: Turn, outcome: Outcome) -> None:
+        """A turn has run."""
+        actor = turn.actor
+        if actor.slot.forgotten:
+            return
+        actor.turn = None
+        del actor.slot.running[turn]
+        if outcome.is_query and turn.stream is not None and not (turn.counted or turn.keyed):
+            answer = partial(self._answer, turn.stream, turn.number, outcome.reply)
+            self._after_commits(actor, partial(self._confirm, actor.slot, answer))
+        else:
+            self._record(turn, outcome)
+        if turn is self._isolated:
+            self._after_commits(actor, self._end_isolation)
+        if actor.queue:
+            self.advance(actor)
+
+    def refuse(self, turn: Turn, error: MachineError) -> None:
+        """Fail a call that waits in a queue, unless it is about to run."""
+        actor = turn.actor
+        if turn in self.nested and actor.turn is not None:
+            del self.nested[turn]
+            actor.queue.remove(turn)
+            self._record(turn, _failure(error))
+
+    def advance(self, actor: Actor) -> None:
+        """Begin the actor's next turn, or whatever that has to wait for."""
+        slot, queue = actor.slot, actor.queue
+        while queue and actor.turn is None and not actor.waiting and not slot.draining:
+            turn = queue[0]
+            if turn.stream is None and actor.paused is not None:
+                actor.paused.append(queue.popleft())
+            elif actor.state is None:
+                actor.waiting = True
+                self._store.fetch(("state", actor.key), slot, partial(self._on_loaded, actor))
+            elif turn.keyed is not None and not turn.key_checked:
+                actor.waiting = True  # an earlier turn may have the same key
+                request = ("result", turn.keyed[0]), slot, partial(self._on_key, turn)
+                self._after_commits(actor, partial(self._store.fetch, *request))
+            elif (
+                turn.timer is not None and actor.timers.get(turn.timer[1], (0,))[0] != turn.timer[0]
+            ):
+                self._take(actor).timer = None  # it was cancelled or replaced after it had fired
+                self._record(turn, Outcome(NO_RESULT))
+            elif turn.method == DELETE:
+                actor.instance = None
+                self._record(self._take(actor), Outcome(NO_RESULT, state=b""))
+            elif turn.suspicious:
+                self._begin_suspicious(turn)
+            else:
+                self.ready.append(self._begin(actor))
+
+    def forget(self, slot: Slot) -> None:
+        """Drop the actors of a slot that is forgotten."""
+        for actor in list(slot.actors.values()):
+            self._drop(actor)
+            self._to_isolate.pop(actor, None)
+        self.nested = {turn: at for turn, at in self.nested.items() if turn.actor.slot is not slot}
+        if self._isolated is not None and self._isolated.actor.slot is slot:
+            self._end_isolation()
+
+    def evict(self) -> None:
+        """Drop actors that are idle for long, or while there is too little memory."""
+        settings, busy = self._settings, []
+        while self.actors:
+            actor = next(iter(self.actors))
+            if self._bytes <= settings.cache_bytes and self.now - actor.used_at < settings.idle_s:
+                break
+            is_busy = actor.turn or actor.queue or actor.paused is not None
+            if is_busy or actor.commit > actor.slot.committed:
+                del self.actors[actor]
+                busy.append(actor)
+            else:
+                self._drop(actor)
+        for actor in busy:
+            actor.used_at, self.actors[actor] = self.now, None
+
+    # -- before a turn ------------------------------------------------------------------------
+
+    def _take(self, actor: Actor) -> Turn:
+        turn = actor.queue.popleft()
+        if turn.origin is not None:
+            del self.nested[turn]
+        return turn
+
+    def _begin(self, actor: Actor) -> Turn:
+        turn = actor.turn = self._take(actor)
+        turn.began, actor.slot.running[turn] = self.now, None
+        return turn
+
+    def _on_loaded(self, actor: Actor, row: tuple[bytes, int, bytes] | None) -> None:
+        state, actor.version, timers = row or (b"", 0, b"")
+        actor.timers = pickle.loads(timers) if timers else {}
+        self._set_state(actor, state)
+        actor.waiting = False
+        self.advance(actor)
+
+    def _on_key(self, turn: Turn, stored: tuple[bytes, bytes] | bool) -> None:
+        actor, keyed = turn.actor, turn.keyed
+        assert keyed is not None
+        actor.waiting, turn.key_checked = False, True
+        if stored is not True:
+            if stored is False:
+                why = "the island has no room for another idempotency key. Call again later"
+                outcome = _failure(TooManyKeys(f"the call was not applied: {why}"))
+            elif stored[0] != keyed[2]:
+                why = "its idempotency key was used with another method or other arguments"
+                outcome = _failure(IdempotencyConflict(f"the call was not applied: {why}"))
+            else:
+                outcome = Outcome(stored[1])
+            actor.queue.remove(turn)
+            self.nested.pop(turn, None)
+            turn.keyed = None
+            self._record(turn, outcome)
+        self.advance(actor)
+
+    def _begin_suspicious(self, turn: Turn) -> None:
+        """Have the store count the start of a turn before it runs. Those that were counted before
+        run one at a time, so that one that kills its host takes no other with it again."""
+        actor = turn.actor
+        starts = actor.slot.starts.get(turn.name, 0)
+        if starts >= MAX_STARTS:
+            error = HostCrashed(
+                f"{turn.method} was given up: each time that it ran, its host died. The logs of the "
+                "hosts may say why"
+            )
+            self._record(self._take(actor), _failure(error), final=True)
+            return
+        if starts and self._isolated is None:
+            self._isolated = turn
+        elif starts and not any(waiting.origin for waiting in actor.queue):
+            actor.waiting, self._to_isolate[actor] = True, None
+            return
+        self._begin(actor).counted = True
+        batch = self._store.batch(actor.slot)
+        batch.add("starts", turn.name)
+        batch.then.append(partial(self.ready.append, turn))
+
+    def _end_isolation(self) -> None:
+        self._isolated = None
+        while self._to_isolate and self._isolated is None:
+            actor = next(iter(self._to_isolate))
+            del self._to_isolate[actor]
+            actor.waiting = False
+            self.advance(actor)
+
+    # -- after a turn -------------------------------------------------------------------------
+
+    def _record(self, turn: Turn, outcome: Outcome, final: bool = False) -> None:
+        """Add the outcome of a turn to the slot's next commit. If it is `final`, a message that has
+        failed is not tried again."""
+        actor = turn.actor
+        batch = self._store.batch(actor.slot)
+        actor.commit, before = batch.number, batch.size
+        batch.size += _TURN_BYTES + len(outcome.reply)
+        orders = outcome.timers
+        if turn.counted:
+            actor.slot.starts.pop(turn.name, None)
+            turn.counted = False
+        if turn.stream is not None:
+            batch.replies.setdefault(turn.stream, {})[turn.number] = outcome.reply
+            if turn.keyed is not None and outcome.error is None:
+                batch.add("results", (*turn.keyed, outcome.reply), len(outcome.reply))
+        elif self._record_message(turn, outcome.error, final, batch) and turn.timer is not None:
+            if not actor.timers[turn.timer[1]][1]:  # it does not repeat
+                orders = (TimerOrder(turn.timer[1], CANCEL), *orders)
+        if outcome.state == b"":
+            orders = [TimerOrder(name, CANCEL) for name in actor.timers]
+        for order in orders:
+            self._record_timer(actor, order, batch)
+        if outcome.state is not None:
+            actor.version = outcome.version
+            self._set_state(actor, outcome.state)
+        if outcome.state is not None or orders:
+            timers = pickle.dumps(actor.timers, 5) if actor.timers else b""
+            state = actor.state or b""
+            if actor.key in batch.states:
+                batch.size -= sum(map(len, batch.states[actor.key][2::2]))
+            batch.states[actor.key] = actor.slot.index, actor.key, state, actor.version, timers
+            batch.size += len(state) + len(timers)
+        for operation, delay_ms, size in outcome.messages:
+            batch.add("messages", (*operation, delay_ms, size), _TURN_BYTES + size)
+        self._store.unsent_bytes += batch.size - before
+
+    def _record_message(self, turn: Turn, error: str | None, final: bool, batch: Batch) -> bool:
+        """Record an attempt at a message. Returns whether it was the last one."""
+        turn.attempts += 1
+        if error is None or final or turn.attempts >= self._settings.attempts:
+            outcome = HANDLED if error is None else DEAD
+            batch.add("handled", (turn.number, outcome, error or ""), len(error or ""))
+            return True
+        actor = turn.actor
+        actor.paused = [turn]
+        batch.add("handled", (turn.number, FAILED, ""))
+        order = AFTER, pause_ms(turn.attempts), 0, "", RESUME, b""
+        batch.add("timers", (actor.key, self._timer_id(actor.slot), *order))
+        return False
+
+    def _record_timer(self, actor: Actor, order: TimerOrder, batch: Batch) -> None:
+        """The store knows timers by ids only. An id that is no longer among the actor's timers
+        shows that its message has come too late."""
+        name, action, time_ms, every_ms, method, payload = order
+        earlier = actor.timers.pop(name, None)
+        if earlier is not None:
+            batch.add("timers", (actor.key, earlier[0], CANCEL, 0, 0, "", "", b""))
+        if action != CANCEL:
+            id = self._timer_id(actor.slot)
+            actor.timers[name] = id, every_ms > 0
+            row = actor.key, id, action, time_ms, every_ms, name, method, payload
+            batch.add("timers", row, _TURN_BYTES + len(payload))
+
+    def _timer_id(self, slot: Slot) -> int:
+        slot.last_timer += 1
+        return (slot.epoch << 40) + slot.last_timer
+
+    def _after_commits(self, actor: Actor, then: Callable[[], Any]) -> None:
+        """Call `then` when all earlier turns of the actor are committed."""
+        slot = actor.slot
+        if actor.commit > slot.committed:
+            slot.batches[actor.commit - slot.committed - 1].then.append(then)
+        else:
+            then()
+
+    # -- memory -------------------------------------------------------------------------------
+
+    def _set_state(self, actor: Actor, state: bytes) -> None:
+        size = ACTOR_BYTES + 2 * len(state)
+        self._bytes += size - actor.size
+        actor.state, actor.size = state, size
+
+    def _drop(self, actor: Actor) -> None:
+        del self.actors[actor], actor.slot.actors[actor.key]
+        self._bytes -= actor.size
+
+
+def _failure(error: MachineError) -> Outcome:
+    return Outcome(encode_error(error), format_error(error))

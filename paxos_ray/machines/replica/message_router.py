@@ -1,0 +1,97 @@
+"""Delivers the messages that methods have sent, at the end of the entry that commits them.
+
+A message to durable actors only enters their store. One to any other object is applied at once,
+like a call without a session, unless it has to wait in `ObjectMessages`.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable
+from typing import Any, Final
+
+from paxos_ray.machines.classes.results import failure_of
+from paxos_ray.machines.context import ClockSetting
+from paxos_ray.machines.errors import IdempotencyConflict
+from paxos_ray.machines.operations import Operation, runs_code, without_key
+from paxos_ray.machines.replica.idempotency import IdempotencyKeys
+from paxos_ray.machines.replies import ERROR, OK, RESULT, Reply
+from paxos_ray.machines.standard.actor_store import ActorStore
+from paxos_ray.machines.standard.messages import ObjectMessages
+
+MAX_STEPS: Final = 1_000
+"""The most methods of users' classes and waiting messages in one entry. The rest wait for the next
+one, so objects that keep sending each other messages do not stop the island."""
+
+Message = tuple[Operation, int, int]
+"""An operation, its delay in ms, and the size of its arguments."""
+
+
+class MessageRouter:
+    """The messages of one replica. It is also the `IslandServices` of its stores of actors."""
+
+    __slots__ = ("_keys", "clock", "sent", "stores", "waiting")
+
+    def __init__(self, keys: IdempotencyKeys) -> None:
+        self._keys = keys
+        self.clock: ClockSetting | None = None
+        self.sent: deque[Message] = deque()
+        """The messages of the present entry. It is empty between entries."""
+        self.stores: dict[str, ActorStore] = {}
+        self.waiting = ObjectMessages()
+
+    def add_store(self, name: str, store: ActorStore) -> None:
+        """Serve the store of the actors called `name`."""
+        self.stores[name] = store
+        store.island, store.name = self, name
+
+    def send(self, operation: Operation, delay_ms: int, size: int) -> None:
+        """See `IslandServices.send`."""
+        self.sent.append((operation, delay_ms, size))
+
+    def full(self) -> dict[str, int]:
+        """See `IslandServices.full`."""
+        stores = (("", self.waiting), *self.stores.items())
+        return {name: store.fullness for name, store in stores if store.fullness}
+
+    def stored_result(self, name: str, key: str) -> tuple[bytes, Any] | bool:
+        """See `IdempotencyKeys.lookup`."""
+        return self._keys.lookup(name, key)
+
+    def store_result(self, name: str, key: str, until: int, digest: bytes, result: bytes) -> None:
+        """See `IdempotencyKeys.store`."""
+        self._keys.store(name, key, until, digest, result)
+
+    def deliver(self, stamp: int, apply: Callable[[Operation], Reply]) -> None:
+        """Deliver the messages that were sent in this entry, and those that are due."""
+        waiting, steps = self.waiting, 0
+        while True:
+            if self.sent:
+                operation, delay_ms, size = self.sent.popleft()
+                is_method = runs_code(without_key(operation))
+                if (
+                    delay_ms
+                    or waiting.has_waiting(operation[0])
+                    or (is_method and steps >= MAX_STEPS)
+                ):
+                    waiting.add(stamp, operation, delay_ms, size)
+                    continue
+                steps += is_method
+                error, final = _failure(apply(operation))
+                if error is not None:
+                    waiting.add(stamp, operation, 0, size)
+                    waiting.finish(stamp, operation[0], error, final)
+            elif steps < MAX_STEPS and (due := waiting.due()) is not None and due <= stamp:
+                steps += 1
+                if (message := waiting.take(stamp)) is not None:
+                    waiting.finish(stamp, message[0], *_failure(apply(message)))
+            else:
+                return
+
+
+def _failure(reply: Reply) -> tuple[str | None, bool]:
+    """The error in a reply, or None; and whether another attempt would be in vain."""
+    if reply.status in (OK, RESULT):
+        return None, False
+    final = reply.status is ERROR and reply.value[0] == IdempotencyConflict.__name__
+    return failure_of(reply), final

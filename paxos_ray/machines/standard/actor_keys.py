@@ -1,0 +1,53 @@
+"""The keys of durable actors as the island stores them, and their slots.
+
+Both are part of the stored state, so neither may ever change.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+from uuid import UUID
+from zlib import crc32
+
+from paxos_ray.core.errors import InvalidArgument
+from paxos_ray.machines.values.checks import native
+
+SLOTS: Final = 128
+"""The number of parts into which the keys are divided. A host owns whole slots."""
+
+MAX_KEY_LENGTH: Final = 1_024
+"""The longest text key, in characters."""
+
+ActorKey = str | int | UUID
+"""The key of a durable actor."""
+
+_OFFSET: Final = 1 << 64
+
+
+def encode_key(key: object) -> str:
+    """A key as a text. These sort like the keys: integers first, then texts, then UUIDs. Raises
+    `InvalidArgument`."""
+    if type(key) is not str:
+        key = native(key)
+    if type(key) is str and 0 < len(key) <= MAX_KEY_LENGTH:
+        return "s" + key
+    if type(key) is int and -_OFFSET <= key < _OFFSET:
+        return f"i{key + _OFFSET:017x}"
+    if isinstance(key, UUID):
+        return "u" + key.hex
+    shown = "a larger integer" if type(key) is int else f"{key!r:.80}"
+    raise InvalidArgument(
+        f"an actor's key must be a text of 1 to {MAX_KEY_LENGTH:,} characters, an integer of at "
+        f"most 64 bits, or a UUID, not {shown}"
+    )
+
+
+def decode_key(encoded: str) -> ActorKey:
+    """The inverse of `encode_key`."""
+    kind, rest = encoded[0], encoded[1:]
+    return rest if kind == "s" else int(rest, 16) - _OFFSET if kind == "i" else UUID(rest)
+
+
+def slot_of(encoded: str) -> int:
+    """The slot of an encoded key."""
+    return crc32(encoded.encode("utf-8", "surrogatepass")) % SLOTS
