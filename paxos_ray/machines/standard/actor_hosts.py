@@ -15,7 +15,7 @@ from paxos_ray.machines.errors import AlreadyDeployed, UnknownMethod, UnknownObj
 from paxos_ray.machines.standard.actor_keys import SLOTS
 from paxos_ray.machines.standard.base import natural
 from paxos_ray.machines.standard.messages import MessageStore
-from paxos_ray.machines.standard.method_spec import MethodSpec, change
+from paxos_ray.machines.standard.method_spec import MethodSpec, change, query
 from paxos_ray.machines.values.argument_kinds import (
     NATURAL,
     PLAIN,
@@ -109,20 +109,6 @@ class ActorHosts(MessageStore):
         """See `MessageStore.max_waiting`."""
         limit: int = self._current["max_waiting"]
         return limit
-
-    def apply(self, method: str, arguments: tuple[Any, ...], context: Context) -> Any:
-        """See `Standard.apply`. Only `deploy` creates the store."""
-        self._check_deployed(self._changes.get(method))
-        return super().apply(method, arguments, context)
-
-    def query(self, method: str, arguments: tuple[Any, ...]) -> Any:
-        """See `Standard.query`."""
-        self._check_deployed(self._queries.get(method))
-        return super().query(method, arguments)
-
-    def _check_deployed(self, spec: MethodSpec | None) -> None:
-        if not self._deployments and spec is not None and spec.name != "deploy":
-            raise UnknownObject("there are no durable actors of this name: see island.actors")
 
     def _check_method(self, method: str) -> None:
         name, methods = self._current["class"], self._current["methods"]
@@ -296,6 +282,22 @@ class ActorHosts(MessageStore):
             slot.assigned = serving[min(choices)[2]] if choices else ""
             if choices:
                 load[slot.assigned] += 1
+
+    # -- calls: below all uses of the decorator `query`, which the method would hide -------------
+
+    def apply(self, method: str, arguments: tuple[Any, ...], context: Context) -> Any:
+        """See `Standard.apply`. Only `deploy` creates the store."""
+        self._check_deployed(self._changes.get(method))
+        return super().apply(method, arguments, context)
+
+    def query(self, method: str, arguments: tuple[Any, ...]) -> Any:
+        """See `Standard.query`."""
+        self._check_deployed(self._queries.get(method))
+        return super().query(method, arguments)
+
+    def _check_deployed(self, spec: MethodSpec | None) -> None:
+        if not self._deployments and spec is not None and spec.name != "deploy":
+            raise UnknownObject("there are no durable actors of this name: see island.actors")
 
     # -- snapshots ----------------------------------------------------------------------------
 
