@@ -195,6 +195,9 @@ class ActorHosts(MessageStore):
             self._error = record.version, error
             if len(self._deployments) > 1:
                 del self._deployments[record.version]
+                for id, other in self._hosts.items():
+                    if other.version == self._version:  # it has no successor to make room for
+                        self._hosts[id] = other._replace(evicted=False)
         self._plan(context)
 
     @change(host=TEXT)
