@@ -7,7 +7,7 @@ they are free, and releases those that are no longer.
 
 from __future__ import annotations
 
-from dataclasses import astuple, dataclass, field
+from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple
 
 from paxos_ray.machines.context import Context
@@ -67,6 +67,11 @@ class Slot:
     last_message: int = 0
     crashes: tuple[int, int] = (0, 0)
     starts: dict[tuple[str, int], int] = field(default_factory=dict)
+
+    def fields(self) -> tuple[Any, ...]:
+        """A copy of its fields, for a snapshot."""
+        numbers = self.epoch, self.commits, self.version, self.last_message
+        return self.host, self.assigned, *numbers, self.crashes, self.starts.copy()
 
 
 class HostRecord(NamedTuple):
@@ -271,20 +276,25 @@ class ActorHosts(MessageStore):
     def _assign(self, serving: list[str]) -> None:
         """Spread the slots evenly over these hosts, and move as few as possible."""
         load, rest = dict.fromkeys(serving, 0), []
+        share = SLOTS // max(len(serving), 1)
         for slot in self._slots:
-            if slot.assigned in load and load[slot.assigned] < SLOTS // len(serving):
+            if load.get(slot.assigned, share) < share:
                 load[slot.assigned] += 1
             else:
                 rest.append(slot)
+        able = {
+            version: [id for id in serving if self._hosts[id].version >= version]
+            for version in dict.fromkeys([slot.version for slot in rest])
+        }
         for slot in rest:
-            choices = [
-                (count, id != slot.assigned, index)
-                for index, (id, count) in enumerate(load.items())
-                if self._hosts[id].version >= slot.version
-            ]
-            slot.assigned = serving[min(choices)[2]] if choices else ""
-            if choices:
-                load[slot.assigned] += 1
+            choices = able[slot.version]
+            if not choices:
+                slot.assigned = ""
+                continue
+            least = min(choices, key=load.__getitem__)
+            if slot.assigned not in choices or load[slot.assigned] > load[least]:
+                slot.assigned = least
+            load[slot.assigned] += 1
 
     # -- calls: below all uses of the decorator `query`, which the method would hide -------------
 
@@ -311,7 +321,7 @@ class ActorHosts(MessageStore):
             "plan": (self._id, self._last, self._wanted, self._error),
             "deployments": self._deployments.copy(),
             "hosts": [(id, *host) for id, host in self._hosts.items()],
-            "slots": [astuple(slot) for slot in self._slots],
+            "slots": [slot.fields() for slot in self._slots],
         }
 
     def load(self, snapshot: Any) -> None:
