@@ -6,10 +6,12 @@ from collections.abc import Callable
 from enum import StrEnum
 from random import Random
 
+from paxos_ray.core.errors import InvalidArgument
 from paxos_ray.recording.recorder import Recording
 from paxos_ray.simulation.schedules.disks import ScheduleWithDisks
 from paxos_ray.simulation.schedules.plan import SchedulePlan
 from paxos_ray.simulation.schedules.schedule import Schedule, Summary
+from paxos_ray.simulation.workloads.actor_schedule import ActorSchedule
 from paxos_ray.simulation.workloads.counter_schedule import CounterSchedule
 from paxos_ray.simulation.workloads.object_schedule import ObjectSchedule
 from paxos_ray.simulation.world.base import MakeLegislator
@@ -18,6 +20,8 @@ from paxos_ray.storage.paths import PathName, local_path
 
 CUSTOMERS_SHARE = 0.2
 """The share of the seeds for which `Workload.SEED` chooses `Workload.CUSTOMERS`."""
+
+NO_CITIZENS = "the workload actors has no citizens that could be replaced, recorded or shrunk"
 
 
 class Workload(StrEnum):
@@ -28,6 +32,7 @@ class Workload(StrEnum):
     CUSTOMERS = "customers"  # use counters in sessions
     OBJECTS = "objects"  # use locks, queues, maps and other objects in sessions
     RESTARTS = "restarts"  # write entries, while processes crash and restart from their disks
+    ACTORS = "actors"  # call durable actors, whose hosts fail; the island is one atomic log
 
 
 _SCHEDULES = {
@@ -46,7 +51,10 @@ def schedule_of(
     kind: type[RandomWorld] = RandomWorld,
     workload: Workload = Workload.SEED,
 ) -> Schedule:
-    """The schedule of a seed, not yet started. For the other arguments see `Schedule`."""
+    """The schedule of a seed, not yet started. For the other arguments see `Schedule`. Raises
+    `InvalidArgument` for `Workload.ACTORS`."""
+    if workload is Workload.ACTORS:
+        raise InvalidArgument(NO_CITIZENS)
     if workload is Workload.SEED:
         sessions = Random(f"workload of {seed}").random() < CUSTOMERS_SHARE
         workload = Workload.CUSTOMERS if sessions else Workload.ENTRIES
@@ -61,6 +69,8 @@ def run_schedule(
 ) -> Summary:
     """Run the schedule of a seed. `make` replaces the constructor of the Legislators;
     `note` is called with a line for each event."""
+    if workload is Workload.ACTORS and make is None:
+        return ActorSchedule(seed, note).run()
     return schedule_of(seed, make, note, workload=workload).run()
 
 

@@ -34,6 +34,8 @@ from paxos_ray.simulation import (
 )
 from paxos_ray.system import usable_cores
 
+_SCENARIOS = Path("swarm-failures")
+_NO_CITIZENS = "the workload actors has no citizens to {}. Use --trace to see a schedule"
 _NOT_REPRODUCED = "it did not fail when it was run again, so it depends on more than the seed"
 _NOT_IN_SCENARIO = (
     "the inputs and outputs of the citizens alone do not show the failure: a scenario has neither "
@@ -73,7 +75,7 @@ def swarm(
             parser=options.path("any"),
             help="The directory for the scenarios of failures.",
         ),
-    ] = Path("swarm-failures"),
+    ] = _SCENARIOS,
     shrinks: Annotated[
         bool, typer.Option("--shrink/--no-shrink", help="Shrink each failure to a scenario.")
     ] = True,
@@ -101,11 +103,21 @@ def swarm(
     written to a file as a scenario, which the tests of this package can run. That is not possible
     if the failure only shows at a client or the coordinator. With --json, the JSON is on standard
     output, and everything else on standard error.
+
+    The workload actors tests the hosts and callers of durable actors, on an island that is one
+    atomic log. Its schedules are short, and are neither shrunk nor recorded.
     """
     try:
         chosen_seeds = parse_seeds(seeds)
     except ValueError as error:
         raise typer.BadParameter(str(error), param_hint="--seeds") from None
+    if workload is Workload.ACTORS:
+        if record is not None:
+            raise typer.BadParameter(_NO_CITIZENS.format("record"), param_hint="--record")
+        if scenarios != _SCENARIOS:
+            message = _NO_CITIZENS.format("write a scenario for")
+            raise typer.BadParameter(message, param_hint="--scenarios")
+        shrinks = False
     if record is not None:
         _check_writable(record, "--record")
         _check_unrecorded(record, chosen_seeds)
@@ -187,7 +199,8 @@ class _SwarmRun:
         option = "" if self._workload is Workload.SEED else f" --workload {self._workload}"
         repeat = f"paxos-ray swarm --seeds {failure.seed}{option}"
         self.say(f"    {repeat} --trace")
-        self.say(f"    {repeat} --record records; paxos-ray ui records/{failure.seed}")
+        if self._workload is not Workload.ACTORS:
+            self.say(f"    {repeat} --record records; paxos-ray ui records/{failure.seed}")
 
     def print_totals(self) -> None:
         """Print the totals of all schedules so far."""

@@ -1,0 +1,221 @@
+"""The island for simulated durable actors: one `Replica`, whose log is atomic, and the processes
+that reach it with delays. Paxos is left to the other workloads."""
+
+from __future__ import annotations
+
+import pickle
+from collections.abc import Callable
+from random import Random
+from typing import Any, Final
+
+from paxos_ray.core.log import Entry
+from paxos_ray.core.position import Position
+from paxos_ray.durable.protocol import Done
+from paxos_ray.machines import (
+    LEVEL,
+    OK,
+    Replica,
+    encode_batch,
+    encode_open,
+    encode_pass,
+    encode_raise,
+    value_of,
+)
+from paxos_ray.machines.context import Event
+from paxos_ray.machines.errors import TooManyMessages
+from paxos_ray.machines.operations import SEED_BYTES, Operation, encode_clock, encode_close
+from paxos_ray.machines.standard.actor_mail import DEAD
+from paxos_ray.simulation.workloads.actor_ledger import GROUP, STATE, WALL_OFFSET_MS, Ledger
+from paxos_ray.simulation.world.clock import VirtualClock
+from paxos_ray.simulation.world.monitor import Violation
+from paxos_ray.wire.errors import OutcomeUnknown
+
+_NEVER_MS: Final = 1 << 40
+
+
+class ActorIsland:
+    """The log, and the time. `publish` gets the events of the store, and `note` a line for each
+    step. Most delays are at most `delay_ms`."""
+
+    def __init__(
+        self,
+        random: Random,
+        ledger: Ledger,
+        delay_ms: int,
+        publish: Callable[[Event], None],
+        note: Callable[[str], None] | None,
+    ) -> None:
+        self.random, self.ledger, self.clock = random, ledger, VirtualClock()
+        self._delay_ms, self._publish, self._note = delay_ms, publish, note
+        self.replica = Replica()
+        self._twin: Replica | None = None  # the replica before it was restored from a snapshot
+        self._alarm_ms = _NEVER_MS
+        self._last_dead = 0
+        self._states = [("state", key) for key in ledger.history]
+        self.append(encode_raise(LEVEL, ()))
+        self.append(encode_clock(WALL_OFFSET_MS, bytes(SEED_BYTES)))
+        self._session = Session(self)
+
+    def note(self, *words: object) -> None:
+        """Add a line to the trace."""
+        if self._note is not None:
+            self._note(f"{self.clock.now:6d} {' '.join(map(str, words))}")
+
+    def delay(self, late: str = "") -> int:
+        """The time of one step, in ms. It is much longer if the event `late` happens."""
+        most = 600 if late and self.ledger.happens(late) else self._delay_ms
+        return 1 + int(self.random.random() * most)
+
+    def append(self, body: bytes) -> Any:
+        """Apply an entry, and return its `Applied`."""
+        last = self.replica.applied
+        entry = Entry(Position(1, last.entry + 1), last, self.clock.now, body)
+        applied = self.replica.apply(entry)
+        assert applied is not None
+        if self._twin is not None:
+            self._twin.apply(entry)
+        for event in applied.events:
+            self._publish(event)
+        due = self.replica.due()
+        if due is not None and due < self._alarm_ms:
+            self._alarm_ms = due
+            self.clock.at(due, self._on_alarm, due)
+        return applied
+
+    def _on_alarm(self, due: int) -> None:
+        if due == self._alarm_ms:
+            self._alarm_ms = _NEVER_MS
+            self.append(encode_pass())
+
+    def change(self, method: str, *arguments: Any) -> Any:
+        """Change the store at once, as the coordinator or an operator."""
+        return self._session.apply((GROUP, f"actors.{method}", arguments))
+
+    def ask(self, method: str, *arguments: Any, name: str = GROUP) -> Any:
+        """Read the store at once, or the object `name`."""
+        reply = self.replica.ask(name, method, arguments)
+        return reply.value if reply.status is OK else value_of(reply)
+
+    def check_commit(self, arguments: tuple[Any, ...], accepted: list[int]) -> None:
+        """Show the ledger a commit that was just applied."""
+        states = [int(row[0]) if row else 0 for row in self.ask("fetch", self._states)]
+        self.ledger.committed(arguments, accepted, states)
+        if any(row[2] == DEAD for row in arguments[4]):
+            for id, *_, (_, payload) in self.ask("dead", 1_000, self._last_dead):
+                self._last_dead = id
+                self.ledger.died(payload)
+
+    def restore(self) -> None:
+        """Continue with a replica that is made from a snapshot. The first one goes on beside it."""
+        snapshot = pickle.loads(pickle.dumps(self.replica.snapshot()))
+        self._twin, self.replica = self._twin or self.replica, Replica()
+        self.replica.restore(snapshot)
+
+    def check_digests(self) -> None:
+        """Check that snapshots have made no difference."""
+        if self._twin is not None and self._twin.digest() != self.replica.digest():
+            raise Violation(STATE, "the replica that was restored from a snapshot differs")
+
+
+class Session:
+    """An open session."""
+
+    def __init__(self, island: ActorIsland) -> None:
+        self._island = island
+        self.name = island.append(encode_open(_NEVER_MS)).position
+        self._applied = 0
+
+    def apply(self, operation: Operation) -> Any:
+        """Apply an operation now. Returns its result, or raises its error."""
+        body = encode_batch(self.name, self._applied + 1, self._applied, [operation])
+        self._applied += 1
+        result = value_of(self._island.append(body).replies[0])
+        self._island.note(operation[1], operation[2], "->", result)
+        if operation[1] == "actors.commit":
+            self._island.check_commit(operation[2], result[0])
+        return result
+
+
+class Process:
+    """A process that can be frozen and killed, and its `IslandPort`."""
+
+    def __init__(self, island: ActorIsland, name: str) -> None:
+        self.island, self.name, self.clock = island, name, island.clock
+        self.alive = True
+        self._backlog: list[tuple[Callable[..., object], tuple[Any, ...]]] | None = None
+        self._session = Session(island)
+        self._written_ms = self._answered_ms = 0  # writes and their answers keep their order
+
+    @property
+    def is_frozen(self) -> bool:
+        """Whether it is stopped for a while."""
+        return self._backlog is not None
+
+    def after(self, delay_ms: int, action: Callable[..., object], *arguments: Any) -> None:
+        """Have the process do something later."""
+        self.clock.after(delay_ms, self._do, action, arguments)
+
+    def _do(self, action: Callable[..., object], arguments: tuple[Any, ...]) -> None:
+        if self._backlog is not None:
+            self._backlog.append((action, arguments))
+        elif self.alive:
+            action(*arguments)
+            self.flush()
+
+    def flush(self) -> None:
+        """Called after all that the process does."""
+
+    def session_ended(self) -> None:
+        """Called when the process learns that its session has ended."""
+
+    def freeze(self, duration_ms: int) -> None:
+        """Stop the process for a while."""
+        if self._backlog is None:
+            self._backlog = []
+            self.clock.after(duration_ms, self._thaw)
+
+    def _thaw(self) -> None:
+        backlog, self._backlog = self._backlog or [], None
+        for action, arguments in backlog:
+            self._do(action, arguments)
+
+    def write(self, operation: Operation, size: int, done: Done) -> None:
+        """See `IslandPort.write`."""
+        due_ms = self.clock.now + self.island.delay("late write")
+        self._written_ms = max(self._written_ms, due_ms)
+        self.clock.at(self._written_ms, self._apply, operation, done)
+
+    def _apply(self, operation: Operation, done: Done) -> None:
+        ends = self.island.ledger.happens("session ends")
+        result, error = None, None
+        if not ends or self.island.random.random() < 0.5:
+            try:
+                result = self._session.apply(operation)
+            except TooManyMessages as refusal:
+                error = refusal
+        if ends:
+            self.end_session()
+            self._answer(done, None, OutcomeUnknown("the session has ended"))
+        else:
+            self._answer(done, result, error)
+
+    def end_session(self) -> None:
+        """End the session. The writes that are on their way go to the next one."""
+        self.island.note("the session of", self.name, "ends")
+        self.island.append(encode_close(self._session.name))
+        self._session = Session(self.island)
+        if self.island.random.random() < 0.7:  # else only a host tells it
+            self._answer(self.session_ended)
+
+    def _answer(self, action: Callable[..., object], *arguments: Any) -> None:
+        due_ms = self.clock.now + self.island.delay("late write")
+        self._answered_ms = max(self._answered_ms, due_ms)
+        self.after(self._answered_ms - self.clock.now, action, *arguments)
+
+    def read(self, query: Operation, done: Done) -> None:
+        """See `IslandPort.read`."""
+        self.clock.after(self.island.delay("late read"), self._read, query, done)
+
+    def _read(self, query: Operation, done: Done) -> None:
+        answer = self.island.ask(query[1], *query[2])
+        self.after(self.island.delay("late read"), done, answer, None)

@@ -1,0 +1,301 @@
+"""The methods of simulated durable actors, and the checks of all that they and their callers see.
+
+Each run of a method has a number, which is also its reply and the actor's next state. So a state
+names the whole history that has led to it. Each run also sends its number to a counter: this
+receipt shows in a commit which runs count, and in which order.
+"""
+
+from __future__ import annotations
+
+import pickle
+from collections import Counter, defaultdict
+from dataclasses import dataclass, field
+from random import Random
+from typing import Any, Final
+
+from paxos_ray.durable.host.slots import Outcome, TimerOrder, Turn
+from paxos_ray.durable.protocol import DELETE, decode_reply, encode_error
+from paxos_ray.machines.errors import InvalidArguments
+from paxos_ray.machines.operations import Operation
+from paxos_ray.machines.replies import RESULT
+from paxos_ray.machines.standard.actor_keys import slot_of
+from paxos_ray.machines.standard.actor_mail import AFTER, AT, CANCEL, PUBLISHED_BYTES
+from paxos_ray.simulation.world.monitor import Violation
+
+GROUP: Final = "actors"
+RECEIPTS: Final = "receipts"
+"""The names of the store and of the counter."""
+
+WALL_OFFSET_MS: Final = 1_900_000_000_000
+
+CALL, QUERY, MESSAGE, TIMER = "call", "query", "message", "timer"
+"""The kinds of jobs, besides `DELETE`. They are also the names of the methods."""
+
+ONCE: Final = "exactly once"
+ORDER: Final = "order of a sender"
+STATE: Final = "one state"
+ANSWERS: Final = "true answers"
+QUERIES: Final = "linearizable"
+MESSAGES: Final = "only committed messages"
+TIMERS: Final = "timers"
+"""The names of the checks."""
+
+
+@dataclass(slots=True, eq=False)
+class Job:
+    """A call, query, deletion, message or timer."""
+
+    id: int
+    kind: str
+    key: str
+    sender: str
+    failure_rate: float = 0.0
+    kills: bool = False
+    size: int = 0
+    due_ms: int = 0  # of a timer or a delayed message
+    repeats: bool = False
+    source: Run | None = None  # the run that has sent it
+    first: Job | None = None  # the first job with its idempotency key, if it has one
+    earlier: tuple[Job, ...] = ()  # those of its sender to its actor that had not counted yet
+    since: int = 0  # an index in the actor's history: when it was made, or when it has counted
+    reply: bytes | None = None  # the one that was committed
+    counted: bool = False
+    key_used_by: Job | None = None
+    overtaken_by: Job | None = None
+    unknown: bool = False  # its sender was told that the outcome is unknown
+    refused: bool = False
+    dead: bool = False
+
+    def __str__(self) -> str:
+        return f"{self.kind} {self.id} of {self.sender} to {self.key}"
+
+    @property
+    def payload(self) -> bytes:
+        """Its arguments."""
+        return b"%d" % self.id
+
+    def operation(self, method: str, delay_ms: int) -> Operation:
+        """The operation that sends it as a message."""
+        return GROUP, method, (self.key, self.kind, self.payload, delay_ms, self.size)
+
+
+@dataclass(slots=True, eq=False)
+class Run:
+    """One run of a method, with the state before it, and the state and timers after it."""
+
+    job: Job
+    before: int
+    after: int
+    timers: dict[str, Job]
+    sent: list[Job] = field(default_factory=list)
+    counted: bool = False
+
+
+class Ledger:
+    """All jobs and runs. While it is `lively`, methods raise, and make more work."""
+
+    def __init__(self, random: Random, keys: list[str], rates: dict[str, float]) -> None:
+        self._random, self._keys, self._rates = random, keys, rates
+        self.lively = True
+        self.jobs: list[Job] = []
+        self.runs: dict[int, Run] = {}
+        self.receipts = 0
+        """The value that the counter must have."""
+        self.counts: Counter[str] = Counter()
+        self.history: dict[str, list[int]] = {key: [0] for key in keys}
+        """The states of each actor so far. 0 is for one that does not exist."""
+        self.numbered: dict[tuple[str, int, int], Job] = {}
+        """The calls by caller, slot and number."""
+        self._open: defaultdict[tuple[str, str], list[Job]] = defaultdict(list)
+        self._failing: dict[Job, None] = {}  # the messages that others may have to wait for
+
+    def happens(self, event: str) -> bool:
+        """Decide by its rate whether an event happens now."""
+        rate = self._rates.get(event)
+        if rate and self.lively and self._random.random() < rate:
+            self.counts[event] += 1
+            return True
+        return False
+
+    def job(self, kind: str, key: str, sender: str, due_ms: int = 0) -> Job:
+        """A new job."""
+        job = Job(len(self.jobs), kind, key, sender, due_ms=due_ms)
+        job.size = PUBLISHED_BYTES + 1 if self.happens("large") else len(job.payload)
+        if self.happens("raise"):
+            job.failure_rate = 0.5 if kind == TIMER else self._random.choice((0.5, 1.0))
+        self.jobs.append(job)
+        return job
+
+    def made(self, job: Job) -> None:
+        """Its sender has made a job. It must not count before the sender's earlier ones."""
+        job.since = len(self.history[job.key]) - 1
+        if not job.due_ms:
+            line = self._open[job.sender, job.key]
+            line[:] = job.earlier = tuple(earlier for earlier in line if not earlier.counted)
+            if job.kind != QUERY:
+                line.append(job)
+
+    # -- the methods --------------------------------------------------------------------------
+
+    def run(self, turn: Turn, now_ms: int, version: int) -> Outcome:
+        """Run the method of a turn."""
+        job, before = self.jobs[int(turn.payload)], int(turn.actor.state or 0)
+        timers = dict(self.runs[before].timers) if before else {}
+        if job.source is not None and not job.source.counted:
+            raise Violation(MESSAGES, f"{job} runs, but the turn that has sent it does not count")
+        if now_ms < job.due_ms or (job.kind == TIMER and job not in timers.values()):
+            raise Violation(TIMERS, f"{job} runs too early, or after it was cancelled")
+        if job.kind == QUERY:
+            return Outcome(pickle.dumps(before, 5), is_query=True)
+        number = len(self.runs) + 1
+        run = self.runs[number] = Run(job, before, number, timers)
+        if job.failure_rate and self._random.random() < job.failure_rate:
+            if job.kind != CALL:
+                self._failing[job] = None
+            return Outcome(encode_error(InvalidArguments(f"run {number}")), f"run {number}")
+        messages = [((RECEIPTS, "increment", (number,)), 0, 0)]
+        while len(run.sent) < 2 and self.happens("send"):
+            delay_ms = self._random.randint(1, 200) if self.happens("delay") else 0
+            key = self._random.choice(self._keys)
+            message = self.job(MESSAGE, key, job.key, delay_ms and now_ms + delay_ms)
+            message.source = run
+            run.sent.append(message)
+            messages.append((message.operation("actors.deliver", delay_ms), 0, message.size))
+        orders = self._order_timers(run, turn, now_ms)
+        if self.happens("delete itself"):
+            run.after = 0
+        state = b"%d" % number if run.after else b""
+        return Outcome(pickle.dumps(number, 5), None, state, version, orders, messages)
+
+    def _order_timers(self, run: Run, turn: Turn, now_ms: int) -> list[TimerOrder]:
+        orders, random = [], self._random
+        if turn.timer is not None and not run.job.repeats:
+            del run.timers[turn.timer[1]]
+        elif turn.timer is not None and (not self.lively or random.random() < 0.4):
+            del run.timers[turn.timer[1]]
+            orders.append(TimerOrder(turn.timer[1], CANCEL))
+        if self.happens("cancel timer"):
+            orders.append(TimerOrder(random.choice("ab"), CANCEL))
+            run.timers.pop(orders[-1].name, None)
+        if self.happens("set timer"):
+            name, delay_ms = random.choice("ab"), random.choice((0, 5, 30, 200))
+            timer = run.timers[name] = self.job(TIMER, run.job.key, "a timer", now_ms + delay_ms)
+            timer.source, timer.repeats = run, random.random() < 0.25
+            time = random.choice(((AFTER, delay_ms), (AT, WALL_OFFSET_MS + timer.due_ms)))
+            orders.append(TimerOrder(name, *time, 40 * timer.repeats, TIMER, timer.payload))
+        return orders
+
+    # -- the checks ---------------------------------------------------------------------------
+
+    def committed(self, arguments: tuple[Any, ...], accepted: list[int], states: list[int]) -> None:
+        """Check a commit with these arguments. `states` are those of all actors after it."""
+        deletions = self._note_replies([row for row in arguments[3] if row[0] in accepted])
+        # A deletion runs no method, so its place among the runs of its commit is not known.
+        deleted = [job.key for job in deletions]
+        for slot, name, _, (number, *_), _, _ in arguments[6]:
+            if name == RECEIPTS and slot in accepted:
+                self._count_run(number, deleted)
+        for key, state in zip(self._keys, states, strict=True):
+            history = self.history[key]
+            if key in deleted:
+                history += 0, (state and history[-1])
+            if state != history[-1]:
+                raise Violation(STATE, f"the store has {state} for {key}, not {history[-1]}")
+        for job in deletions:
+            self._overtake(job)
+
+    def _note_replies(self, rows: list[tuple[Any, ...]]) -> list[Job]:
+        """Note the replies of a commit. Returns its deletions."""
+        deletions = []
+        for slot, caller, _, numbers, replies in rows:
+            for number, reply in zip(numbers, replies, strict=True):
+                job = self.numbered[caller, slot, number]
+                if job.reply is not None and job.kind != QUERY:
+                    raise Violation(ONCE, f"{job} is committed twice")
+                job.reply = reply
+                if job.kind == DELETE and decode_reply(reply).status is RESULT:
+                    self._count(job)
+                    deletions.append(job)
+        return deletions
+
+    def _count_run(self, number: int, deleted: list[str]) -> None:
+        run = self.runs[number]
+        job, history = run.job, self.history[run.job.key]
+        if run.before != history[-1] and (run.before or job.key not in deleted):
+            detail = f"run {number}, of {job}, has found the state {run.before}, not {history[-1]}"
+            raise Violation(STATE, detail)
+        history.append(run.after)
+        run.counted = True
+        self.receipts += number
+        self._count(job)
+        self._overtake(job)
+        for message in run.sent:
+            self.made(message)
+
+    def _count(self, job: Job) -> None:
+        if job.refused or (job.counted and not job.repeats) or (job.dead and not job.repeats):
+            raise Violation(ONCE, f"{job} counts, though it has counted, is dead, or was refused")
+        if job.first is not None and job.first.key_used_by is not None:
+            raise Violation(ONCE, f"{job} has the idempotency key of {job.first.key_used_by}")
+        if job.overtaken_by is not None and not job.unknown:
+            raise Violation(ORDER, f"{job} counts after {job.overtaken_by}")
+        if job.first is not None:
+            job.first.key_used_by = job
+        job.counted, job.since = True, len(self.history[job.key]) - 1
+        self._failing.pop(job, None)
+
+    def _overtake(self, job: Job) -> None:
+        """The sender's earlier jobs must not count any more; but calls do not wait while a message
+        to their actor has failed."""
+        paused = job.kind != MESSAGE and any(other.key == job.key for other in self._failing)
+        for earlier in job.earlier:
+            if not earlier.counted and not (paused and earlier.kind == MESSAGE):
+                earlier.overtaken_by = job
+
+    def died(self, payload: bytes) -> None:
+        """The message with these arguments is dead."""
+        job = self.jobs[int(payload)]
+        if (job.counted or job.dead) and not job.repeats:
+            raise Violation(ONCE, f"{job} is dead, though it has counted or was dead before")
+        job.dead = True
+        self._failing.pop(job, None)
+
+    def answered(self, job: Job, encoded: bytes) -> None:
+        """Check the reply that a caller has got."""
+        is_result = decode_reply(encoded).status is RESULT
+        if job.kind == QUERY and is_result:
+            calls = [call.since for call in job.earlier if call.counted and call.kind == CALL]
+            since = (
+                max([job.since, *calls]) if not any(j.unknown for j in job.earlier) else job.since
+            )
+            state, possible = pickle.loads(encoded), self.history[job.key][since:]
+            if state not in possible:
+                raise Violation(QUERIES, f"{job} returns {state}; the states were {possible}")
+        elif job.kind != QUERY and encoded != job.reply:
+            raise Violation(ANSWERS, f"{job} gets a reply that was not committed")
+        elif job.kind == CALL and is_result:
+            run = self.runs[pickle.loads(encoded)]
+            if not run.counted or run.job is not (job.first.key_used_by if job.first else job):
+                raise Violation(ANSWERS, f"{job} gets the result of a run that is not its own")
+        elif not is_result:
+            error = decode_reply(encoded).value[0]
+            self.counts[f"{error} of a call that kills" if job.kills else error] += 1
+            if job.counted:
+                raise Violation(ANSWERS, f"{job} has counted, and fails with {error}")
+
+    def check_end(self) -> None:
+        """Check that no message or timer was lost, now that the store has none left."""
+        for job in self.jobs:
+            is_sent = job.source.counted if job.source else not (job.unknown or job.refused)
+            if job.kind == MESSAGE and is_sent and not (job.counted or job.dead):
+                raise Violation(ONCE, f"{job} is lost")
+        for *_, state in self.history.values():
+            for timer in self.runs[state].timers.values() if state else ():
+                if timer.repeats or not timer.dead:
+                    raise Violation(TIMERS, f"{timer} is lost")
+
+
+def keys_in_few_slots(slots: int, each: int) -> list[list[str]]:
+    """`each` encoded keys for each of some slots that lie far apart, so that hosts share them."""
+    keys = [f"s{number}" for number in range(2_000)]
+    return [[key for key in keys if slot_of(key) == 42 * n + 1][:each] for n in range(slots)]

@@ -1,0 +1,180 @@
+"""The shipped `Host` and `ActorCalls` as simulated processes, and the network between them."""
+
+from __future__ import annotations
+
+from functools import partial
+from itertools import count
+from math import ceil
+from typing import Any, Final
+
+from paxos_ray.client.response import Response
+from paxos_ray.durable.calls import ActorCalls, Call
+from paxos_ray.durable.host.host import Host
+from paxos_ray.durable.host.slots import HostSettings, Turn
+from paxos_ray.durable.protocol import DELETE, Done, HostResponse, Request
+from paxos_ray.machines.errors import InvalidArguments
+from paxos_ray.simulation.workloads.actor_island import ActorIsland, Process
+from paxos_ray.simulation.workloads.actor_ledger import CALL, GROUP, MESSAGE, QUERY, Job
+from paxos_ray.wire.errors import OutcomeUnknown
+
+TICK_MS: Final = 250
+"""How often the timers of a process fire."""
+
+_KEY_TTL_MS: Final = 3_600_000
+
+
+class HostProcess(Process):
+    """A host with this version of the code. A `deaf` one gets no events."""
+
+    def __init__(
+        self, island: ActorIsland, id: str, version: int, settings: HostSettings, batch_bytes: int
+    ) -> None:
+        super().__init__(island, id)
+        self.host = Host(GROUP, id, self, settings, batch_bytes)
+        self.version = version
+        self.deaf = False
+        self.skew_ms = 0
+        self._evicts = settings.cache_bytes < HostSettings().cache_bytes
+        self.after(0, self._tick)
+
+    def kill(self) -> None:
+        """End the process. The coordinator notices that a little later."""
+        if self.alive:
+            self.alive = False
+            self.island.note(self.name, "dies")
+            self.clock.after(5 * self.island.delay(), self.island.change, "remove", self.name)
+
+    def _tick(self) -> None:
+        self.host.tick((self.clock.now + self.skew_ms) / 1000)
+        self.after(TICK_MS, self._tick)
+
+    def flush(self) -> None:
+        """Run the turns that are ready, and send what can be sent."""
+        host, turns = self.host, self.host.turns
+        while self.alive:
+            while self.alive and (turn := turns.next()) is not None:
+                self._run(turn)
+            if turns.nested and self.island.ledger.happens("refuse"):
+                turns.refuse(next(iter(turns.nested)), InvalidArguments("a circle of calls"))
+            if self._evicts:
+                turns.evict()
+            if self.alive:
+                host.flush((self.clock.now + self.skew_ms) / 1000)
+            if host.ended is not None:
+                self.kill()
+            if not turns.ready:
+                return
+
+    def _run(self, turn: Turn) -> None:
+        island, ledger = self.island, self.island.ledger
+        job = ledger.jobs[int(turn.payload)]
+        if job.kills:
+            self.kill()
+            return
+        outcome = ledger.run(turn, self.clock.now, self.version)
+        island.note(self.name, "runs", job, "on", turn.actor.state, "->", outcome.state)
+        if ledger.happens("slow turn"):
+            self.after(island.random.choice((2, 20, 300)), self.host.turns.finish, turn, outcome)
+        else:
+            self.host.turns.finish(turn, outcome)
+
+
+class CallerProcess(Process):
+    """A program that calls the actors. `hosts` has all hosts that were ever started."""
+
+    def __init__(self, island: ActorIsland, name: str, hosts: dict[str, HostProcess]) -> None:
+        super().__init__(island, name)
+        self._hosts = hosts
+        ids = (f"{name}.{number}" for number in count(1))
+        self.calls = ActorCalls(GROUP, self, self._exchange, ids.__next__, Response.set_result)
+        self.delivered = self.acknowledged = self.confirmed = 0
+        self.copies_ms = 0
+        """When the last copy of a request will have had its effect."""
+        self._wakeup_ms: int | None = None
+
+    def make(self, kind: str, key: str) -> None:
+        """Make a job of this kind."""
+        island, ledger, response = self.island, self.island.ledger, Response[Any]()
+        delay_ms = (
+            island.random.randint(1, 200) if kind == MESSAGE and ledger.happens("delay") else 0
+        )
+        job = ledger.job(kind, key, self.name, delay_ms and self.clock.now + delay_ms)
+        job.kills = kind != DELETE and ledger.happens("kill its host")
+        call = Call(key, kind, job.payload, response)
+        if kind == MESSAGE:
+            call.operation = job.operation("actors.post", delay_ms)
+        elif ledger.happens("nested call"):
+            call.origin = GROUP, key, self.name
+        if kind == CALL and ledger.happens("idempotency key"):
+            keyed = [other for other in ledger.jobs if other.first is other and other.key == key]
+            job.first = island.random.choice([*keyed[-2:], job])
+            digest = b"other" if ledger.happens("conflict") else b"same"
+            call.keyed = str(job.first.id), _KEY_TTL_MS, digest
+        island.note("new:", job)
+        ledger.made(job)
+        response.when_done(partial(self._on_done, job, response))
+        self.calls.add(call)
+
+    def _on_done(self, job: Job, response: Response[Any]) -> None:
+        error = response.error
+        self.island.note("answered:", job, error or "")
+        if error is not None:
+            job.unknown = isinstance(error, OutcomeUnknown)
+            job.refused = not job.unknown
+            return
+        self.confirmed += job.kind == QUERY
+        self.acknowledged += job.kind != QUERY
+        if job.kind != MESSAGE:
+            self.island.ledger.answered(job, response.result())
+
+    def session_ended(self) -> None:
+        """See `Process.session_ended`."""
+        self.calls.session_ended()
+
+    def flush(self) -> None:
+        """Send what can be sent, and wake up in time."""
+        now_ms = self.clock.now
+        again_s = self.calls.flush(now_ms / 1000)
+        if self.calls.busy:
+            due_ms = now_ms + TICK_MS if again_s is None else ceil(max(again_s * 1000, now_ms) + 1)
+            if self._wakeup_ms is None or due_ms < self._wakeup_ms:
+                self._wakeup_ms = due_ms
+                self.after(due_ms - now_ms, self._wake, due_ms)
+
+    def _wake(self, due_ms: int) -> None:
+        if due_ms == self._wakeup_ms:
+            self._wakeup_ms = None
+
+    # -- the network --------------------------------------------------------------------------
+
+    def _exchange(self, id: str, request: Request, done: Done) -> None:
+        """Send a request. `done` gets the first response to any of its copies."""
+        island, ledger, host = self.island, self.island.ledger, self._hosts[id]
+        for slot, _, _, calls in request[1]:
+            for number, key, _, payload, *_ in calls:
+                if key:
+                    ledger.numbered[request[0], slot, number] = ledger.jobs[int(payload)]
+        waiting = [done]
+
+        def finish(response: HostResponse | None) -> None:
+            if waiting:
+                island.note(self.name, "gets from", id, response)
+                waiting.pop()(response, None if response else ConnectionError())
+
+        def travel(target: Process, action: Any, *arguments: Any, delay_ms: int = 0) -> None:
+            if ledger.happens("loss") or not host.alive:
+                if not ledger.happens("silent loss"):
+                    self.after(5 * island.delay(), finish, None)
+            else:
+                self.delivered += 1
+                target.after(delay_ms + island.delay("late message"), action, *arguments)
+
+        def receive() -> None:
+            island.note(id, "gets", request)
+            host.host.receive(request, partial(travel, self, finish))
+
+        travel(host, receive)
+        if request[1] and ledger.happens("repetition"):
+            delay_ms = island.random.choice((0, 30, 150, 600))
+            self.copies_ms = max(self.copies_ms, self.clock.now + delay_ms + TICK_MS)
+            travel(host, receive, delay_ms=delay_ms)

@@ -1,0 +1,230 @@
+"""The workload `actors`: programs call durable actors, while their hosts fail and change.
+
+The seed chooses which faults a schedule has, and how often. When they have ended, all calls must be
+answered, and all messages handled or dead.
+"""
+
+from __future__ import annotations
+
+import traceback
+from collections.abc import Callable
+from random import Random
+from typing import Any, Final
+
+from paxos_ray.durable.host.host import CALLER_IDLE_S
+from paxos_ray.durable.host.slots import BATCH_BYTES, HostSettings
+from paxos_ray.durable.protocol import DELETE
+from paxos_ray.machines.context import Event
+from paxos_ray.simulation.schedules.schedule import Summary
+from paxos_ray.simulation.workloads.actor_island import ActorIsland
+from paxos_ray.simulation.workloads.actor_ledger import (
+    CALL,
+    MESSAGE,
+    MESSAGES,
+    QUERY,
+    RECEIPTS,
+    Ledger,
+    keys_in_few_slots,
+)
+from paxos_ray.simulation.workloads.actor_processes import TICK_MS, CallerProcess, HostProcess
+from paxos_ray.simulation.world.monitor import Violation
+
+FAULTS_MS: Final = 800
+REST_MS: Final = 60_000
+"""For how long there are faults, and how long the actors may then take to come to rest."""
+
+RATES: Final = {
+    "loss": 0.1,
+    "silent loss": 0.1,
+    "repetition": 0.5,
+    "late message": 0.1,
+    "lost event": 0.5,
+    "late event": 0.3,
+    "repeated event": 0.3,
+    "late write": 0.04,
+    "late read": 0.04,
+    "session ends": 0.1,
+    "failed start": 0.3,
+    "no room": 0.5,
+    "kill its host": 0.01,
+    "raise": 0.3,
+    "slow turn": 0.5,
+    "delete itself": 0.1,
+    "send": 0.4,
+    "delay": 0.3,
+    "large": 0.3,
+    "set timer": 0.4,
+    "cancel timer": 0.3,
+    "idempotency key": 0.5,
+    "conflict": 0.2,
+    "nested call": 0.3,
+    "refuse": 0.2,
+}
+"""The highest probability of each event, wherever it can happen. A schedule has half of them."""
+
+_KEYS: Final = keys_in_few_slots(3, 2)
+
+
+class ActorSchedule:
+    """The schedule of a seed. `note` is called with a line for each event."""
+
+    def __init__(self, seed: int, note: Callable[[str], None] | None = None) -> None:
+        self.seed = seed
+        self._random = random = Random(f"actors {seed}")
+        rates = {name: rate * random.choice((0, 0, 0.3, 1)) for name, rate in RATES.items()}
+        slots = random.sample(_KEYS, random.randint(1, 3))
+        self._keys = [key for keys in slots for key in keys[: random.randint(1, 2)]]
+        self._ledger = Ledger(random, self._keys, rates)
+        delay_ms = random.choice((2, 8, 25))
+        self._island = ActorIsland(random, self._ledger, delay_ms, self._publish, note)
+        self._clock = self._island.clock
+        self._settings = HostSettings(
+            attempts=random.randint(1, 3), cache_bytes=random.choice((0, 2_000, 256 << 20))
+        )
+        self._batch_bytes = random.choice((1, 400, BATCH_BYTES))
+        self._max_waiting = random.choice((4, 1_000, 1_000))
+        self._hosts: dict[str, HostProcess] = {}
+        self._starting: dict[str, None] = {}
+        self._planning = False
+        self._callers: list[CallerProcess] = []
+
+    def run(self) -> Summary:
+        """Run the schedule to its end, or to the first violation."""
+        summary = Summary(self.seed)
+        try:
+            self._plan()
+            self._clock.run(FAULTS_MS)
+            self._heal()
+            self._check_end()
+        except Violation as violation:
+            summary.failure, summary.detail = violation.name, violation.detail
+        except Exception as error:  # noqa: BLE001 - any exception is this schedule's failure
+            summary.failure = f"{type(error).__name__} in the core or the simulation"
+            summary.detail = "".join(traceback.format_exception(error, limit=-4))
+        summary.elapsed_ms, summary.entries = self._clock.now, self._island.replica.applied.entry
+        summary.digest = hash((summary.entries, self._random.getrandbits(32)))
+        summary.rested_ms = max(self._clock.now - FAULTS_MS, 0)
+        summary.rested_pings = summary.rested_ms // TICK_MS
+        summary.messages = sum(caller.delivered for caller in self._callers)
+        summary.acknowledged = sum(caller.acknowledged for caller in self._callers)
+        summary.confirmed = sum(caller.confirmed for caller in self._callers)
+        summary.deeds = dict(self._ledger.counts)
+        summary.changes = {"hosts started": len(self._hosts)}
+        return summary
+
+    def _plan(self) -> None:
+        """Deploy the actors, and choose the times of all jobs and of the faults of processes."""
+        random, clock = self._random, self._clock
+        self._deploy(0, random.randint(1, 2))
+        names = "pqr"[: random.randint(1, 3)]
+        self._callers = [CallerProcess(self._island, name, self._hosts) for name in names]
+        kinds = [CALL, QUERY, MESSAGE, DELETE]
+        weights = [10, random.choice((0, 4, 15)), random.choice((0, 4, 10)), random.choice((0, 1))]
+        for _ in range(random.randint(6, 18)):
+            caller, at_ms = random.choice(self._callers), random.randrange(FAULTS_MS)
+            for kind in random.choices(kinds, weights, k=random.randint(1, 3)):
+                caller.after(at_ms, caller.make, kind, random.choice(self._keys))
+                at_ms += random.choice((0, 0, 3))
+        faults = ["kill", "freeze", "give up", "clock jump", "scale", "new version", "end session"]
+        for fault in random.choices(random.sample(faults, 3), k=random.randint(0, 4)):
+            clock.at(random.randrange(50, FAULTS_MS), self._inject, fault)
+        if random.random() < 0.1:
+            clock.at(random.randrange(50, FAULTS_MS), self._inject, "snapshot")
+
+    def _inject(self, fault: str) -> None:
+        random, island = self._random, self._island
+        hosts = [host for host in self._hosts.values() if host.alive]
+        if not hosts:
+            return
+        host, caller = random.choice(hosts), random.choice(self._callers)
+        self._ledger.counts[fault] += 1
+        island.note("fault:", fault)
+        match fault:
+            case "kill":
+                host.kill()
+            case "freeze":
+                random.choice((host, host, caller)).freeze(random.choice((30, 300, 1_500)))
+            case "give up":
+                host.deaf = True
+                island.change("remove", host.name)
+            case "clock jump":
+                host.skew_ms += int(1000 * CALLER_IDLE_S)
+            case "scale":
+                island.change("scale", random.randint(1, 3))
+            case "new version":
+                summary = island.ask("summary")
+                self._deploy(summary["version"], summary["wanted"])
+            case "end session":
+                caller.end_session()
+            case "snapshot":
+                island.restore()
+
+    def _deploy(self, replaces: int, hosts: int) -> None:
+        deployment = {"class": "Actor", "methods": {MESSAGE: ""}, "max_waiting": self._max_waiting}
+        self._island.change("deploy", "h", replaces, deployment, hosts)
+
+    # -- the coordinator ----------------------------------------------------------------------
+
+    def _publish(self, event: Event) -> None:
+        island, happens = self._island, self._ledger.happens
+        if event.key is None and not self._planning:
+            self._planning = True
+            self._clock.after(island.delay(), self._start_hosts)
+        for host in self._hosts.values():
+            if host.alive and not host.deaf and event.key in (None, host.name):
+                for _ in range(1 + happens("repeated event") - happens("lost event")):
+                    host.after(island.delay("late event"), host.host.on_event, event.value)
+
+    def _start_hosts(self) -> None:
+        """Start the hosts that the store wants. The others end when they learn of it."""
+        self._planning = False
+        for id, version, *_ in self._island.ask("summary")["hosts"]:
+            if id not in self._starting:
+                self._starting[id] = None
+                if version > 1 and self._ledger.happens("no room"):
+                    self._island.change("make_room", id)
+                self._clock.after(2 * self._island.delay(), self._join, id, version)
+
+    def _join(self, id: str, version: int) -> None:
+        island = self._island
+        if self._ledger.happens("failed start"):
+            island.change("remove", id, "it cannot start")
+        elif island.change("join", id, version, "node", len(self._hosts)):
+            self._hosts[id] = HostProcess(island, id, version, self._settings, self._batch_bytes)
+
+    # -- the end ------------------------------------------------------------------------------
+
+    def _heal(self) -> None:
+        self._ledger.lively = False
+        while (unfinished := self._unfinished()) is not None:
+            if self._clock.now > FAULTS_MS + REST_MS:
+                raise Violation("progress after healing", unfinished)
+            self._clock.run(self._clock.now + TICK_MS)
+
+    def _unfinished(self) -> str | None:
+        """What keeps the actors from being at rest, or None."""
+        for caller in self._callers:
+            if caller.calls.busy or caller.is_frozen:
+                return f"calls of {caller.name} are not answered"
+        summary: dict[str, Any] = self._island.ask("summary")
+        if summary["waiting"] or summary["timers"] or not summary["settled"]:
+            return f"the store is not at rest: {summary}"
+        return None
+
+    def _check_end(self) -> None:
+        island, ledger = self._island, self._ledger
+        # Late copies of requests may still arrive.
+        self._clock.run(max(self._clock.now, *(caller.copies_ms for caller in self._callers)))
+        self._heal()
+        ledger.check_end()
+        receipts = island.ask("value", name=RECEIPTS) if RECEIPTS in island.replica.objects() else 0
+        if receipts != ledger.receipts:
+            raise Violation(MESSAGES, f"the counter has {receipts}, not {ledger.receipts}")
+        dead = [ledger.jobs[int(row[-1][1])] for row in island.ask("dead", 1_000)]
+        size = sum(job.size if job.kind == MESSAGE else len(job.payload) for job in dead)
+        backlog = island.ask("backlog")
+        if (backlog["dead"], backlog["bytes"]) != (len(dead), size):
+            detail = f"{backlog}, but there are {len(dead)} dead messages with {size} bytes"
+            raise Violation("counts of messages", detail)
+        ledger.counts["dead message"] += len(dead)
+        island.check_digests()
