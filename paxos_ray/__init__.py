@@ -29,6 +29,12 @@ if TYPE_CHECKING:  # the names that `_WHERE` lists, for type checkers
     from paxos_ray.core.government import Government as Government
     from paxos_ray.core.position import Position as Position
     from paxos_ray.core.position import Promise as Promise
+    from paxos_ray.durable.actors import Actors as Actors
+    from paxos_ray.durable.context import ActorContext as ActorContext
+    from paxos_ray.durable.handles import ActorHandle as ActorHandle
+    from paxos_ray.durable.status import ActorsStatus as ActorsStatus
+    from paxos_ray.durable.status import HostStatus as HostStatus
+    from paxos_ray.durable.transient import transient as transient
     from paxos_ray.handles.barrier import Barrier as Barrier
     from paxos_ray.handles.barrier import Inside as Inside
     from paxos_ray.handles.counter import Counter as Counter
@@ -44,6 +50,8 @@ if TYPE_CHECKING:  # the names that `_WHERE` lists, for type checkers
     from paxos_ray.handles.locks import Semaphore as Semaphore
     from paxos_ray.handles.log_stream import Stream as Stream
     from paxos_ray.handles.map import Map as Map
+    from paxos_ray.handles.messages import DeadMessage as DeadMessage
+    from paxos_ray.handles.messages import Messages as Messages
     from paxos_ray.handles.objects import Handle as Handle
     from paxos_ray.handles.objects import typed as typed
     from paxos_ray.handles.queue import Queue as Queue
@@ -84,13 +92,16 @@ if TYPE_CHECKING:  # the names that `_WHERE` lists, for type checkers
     from paxos_ray.machines.context import context as context
     from paxos_ray.machines.errors import AlreadyDeployed as AlreadyDeployed
     from paxos_ray.machines.errors import CannotSnapshot as CannotSnapshot
+    from paxos_ray.machines.errors import CircularCall as CircularCall
     from paxos_ray.machines.errors import ClassNeeded as ClassNeeded
     from paxos_ray.machines.errors import ConfiguredOtherwise as ConfiguredOtherwise
     from paxos_ray.machines.errors import ConstantChanged as ConstantChanged
+    from paxos_ray.machines.errors import HostCrashed as HostCrashed
     from paxos_ray.machines.errors import IdempotencyConflict as IdempotencyConflict
     from paxos_ray.machines.errors import InvalidArguments as InvalidArguments
     from paxos_ray.machines.errors import InvalidClass as InvalidClass
     from paxos_ray.machines.errors import MachineError as MachineError
+    from paxos_ray.machines.errors import MigrationFailed as MigrationFailed
     from paxos_ray.machines.errors import NestedCall as NestedCall
     from paxos_ray.machines.errors import NoContext as NoContext
     from paxos_ray.machines.errors import NotHeld as NotHeld
@@ -101,6 +112,7 @@ if TYPE_CHECKING:  # the names that `_WHERE` lists, for type checkers
     from paxos_ray.machines.errors import RemoteTraceback as RemoteTraceback
     from paxos_ray.machines.errors import TooLarge as TooLarge
     from paxos_ray.machines.errors import TooManyKeys as TooManyKeys
+    from paxos_ray.machines.errors import TooManyMessages as TooManyMessages
     from paxos_ray.machines.errors import UnknownMethod as UnknownMethod
     from paxos_ray.machines.errors import UnknownObject as UnknownObject
     from paxos_ray.machines.errors import WrongKind as WrongKind
@@ -160,6 +172,12 @@ _WHERE = {
     "client.response": "Response",
     "core.government": "Citizen Government",
     "core.position": "Position Promise",
+    "durable.actors": "Actors",
+    "durable.context": "ActorContext",
+    "durable.handles": "ActorHandle",
+    "durable.status": "ActorsStatus HostStatus",
+    "durable.transient": "transient",
+    "handles.messages": "DeadMessage Messages",
     "handles.holding": "Holding",
     "handles.barrier": "Barrier Inside",
     "handles.counter": "Counter",
@@ -193,7 +211,8 @@ _WHERE = {
         "AlreadyDeployed CannotSnapshot ClassNeeded ConfiguredOtherwise ConstantChanged "
         "IdempotencyConflict InvalidArguments InvalidClass MachineError NestedCall NoContext "
         "NotHeld OperationFailed OutOfRange QueryWrites QueueFull RemoteTraceback TooLarge "
-        "TooManyKeys UnknownMethod UnknownObject WrongKind WrongValue"
+        "TooManyKeys UnknownMethod UnknownObject WrongKind WrongValue "
+        "CircularCall HostCrashed MigrationFailed TooManyMessages"
     ),
     "machines.replica.log_entries": "LogEntry LogOperation",
     "machines.classes.decorators": "query replicated",

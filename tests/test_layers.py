@@ -19,8 +19,8 @@ SOURCES = sorted((ROOT / PACKAGE).rglob("*.py"))
 # checkers. "" is `paxos_ray/__init__.py`: it collects the public names, which the commands use.
 LAYERS = (
     *("released_names", "procession", "core", "machines", "system", "retry", "wire", "storage"),
-    *("client", "handles", "recording", "simulation", "serving", "testing"),
-    *("lines", "transport", "citizen", "coordinator", "island", "chaos", "", "cli"),
+    *("client", "handles", "durable", "recording", "simulation", "serving", "testing"),
+    *("lines", "transport", "citizen", "hosting", "coordinator", "island", "chaos", "", "cli"),
 )
 RANKS = {layer: rank for rank, layer in enumerate(LAYERS)}
 # The commands may import only the public API: the names in these packages, but none of their
@@ -34,7 +34,7 @@ SUBPACKAGES = {
     "coordinator": ("relaying", "membership", "maintenance"),
 }
 
-KNOWS_RAY = {"transport", "citizen", "coordinator", "island", "chaos"}
+KNOWS_RAY = {"transport", "citizen", "hosting", "coordinator", "island", "chaos"}
 # Modules that the pure layers must not import. The core and the queue that holds its log get the
 # time and random numbers from their caller, and never block.
 IMPURE = {

@@ -22,7 +22,8 @@ from typing import Any
 from paxos_ray.client.citizen_directory import CitizenDirectory
 from paxos_ray.client.event_loop import Waker, in_thread, shared_loop
 from paxos_ray.client.flow_control import FlowControl, weigh
-from paxos_ray.client.interfaces import Link, ProcessEnded
+from paxos_ray.client.home import home, home_client
+from paxos_ray.client.interfaces import Caller, Link, ProcessEnded
 from paxos_ray.client.leader_calls import Inquiry, LeaderCall, LeaderCalls
 from paxos_ray.client.reads.read_batches import Consistency
 from paxos_ray.client.reads.replica_reads import ReadAccess, ReplicaReads
@@ -84,6 +85,8 @@ class Client:
             self._loop,
         )
         self.events = EventReader(self)
+        self.callers: dict[str, Caller] = {}
+        """The calls to durable actors, by the name of their group."""
         self.level = FIRST
         """The island's feature level, as of the last answer. See `feature_level.require`."""
         self.answered_at = float("-inf")
@@ -112,6 +115,9 @@ class Client:
         """Handles are pickled with their client. When unpickled, they use the client of that
         process for the same founding of the island. Calls raise `IslandReplaced` if another island
         has the name by then."""
+        own = home.get()
+        if own is not None and own.island == self.island:
+            return home_client, ()
         return self.link.pickled()
 
     @property
@@ -193,6 +199,16 @@ class Client:
             self._queries.append((query, response))
             self._wake()
         return response
+
+    def submit(self, operation: Operation, response: Response[Any], is_query: bool) -> bool:
+        """In the event loop: write, or make a linearizable read, without waiting for capacity. The
+        caller limits its calls itself. Returns False if the client is closed."""
+        if self._closed is not None:
+            return False
+        self.flow_control.force(response.weight)
+        (self._queries if is_query else self._calls.waiting).append((operation, response))
+        self._wake()
+        return True
 
     def _fail_closed(self, response: Response[Any]) -> None:
         error = self.closed_by
@@ -293,7 +309,7 @@ class Client:
     @property
     def writing(self) -> bool:
         """Whether an operation is unanswered."""
-        return self._calls.writing
+        return self._calls.writing or any(caller.busy for caller in self.callers.copy().values())
 
     def end_session(self) -> Future[Any] | None:
         """End the session, which releases all that it holds. Returns a future; None if there is no
@@ -435,6 +451,9 @@ class Client:
         """Make all waiting callers raise `error`. Calls that were sent continue."""
         for response in [*self._calls.unanswered(), *self.replica_reads.waiting_for_leader()]:
             response.interrupt(error)
+        for caller in self.callers.copy().values():
+            for response in list(caller.unanswered()):
+                response.interrupt(error)
         self.flow_control.reject_waiting(error)
 
     def _end_with_task(self) -> None:
@@ -445,7 +464,7 @@ class Client:
         if self._task_reference() is not None and self._collected_for is not session:
             self._collected_for = session
             gc.collect()  # handles may be in reference cycles
-        if self._task_reference() is not None or not self.can_end_session:
+        if self._task_reference() is not None or self.writing or not self.can_end_session:
             return
         abandoned = self._calls.leave_session()  # the next write opens another
         if abandoned is not None:
@@ -457,6 +476,8 @@ class Client:
         if self._task is not None:
             self._task.cancel()
         self._calls.end(error)
+        for caller in self.callers.copy().values():
+            caller.end(error)
         while self._queries:
             self._queries.popleft()[1].set_error(error)
         self.replica_reads.close(error)

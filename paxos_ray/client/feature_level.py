@@ -18,6 +18,7 @@ _NEEDED_FOR: dict[int, str] = {
     Feature.UPGRADES: "upgrading an object",
     Feature.COLLECTIONS: "this method",
     Feature.LARGE_VALUES: "a large map",
+    Feature.DURABLE_ACTORS: "a durable actor or a message",
 }
 """The feature that needs each level, as errors name it."""
 

@@ -86,6 +86,12 @@ class FlowControl:
             self.calls += 1
             return True
 
+    def force(self, weight: int) -> None:
+        """Admit a call of `weight` bytes, whatever the limit."""
+        with self._lock:
+            self.weight += weight
+            self.calls += 1
+
     def wait(self, weight: int, patience_s: float | None) -> None:
         """Wait until a call of `weight` bytes is admitted, at most `patience_s` seconds. Raises
         `Overloaded`: in a thread that runs an event loop at once, as the loop must not be blocked.

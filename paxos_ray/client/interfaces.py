@@ -6,7 +6,7 @@ for islands of Ray actors.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from concurrent.futures import Future
 from threading import Event
 from typing import Any, Protocol
@@ -109,6 +109,39 @@ class ValueStores(Protocol):
         """A piece from this citizen; None if it does not have the whole value."""
 
 
+class Hosts(Protocol):
+    """The hosts of an island's durable actors."""
+
+    def ask(
+        self,
+        host: str,
+        method: str,
+        arguments: tuple[Any, ...],
+        done: Callable[[Any, Exception | None], None],
+    ) -> None:
+        """Call a method of the host with this id, in the event loop: see `RemoteProcess.ask`."""
+
+    def supervise(self) -> None:
+        """Tell whoever starts hosts to look at the stores. For any thread; it does not wait."""
+
+    def check_options(self, options: Mapping[str, Any]) -> None:
+        """Raises `InvalidArgument` if no host could be started with these options."""
+
+
+class Caller(Protocol):
+    """A client's calls to one group of durable actors, which go to their hosts."""
+
+    @property
+    def busy(self) -> bool:
+        """Whether one is unanswered."""
+
+    def unanswered(self) -> Iterable[Any]:
+        """Their responses."""
+
+    def end(self, error: Exception) -> None:
+        """Fail them all with this error."""
+
+
 class ArgumentFailed(Exception):
     """The task that should have produced the value of a reference failed with `error`."""
 
@@ -135,6 +168,10 @@ class Link(Protocol):
     @property
     def value_stores(self) -> ValueStores:
         """Sends and reads large values."""
+
+    @property
+    def hosts(self) -> Hosts:
+        """The hosts of durable actors."""
 
     @property
     def credentials(self) -> Credentials:

@@ -156,6 +156,11 @@ class Response(Generic[T], metaclass=_WithAdvice):
         return error
 
     @property
+    def is_awaited(self) -> bool:
+        """Whether a thread or a coroutine waits for the result now."""
+        return not self._done and bool(self._callbacks)
+
+    @property
     def interruption(self) -> TimedOut | None:
         """The last error given to `interrupt`, if any."""
         return self._interruption

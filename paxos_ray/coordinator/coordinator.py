@@ -68,6 +68,7 @@ class Coordinator:
         target: TargetSize,
         credentials: Credentials = NO_SECRET,
     ) -> None:
+        from paxos_ray.coordinator.maintenance.hosts import HostSupervisor
         from paxos_ray.coordinator.maintenance.large_values import LargeValueRepair
         from paxos_ray.coordinator.maintenance.state_audit import StateAudit
         from paxos_ray.coordinator.membership.autoscaler import Autoscaler
@@ -83,6 +84,7 @@ class Coordinator:
         self._values = LargeValueRepair(self._router)
         self._membership.can_spare = self._values.can_spare
         self._autoscaler = Autoscaler(self._router, self._membership)
+        self._hosts = HostSupervisor(self._router, self._membership.nodes)
         self._line: LineAddress | None = None
         self._is_new = False  # whether this process has founded the island
         spawn(self._run())
@@ -158,6 +160,10 @@ class Coordinator:
         """Replace these citizens, one at a time. Ids of citizens that have left are ignored."""
         await self._ready.wait()
         self._membership.renew(ids)
+
+    async def supervise(self) -> None:
+        """Look at the stores of durable actors now, and start or stop their hosts."""
+        self._hosts.wake()
 
     async def progress(self, news: int = -1, limit_s: float = 0.0) -> Progress:
         """The progress of the island. If nothing has changed since the number `news`, waits for a
@@ -248,6 +254,7 @@ class Coordinator:
         spawn(self._values.run())
         spawn(delete_lost_files(router, self._membership, self._values, lambda: self._is_new))
         spawn(self._autoscaler.run())
+        spawn(self._hosts.run())
         spawn(export_metrics(router, partial(Coordinator.survey, self, False, REPORT_TIMEOUT_S)))
         while True:
             await asyncio.sleep(SWEEP_INTERVAL_S)

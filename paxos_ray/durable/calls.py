@@ -34,7 +34,8 @@ REQUEST_TIMEOUT_S: Final = 5 * HOLD_S
 """A host that does not respond within this time gets its calls again."""
 
 SILENCE_S: Final = (0.1, 1.0)
-"""The shortest and the longest time between two checks whether a silent host still owns its slots."""
+"""The shortest and the longest time between two checks whether a silent host still owns its
+slots."""
 
 _ROUTES_BACKOFF_S: Final = (0.004, 0.1)
 
@@ -56,7 +57,8 @@ class Call:
 
 @dataclass(slots=True, eq=False)
 class _Stream:
-    """The calls to one slot. All up to `mark` are answered, and those up to `sent` are at `host`."""
+    """The calls to one slot. All up to `mark` are answered, and those up to `sent` are at
+    `host`."""
 
     slot: int
     calls: dict[int, Call] = field(default_factory=dict)

@@ -40,7 +40,7 @@ class Increment(CounterMethod[int]):
 
         Raises `InvalidArgument`, `Overloaded`.
         """
-        if type(n) is int and self._key is None:  # the usual case, which must be fast
+        if type(n) is int and self._key is None and not self._delay_ms:  # the usual, fast case
             return self._client.write((self._object, "increment", (n,)), self.patience_s)
         return self._remote((n,), {})
 

@@ -12,7 +12,13 @@ from paxos_ray import machines
 from paxos_ray.machines import Operation
 from paxos_ray.machines.classes.call_digest import Parameters, call_digest, describe_parameters
 from paxos_ray.machines.errors import InvalidArguments, format_error
-from paxos_ray.machines.operations import MAX_KEY_LENGTH, MAX_TTL_MS, qualified, with_key
+from paxos_ray.machines.operations import (
+    MAX_KEY_LENGTH,
+    MAX_TTL_MS,
+    kind_in_name,
+    qualified,
+    with_key,
+)
 from paxos_ray.machines.values.checks import Duration, milliseconds, text
 from paxos_ray.wire.errors import InvalidArgument
 
@@ -80,7 +86,7 @@ class IdempotencyKey(NamedTuple):
         """As `attach`, for an operation of a standard object. Raises `InvalidArgument` if its
         effect ends with the session."""
         name, method, arguments = operation
-        if _ends_with_session(method, arguments):
+        if ends_with_session(method, arguments):
             raise InvalidArgument(
                 f"this call of {method} of {name!r} cannot have an idempotency key: its "
                 "effect belongs to this process's session, and ends with it. Call it without a "
@@ -100,12 +106,14 @@ def _parameters(method: str) -> Parameters:
     return [], {}
 
 
-def _ends_with_session(method: str, arguments: Sequence[Any]) -> bool:
+def ends_with_session(method: str, arguments: Sequence[Any]) -> bool:
     """Whether the call's result says that the caller's session holds something. For a retry in
     another session that would be wrong."""
     if method == "map.transaction":
         calls = (call for branch in arguments[1:] for call in branch)
-        return any(_ends_with_session(qualified("map", call[0]), call[1:]) for call in calls)
+        return any(ends_with_session(qualified("map", call[0]), call[1:]) for call in calls)
+    if kind_in_name(method) is None:  # of a counter or a user's class
+        return False
     names = _parameters(method)[0]
     named = dict(zip(names, arguments, strict=False))
     if method in ("queue.request", "queue.request_kept"):

@@ -9,14 +9,20 @@ from typing import TYPE_CHECKING, Any, Generic, Literal, Self, TypeVar
 
 from paxos_ray.client import feature_level
 from paxos_ray.client.client import Client
+from paxos_ray.client.flow_control import weigh
 from paxos_ray.client.interfaces import ArgumentFailed, References
 from paxos_ray.client.live_iterator import limit_of
 from paxos_ray.client.reads.read_batches import Consistency, check_consistency
 from paxos_ray.client.response import Response
-from paxos_ray.handles.idempotency import IdempotencyKey
+from paxos_ray.handles.idempotency import IdempotencyKey, ends_with_session
+from paxos_ray.handles.sending import Message, Send, send_from_replicated
 from paxos_ray.machines import FIRST, Operation
+from paxos_ray.machines.context import Context, Reading, current_context
+from paxos_ray.machines.errors import NoContext
 from paxos_ray.machines.level import Feature
-from paxos_ray.machines.values.checks import Duration, seconds
+from paxos_ray.machines.operations import REGISTRY
+from paxos_ray.machines.pickling.result_size import result_size
+from paxos_ray.machines.values.checks import Duration, milliseconds, seconds
 from paxos_ray.wire.errors import InvalidArgument, IslandError, Overloaded, TimedOut
 
 if TYPE_CHECKING:
@@ -46,13 +52,14 @@ class Method(Generic[T]):
       majority.
     """
 
-    __slots__ = ("_client", "_key", "_method", "_object", "consistency", "patience_s")
+    __slots__ = ("_client", "_delay_ms", "_key", "_method", "_object", "consistency", "patience_s")
 
     def __init__(self, client: Client, object: str, method: str) -> None:
         self._client = client
         self._object = object
         self._method = method
         self._key: IdempotencyKey | None = None
+        self._delay_ms = 0
         self.patience_s: float | None = None
         """How long a call waits for capacity, in seconds; None: no limit."""
         self.consistency: Consistency = "linearizable"
@@ -73,6 +80,7 @@ class Method(Generic[T]):
         consistency: Consistency | None = None,
         idempotency_key: str | None = None,
         idempotency_ttl_ms: Duration | None = None,
+        delay_ms: Duration | None = None,
     ) -> Self:
         """Return a copy of this method with other options. Raises `InvalidArgument`.
 
@@ -87,14 +95,35 @@ class Method(Generic[T]):
           `InvalidArgument` if their effect ends with the session, as that of acquiring a lock does.
         - `idempotency_ttl_ms`: how long the island remembers the key after the call was applied; by
           default an hour, at most a week.
+        - `delay_ms`: for `send` only. The message is delivered after this much log time.
         """
         changed = copy(self)
+        if delay_ms is not None:
+            changed._delay_ms = milliseconds("delay_ms", delay_ms)  # noqa: SLF001 - of the same class
         changed.patience_s = self.options_of(overload, timeout_s)
         if consistency is not None:
             changed.consistency = check_consistency(consistency)
             if not self._reads:
-                raise InvalidArgument(f"consistency is for queries: {self!r} goes through the log")
+                raise self._refuse_for_changes("consistency")
         return changed.keyed(IdempotencyKey.checked(idempotency_key, idempotency_ttl_ms))
+
+    def _refuse_for_changes(self, option: str) -> InvalidArgument:
+        """The error for an option that only queries have."""
+        rule = (
+            "consistency is for queries"
+            if option == "consistency"
+            else f"only a query has a {option}"
+        )
+        return InvalidArgument(f"{rule}: {self!r} goes through the log")
+
+    @property
+    def send(self) -> Send:
+        """Sends the call as a message: `jobs.offer.send(job)`. See `Send`."""
+        context = current_context.get()
+        if type(context) is Context and context.level < Feature.DURABLE_ACTORS:
+            # The type that citizens of earlier releases raise for the same entry.
+            raise AttributeError("send needs a newer paxos_ray than some citizens run")
+        return Send(self._send_message)
 
     def keyed(self, key: IdempotencyKey | None) -> Self:
         """Return this method with the idempotency key `key`, if there is one. For handles; programs
@@ -119,7 +148,7 @@ class Method(Generic[T]):
         from paxos_ray.handles.local_answer import FIRST_ANSWER_TIMEOUT_S, LocalAnswer
 
         if not self._reads:
-            raise InvalidArgument(f"only a query has a local copy: {self!r} goes through the log")
+            raise self._refuse_for_changes("local copy")
         timeout_s = self._timeout_of(kwargs)
         limit_s = FIRST_ANSWER_TIMEOUT_S if timeout_s is None else limit_of(timeout_s)
         try:
@@ -187,6 +216,48 @@ class Method(Generic[T]):
             return await self._client.read_async(operation, self.patience_s, self.consistency)
         return await self._client.write_async(operation, self.patience_s)
 
+    def _send_message(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Response[Any]:
+        if self._reads:
+            raise InvalidArgument(f"a message has no result, and {self!r} is a query")
+        context = current_context.get()
+        if type(context) is Reading:
+            raise NoContext("a query cannot send messages")
+        if type(context) is not Context and self.references.among(args, kwargs):
+            try:
+                args, kwargs = self.references.resolved(args, kwargs, self.patience_s or None)
+            except ArgumentFailed as failed:
+                raise failed.error from None
+        operation, _ = self._operation(args, kwargs)
+        if ends_with_session(*operation[1:]):
+            raise InvalidArgument(f"{self!r} cannot be sent: its effect belongs to a session")
+        # The pickle of a replicated method's arguments may differ between citizens.
+        size = result_size((args, kwargs)) if type(context) is Context else weigh(operation)
+        if self._key is not None:
+            operation = self._with_key(self._key, operation, args, kwargs)
+        if context is None:
+            feature_level.require(self._client, Feature.DURABLE_ACTORS, self.patience_s)
+            return self._post(operation, size)
+        message = self._message(operation, size)
+        if type(context) is Context:
+            send_from_replicated(context, message)
+        else:
+            context.send(message)
+        response: Response[None] = Response()
+        response.set_result(None)
+        return response
+
+    def _message(self, operation: Operation, size: int) -> Message:
+        """The message that a method sends for this operation."""
+        return Message(self._client.island, "", operation, self._delay_ms, size)
+
+    def _post(self, operation: Operation, size: int) -> Response[Any]:
+        """Send a program's message for this operation."""
+        post = REGISTRY, "messages.post", (*operation, self._delay_ms, size)
+        return self._client.write(post, self.patience_s)
+
+    def _refuse_delay(self) -> InvalidArgument:
+        return InvalidArgument(f"delay_ms is for messages: use send instead of calling {self!r}")
+
     def _remote(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Response[T]:
         try:
             operation = self._prepare(args, kwargs, self.patience_s or None)
@@ -199,6 +270,8 @@ class Method(Generic[T]):
     ) -> Operation:
         """The operation to send for these arguments. Waits at most `limit_s` seconds for the values
         of ObjectRefs. Raises `ArgumentFailed`, and errors of the arguments."""
+        if self._delay_ms:
+            raise self._refuse_delay()
         references = self.references
         if references.among(args, kwargs):
             args, kwargs = references.resolved(args, kwargs, limit_s)
@@ -212,6 +285,8 @@ class Method(Generic[T]):
         return operation
 
     async def _submit(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Response[T]:
+        if self._delay_ms:
+            raise self._refuse_delay()
         references = self.references
         if references.among(args, kwargs):
             try:

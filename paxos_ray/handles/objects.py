@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Coroutine, Mapping
 from typing import Any, Concatenate, Generic, ParamSpec, TypeVar, cast, overload
 
 from paxos_ray.client import feature_level
@@ -27,6 +27,7 @@ from paxos_ray.machines.classes.deployed_class import (
     pack_arguments,
     pack_for_deployment,
 )
+from paxos_ray.machines.classes.running_method import in_replicated_method
 from paxos_ray.machines.classes.upgrade import Comparison, successor_of
 from paxos_ray.machines.errors import (
     AlreadyDeployed,
@@ -127,7 +128,8 @@ class ObjectMethod(Method[Any]):
 
     def _operation(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> tuple[Operation, int]:
         payload = pack_arguments(self._qualified_name, args, kwargs, self._about["argument_bytes"])
-        self._client.link.references.warn_of_nested(self._qualified_name, payload, args, kwargs)
+        if not in_replicated_method():
+            self.references.warn_of_nested(self._qualified_name, payload, args, kwargs)
         return (self._object, self._method, (payload,)), FIRST
 
     def _with_key(
@@ -141,7 +143,48 @@ class ObjectMethod(Method[Any]):
         return key.attach(operation, parameters, args, kwargs)
 
 
-class Handle(Watchable, Generic[T]):
+class ClassHandle(Generic[T]):
+    """The base of the handles of an instance of the user's class `T`."""
+
+    __slots__ = ()
+
+    @property
+    def _class_name(self) -> str:
+        """The name of the class, for errors."""
+        return "Class"
+
+    @overload
+    def call(
+        self,
+        method: Callable[Concatenate[T, P], Coroutine[Any, Any, R]],
+        /,
+        *args: P.args,
+        **kwargs: P.kwargs,
+    ) -> Response[R]: ...
+    @overload
+    def call(
+        self, method: Callable[Concatenate[T, P], R], /, *args: P.args, **kwargs: P.kwargs
+    ) -> Response[R]: ...
+    @overload
+    def call(self, /, *, method: Callable[..., R], **kwargs: Any) -> Response[R]: ...
+    def call(self, /, *args: Any, **kwargs: Any) -> Response[Any]:
+        """Like `remote` of the method, but with types: `handle.call(Inventory.reserve, "sku", 2)`
+        is a `Response` of the type that `Inventory.reserve` returns. Raises the errors of `remote`,
+        and `InvalidArgument` if `method` is not a method."""
+        method, *rest = args or (kwargs.pop("method", None),)
+        name = getattr(method, "__name__", None)
+        if type(name) is not str:
+            raise InvalidArgument(
+                f"call takes a method of the class, such as {self._class_name}.method, and its "
+                f"arguments, not {method!r}"
+            )
+        return self._method(name).remote(*rest, **kwargs)
+
+    def _method(self, name: str) -> ObjectMethod:
+        raise NotImplementedError
+
+
+class Handle(Watchable, ClassHandle[T]):
     """A handle of a deployed object, an instance of `T`. Its methods are those of the object:
     `stock.reserve("sku", 2)` waits for the result, and `stock.reserve.remote("sku", 2)` returns a
     response.
@@ -171,24 +214,9 @@ class Handle(Watchable, Generic[T]):
     def __reduce__(self) -> tuple[Any, ...]:
         return Handle, (self._client, self._object, dict(self._about))
 
-    @overload
-    def call(
-        self, method: Callable[Concatenate[T, P], R], /, *args: P.args, **kwargs: P.kwargs
-    ) -> Response[R]: ...
-    @overload
-    def call(self, /, *, method: Callable[..., R], **kwargs: Any) -> Response[R]: ...
-    def call(self, /, *args: Any, **kwargs: Any) -> Response[Any]:
-        """Like `remote` of the method, but with types: `handle.call(Inventory.reserve, "sku", 2)`
-        is a `Response` of the type that `Inventory.reserve` returns. Raises the errors of `remote`,
-        and `InvalidArgument` if `method` is not a method."""
-        method, *rest = args or (kwargs.pop("method", None),)
-        name = getattr(method, "__name__", None)
-        if type(name) is not str:
-            raise InvalidArgument(
-                f"call takes a method of the class, such as {self._about['class']}.method, and its "
-                f"arguments, not {method!r}"
-            )
-        return self._method(name).remote(*rest, **kwargs)
+    @property
+    def _class_name(self) -> str:
+        return str(self._about["class"])
 
     def _method(self, name: str) -> ObjectMethod:
         methods = self._about["methods"]
@@ -201,14 +229,15 @@ class Handle(Watchable, Generic[T]):
         return ObjectMethod(self._client, self._object, name, self._about)
 
 
-def typed(handle: Handle[T]) -> T:
+def typed(handle: ClassHandle[T]) -> T:
     """Return the same handle, typed as an instance of the user's class, so that editors and type
     checkers know its methods with their arguments and results: `typed(stock).reserve("sku", 2)` has
     the type that `Stock.reserve` returns. This only covers calls that wait; use `Handle.call` to
     get a typed response.
 
-    Raises `InvalidArgument` if `handle` is not the handle of a deployed object."""
-    if not isinstance(handle, Handle):
+    Raises `InvalidArgument` if `handle` is not the handle of a deployed object or a durable
+    actor."""
+    if not isinstance(handle, ClassHandle):
         raise InvalidArgument(f"typed takes the handle of a deployed object, not {handle!r}")
     return cast("T", handle)
 

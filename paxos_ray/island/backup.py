@@ -14,6 +14,7 @@ from ray.exceptions import RayError
 from paxos_ray.citizen.snapshots.chunks import SnapshotReader
 from paxos_ray.client.client import Client
 from paxos_ray.client.interfaces import CallFailed
+from paxos_ray.client.progress import display
 from paxos_ray.coordinator.relaying.members import Member, look_up
 from paxos_ray.core.log import NOTHING
 from paxos_ray.core.position import Position
@@ -22,7 +23,6 @@ from paxos_ray.handles.map import Map
 from paxos_ray.handles.objects import list_objects
 from paxos_ray.island.control import RETRY_DELAY_S, Control
 from paxos_ray.island.large_values import retained, save_values, warn_of_missing
-from paxos_ray.island.progress import display
 from paxos_ray.island.state_copy import ANSWER_TIMEOUT_S, copy_state, fetch_state
 from paxos_ray.machines.level import Feature
 from paxos_ray.retry import Deadline

@@ -13,8 +13,9 @@ import ray
 
 from paxos_ray.client.client import Client
 from paxos_ray.client.interfaces import CallFailed, NoAnswer, ProcessEnded, ProcessLost
+from paxos_ray.client.progress import display
 from paxos_ray.core.government import Government
-from paxos_ray.island.progress import display, summary
+from paxos_ray.island.progress import summary
 from paxos_ray.retry import Deadline
 from paxos_ray.transport.lookup import holds_name
 from paxos_ray.transport.peer import Peer

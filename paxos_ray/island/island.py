@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any
 from paxos_ray.client.client import Client
 from paxos_ray.client.live_iterator import seconds_of
 from paxos_ray.core.government import Government
-from paxos_ray.handles.island_objects import IslandObjects
+from paxos_ray.durable.island_actors import IslandActors
 from paxos_ray.island.control import ATTEMPT_TIMEOUT_S, RETRY_DELAY_S, Control, with_grace
 from paxos_ray.machines.values.checks import Duration, flag, integer, native, text
 from paxos_ray.released_names import keep_names
@@ -45,7 +45,7 @@ _COORDINATOR_DELAY_S = (
 )
 
 
-class Island(IslandObjects):
+class Island(IslandActors):
     """A handle of an island on the connected Ray cluster. `launch` and `attach` return it.
 
     You can pass it to tasks and actors. The island continues when the driver that launched it ends.

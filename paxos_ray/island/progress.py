@@ -1,10 +1,8 @@
-"""Describes the progress of a long operation in one line, and shows it on stderr."""
+"""Describes the progress of a long operation in one line."""
 
 from __future__ import annotations
 
-import contextlib
-import sys
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 
 from paxos_ray.wire.reports import Progress
 
@@ -37,16 +35,3 @@ def _grouped(underway: Iterable[str]) -> Iterator[str]:
             yield from lines
         else:
             yield f"{len(lines)} citizens: each {progress}"
-
-
-@contextlib.contextmanager
-def display(task: str, show: bool | None) -> Iterator[Callable[[str], None]]:
-    """Show the name of the `task` on stderr, and yield a function that adds its progress. `show`
-    turns the display on or off; with None, it is on if stderr is a terminal."""
-    if not (sys.stderr.isatty() if show is None else show):
-        yield lambda text: None
-        return
-    from rich.console import Console
-
-    with Console(stderr=True).status(task) as status:
-        yield lambda text: status.update(f"{task}: {text}")

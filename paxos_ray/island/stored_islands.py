@@ -11,6 +11,7 @@ from itertools import zip_longest
 from pathlib import Path
 from urllib.parse import unquote
 
+from paxos_ray.client.progress import display
 from paxos_ray.coordinator.membership import placement
 from paxos_ray.coordinator.membership.stored_files import (
     ENDING_S,
@@ -19,7 +20,6 @@ from paxos_ray.coordinator.membership.stored_files import (
 )
 from paxos_ray.core.position import Position
 from paxos_ray.island.checks import check_name, storage_root
-from paxos_ray.island.progress import display
 from paxos_ray.island.ray_cluster import TaskFailed, start
 from paxos_ray.island.recovery import marker
 from paxos_ray.island.restart import await_names_released, format_missing_voters

@@ -38,6 +38,9 @@ IDLE_TIMEOUT_S = 60.0
 class CitizenPeer(Peer):
     """A citizen, as a client calls it. Used in the clients' event loop."""
 
+    repeats_calls = True
+    """Whether the calls of a line that is lost are repeated by Ray."""
+
     def __init__(self, actor: Any, credentials: Credentials) -> None:
         super().__init__(actor, credentials)
         self._called = asyncio.Event()
@@ -46,7 +49,7 @@ class CitizenPeer(Peer):
     @override
     def ask(self, method: str, arguments: tuple[Any, ...], done: Done) -> None:
         def answered(result: Any, error: Exception | None) -> None:
-            if isinstance(error, LineLost):
+            if isinstance(error, LineLost) and self.repeats_calls:
                 self.ask(method, arguments, done)
             else:
                 done(result, error)

@@ -18,7 +18,7 @@ from paxos_ray.wire.codec import reply_version, seal, unseal
 from paxos_ray.wire.errors import InvalidArgument, NotAdmitted
 from paxos_ray.wire.signing import Credentials
 
-BYTES = frozenset({"write", "read", "receive"})
+BYTES = frozenset({"write", "read", "receive", "exchange"})
 """Methods whose argument and result are sealed already. They travel as they are."""
 
 ECHO = "echo"

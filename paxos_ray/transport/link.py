@@ -17,6 +17,7 @@ from paxos_ray.client.interfaces import ProcessEnded
 from paxos_ray.transport import object_refs
 from paxos_ray.transport.citizens import CitizenPeer, CitizenPeers
 from paxos_ray.transport.failover import Failover
+from paxos_ray.transport.hosts import RayHosts
 from paxos_ray.transport.large_values import RayValueStores
 from paxos_ray.transport.lookup import (
     STRANGER,
@@ -77,6 +78,7 @@ class RayLink(RayConnection):
         self._citizen_peers = CitizenPeers() if citizens is None else citizens
         self._relay_lines = RelayLines(lambda: self.failover, lambda: self.end() is None)
         self.value_stores = RayValueStores(lambda: self.coordinator, self.citizen)
+        self.hosts = RayHosts(island, lambda: self.coordinator)
         self._use(coordinator)
 
     def _use(self, coordinator: Peer) -> None:
@@ -99,6 +101,7 @@ class RayLink(RayConnection):
             await self._relay_lines.keep(lost)
         finally:
             self._citizen_peers.close()
+            self.hosts.close()
 
     def pinned(self) -> RayLink:
         """A link that stays with the present coordinator, and shares the lines to citizens."""

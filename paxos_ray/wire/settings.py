@@ -16,6 +16,7 @@ from paxos_ray.wire.urls import redacted_repr
 COORDINATOR = "coordinator"
 DEPUTY = "deputy"
 CITIZEN = "citizen/"
+HOST = "host/"
 RECOVERY = "recovery"
 DEFAULT_CPUS = 0.1
 """CPUs that a citizen requests by default on a cluster of several nodes, and that a coordinator or

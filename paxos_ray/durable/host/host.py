@@ -13,9 +13,9 @@ rules make each call and message change its actor exactly once:
 4. A message is removed by the commit of the turn that has handled it.
 5. A caller numbers its calls to a slot, and the host admits only the next one. One that was
    admitted is not admitted again, and one that is committed gets its stored reply.
-6. The replies up to a caller's low-water mark are dropped, by the commit that stores the mark. Calls
-   up to the mark are ignored. When the caller's session ends, its marks are dropped, and its calls
-   are refused.
+6. The replies up to a caller's low-water mark are dropped, by the commit that stores the mark.
+   Calls up to the mark are ignored. When the caller's session ends, its marks are dropped, and its
+   calls are refused.
 7. An actor stays in memory until its turns are committed.
 8. A query is answered after the earlier commits of its actor, and after a later linearizable read
    has shown that the epoch still holds.
@@ -52,7 +52,8 @@ DRAIN_S: Final = 0.2
 then it serves on, and tries again later."""
 
 MAX_LEAVING_S: Final = 60.0
-"""After this time it is released in any case. Methods that still run are repeated by its new owner."""
+"""After this time it is released in any case. Methods that still run are repeated by its new
+owner."""
 
 SUSPICIOUS_AFTER: Final = 2
 """A call may be the cause if this many hosts have died with it."""

@@ -1,4 +1,5 @@
-"""A host's commits and reads. Each kind is collected while one is in progress, and sent together."""
+"""A host's commits and reads. Each kind is collected while one is in progress, and sent
+together."""
 
 from __future__ import annotations
 

@@ -89,11 +89,16 @@ def replicated(
 
 
 def query(method: F) -> F:
-    """Mark a method that only reads. The leader answers it, and it does not go through the log."""
+    """Mark a method that only reads. It does not go through the log."""
     if not isinstance(method, FunctionType):
         raise InvalidClass(f"query can only mark a plain method, not {type(method).__name__}")
     setattr(method, _QUERY, True)
     return method
+
+
+def is_query(method: object) -> bool:
+    """Whether a method is marked with `query`."""
+    return bool(getattr(method, _QUERY, False))
 
 
 def options_of(cls: object) -> ClassOptions:
@@ -131,7 +136,7 @@ def methods_of(cls: type) -> dict[str, bool]:
             continue
         method = inspect.getattr_static(cls, name)
         if isinstance(method, FunctionType):
-            methods[name] = bool(getattr(method, _QUERY, False))
+            methods[name] = is_query(method)
     return methods
 
 

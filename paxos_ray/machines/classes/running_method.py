@@ -42,6 +42,11 @@ class RunningMethod:
             running[get_ident()] = self._outer
 
 
+def in_replicated_method() -> bool:
+    """Whether this thread is running a method of a deployed object."""
+    return bool(running) and get_ident() in running
+
+
 def refuse_nested_call(island: str) -> None:
     """Raises `NestedCall` if this thread is running a method of a deployed object, which is about
     to call `island`. A query may call another island than its own."""

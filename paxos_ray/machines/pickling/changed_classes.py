@@ -77,6 +77,13 @@ class FieldMatcher:
         self.drop_removed()
         return value
 
+    def check_complete(self) -> None:
+        """Raise `Mismatch` if an instance that was loaded still lacks a field; `drop_removed`."""
+        for instance, _ in self._unset.values():
+            if reason := self.missing_field(instance):
+                raise Mismatch(reason)
+        self.drop_removed()
+
     @property
     def incomplete(self) -> bool:
         """Whether an instance was loaded without one of its fields."""

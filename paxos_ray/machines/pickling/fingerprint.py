@@ -39,10 +39,12 @@ def fingerprint(cls: type) -> str:
     """The digest, in hex, of a class: the code of its methods and of all of the user's own code
     that they use, constants, defaults, bases, attributes. Installed code counts by its name
     only."""
-    return examine_class(cls, _CodeReader(cyclic=True, deep=True))[0]
+    return examine_class(cls, CodeReader(cyclic=True, deep=True))[0]
 
 
-class _CodeReader(StructureReader):
+class CodeReader(StructureReader):
+    """Reads a class for its fingerprint."""
+
     def _members(self, members: Iterable[Any]) -> Iterable[Any]:
         # Objects are numbered as they are read, so the order must not depend on their hashes.
         return sorted(members, key=_sort_key)

@@ -274,7 +274,8 @@ class Replica:
         }
 
     def _messages(self) -> dict[str, Any]:
-        """The waiting messages to objects, as a part of a snapshot; empty if there never were any."""
+        """The waiting messages to objects, as a part of a snapshot; empty if there never were
+        any."""
         waiting = self._objects.messages.waiting
         return {"messages": waiting.snapshot()} if waiting.was_used else {}
 

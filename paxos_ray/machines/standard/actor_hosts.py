@@ -17,6 +17,7 @@ from paxos_ray.machines.standard.base import natural
 from paxos_ray.machines.standard.messages import MessageStore
 from paxos_ray.machines.standard.method_spec import MethodSpec, change, query
 from paxos_ray.machines.values.argument_kinds import (
+    FLAG,
     NATURAL,
     PLAIN,
     POSITIVE,
@@ -88,7 +89,16 @@ class HostRecord(NamedTuple):
 class ActorHosts(MessageStore):
     """Each deployment has a version. Hosts of an older one are replaced one by one."""
 
-    __slots__ = ("_deployments", "_error", "_hosts", "_id", "_last", "_slots", "_wanted")
+    __slots__ = (
+        "_declared",
+        "_deployments",
+        "_error",
+        "_hosts",
+        "_id",
+        "_last",
+        "_slots",
+        "_wanted",
+    )
 
     def __init__(self) -> None:
         super().__init__()
@@ -96,7 +106,7 @@ class ActorHosts(MessageStore):
         # by version. The last is current; the one before it stays until a new host has joined.
         self._deployments: dict[int, dict[str, Any]] = {}
         self._last = 0, 0  # the highest version, and the highest number of a host
-        self._wanted = 0
+        self._wanted = self._declared = 0
         self._error: tuple[int, str] | None = None  # a version, and why its host could not start
         self._hosts: dict[str, HostRecord] = {}
         self._slots = [Slot() for _ in range(SLOTS)]
@@ -145,10 +155,10 @@ class ActorHosts(MessageStore):
         self._plan(context)
         return version
 
-    @change(hosts=_HOSTS)
-    def scale(self, context: Context, hosts: int) -> None:
-        """Set the number of hosts."""
-        self._wanted = hosts
+    @change(hosts=_HOSTS, is_declared=FLAG)
+    def scale(self, context: Context, hosts: int, is_declared: bool = False) -> None:
+        """Set the number of hosts. It `is_declared` if a program has passed it with the class."""
+        self._wanted, self._declared = hosts, hosts if is_declared else self._declared
         self._plan(context)
 
     @query(fields=list_of(TEXT))
@@ -178,6 +188,7 @@ class ActorHosts(MessageStore):
             "class": self._current["class"],
             "version": self._version,
             "wanted": self._wanted,
+            "declared": self._declared,
             "hosts": hosts,
             "settled": is_settled,
             "error": self._error,
@@ -318,7 +329,7 @@ class ActorHosts(MessageStore):
         """The deployments, hosts and slots."""
         return {
             **super().snapshot(),
-            "plan": (self._id, self._last, self._wanted, self._error),
+            "plan": (self._id, self._last, self._wanted, self._declared, self._error),
             "deployments": self._deployments.copy(),
             "hosts": [(id, *host) for id, host in self._hosts.items()],
             "slots": [slot.fields() for slot in self._slots],
@@ -327,7 +338,7 @@ class ActorHosts(MessageStore):
     def load(self, snapshot: Any) -> None:
         """See `Standard.load`."""
         super().load(snapshot)
-        self._id, self._last, wanted, self._error = snapshot["plan"]
+        self._id, self._last, wanted, self._declared, self._error = snapshot["plan"]
         self._wanted, self._deployments = natural(wanted), dict(snapshot["deployments"])
         self._hosts = {id: HostRecord(*fields) for id, *fields in snapshot["hosts"]}
         self._slots = [Slot(*fields) for fields in snapshot["slots"]]

@@ -124,8 +124,10 @@ class ActorStore(ActorMail):
         starts: list[Fields],
         results: list[Fields],
     ) -> tuple[list[int], list[str], dict[str, int]]:
-        """Apply the outcomes of turns. `slots` has `(slot, epoch, number)` of one commit for each
-        slot, which is accepted or refused as a whole. All other rows begin with their slot:
+        """Apply the outcomes of turns.
+
+        `slots` has `(slot, epoch, number)` of one commit for each slot, which is accepted or
+        refused as a whole. All other rows begin with their slot:
 
         - `states`: key, state, its version and timers. An empty state deletes the actor.
         - `replies`: caller, its low-water mark, numbers of calls, and their replies.

@@ -14,11 +14,12 @@ from typing import Self
 
 from paxos_ray.client.client import Client
 from paxos_ray.core.government import Government
-from paxos_ray.handles.island_objects import IslandObjects
+from paxos_ray.durable.island_actors import IslandActors
 from paxos_ray.machines.classes.results import unreported_errors
 from paxos_ray.machines.values.checks import Duration, milliseconds, text
 from paxos_ray.retry import Deadline
 from paxos_ray.testing.errors import UnheardError
+from paxos_ray.testing.local.hosts import LocalHosts
 from paxos_ray.testing.local.link import LocalLink
 from paxos_ray.testing.local.server import LocalServer
 from paxos_ray.wire.errors import shut_down_error
@@ -27,17 +28,18 @@ from paxos_ray.wire.settings import SESSION_MS, Limits
 _PENDING_WRITES_TIMEOUT_S = 10.0  # how long to wait for writes that were in progress
 
 
-class LocalIsland(IslandObjects):
+class LocalIsland(IslandActors):
     """An island in this process, made by `island`. It has the same methods for objects and for the
     log as an `Island`, and the same handles.
 
     Log time stands still until `advance` is called. Use it in a `with`, or end it with
     `shutdown`."""
 
-    def __init__(self, name: str, server: LocalServer) -> None:
+    def __init__(self, name: str, server: LocalServer, hosts: LocalHosts | None = None) -> None:
         self.name = name
         self._server = server
-        self._client = Client(LocalLink(name, server))
+        self._hosts: LocalHosts = hosts or LocalHosts(server, lambda: self.another_client()._client)  # noqa: SLF001
+        self._client = Client(LocalLink(name, server, self._hosts))
         server.clients.append(self._client)
 
     def __repr__(self) -> str:
@@ -52,13 +54,19 @@ class LocalIsland(IslandObjects):
     def another_client(self) -> LocalIsland:
         """The same island for another client, as for another process: it has its own session, and
         so its own locks."""
-        return LocalIsland(self.name, self._server)
+        return LocalIsland(self.name, self._server, self._hosts)
 
     def advance(self, ms: Duration) -> None:
         """Let `ms` of log time pass, with everything that expires meanwhile. Clients keep their
-        sessions alive. Warns with `UnheardError` if a timer's method or a hook raises an exception.
-        Raises `InvalidArgument`."""
-        _warn_of_errors(partial(self._server.advance, milliseconds("ms", ms)))
+        sessions alive, and durable actors handle all messages that are due: `advance(0)` waits for
+        just that. Warns with `UnheardError` if a timer's method or a hook of a deployed object
+        raises an exception. Raises `InvalidArgument`."""
+        _warn_of_errors(partial(self._server.advance, milliseconds("ms", ms), self._hosts.settle))
+
+    def kill_hosts(self) -> None:
+        """End all hosts of durable actors, as if their processes had died. New ones load the actors
+        from their stored states."""
+        self._hosts.kill()
 
     def end_session(self) -> None:
         """End this client's session, as if its process had been silent for too long: its locks and

@@ -6,11 +6,13 @@ import asyncio
 import threading
 from collections.abc import Callable
 from typing import Any
+from weakref import WeakValueDictionary
 
 from typing_extensions import override
 
+from paxos_ray.client.client import Client
 from paxos_ray.client.event_loop import in_thread
-from paxos_ray.client.interfaces import Link, References, RemoteProcess, ValueStores
+from paxos_ray.client.interfaces import Hosts, Link, References, RemoteProcess, ValueStores
 from paxos_ray.retry import spawn
 from paxos_ray.testing.local.large_values import CompletedCall
 from paxos_ray.testing.local.server import CITIZEN, LocalServer
@@ -103,8 +105,9 @@ class LocalLink(Link):
     references = NoReferences()
     credentials: Credentials = NO_SECRET
 
-    def __init__(self, island: str, server: LocalServer) -> None:
+    def __init__(self, island: str, server: LocalServer, hosts: Hosts) -> None:
         self.island = island
+        self._hosts = hosts
         self.known = threading.Event()
         self.known.set()
         self._server = server
@@ -114,6 +117,11 @@ class LocalLink(Link):
     @override
     def value_stores(self) -> ValueStores:
         return self._server.value_stores
+
+    @property
+    @override
+    def hosts(self) -> Hosts:
+        return self._hosts
 
     @property
     @override
@@ -174,4 +182,15 @@ class LocalLink(Link):
 
     @override
     def pickled(self) -> tuple[Any, ...]:
-        raise TypeError(f"island {self.island!r} exists only in this process: it cannot be pickled")
+        _servers[self._server.id] = self._server
+        return local_client, (self.island, self._server.id)
+
+
+_servers: WeakValueDictionary[str, LocalServer] = WeakValueDictionary()
+
+
+def local_client(island: str, id: str) -> Client:
+    """A client for a handle that is unpickled, such as one in the state of a deployed object."""
+    if id not in _servers:
+        raise TypeError(f"island {island!r} exists only in the process of its test")
+    return _servers[id].clients[0]

@@ -5,7 +5,8 @@ from __future__ import annotations
 import os
 import threading
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from typing import Any
 
 from paxos_ray.client.client import Client
 from paxos_ray.client.interfaces import ConnectionLost
@@ -17,6 +18,7 @@ from paxos_ray.machines import (
     Operation,
     Replica,
     Reply,
+    encode_batch,
     encode_close,
     encode_open,
     encode_pass,
@@ -59,6 +61,7 @@ class LocalServer:
         state = ReplicaAccess(self._lock, lambda: self._replica, lambda: True, limits.answer_bytes)
         self._queries = ReplicaQueries(state, lambda: self.government)
         self.value_stores = LocalValueStores(CITIZEN)
+        self.id = os.urandom(8).hex()
         self.running = True
         self.clients: list[Client] = []
         self.has_quorum = True
@@ -82,16 +85,29 @@ class LocalServer:
             self._queries.applied()
             return ClientAnswer(entry.position, replies or b"", self._replica.level)
 
-    def advance(self, ms: int) -> None:
-        """Let log time pass. Each timer fires at its own time. Clients keep their
-        sessions alive, as they do in real time."""
-        with self._lock:
-            keepalive_ms = max(1, self._session_ms // KEEPALIVES)
-            for _ in self._log.advance(ms, self._replica.due, keepalive_ms):
+    def advance(self, ms: int, settle: Callable[[], None]) -> None:
+        """Let log time pass. Each timer fires at its own time, and `settle` waits for its effects.
+        Clients keep their sessions alive, as they do in real time."""
+        steps = self._log.advance(ms, self._replica.due, max(1, self._session_ms // KEEPALIVES))
+        while True:
+            settle()
+            with self._lock:
+                if next(steps, False) is False:
+                    return
                 self.append(encode_pass())
                 for session in [client.session for client in self.clients]:
-                    if session is not None:
-                        self.append(session.encode(session.keepalive()))
+                    if session is not None:  # the clients' thread may be using its numbers
+                        self.append(encode_batch(session.name, 1, 0, []))
+
+    @property
+    def top(self) -> Position:
+        """The end of the log."""
+        return self._log.top
+
+    def query(self, name: str, method: str, *arguments: Any) -> Any:
+        """Ask a standard object, or the registry."""
+        with self._lock:
+            return self._replica.query(name, method, arguments)
 
     # -- methods of the coordinator -----------------------------------------------------------
 

@@ -1,0 +1,38 @@
+"""Pickles that refer to "this island" instead of naming it.
+
+The states, messages and code of durable actors can contain handles. Stored this way, they hold no
+secret, and still work after the island was restored under another name.
+"""
+
+from __future__ import annotations
+
+from contextvars import ContextVar
+from typing import Any
+
+home: ContextVar[Any] = ContextVar("paxos_ray home", default=None)
+"""While this is a client, clients of its island are pickled as `home_client`."""
+
+
+class AtHome:
+    """A context manager that sets `home`."""
+
+    __slots__ = ("_client", "_token")
+
+    def __init__(self, client: Any) -> None:
+        self._client = client
+
+    def __enter__(self) -> None:
+        self._token = home.set(self._client)
+
+    def __exit__(self, *_: object) -> None:
+        home.reset(self._token)
+
+
+def home_client() -> Any:
+    """The client in `home`. Pickles call this function by its name."""
+    client = home.get()
+    if client is None:
+        raise TypeError(
+            "this value has a handle that only the durable actors of its island can use"
+        )
+    return client

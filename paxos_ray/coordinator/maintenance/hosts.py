@@ -1,0 +1,225 @@
+"""Starts and stops the hosts of durable actors, and reports those that die.
+
+The store of each group says which hosts there should be (`machines.standard.actor_hosts`), and
+their ids are the names of their Ray actors. So this keeps no state, and two coordinators at once do
+no harm. Giving up a host that only seemed dead is safe, too.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import time
+from collections import defaultdict
+from functools import cached_property
+from typing import Any
+
+import ray
+from ray.exceptions import ActorDiedError, RayError, RuntimeEnvSetupError
+
+from paxos_ray.client.client import Client
+from paxos_ray.client.interfaces import ProcessEnded
+from paxos_ray.coordinator.membership import placement
+from paxos_ray.coordinator.relaying.router import Router
+from paxos_ray.hosting.host_actor import HostActor, HostIntroduction
+from paxos_ray.machines import OK, decode_replies
+from paxos_ray.machines.operations import REGISTRY, Operation
+from paxos_ray.machines.pickling.by_value import unpack
+from paxos_ray.retry import Backoff, spawn
+from paxos_ray.transport import registry
+from paxos_ray.transport.hosts import HostPeer
+from paxos_ray.transport.probes import process_answers
+from paxos_ray.transport.ray_calls import as_remote, find_named, normal_priority
+from paxos_ray.wire import messages
+from paxos_ray.wire.codec import seal, unseal
+from paxos_ray.wire.errors import error_line
+from paxos_ray.wire.settings import HOST, namespace
+
+log = logging.getLogger("paxos_ray")
+
+POLL_INTERVAL_S = 1.0
+UNSETTLED_POLL_INTERVAL_S = 0.1
+"""How often the stores are read: usually, and while hosts change or a deployment is expected."""
+
+EXPECT_S = 5.0
+REMEMBER_S = 300.0
+"""After a program has announced a deployment, it is expected for the first time, and the stores are
+read for the second. An island without durable actors is not polled."""
+
+PING_S = 0.5
+PROBE_TIMEOUT_S = 1.5
+"""A host is pinged at this interval. If it is late by as much, its process is probed, and it is
+given up unless that answers within this time. A method cannot block the probe."""
+
+NO_ROOM_S = 15.0
+"""If Ray has not started a new host by then, an outdated one is stopped to make room."""
+
+_RESOURCES = {"num_cpus", "num_gpus", "memory", "resources", "accelerator_type", "label_selector"}
+
+
+class HostSupervisor:
+    """Keeps the hosts of all groups of durable actors running."""
+
+    def __init__(self, router: Router, nodes: placement.Nodes) -> None:
+        self._router, self._nodes = router, nodes
+        self._changed = asyncio.Event()
+        self._announced_at = float("-inf")
+        self._tasks: dict[str, asyncio.Task[None]] = {}  # by the id of their host
+        self._homes: dict[str, tuple[str, str]] = {}  # the group and the node of each host
+        self._backoffs: dict[tuple[str, int], Backoff] = defaultdict(lambda: Backoff(0.25, 30.0))
+
+    def wake(self) -> None:
+        """A program deploys or scales durable actors, or finds no host."""
+        self._announced_at = time.monotonic()
+        self._changed.set()
+
+    async def run(self) -> None:
+        """Run for ever."""
+        while True:
+            self._changed.clear()
+            try:
+                groups = await self._read_groups()
+            except Exception as error:  # noqa: BLE001 - the island has no leader now
+                log.debug("island %s: cannot list its actors: %s", self._router.island, error)
+                await asyncio.sleep(POLL_INTERVAL_S)
+                continue
+            self._follow(groups)
+            announced_s = time.monotonic() - self._announced_at
+            interval_s = POLL_INTERVAL_S if groups or announced_s < REMEMBER_S else None
+            if announced_s < EXPECT_S or not all(group["settled"] for group in groups.values()):
+                interval_s = UNSETTLED_POLL_INTERVAL_S
+            with contextlib.suppress(TimeoutError):
+                await asyncio.wait_for(self._changed.wait(), interval_s)
+
+    async def _read_groups(self) -> dict[str, Any]:
+        answer = unseal(await self._router.ask(messages.READ, seal([(REGISTRY, "actors", ())])))
+        (reply,) = decode_replies(answer.replies)
+        groups: dict[str, Any] = reply.value if reply.status is OK else {}  # an earlier release
+        return groups
+
+    def _follow(self, groups: dict[str, Any]) -> None:
+        """Have one task for each host of these groups, and end the other hosts."""
+        wanted = {}
+        for name, group in groups.items():
+            for id, version, node, _, _ in group["hosts"]:
+                wanted[id] = name, id, version, bool(node)
+                if node:
+                    self._homes[id] = name, node
+        for id in [id for id in self._tasks if id not in wanted]:
+            self._tasks.pop(id).cancel()
+            self._homes.pop(id, None)
+            spawn(asyncio.to_thread(self._kill, id))
+        for id, host in wanted.items():
+            if id not in self._tasks or self._tasks[id].done():
+                self._tasks[id] = spawn(self._keep(*host))
+
+    async def _keep(self, name: str, id: str, version: int, has_joined: bool) -> None:
+        """Start a host if it is new, and report when it has died."""
+        backoff, error = self._backoffs[name, version], None
+        try:
+            actor = await asyncio.to_thread(find_named, HOST + id, self._router.island)
+            if actor is None and not has_joined:
+                await asyncio.sleep(
+                    backoff.delay_s(backoff.failures - 1) if backoff.failures else 0
+                )
+                actor = await self._create(name, id)
+            if actor is not None:
+                error = await self._watch(name, id, actor, backoff, has_joined)
+            await self._ask((name, "actors.remove", (id, error)))
+            self._changed.set()
+        except Exception as failure:  # noqa: BLE001 - the next poll tries again
+            log.warning("island %s: host %s of %r: %s", self._router.island, id, name, failure)
+            await asyncio.sleep(POLL_INTERVAL_S)
+
+    async def _watch(
+        self, name: str, id: str, actor: Any, backoff: Backoff, has_joined: bool
+    ) -> str | None:
+        """Wait until a host has died. Returns why it could not start, if another would fail,
+        too."""
+        peer = HostPeer(actor, self._router.credentials)
+        introducing = asyncio.ensure_future(peer.introduce.remote())
+        try:
+            while not (await asyncio.wait([introducing], timeout=NO_ROOM_S))[0]:
+                if has_joined:  # it has frozen while there was no coordinator
+                    return None
+                await self._ask((name, "actors.make_room", (id,)))
+            introduction: HostIntroduction = introducing.result()
+            if introduction.error is not None:
+                backoff.next_s()
+                return introduction.error
+            backoff.reset()
+            self._changed.set()
+            # After a recovery, a host may know commits that the island has lost.
+            while introduction.republic == self._router.republic and await _lives(
+                peer, introduction
+            ):
+                pass
+            log.warning("island %s: host %s of %r is lost", self._router.island, id, name)
+        except RayError as error:
+            backoff.next_s()
+            if not isinstance(error, ActorDiedError) or isinstance(error, RuntimeEnvSetupError):
+                return (
+                    None
+                    if isinstance(error, ray.exceptions.RayActorError)
+                    else error_line(error, -1)
+                )
+        finally:
+            introducing.cancel()
+            peer.close()
+        return None
+
+    async def _create(self, name: str, id: str) -> Any:
+        router, settings = self._router, self._router.settings
+        query = name, "actors.deployment", (["ray_options"],)
+        options = unpack((await self._ask(query, is_query=True))["ray_options"])
+        if _RESOURCES.isdisjoint(options):
+            occupied = [node for group, node in self._homes.values() if group == name]
+            node = placement.choose(self._nodes.eligible, occupied, None, self._nodes.shunned())
+            self._homes[id] = name, node or ""
+            options.setdefault("scheduling_strategy", placement.strategy(node))
+        environment = dict(options.get("runtime_env") or {})
+        variables = {**normal_priority()["env_vars"], **environment.get("env_vars", {})}
+        configured = as_remote(HostActor).options(
+            **{
+                "num_cpus": settings.relay_cpus,
+                "scheduling_strategy": "SPREAD",
+                **options,
+                "runtime_env": {**environment, "env_vars": variables},
+            },
+            name=HOST + id,
+            namespace=namespace(router.island),
+            lifetime="detached",
+            get_if_exists=True,
+            max_concurrency=10_000,
+            enable_task_events=False,
+        )
+        arguments = router.island, router.republic, settings, router.credentials, name, id
+        return await asyncio.to_thread(configured.remote, *arguments)
+
+    def _kill(self, id: str) -> None:
+        with contextlib.suppress(RayError, OSError, RuntimeError, ValueError):  # it ends by itself
+            actor = find_named(HOST + id, self._router.island)
+            if actor is not None:
+                ray.kill(actor)
+
+    @cached_property
+    def _client(self) -> Client:
+        return registry.connect(self._router.island, self._router.credentials)
+
+    async def _ask(self, operation: Operation, is_query: bool = False) -> Any:
+        submit = self._client.read_async if is_query else self._client.write_async
+        return await (await submit(operation))
+
+
+async def _lives(peer: HostPeer, introduction: HostIntroduction) -> bool:
+    """Ping a host. If that fails or is late, probe its process."""
+    outcome: asyncio.Future[Exception | None] = asyncio.get_running_loop().create_future()
+    peer.ask("ping", (PING_S,), lambda _, error: outcome.set_result(error))
+    await asyncio.wait([outcome], timeout=2 * PING_S)
+    if outcome.done() and (outcome.result() is None or isinstance(outcome.result(), ProcessEnded)):
+        return outcome.result() is None
+    if introduction.ray_address is None:
+        await asyncio.sleep(PING_S)
+        return True
+    return await process_answers(introduction.ray_address, PROBE_TIMEOUT_S)

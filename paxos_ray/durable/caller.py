@@ -1,0 +1,128 @@
+"""Drives a process's `ActorCalls` in the clients' event loop. Other threads only queue their
+calls."""
+
+from __future__ import annotations
+
+import asyncio
+import pickle
+import secrets
+from collections import deque
+from collections.abc import Iterator
+from typing import Any
+
+from paxos_ray.client.client import Client
+from paxos_ray.client.event_loop import Waker, shared_loop
+from paxos_ray.client.home import AtHome
+from paxos_ray.client.response import Response
+from paxos_ray.client.session import deliver
+from paxos_ray.durable.calls import ActorCalls, Call
+from paxos_ray.durable.port import ClientPort
+from paxos_ray.durable.protocol import NO_RESULT, Done, Request, decode_reply
+
+CHECK_INTERVAL_S = 0.05
+"""How often unanswered calls are checked."""
+
+SUPERVISE_INTERVAL_S = 5.0
+"""While calls have no host, the coordinator is reminded of the actors at this interval."""
+
+
+class ActorCaller:
+    """The calls of one client to the actors called `name`: a `client.interfaces.Caller`."""
+
+    def __init__(self, client: Client, name: str) -> None:
+        self.about: dict[str, Any] | None = None
+        """The description of the actors' class, once it is known."""
+        self._client = client
+        self._loop = shared_loop()
+        self._queued: deque[Call] = deque()
+        self._wake = Waker(self._loop, self._flush)
+        self._timer: asyncio.TimerHandle | None = None
+        self._timer_due = 0.0
+        self._session = client.session
+        self._hosted_at = 0.0  # when no call lacked a host
+        port, new_id = ClientPort(client, self._wake), lambda: secrets.token_hex(8)
+        self._calls = ActorCalls(
+            name, port, self._exchange, new_id, self._deliver, client.flow_control.leave
+        )
+
+    @classmethod
+    def of(cls, client: Client, name: str) -> ActorCaller:
+        """The client's caller of these actors, created if necessary."""
+        caller = client.callers.get(name)
+        if caller is None:
+            caller = client.callers.setdefault(name, cls(client.core, name))
+        return caller  # type: ignore[return-value]
+
+    def add(self, call: Call) -> None:
+        """Make a call that flow control has admitted. For any thread."""
+        error = self._client.closed_by
+        if error is None:
+            self._queued.append(call)
+            self._wake()
+        else:
+            call.response.set_error(error)
+
+    @property
+    def busy(self) -> bool:
+        """See `Caller.busy`."""
+        return bool(self._queued) or self._calls.busy
+
+    def unanswered(self) -> Iterator[Response[Any]]:
+        """See `Caller.unanswered`."""
+        return self._calls.unanswered()
+
+    def end(self, error: Exception) -> None:
+        """See `Caller.end`."""
+        self._calls.end(error)
+        while self._queued:
+            self._queued.popleft().response.set_error(error)
+
+    def _flush(self) -> None:
+        client, calls, now = self._client, self._calls, self._loop.time()
+        error = client.closed_by
+        if error is not None:
+            self.end(error)
+            return
+        if client.session is not self._session:
+            if self._session is not None:
+                calls.session_ended()
+            self._session = client.session
+        was_busy, queued = calls.busy, self._queued
+        for _ in range(len(queued)):
+            calls.add(queued.popleft())
+        due = calls.flush(now) or now + CHECK_INTERVAL_S
+        if not (was_busy and calls.lacks_host):
+            self._hosted_at = now
+        elif now - self._hosted_at >= SUPERVISE_INTERVAL_S:
+            self._hosted_at = now
+            client.link.hosts.supervise()
+        if calls.busy and (self._timer is None or due < self._timer_due):
+            if self._timer is not None:
+                self._timer.cancel()
+            self._timer, self._timer_due = self._loop.call_at(due, self._on_timer), due
+
+    def _on_timer(self) -> None:
+        self._timer = None
+        self._flush()
+
+    def _exchange(self, host: str, request: Request, done: Done) -> None:
+        def answered(body: bytes, error: Exception | None) -> None:
+            done(pickle.loads(body) if error is None else None, error)
+            if self._calls.busy:
+                self._wake()
+
+        self._client.link.hosts.ask(host, "exchange", (pickle.dumps(request, 5),), answered)
+
+    def _deliver(self, response: Response[Any], reply: bytes) -> None:
+        if reply == NO_RESULT:
+            response.set_result(None)
+        elif reply[:1] == pickle.PROTO and b"paxos_ray" not in reply:  # no handle, no user's class
+            try:
+                result = pickle.loads(reply)
+            except BaseException:  # noqa: BLE001 - `deliver` fails, too, and says why
+                deliver(response, decode_reply(reply))
+            else:
+                response.set_result(result)
+        else:
+            with AtHome(self._client):
+                deliver(response, decode_reply(reply))

@@ -1,0 +1,215 @@
+"""What `paxos_ray.context()` returns in a method of a durable actor."""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Callable, Mapping
+from datetime import datetime
+from functools import lru_cache
+from hashlib import blake2b
+from math import ceil
+from typing import Any, Final, Protocol
+
+from paxos_ray.client.response import Response
+from paxos_ray.durable.host.slots import TimerOrder, Turn
+from paxos_ray.durable.protocol import ActorName, Origin
+from paxos_ray.durable.values import MESSAGE_BYTES, too_large
+from paxos_ray.handles.sending import Message, too_many_messages
+from paxos_ray.machines.errors import (
+    InvalidArguments,
+    NoContext,
+    TooLarge,
+    UnknownMethod,
+)
+from paxos_ray.machines.standard.actor_keys import ActorKey, decode_key
+from paxos_ray.machines.standard.actor_mail import AFTER, AT, CANCEL
+from paxos_ray.machines.values.checks import Duration, milliseconds, text
+from paxos_ray.wire.errors import InvalidArgument
+
+MAX_TIMERS: Final = 1_000
+"""The most timers of one actor."""
+
+_ORDER_BYTES: Final = 100  # of a message or timer, besides its arguments
+
+
+class ActorGroup(Protocol):
+    """What a context needs from its host: see `host.runner.Runner`."""
+
+    name: str
+    id: str
+    island: Any
+    functions: Mapping[str, Callable[..., Any]]
+    full: Callable[[], Mapping[str, int]]
+
+    def pack_arguments(self, method: str, args: tuple[Any, ...]) -> bytes:
+        """The pickled arguments of a timer."""
+
+
+class ActorContext:
+    """The context of one run of a method. Its timers, messages and `delete` take effect together
+    with the new state, if the method succeeds. A query cannot use them."""
+
+    __slots__ = ("_bytes", "_calls", "_group", "_turn", "closed", "deletes", "messages", "timers")
+
+    def __init__(self, group: ActorGroup, turn: Turn) -> None:
+        self._group, self._turn = group, turn
+        self._bytes = 0
+        self._calls: dict[Response[Any], ActorName] = {}
+        self.timers: dict[str, TimerOrder] = {}
+        self.messages: list[tuple[Any, int, int]] = []
+        self.deletes = False
+        self.closed = ""
+        """Why it can have no more effects, if so."""
+
+    def __getattr__(self, name: str) -> Any:
+        raise AttributeError(
+            f"the context of a durable actor has no {name!r}. Its methods can use the clock, "
+            "random numbers and uuid4 directly"
+        )
+
+    @property
+    def key(self) -> ActorKey:
+        """The key of this actor."""
+        return decode_key(self._turn.actor.key)
+
+    @property
+    def call_id(self) -> str:
+        """An id of this call or message that is the same in each of its runs, and in retries with
+        the same idempotency key. Use it as the idempotency key of effects outside the island."""
+        turn = self._turn
+        name = turn.id if turn.keyed is None else f"{self._group.id} {turn.keyed[0]}"
+        return blake2b(name.encode("utf-8", "surrogatepass"), digest_size=16).hexdigest()
+
+    @property
+    def attempt(self) -> int:
+        """1, plus how often the method has raised for this message before."""
+        return self._turn.attempts + 1
+
+    @property
+    def island(self) -> Any:
+        """The actor's island, to get handles of its objects and of other actors."""
+        return self._group.island
+
+    @property
+    def actors(self) -> Any:
+        """The group of this actor: `context().actors[key]` is another one of it."""
+        return self._group.island.actors(self._group.name)
+
+    def delete(self) -> None:
+        """Delete this actor and its timers. Another call or message creates a new one."""
+        self._check_open()
+        self.deletes = True
+
+    def after(
+        self, ms: Duration, method: str | Callable[..., Any], /, *args: Any, name: str | None = None
+    ) -> str:
+        """Send this actor a message for `method` after `ms` milliseconds of log time, or a
+        `timedelta`. Returns the name of the timer, for `cancel`: `name`, in which case an earlier
+        timer of that name is cancelled, or a new one. Raises `UnknownMethod`, `InvalidArguments`,
+        `InvalidArgument`, `TooLarge`."""
+        return self._set_timer(name, AFTER, milliseconds("the delay", ms), 0, method, args)
+
+    def every(
+        self, ms: Duration, method: str | Callable[..., Any], /, *args: Any, name: str | None = None
+    ) -> str:
+        """As `after`, but again every `ms` milliseconds, until it is cancelled. Times are skipped
+        while the last message still waits."""
+        every_ms = milliseconds("the interval", ms, 1)
+        return self._set_timer(name, AFTER, every_ms, every_ms, method, args)
+
+    def at(
+        self,
+        time: datetime,
+        method: str | Callable[..., Any],
+        /,
+        *args: Any,
+        name: str | None = None,
+        every_ms: Duration | None = None,
+    ) -> str:
+        """As `after`, at a time of the wall clock, and from then on every `every_ms`. If the island
+        is down then, the timer fires when it is back. A time without a zone is the host's."""
+        if not isinstance(time, datetime):
+            raise InvalidArgument(f"at takes a datetime, not {time!r}")
+        interval_ms = 0 if every_ms is None else milliseconds("every_ms", every_ms, 1)
+        return self._set_timer(name, AT, ceil(time.timestamp() * 1000), interval_ms, method, args)
+
+    def cancel(self, name: str) -> None:
+        """Cancel this actor's timer called `name`, if there is one. It does not run afterwards,
+        even if it was due already."""
+        self._check_open()
+        name = text("a timer's name", name)
+        self.timers.pop(name, None)
+        if name in self._turn.actor.timers:
+            self.timers[name] = TimerOrder(name, CANCEL)
+
+    # -- for handles and the host -------------------------------------------------------------
+
+    def send(self, message: Message) -> None:
+        """Add a message. One that handles a message may fill a store twice, or none could drain."""
+        self._check_open()
+        if message.island != self._group.island.name:
+            raise InvalidArgument(
+                f"a message to island {message.island!r} cannot be part of a commit on island "
+                f"{self._group.island.name!r}: call its method, with context().call_id as "
+                "idempotency key"
+            )
+        if self._group.full().get(message.store, 0) > (self._turn.stream is None):
+            raise too_many_messages(message.store)
+        self._count(message.size)
+        self.messages.append(message[2:])
+
+    def note_call(self, island: str, target: ActorName, response: Response[Any]) -> Origin | None:
+        """Note a call of another actor, for `waits_for`. Returns its origin."""
+        if island != self._group.island.name:
+            return None
+        if len(self._calls) % 64 == 63:
+            self._calls = {each: name for each, name in self._calls.items() if not each.done()}
+        self._calls[response] = target
+        return self._group.name, self._turn.actor.key, self._turn.id
+
+    def waits_for(self) -> tuple[str, list[ActorName]]:
+        """The id of the turn, and the actors for whose results it waits now. For any thread."""
+        calls = self._calls.copy().items()
+        return self._turn.id, [target for response, target in calls if response.is_awaited]
+
+    def _set_timer(
+        self,
+        name: Any,
+        action: int,
+        time_ms: int,
+        every_ms: int,
+        method: Any,
+        args: tuple[Any, ...],
+    ) -> str:
+        self._check_open()
+        method = getattr(method, "__name__", method)
+        function = self._group.functions.get(method) if type(method) is str else None
+        if function is None:
+            raise UnknownMethod(f"a timer takes a method of this actor, not {method!r}")
+        try:
+            _signature(function).bind(None, *args)
+        except TypeError as error:
+            raise InvalidArguments(f"a timer for {method}: {error}") from None
+        name = f"{self._turn.id}+{self._bytes}" if name is None else text("a timer's name", name)
+        earlier = self._turn.actor.timers
+        if len(earlier) + len(self.timers) >= MAX_TIMERS and name not in earlier:
+            raise TooLarge(
+                f"an actor can have {MAX_TIMERS:,} timers: use more actors, or one timer"
+            )
+        payload = self._group.pack_arguments(method, args)
+        self._count(len(payload) + len(name))
+        self.timers[name] = TimerOrder(name, action, time_ms, every_ms, method, payload)
+        return name
+
+    def _count(self, size: int) -> None:
+        size += self._bytes + _ORDER_BYTES
+        if size > MESSAGE_BYTES:
+            raise too_large("the messages and timers of this call have", size)
+        self._bytes = size
+
+    def _check_open(self) -> None:
+        if self.closed:
+            raise NoContext(f"no message, timer or deletion is possible: {self.closed}")
+
+
+_signature = lru_cache(maxsize=1024)(inspect.signature)

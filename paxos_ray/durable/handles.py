@@ -1,0 +1,181 @@
+"""The handles of single durable actors, and their methods."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any, TypeVar
+
+from paxos_ray.client.client import Client
+from paxos_ray.client.flow_control import CALL_BYTES
+from paxos_ray.client.response import Response
+from paxos_ray.client.tracing import trace
+from paxos_ray.durable.caller import ActorCaller
+from paxos_ray.durable.calls import Call
+from paxos_ray.durable.context import ActorContext
+from paxos_ray.durable.values import pack_arguments
+from paxos_ray.handles.idempotency import IdempotencyKey
+from paxos_ray.handles.messages import TIMEOUT_S
+from paxos_ray.handles.objects import ClassHandle, ObjectMethod
+from paxos_ray.handles.sending import Message
+from paxos_ray.machines.classes.running_method import in_replicated_method, refuse_nested_call
+from paxos_ray.machines.context import current_context
+from paxos_ray.machines.errors import UnknownMethod
+from paxos_ray.machines.level import FIRST
+from paxos_ray.machines.operations import KEYED, Operation, with_key, without_key
+from paxos_ray.machines.standard.actor_keys import decode_key
+from paxos_ray.wire.errors import InvalidArgument
+
+T = TypeVar("T")
+
+ABOUT = ["class", "methods", "parameters", "signatures"]
+"""The fields of a deployment that callers need."""
+
+
+def about(client: Client, name: str, fresh: bool = False) -> Mapping[str, Any]:
+    """The description of the class of the actors called `name`. It is read only once, unless it has
+    to be `fresh`. Raises `UnknownObject`, `WrongKind`."""
+    caller = ActorCaller.of(client, name)
+    if caller.about is None or fresh:
+        caller.about = client.read((name, "actors.deployment", (ABOUT,))).result(TIMEOUT_S)
+    return caller.about
+
+
+class ActorMethod(ObjectMethod):
+    """A method of a durable actor. It is called like one of a deployed object: a call waits for the
+    result, `remote(…)` returns a response, and `send(…)` sends a message. Queries are always
+    linearizable."""
+
+    __slots__ = ("_actor",)
+
+    def __init__(self, client: Client, name: str, actor: str, method: str) -> None:
+        super().__init__(client, name, method, {})
+        self._actor = actor
+
+    def __repr__(self) -> str:
+        return f"{self._method} of {self._object}[{decode_key(self._actor)!r}]"
+
+    @property
+    def _reads(self) -> bool:
+        return False  # the host knows
+
+    def _refuse_for_changes(self, option: str) -> InvalidArgument:
+        return InvalidArgument(f"durable actors have no {option}: their host answers {self!r}")
+
+    def _description_field(self, field: str) -> dict[str, Any]:
+        if in_replicated_method():
+            return {}
+        value: dict[str, Any] = about(self._client, self._object)[field]
+        return value
+
+    def _operation(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> tuple[Operation, int]:
+        is_replicated = in_replicated_method()
+        payload = pack_arguments(
+            None if is_replicated else self._client, self._method, args, kwargs
+        )
+        if not is_replicated and b"ray" in payload:
+            self.references.warn_of_nested(self._method, payload, args, kwargs)
+        return (self._object, self._method, (payload,)), FIRST
+
+    def _with_key(
+        self,
+        key: IdempotencyKey,
+        operation: Operation,
+        args: tuple[Any, ...],
+        kwargs: dict[str, Any],
+    ) -> Operation:
+        own = key.within(f"{len(self._actor)}:{self._actor}")
+        return super()._with_key(own, operation, args, kwargs)
+
+    def _send(self, operation: Operation, patience_s: float | None) -> Response[Any]:
+        return self._add(operation, self._admit(operation, patience_s))
+
+    async def _send_async(self, operation: Operation) -> Response[Any]:
+        refuse_nested_call(self._client.island)
+        weight, flow_control = CALL_BYTES + len(operation[2][-1]), self._client.flow_control
+        if not flow_control.enter(weight):
+            await flow_control.wait_async(weight, self.patience_s)
+        return self._add(operation, Response(weight))
+
+    def _admit(self, operation: Operation, patience_s: float | None) -> Response[Any]:
+        refuse_nested_call(self._client.island)
+        weight, flow_control = CALL_BYTES + len(operation[2][-1]), self._client.flow_control
+        if not flow_control.enter(weight):
+            flow_control.wait(weight, patience_s)
+        return Response(weight)
+
+    def _add(self, operation: Operation, response: Response[Any]) -> Response[Any]:
+        client, (name, method, arguments) = self._client, operation
+        call = Call(self._actor, self._method, arguments[-1], response)
+        if method == KEYED:
+            call.keyed = arguments[:3]
+        context = current_context.get()
+        if type(context) is ActorContext:
+            call.origin = context.note_call(client.island, (name, self._actor), response)
+        trace(client.island, operation, response)
+        ActorCaller.of(client, name).add(call)
+        return response
+
+    def _message(self, operation: Operation, size: int) -> Message:
+        delivery = self._for_store("actors.deliver", operation, size)
+        return Message(self._client.island, self._object, delivery, 0, size)
+
+    def _post(self, operation: Operation, size: int) -> Response[Any]:
+        post = self._for_store("actors.post", operation, size)
+        response = self._admit(operation, self.patience_s)
+        call = Call(self._actor, self._method, b"", response, operation=post)
+        ActorCaller.of(self._client, self._object).add(call)
+        return response
+
+    def _for_store(self, method: str, operation: Operation, size: int) -> Operation:
+        payload = without_key(operation)[2][0]
+        stored = self._object, method, (self._actor, self._method, payload, self._delay_ms, size)
+        return with_key(stored, *operation[2][:3]) if operation[1] == KEYED else stored
+
+
+class ActorHandle(ClassHandle[T]):
+    """A handle of a durable actor, an instance of `T`, which need not exist yet. Its methods are
+    those of the actor: see `ActorMethod`.
+
+    It can be passed to tasks and other actors, and be kept in an actor's state. Handles of the same
+    actor are equal."""
+
+    __slots__ = ("_client", "_key", "_name")
+
+    def __init__(self, client: Client, name: str, key: str) -> None:
+        self._client, self._name, self._key = client, name, key
+
+    def __getattr__(self, name: str) -> ActorMethod:
+        if name.startswith("_"):
+            raise AttributeError(name)
+        return self._method(name)
+
+    def __dir__(self) -> list[str]:
+        return sorted({*super().__dir__(), *about(self._client, self._name)["methods"]})
+
+    def __repr__(self) -> str:
+        actor = f"{self._name}[{decode_key(self._key)!r}]"
+        return f"ActorHandle({actor} of island {self._client.island!r})"
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return ActorHandle, (self._client, self._name, self._key)
+
+    def __eq__(self, other: object) -> bool:
+        if not isinstance(other, ActorHandle):
+            return NotImplemented
+        same = (self._name, self._key) == (other._name, other._key)
+        return same and self._client.island == other._client.island
+
+    def __hash__(self) -> int:
+        return hash((self._name, self._key))
+
+    def _method(self, name: str) -> ActorMethod:
+        client = self._client
+        caller: Any = None if in_replicated_method() else client.callers.get(self._name)
+        if caller is not None and caller.about is not None and name not in caller.about["methods"]:
+            known = about(client, self._name, fresh=True)  # the actors may have new code
+            if name not in known["methods"]:
+                methods = ", ".join(known["methods"])
+                raise UnknownMethod(
+                    f"{known['class']} has no public method {name!r}, but {methods}"
+                )
+        return ActorMethod(client, self._name, self._key, name)

@@ -1,0 +1,81 @@
+"""Finds durable actors that wait for each other's results, and breaks the circle.
+
+A circle has a call that waits in the queue of an actor whose method waits, too. The host of that
+actor follows who waits for whom, from host to host. If it comes back twice by the same turns, the
+circle is real, and the waiting call fails without having run.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import Iterable
+from typing import Any, Final
+
+from paxos_ray.client.client import Client
+from paxos_ray.durable.protocol import ActorName, Done, Origin
+from paxos_ray.machines.errors import CircularCall
+from paxos_ray.machines.standard.actor_keys import decode_key, slot_of
+
+SUSPECT_AFTER_S: Final = 0.2
+"""A method that has waited for another actor for this time is checked, and again at doubling
+intervals."""
+
+MAX_ACTORS: Final = 1_000
+"""The most actors that one search visits."""
+
+_TIMEOUT_S: Final = 5.0
+
+
+async def find_circle(client: Client, start: ActorName, origins: Iterable[Origin]) -> list[Origin]:
+    """The turns in a circle from `start` to one of the `origins` of its waiting calls. Empty if
+    there is none, or if a host does not answer."""
+    wanted = frozenset(origins)
+    try:
+        async with asyncio.timeout(_TIMEOUT_S):
+            circle = await _search(client, start, wanted)
+            return circle if circle and circle == await _search(client, start, wanted) else []
+    except Exception:  # noqa: BLE001 - it is checked again later
+        return []
+
+
+def circle_error(circle: list[Origin]) -> CircularCall:
+    """The error for the call that closes a circle."""
+    names = " -> ".join(f"{group}[{decode_key(key)!r}]" for group, key, _ in (*circle, circle[0]))
+    return CircularCall(
+        f"the call was not run, because these actors wait for each other: {names}. Let one of them "
+        "use send instead"
+    )
+
+
+async def _search(client: Client, start: ActorName, origins: frozenset[Origin]) -> list[Origin]:
+    routes: dict[str, list[str]] = {}
+    paths: dict[ActorName, list[Origin]] = {start: []}
+    queue = deque([start])
+    while queue and len(paths) <= MAX_ACTORS:
+        group, key = actor = queue.popleft()
+        if group not in routes:
+            routes[group] = await (await client.read_async((group, "actors.routes", ())))
+        host = routes[group][slot_of(key)]
+        answer: asyncio.Future[tuple[str, list[ActorName]]] = asyncio.Future()
+        client.link.hosts.ask(host, "waits_for", (key,), _setter(answer))
+        turn, targets = await answer
+        path = [*paths[actor], (group, key, turn)]
+        if start in targets and path[-1] in origins:
+            return path
+        for target in targets:
+            if paths.setdefault(target, path) is path and target not in queue:
+                queue.append(target)
+    return []
+
+
+def _setter(future: asyncio.Future[Any]) -> Done:
+    def done(result: Any, error: Exception | None) -> None:
+        if future.done():
+            return
+        if error is None:
+            future.set_result(result)
+        else:
+            future.set_exception(error)
+
+    return done

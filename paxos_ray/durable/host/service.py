@@ -1,0 +1,157 @@
+"""A running host: the pure `Host`, driven by the clients' event loop, with threads for its
+turns."""
+
+from __future__ import annotations
+
+import asyncio
+import pickle
+import threading
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from typing import Any, Final
+
+from paxos_ray.client.client import Client
+from paxos_ray.client.event_loop import Waker, shared_loop
+from paxos_ray.durable.host.circles import SUSPECT_AFTER_S, circle_error, find_circle
+from paxos_ray.durable.host.host import Host
+from paxos_ray.durable.host.runner import Runner
+from paxos_ray.durable.host.slots import HostSettings, Turn
+from paxos_ray.durable.host.workers import Workers
+from paxos_ray.durable.port import ClientPort
+from paxos_ray.durable.protocol import ActorName
+from paxos_ray.handles.watch import Watch
+from paxos_ray.machines.operations import Operation
+from paxos_ray.machines.standard.actor_keys import slot_of
+from paxos_ray.retry import spawn
+from paxos_ray.wire.errors import EventsGone, OutcomeUnknown, Overloaded, TimedOut
+
+TICK_S: Final = 0.05
+"""The interval of a host's periodic work."""
+
+_RETRY_DELAY_S: Final = 0.1
+
+
+async def ask_island(client: Client, operation: Operation, is_query: bool = False) -> Any:
+    """The result of an operation that can safely be repeated. Waits while the island is away."""
+    while True:
+        with suppress(TimedOut, OutcomeUnknown, Overloaded):
+            return await (await (client.read_async if is_query else client.write_async)(operation))
+        await asyncio.sleep(_RETRY_DELAY_S)
+
+
+class HostService:
+    """The host `id` of the actors called `name`. It loads the code of `deployment`, in any thread,
+    and raises `InvalidClass` if that fails. Its methods are for the clients' event loop."""
+
+    def __init__(self, client: Client, name: str, id: str, deployment: Mapping[str, Any]) -> None:
+        self._client, self._name, self._version = client, name, deployment["version"]
+        self._loop = shared_loop()
+        self._lock = threading.Lock()
+        self._wake = Waker(self._loop, self._flush)
+        self._failed_migrations: dict[str, None] = {}
+        self._checked: dict[Turn, float] = {}  # the age at which to look for a circle next
+        settings = HostSettings(*(deployment[field] for field in HostSettings._fields))
+        host = self.host = Host(name, id, ClientPort(client, self._wake, self._lock), settings)
+        self._runner = Runner(
+            client, name, deployment, lambda: host.full, self._on_failed_migration
+        )
+        self._workers = Workers(host.turns, self._lock, self._runner.run, self._wake)
+        self._has_joined = False
+
+    async def run(self, node: str, pid: int) -> None:
+        """Join the hosts of the actors, and serve until the island gives this one up, or ends."""
+        join = self._name, "actors.join", (self.host.id, self._version, node, pid)
+        following = None
+        try:
+            self._has_joined = await ask_island(self._client, join)
+            following = spawn(self._follow_events())
+            while self._has_joined and self.host.ended is None and not self._client.closed:
+                with self._lock:
+                    self.host.tick(self._loop.time())
+                    self._workers.wake()
+                    self._look_for_circles()
+                await asyncio.sleep(TICK_S)
+        finally:
+            self._has_joined = False
+            if following is not None:
+                following.cancel()
+            with self._lock:
+                self._workers.close()
+            self._runner.close()
+
+    def exchange(self, request: bytes, respond: Callable[[bytes, None], None]) -> None:
+        """Take a caller's pickled request: see `protocol`."""
+        unpickled = pickle.loads(request)
+        with self._lock:
+            self.host.receive(unpickled, lambda response: respond(pickle.dumps(response, 5), None))
+        self._flush()
+
+    def waits_for(self, key: str) -> tuple[str, list[ActorName]]:
+        """See `ActorContext.waits_for`. Empty if no method of that actor runs."""
+        slot = self.host.slots.get(slot_of(key))
+        actor = None if slot is None else slot.actors.get(key)
+        context = None if actor is None else self._runner.running.get(actor)
+        return ("", []) if context is None else context.waits_for()
+
+    def has_handled(self, slots: Mapping[int, int]) -> bool:
+        """Whether it is idle, and has seen the messages of these slots up to these numbers."""
+        with self._lock:
+            owned = self.host.slots
+            seen = all(index in owned and owned[index].cursor >= n for index, n in slots.items())
+            return seen and self.host.idle
+
+    def _flush(self) -> None:
+        if self._has_joined:
+            with self._lock:
+                self.host.flush(self._loop.time())
+                self._workers.wake()
+
+    async def _follow_events(self) -> None:
+        keys = frozenset((self.host.id, None))
+        while not self._client.closed:
+            watch = Watch(self._client, self._name, keys, self._client.seen, None)
+            with self._lock:
+                self.host.refresh()
+            try:
+                while (change := await watch.anext()) is not None:
+                    with self._lock:
+                        self.host.on_event(change.event)
+                    self._wake()
+            except EventsGone:
+                pass
+            except Exception:  # noqa: BLE001 - until the next watch, `Host` polls
+                await asyncio.sleep(_RETRY_DELAY_S)
+            finally:
+                watch.close()
+
+    def _on_failed_migration(self, digest: str, error: str) -> None:
+        if digest not in self._failed_migrations:
+            self._failed_migrations[digest] = None
+            note = self._name, "actors.note_failed_migration", (digest, error)
+            with suppress(Exception):  # the caller gets the error in any case
+                self._client.write(note).result(TICK_S * 100)
+
+    def _look_for_circles(self) -> None:
+        now, checked = self._loop.time(), {}
+        for actor in list(self._runner.running) if self.host.turns.nested else ():
+            turn = actor.turn
+            if turn is None or not actor.queue:
+                continue
+            age_s = now - turn.began
+            checked[turn] = self._checked.get(turn, SUSPECT_AFTER_S)
+            if age_s >= checked[turn] and self.waits_for(actor.key)[1]:
+                checked[turn] = age_s + min(age_s, 2.0)
+                spawn(self._break_circle(turn))
+        self._checked = checked
+
+    async def _break_circle(self, running: Turn) -> None:
+        actor = running.actor
+        with self._lock:
+            waiting = [(turn, turn.origin) for turn in actor.queue if turn.origin is not None]
+        origins = [origin for _, origin in waiting]
+        circle = origins and await find_circle(self._client, (self._name, actor.key), origins)
+        with self._lock:
+            for turn, origin in waiting if circle and actor.turn is running else ():
+                if origin == circle[-1]:
+                    self.host.turns.refuse(turn, circle_error(circle))
+        self._wake()

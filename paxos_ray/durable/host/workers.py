@@ -1,0 +1,118 @@
+"""The threads that run a host's turns.
+
+One thread, the *lead*, runs turn after turn, since handing each to another thread would take longer
+than most methods. If it is stuck in a turn while others are ready, another thread becomes the lead.
+So a slow method delays only its own actor. Former leads go on while the process has time to spare:
+that is the case when methods wait, but not when they compute.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+import time
+from collections.abc import Callable
+from contextlib import AbstractContextManager
+from typing import Any, Final
+
+from paxos_ray.durable.host.slots import Outcome, Turn
+from paxos_ray.durable.host.turns import Turns
+
+MAX_THREADS: Final = 1_000
+"""The most methods that run at once in one host."""
+
+WAITING_S: Final = 0.001
+COMPUTING_S: Final = 0.02
+"""How long a method may hold up others if it waits, and if it computes."""
+
+IDLE_S: Final = 30.0
+"""An unused thread ends after this time."""
+
+
+class Workers:
+    """Runs the `turns` with `run`, and calls `finished` after each. `lock` guards `turns` and this
+    object. The methods are called in one event loop, with the lock held."""
+
+    def __init__(
+        self,
+        turns: Turns,
+        lock: AbstractContextManager[Any],
+        run: Callable[[Turn], Outcome],
+        finished: Callable[[], None],
+    ) -> None:
+        self._turns, self._lock, self._run, self._finished = turns, lock, run, finished
+        self._threads = 0
+        self._idle: list[threading.Lock] = []  # each is held while its thread waits for it
+        self._lead: threading.Lock | None = None
+        self._lead_began = 0.0
+        self._watching = self._is_computing = self._is_closed = False
+
+    def wake(self) -> None:
+        """Have the turns that are ready run."""
+        waiting = len(self._turns.ready)
+        if waiting and self._lead is None:
+            self._start_lead()
+            waiting -= 1
+        if waiting and not self._watching:
+            self._watch()
+
+    def close(self) -> None:
+        """End all threads, each after its present turn."""
+        self._is_closed = True
+        while self._idle:
+            self._idle.pop().release()
+
+    def _watch(self) -> None:
+        self._watching = True
+        since = time.monotonic(), time.process_time()
+        asyncio.get_running_loop().call_later(WAITING_S, self._check, *since)
+
+    def _check(self, since: float, used_before: float) -> None:
+        now = time.monotonic()
+        with self._lock:
+            self._watching = False
+            self._is_computing = time.process_time() - used_before > (now - since) / 2
+            if now - self._lead_began >= (COMPUTING_S if self._is_computing else WAITING_S):
+                more = 1 if self._is_computing else 1 + (self._threads - len(self._idle)) // 4
+                for _ in range(min(more, len(self._turns.ready))):
+                    self._start_lead()
+            self.wake()
+
+    def _start_lead(self) -> None:
+        self._lead_began = time.monotonic()
+        if self._idle:
+            self._lead = self._idle.pop()
+            self._lead.release()
+        elif self._threads < MAX_THREADS and not self._is_closed:
+            self._threads += 1
+            self._lead = own = threading.Lock()
+            own.acquire()
+            threading.Thread(
+                target=self._work, args=(own,), name="paxos_ray turn", daemon=True
+            ).start()
+
+    def _work(self, own: threading.Lock) -> None:
+        turns, turn, outcome = self._turns, None, None
+        while True:
+            with self._lock:
+                if turn is not None and outcome is not None:
+                    turns.finish(turn, outcome)
+                if self._is_closed:
+                    return
+                self._lead = self._lead or own
+                turn = turns.next() if self._lead is own or not self._is_computing else None
+                if turn is None:
+                    self._idle.append(own)
+                if self._lead is own:
+                    self._lead = None if turn is None else own
+                    self._lead_began = time.monotonic()
+            if outcome is not None:
+                self._finished()
+            outcome = None if turn is None else self._run(turn)
+            if turn is None and not own.acquire(timeout=IDLE_S):
+                with self._lock:
+                    if own in self._idle:
+                        self._idle.remove(own)
+                        self._threads -= 1
+                        return
+                own.acquire()  # it was woken just now

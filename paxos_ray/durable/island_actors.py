@@ -1,0 +1,149 @@
+"""The methods of an island that concern durable actors. Their modules are imported when needed."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from typing import TYPE_CHECKING, Any, TypeVar, overload
+
+from paxos_ray.client import feature_level
+from paxos_ray.client.client import Client
+from paxos_ray.handles.island_objects import IslandObjects
+from paxos_ray.machines.errors import UnknownObject
+from paxos_ray.machines.level import Feature
+from paxos_ray.machines.values.checks import Duration, flag, seconds, text
+from paxos_ray.retry import Deadline
+from paxos_ray.wire.errors import InvalidArgument
+
+if TYPE_CHECKING:
+    from paxos_ray.durable.actors import Actors
+    from paxos_ray.handles.messages import Messages
+
+T = TypeVar("T")
+
+
+class IslandActors(IslandObjects):
+    """Returns handles of durable actors, and of all objects."""
+
+    @overload
+    def actors(
+        self,
+        name: str,
+        cls: type[T],
+        *,
+        hosts: int | None = ...,
+        ray_options: Mapping[str, Any] | None = ...,
+        args: Sequence[Any] = ...,
+        kwargs: Mapping[str, Any] | None = ...,
+        migrate: Callable[[Any], Any] | None = ...,
+        downgrade: bool = ...,
+        attempts: int | None = ...,
+        max_waiting: int | None = ...,
+        state_bytes: int | None = ...,
+        cache_bytes: int | None = ...,
+        idle_s: Duration | None = ...,
+        timeout_s: Duration = ...,
+        progress: bool | None = ...,
+    ) -> Actors[T]: ...
+    @overload
+    def actors(self, name: str, cls: Any = None, **options: Any) -> Actors[Any]: ...
+    def actors(
+        self,
+        name: str,
+        cls: Any = None,
+        *,
+        hosts: int | None = None,
+        ray_options: Mapping[str, Any] | None = None,
+        args: Sequence[Any] = (),
+        kwargs: Mapping[str, Any] | None = None,
+        migrate: Callable[[Any], Any] | None = None,
+        downgrade: bool = False,
+        attempts: int | None = None,
+        max_waiting: int | None = None,
+        state_bytes: int | None = None,
+        cache_bytes: int | None = None,
+        idle_s: Duration | None = None,
+        timeout_s: Duration = 120.0,
+        progress: bool | None = None,
+    ) -> Actors[Any]:
+        """The durable actors called `name`: instances of `cls` by key. Their methods run in hosts,
+        which are Ray actors, and the island keeps their states. Without `cls`, this only finds
+        them.
+
+        `cls` is an ordinary class, or one with `@ray.remote`. If its code has changed, the hosts
+        are replaced one by one. If it was replaced by newer code before, that stays, unless
+        `downgrade` is set. The call returns when the hosts serve. A setting that is None stays as
+        it is.
+
+        - `hosts`: their number, at first 2. Passing the same number again does not undo a `scale`.
+        - `ray_options`: what each host needs, such as `{"num_gpus": 1}` or a `runtime_env`.
+        - `args`, `kwargs`: for the constructor of each actor.
+        - `migrate`: a function that changes an actor with the attributes of earlier code. It runs
+          once for each existing actor, when that is next loaded.
+        - `attempts`: of a message, before it is dead; at first 10.
+        - `max_waiting`: the limit of waiting and dead messages; at first a million.
+        - `state_bytes`: the limit of an actor's pickled state; at first 1 MiB, at most 8.
+        - `cache_bytes`, `idle_s`: actors leave a host's memory when they take more than this, at
+          first 256 MiB, or were idle for this time, at first five minutes.
+        - `timeout_s`, `progress`: as for `Actors.scale`.
+
+        Raises `InvalidClass`, also if a host cannot load the class; `InvalidArgument`,
+        `InvalidArguments`, `TooLarge`, `WrongKind`, `UnknownObject`, `UpgradeNeeded`,
+        `TimedOut`."""
+        from paxos_ray.durable.handles import about
+
+        name, deadline = text("the name of actors", name), Deadline(seconds("timeout_s", timeout_s))
+        settings = {
+            "hosts": hosts,
+            "ray_options": ray_options,
+            "attempts": attempts,
+            "max_waiting": max_waiting,
+            "state_bytes": state_bytes,
+            "cache_bytes": cache_bytes,
+            "idle_s": idle_s,
+        }
+        if not isinstance(args, list | tuple) or not isinstance(kwargs or {}, Mapping):
+            raise InvalidArgument("args must be a tuple or a list, and kwargs a dict")
+        if cls is not None:
+            from paxos_ray.durable.deploying import deploy
+
+            options = migrate, flag("downgrade", downgrade), settings, deadline, progress
+            return deploy(self._client, name, cls, (args, kwargs or {}), *options)
+        if args or kwargs or migrate or any(value is not None for value in settings.values()):
+            raise InvalidArgument("settings need the class; to change only the hosts, use scale")
+        feature_level.require(self._client, Feature.DURABLE_ACTORS)
+        try:
+            about(self._client, name, fresh=True)
+        except UnknownObject:
+            raise UnknownObject(
+                f"there are no durable actors named {name!r}: pass their class to deploy them"
+            ) from None
+        return self._actors(name)
+
+    @property
+    def messages(self) -> Messages:
+        """The waiting and dead messages to objects. Those to durable actors are with their
+        group."""
+        from paxos_ray.handles.messages import Messages
+
+        return Messages(self._client)
+
+    def _actors(self, name: str) -> Actors[Any]:
+        from paxos_ray.durable.actors import Actors
+
+        return Actors(self._client, name)
+
+
+class HostIsland(IslandActors):
+    """The island as the methods of durable actors see it: `context().island`."""
+
+    def __init__(self, client: Client) -> None:
+        self.name, self._client = client.island, client
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return HostIsland, (self._client,)
+
+    def actors(self, name: str, cls: Any = None, **options: Any) -> Actors[Any]:
+        """See `IslandActors.actors`. Finding them asks nobody here, since methods do so often."""
+        if cls is None and not options:
+            return self._actors(text("the name of actors", name))
+        return super().actors(name, cls, **options)

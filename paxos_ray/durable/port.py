@@ -1,0 +1,60 @@
+"""The island of a `Client`, for the pure objects of this package."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import AbstractContextManager, nullcontext
+from typing import Any
+
+from paxos_ray.client.client import Client
+from paxos_ray.client.event_loop import shared_loop
+from paxos_ray.client.flow_control import CALL_BYTES
+from paxos_ray.client.response import Response
+from paxos_ray.durable.protocol import Done
+from paxos_ray.machines.operations import Operation
+
+
+class ClientPort:
+    """An `IslandPort`. It is used in the clients' event loop. Each answer is passed on with `lock`
+    held, and then `after` is called."""
+
+    def __init__(
+        self,
+        client: Client,
+        after: Callable[[], None],
+        lock: AbstractContextManager[Any] | None = None,
+    ) -> None:
+        self._client, self._after, self._lock = client, after, lock or nullcontext()
+
+    def write(self, operation: Operation, size: int, done: Done) -> None:
+        """See `IslandPort.write`."""
+        self._submit(operation, size, done, is_query=False)
+
+    def read(self, query: Operation, done: Done) -> None:
+        """See `IslandPort.read`."""
+        self._submit(query, 0, done, is_query=True)
+
+    def _submit(self, operation: Operation, size: int, done: Done, is_query: bool) -> None:
+        def answered(result: Any, error: Exception | None) -> None:
+            with self._lock:
+                done(result, error)
+            self._after()
+
+        if not self._client.submit(operation, _Callback(CALL_BYTES + size, answered), is_query):
+            shared_loop().call_soon(answered, None, self._client.closed_by)
+
+
+class _Callback(Response[Any]):
+    """A response that passes its outcome to `done`."""
+
+    __slots__ = ("_then",)
+
+    def __init__(self, weight: int, done: Done) -> None:
+        super().__init__(weight)
+        self._then = done
+
+    def set_result(self, value: Any) -> None:
+        self._then(value, None)
+
+    def set_error(self, error: Exception) -> None:
+        self._then(None, error)

@@ -1,0 +1,61 @@
+"""`method.send(…)`: a call as a message, from a program or from a method."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, NamedTuple
+
+from paxos_ray.client.response import Response
+from paxos_ray.machines.context import Context
+from paxos_ray.machines.errors import NoContext, TooManyMessages
+from paxos_ray.machines.operations import Operation
+
+
+class Message(NamedTuple):
+    """A message that a method sends. `store` is the name of its actors, or empty if it is for an
+    object; `island` is that of its handle. The rest is as for `IslandServices.send`."""
+
+    island: str
+    store: str
+    operation: Operation
+    delay_ms: int
+    size: int
+
+
+class Send:
+    """Sends a call as a message: it is stored in the log and applied exactly once, even if the
+    sender dies, but the sender gets no result. A message whose method raises is tried again, and is
+    dead after its last attempt.
+
+    In a program, `send(…)` returns when the message is in the log. In a method of a durable actor
+    or a replicated class it returns at once, and the message is sent if the method succeeds.
+
+    Raises `TooManyMessages`, `InvalidArgument` for a query, and the errors of `remote`."""
+
+    __slots__ = ("_send",)
+
+    def __init__(self, send: Callable[[tuple[Any, ...], dict[str, Any]], Response[Any]]) -> None:
+        self._send = send
+
+    def __call__(self, /, *args: Any, **kwargs: Any) -> None:
+        """Send the message."""
+        self._send(args, kwargs).result()
+
+    def remote(self, /, *args: Any, **kwargs: Any) -> Response[None]:
+        """Send the message without waiting. The response says when it is in the log."""
+        return self._send(args, kwargs)
+
+
+def send_from_replicated(context: Context, message: Message) -> None:
+    """Add a message to the call of a replicated object. It stays on that object's island."""
+    if context.orders is None:
+        raise NoContext("only methods of deployed objects can send messages")
+    if message.store in context.full:
+        raise too_many_messages(message.store)
+    context.orders.send(message.operation, message.delay_ms, message.size)
+
+
+def too_many_messages(store: str) -> TooManyMessages:
+    """The error for a method that sends to a full store. Its text can be part of the state."""
+    whose = f"the actors {store!r}" if store else "the island's objects"
+    return TooManyMessages(f"the message was not sent: {whose} have too many waiting")

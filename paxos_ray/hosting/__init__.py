@@ -1,0 +1,1 @@
+"""Hosts of durable actors as Ray actors. The coordinator starts them: see `maintenance.hosts`."""

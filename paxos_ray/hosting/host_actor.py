@@ -1,0 +1,132 @@
+"""The Ray actor of a host of durable actors. It is never restarted: another one takes its place.
+
+Ray imports this module in every process that calls a host, so the host's own code is imported when
+it starts.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import sys
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+import ray
+
+from paxos_ray.client.event_loop import in_thread, shared_loop
+from paxos_ray.machines.errors import InvalidClass
+from paxos_ray.transport.rpc import signed_methods
+from paxos_ray.wire.reports import LineAddress, RayAddress
+from paxos_ray.wire.settings import Settings
+from paxos_ray.wire.signing import Credentials
+
+if TYPE_CHECKING:
+    from paxos_ray.durable.host.service import HostService
+
+LINGER_S = 2.0
+"""A host that is not needed any more ends by itself after this time, if nobody has killed it."""
+
+_SWITCH_INTERVAL_S = 0.001  # so that a method that computes delays the host's calls less
+
+
+class HostIntroduction(NamedTuple):
+    """Where a host accepts lines and is probed, the cluster id for which it was started, and why it
+    cannot serve, if so."""
+
+    line: LineAddress | None
+    ray_address: RayAddress | None
+    republic: str
+    error: str | None
+
+
+class Host:
+    """The methods of the actor. They hand their work to the clients' event loop."""
+
+    async def __init__(  # type: ignore[misc]  # Ray awaits it
+        self,
+        island: str,
+        republic: str,
+        settings: Settings,
+        credentials: Credentials,
+        name: str,
+        id: str,
+    ) -> None:
+        from paxos_ray.transport.ray_internals import own_address
+
+        sys.setswitchinterval(_SWITCH_INTERVAL_S)
+        self._credentials = credentials
+        self._service: HostService
+        ray_address = await in_thread(own_address)
+        starting = self._start(island, settings, name, id)
+        line, error = await asyncio.wrap_future(
+            asyncio.run_coroutine_threadsafe(starting, shared_loop())
+        )
+        self._introduction = HostIntroduction(line, ray_address, republic, error)
+
+    async def introduce(self) -> HostIntroduction:
+        """Answers once the host has loaded its class, or has failed to."""
+        return self._introduction
+
+    async def ping(self, delay_s: float) -> None:
+        """Answer after this time. If the host dies meanwhile, the caller learns that at once."""
+        await asyncio.sleep(delay_s)
+
+    async def exchange(self, request: bytes) -> bytes:
+        """See `HostService.exchange`. This is for callers without a line."""
+        loop = asyncio.get_running_loop()
+        response: asyncio.Future[bytes] = loop.create_future()
+
+        def respond(body: bytes, _: None) -> None:
+            loop.call_soon_threadsafe(response.set_result, body)
+
+        shared_loop().call_soon_threadsafe(self._service.exchange, request, respond)
+        return await response
+
+    async def waits_for(self, key: str) -> Any:
+        """See `HostService.waits_for`."""
+        return self._service.waits_for(key)
+
+    async def _start(
+        self, island: str, settings: Settings, name: str, id: str
+    ) -> tuple[LineAddress | None, str | None]:
+        from paxos_ray.durable.host.service import HostService, ask_island
+        from paxos_ray.retry import spawn
+        from paxos_ray.system import raise_file_limit
+        from paxos_ray.transport.registry import connect
+
+        raise_file_limit()  # each `async` method that runs has an event loop
+        client = await in_thread(connect, island, self._credentials)
+        deployment = await ask_island(client, (name, "actors.deployment", ([],)), is_query=True)
+        try:
+            self._service = await in_thread(HostService, client, name, id, deployment)
+        except InvalidClass as error:
+            return None, str(error)
+        line = await self._accept_lines(settings) if settings.lines else None
+        spawn(self._serve(str(ray.get_runtime_context().get_node_id())))
+        return line, None
+
+    async def _accept_lines(self, settings: Settings) -> LineAddress | None:
+        from paxos_ray.lines.server import LineServer
+        from paxos_ray.transport.line_rpc import line_methods
+
+        async def ping(delay_s: float) -> None:
+            await asyncio.sleep(delay_s)
+
+        table: dict[str, Callable[..., Any]] = {"exchange": self._service.exchange, "ping": ping}
+        server = LineServer(line_methods(self._credentials, table))
+        try:
+            return await server.listen(ray.util.get_node_ip_address(), settings.ports)
+        except OSError:  # no port is free, so callers use Ray
+            return None
+
+    async def _serve(self, node: str) -> None:
+        try:
+            await self._service.run(node, os.getpid())
+        finally:
+            asyncio.get_running_loop().call_later(LINGER_S, os._exit, 0)
+
+
+@signed_methods
+class HostActor(Host):
+    """The Ray actor: a `Host` that checks the signature of each call."""

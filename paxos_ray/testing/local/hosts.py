@@ -1,0 +1,134 @@
+"""The hosts of durable actors on an island in this process. They are the real ones, in threads."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import time
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any
+
+from paxos_ray.client.client import Client
+from paxos_ray.client.event_loop import shared_loop
+from paxos_ray.client.interfaces import ProcessEnded
+from paxos_ray.machines.errors import InvalidClass
+from paxos_ray.machines.operations import REGISTRY
+from paxos_ray.retry import Deadline, spawn
+from paxos_ray.testing.local.server import CITIZEN, LocalServer
+from paxos_ray.wire.errors import PaxosError, TimedOut
+
+if TYPE_CHECKING:
+    from paxos_ray.durable.host.service import HostService
+
+SETTLE_TIMEOUT_S = 60.0
+"""How long to wait for the actors to handle their messages."""
+
+_POLL_INTERVAL_S = 0.01
+_SETTLE_INTERVAL_S = 0.0005
+
+
+class LocalHosts:
+    """The `Hosts` of a local island, and their supervisor. `new_client` makes a client of it."""
+
+    def __init__(self, server: LocalServer, new_client: Callable[[], Client]) -> None:
+        self._server, self._new_client = server, new_client
+        self._client: Client | None = None
+        self._tasks: dict[str, asyncio.Task[None]] = {}
+        self._services: dict[str, HostService] = {}
+
+    def ask(
+        self,
+        host: str,
+        method: str,
+        arguments: tuple[Any, ...],
+        done: Callable[[Any, Exception | None], None],
+    ) -> None:
+        """See `Hosts.ask`."""
+        service, loop = self._services.get(host), shared_loop()
+        if service is None:
+            loop.call_soon(done, None, ProcessEnded("the host has ended"))
+        elif method == "exchange":
+            loop.call_soon(
+                service.exchange, *arguments, lambda *outcome: loop.call_soon(done, *outcome)
+            )
+        else:
+            loop.call_soon(done, getattr(service, method)(*arguments), None)
+
+    def supervise(self) -> None:
+        """See `Hosts.supervise`."""
+        shared_loop().call_soon_threadsafe(self._start)
+
+    def check_options(self, options: Mapping[str, Any]) -> None:
+        """Ray's options have no effect here."""
+
+    def kill(self) -> None:
+        """End all hosts, as if their processes had died."""
+        for id in list(self._services):
+            shared_loop().call_soon_threadsafe(self._tasks[id].cancel)
+        killed = set(self._services)
+        self._wait(
+            lambda groups: killed.isdisjoint(h[0] for g in groups.values() for h in g["hosts"])
+        )
+
+    def settle(self) -> None:
+        """Wait until the actors have handled all messages that are due. Raises `TimedOut`."""
+        if self._client is not None:
+            self._wait(self._is_settled)
+
+    def _wait(self, is_done: Callable[[dict[str, Any]], bool]) -> None:
+        deadline = Deadline(SETTLE_TIMEOUT_S)
+        while self._server.running and not is_done(self._groups()):
+            if deadline.expired:
+                raise TimedOut(f"the durable actors are still busy after {SETTLE_TIMEOUT_S:g} s")
+            time.sleep(_SETTLE_INTERVAL_S)
+
+    def _is_settled(self, groups: dict[str, Any]) -> bool:
+        top = self._server.top
+        for name, group in groups.items():
+            if not group["settled"] and not (group["error"] and not group["hosts"][0][2]):
+                return False
+            for id in [id for id, _, node, _, _ in group["hosts"] if node]:
+                (view,) = self._server.query(name, "actors.fetch", [("view", id)])
+                service = self._services.get(id)
+                if view is None or service is None:
+                    return False
+                if not service.has_handled({slot[0]: slot[4] for slot in view[0]}):
+                    return False
+        return top == self._server.top
+
+    def _groups(self) -> dict[str, Any]:
+        groups: dict[str, Any] = self._server.query(REGISTRY, "actors")
+        return groups
+
+    def _start(self) -> None:
+        if self._client is None:
+            self._client = self._new_client()
+            spawn(self._supervise(self._client))
+
+    async def _supervise(self, client: Client) -> None:
+        while self._server.running:
+            groups = self._groups()
+            wanted = {host[0]: name for name, group in groups.items() for host in group["hosts"]}
+            for id in [id for id in self._tasks if id not in wanted]:
+                self._tasks.pop(id).cancel()
+            for id in [id for id in wanted if id not in self._tasks]:
+                self._tasks[id] = spawn(self._serve(client, wanted[id], id))
+            await asyncio.sleep(_POLL_INTERVAL_S)
+
+    async def _serve(self, client: Client, name: str, id: str) -> None:
+        from paxos_ray.durable.host.service import HostService, ask_island
+
+        error = None
+        with suppress(PaxosError):  # the actors were retired, or the island was shut down
+            try:
+                deployment = self._server.query(name, "actors.deployment", [])
+                self._services[id] = HostService(client, name, id, deployment)
+                await self._services[id].run(CITIZEN, os.getpid())
+            except InvalidClass as refused:
+                error = str(refused)
+            except asyncio.CancelledError:
+                pass
+            finally:
+                self._services.pop(id, None)
+            await ask_island(client, (name, "actors.remove", (id, error)))

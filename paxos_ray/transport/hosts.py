@@ -1,0 +1,90 @@
+"""The hosts of durable actors that a client calls. They are found by their names in Ray."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Callable, Mapping
+from typing import Any
+
+import ray
+
+from paxos_ray.client.event_loop import in_thread, shared_loop
+from paxos_ray.client.interfaces import ProcessEnded, ProcessLost
+from paxos_ray.retry import spawn
+from paxos_ray.transport.citizens import CitizenPeer
+from paxos_ray.transport.line_rpc import Done
+from paxos_ray.transport.peer import Peer
+from paxos_ray.transport.ray_calls import call_ray, named
+from paxos_ray.wire.errors import InvalidArgument
+from paxos_ray.wire.settings import HOST
+
+MAX_KNOWN = 1_024
+"""The most hosts that a client remembers. It is not told of those that end."""
+
+
+class HostPeer(CitizenPeer):
+    """A host. The caller itself repeats the calls of a line that is lost, perhaps at another."""
+
+    repeats_calls = False
+
+
+class RayHosts:
+    """The `Hosts` of an island of Ray actors."""
+
+    def __init__(self, island: str, coordinator: Callable[[], Peer]) -> None:
+        self._island, self._coordinator = island, coordinator
+        self._peers: dict[str, HostPeer] = {}
+        self._waiting: dict[str, list[tuple[str, tuple[Any, ...], Done]]] = {}
+
+    def ask(self, host: str, method: str, arguments: tuple[Any, ...], done: Done) -> None:
+        """See `Hosts.ask`."""
+
+        def answered(result: Any, error: Exception | None) -> None:
+            if isinstance(error, ProcessEnded):
+                self._forget(host)
+            done(result, error)
+
+        peer = self._peers.get(host)
+        if peer is not None:
+            peer.ask(method, arguments, answered)
+            return
+        if host not in self._waiting:
+            spawn(self._look_up(host))
+        self._waiting.setdefault(host, []).append((method, arguments, done))
+
+    def supervise(self) -> None:
+        """See `Hosts.supervise`."""
+        shared_loop().call_soon_threadsafe(
+            self._coordinator().ask, "supervise", (), lambda *_: None
+        )
+
+    def check_options(self, options: Mapping[str, Any]) -> None:
+        """See `Hosts.check_options`."""
+        try:
+            if options:
+                ray.remote(**options)(type("Host", (), {}))
+        except (TypeError, ValueError) as error:
+            raise InvalidArgument(f"ray_options: {error}") from None
+
+    def close(self) -> None:
+        """Close the lines to all hosts."""
+        for host in list(self._peers):
+            self._forget(host)
+
+    async def _look_up(self, host: str) -> None:
+        with contextlib.suppress(Exception):  # it has ended, or Ray's control service is away
+            actor = await in_thread(named, HOST + host, self._island)
+            await in_thread(call_ray, hasattr, actor, "exchange")  # see `RayLink.citizen`
+            if len(self._peers) >= MAX_KNOWN:
+                self._forget(next(iter(self._peers)))
+            self._peers[host] = HostPeer(actor, self._coordinator().credentials)
+        for method, arguments, done in self._waiting.pop(host):
+            if host in self._peers:
+                self.ask(host, method, arguments, done)
+            else:
+                done(None, ProcessLost(f"Ray cannot find the host {host}"))
+
+    def _forget(self, host: str) -> None:
+        peer = self._peers.pop(host, None)
+        if peer is not None:
+            peer.close()
