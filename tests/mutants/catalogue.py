@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from tests.mutants import (
+    actors,
     changes,
     clients,
     disks,
@@ -27,6 +28,7 @@ AREAS = {
     "Sessions": sessions,
     "Clients": clients,
     "Disks": disks,
+    "Durable actors": actors,
 }
 
 MUTANTS: dict[str, Mutant] = {

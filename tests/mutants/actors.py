@@ -1,0 +1,141 @@
+"""The rules of durable actors, by their numbers in `paxos_ray/durable/host/host.py`."""
+
+from __future__ import annotations
+
+import pytest
+
+from paxos_ray.durable.calls import ActorCalls
+from paxos_ray.durable.host.host import Host
+from paxos_ray.durable.host.turns import Turns
+from paxos_ray.machines.standard.actor_store import ActorStore
+from paxos_ray.simulation.workloads.actor_ledger import (
+    ANSWERS,
+    MESSAGES,
+    ONCE,
+    ORDER,
+    QUERIES,
+    STATE,
+    TIMERS,
+)
+from paxos_ray.simulation.workloads.actor_schedule import ActorSchedule
+from tests.core.harness import plant
+from tests.mutants.mutant import PROGRESS, mutant
+
+
+def actors(seed: int) -> str | None:
+    """Run the schedule of that seed with durable actors."""
+    return ActorSchedule(seed).run().failure
+
+
+@mutant(STATE, ONCE, run=actors)
+def commit_of_another_epoch_accepted(patch: pytest.MonkeyPatch) -> None:
+    """Rule 1: the store accepts the commits of a host that has lost its slot."""
+    rule = "if slot is None or (slot.host, slot.epoch) != (host, epoch):"
+    plant(patch, ActorStore, "_accept", rule, "if slot is None:")
+
+
+@mutant(STATE, ONCE, ORDER, run=actors)
+def commit_after_a_gap_accepted(patch: pytest.MonkeyPatch) -> None:
+    """Rule 2: the store accepts a commit although the one before it was lost."""
+    plant(patch, ActorStore, "_accept", "number != slot.commits + 1", "number <= slot.commits")
+
+
+@mutant(ANSWERS, run=actors)
+def reply_before_its_commit(patch: pytest.MonkeyPatch) -> None:
+    """Rule 3: a caller gets its reply as soon as the method has returned."""
+    rule = "batch.replies.setdefault(turn.stream, {})[turn.number] = outcome.reply"
+    early = "turn.stream.caller.replies.append((actor.slot.index, turn.number, outcome.reply))"
+    plant(patch, Turns, "_record", rule, f"{rule}; {early}")
+
+
+@mutant(MESSAGES, run=actors)
+def message_without_its_commit(patch: pytest.MonkeyPatch) -> None:
+    """Rule 3: the messages of a turn are sent even if its commit is refused."""
+    plant(patch, ActorStore, "commit", "of_accepted(messages)", "messages")
+    patch.setattr(ActorStore.changes["commit"], "function", ActorStore.commit)
+
+
+@mutant(ONCE, TIMERS, run=actors)
+def message_removed_by_a_later_commit(patch: pytest.MonkeyPatch) -> None:
+    """Rule 4: a message is removed by the commit after that of its turn."""
+    rule = 'batch.add("handled", (turn.number, outcome, error or ""), len(error or ""))'
+    later = rule.replace("batch.", "self._store.batch(turn.actor.slot).")
+    bug = f"{rule} if error else batch.then.append(lambda: {later})"
+    plant(patch, Turns, "_record_message", rule, bug)
+
+
+@mutant(ORDER, run=actors)
+def call_after_a_gap_admitted(patch: pytest.MonkeyPatch) -> None:
+    """Rule 5: a host admits calls as they arrive, each once, even if an earlier one is missing."""
+    rule = "stream.arrived.pop(stream.next, None)"
+    bug = "stream.arrived.pop(min(stream.arrived, default=0), None)"
+    plant(patch, Host, "_admit", rule, bug)
+    seen = "self.__dict__.setdefault('seen', set())"
+    bug = f"if call[0] > stream.mark and (stream, call[0]) not in {seen}"
+    bug += f" and not {seen}.add((stream, call[0])):"
+    plant(patch, Host, "receive", "if call[0] >= stream.next:", bug)
+
+
+@mutant(ONCE, run=actors)
+def call_under_way_admitted_again(patch: pytest.MonkeyPatch) -> None:
+    """Rule 5: a copy of a call is admitted while the call is not committed yet."""
+    rule = "if call[0] >= stream.next:"
+    again = "call[0] > stream.mark and call[0] not in stream.replies"
+    bug = f"stream.next = min(stream.next, call[0]) if {again} else stream.next\n{' ' * 12}{rule}"
+    plant(patch, Host, "receive", rule, bug)
+
+
+@mutant(ONCE, run=actors)
+def committed_call_runs_again(patch: pytest.MonkeyPatch) -> None:
+    """Rule 5: a new host runs a call again although the store has its reply."""
+    plant(patch, Host, "_admit", "if number in stream.replies:", "if False:")
+
+
+@mutant(PROGRESS, run=actors)
+def calls_not_sent_to_the_new_host(patch: pytest.MonkeyPatch) -> None:
+    """Rule 5: a caller sends a new host only the calls that it has never sent."""
+    plant(patch, ActorCalls, "_repeat", "= None, 0", "= None, stream.sent")
+
+
+@mutant(ONCE, run=actors)
+def replies_dropped_without_their_mark(patch: pytest.MonkeyPatch) -> None:
+    """Rule 6: the store drops confirmed replies, but does not keep the low-water mark."""
+    plant(patch, ActorStore, "_store_replies", "self._marks[caller, slot] = (mark,)", "pass")
+
+
+@mutant(ONCE, run=actors)
+def calls_of_an_ended_session_admitted(patch: pytest.MonkeyPatch) -> None:
+    """Rule 6: the marks and replies of a session go when it ends, but its calls are not refused."""
+    plant(patch, ActorStore, "_fetch", "if caller not in self._callers:", "if False:")
+
+
+@mutant(STATE, run=actors)
+def evicted_before_its_commit(patch: pytest.MonkeyPatch) -> None:
+    """Rule 7: an actor leaves the host's memory while its commits are under way."""
+    plant(patch, Turns, "evict", "is_busy or actor.commit > actor.slot.committed", "is_busy")
+
+
+@mutant(QUERIES, run=actors)
+def query_before_earlier_commits(patch: pytest.MonkeyPatch) -> None:
+    """Rule 8: a query is answered although the turns that it has seen are not committed."""
+    rule = "self._after_commits(actor, partial(self._confirm, actor.slot, answer))"
+    plant(patch, Turns, "finish", rule, "self._confirm(actor.slot, answer)")
+
+
+@mutant(QUERIES, run=actors)
+def query_without_a_read(patch: pytest.MonkeyPatch) -> None:
+    """Rule 8: a host answers a query without asking whether it still owns the slot."""
+    plant(patch, Turns, "finish", "partial(self._confirm, actor.slot, answer)", "answer")
+
+
+@mutant(TIMERS, run=actors)
+def cancelled_timer_runs(patch: pytest.MonkeyPatch) -> None:
+    """A timer runs although it was cancelled or replaced after it had fired."""
+    plant(patch, Turns, "advance", "turn.timer is not None and", "False and")
+
+
+@mutant(ONCE, run=actors)
+def idempotency_key_read_too_early(patch: pytest.MonkeyPatch) -> None:
+    """An idempotency key is looked up before the actor's earlier turns are committed."""
+    rule = "self._after_commits(actor, partial(self._store.fetch, *request))"
+    plant(patch, Turns, "advance", rule, "self._store.fetch(*request)")
