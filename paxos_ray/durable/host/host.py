@@ -165,7 +165,7 @@ class Host:
                 self._respond(caller)
             if now - caller.seen_at >= CALLER_IDLE_S:
                 self._drop_caller(caller)
-        self.turns.evict()
+        self.turns.tick()
         self.flush(now)
 
     # -- calls --------------------------------------------------------------------------------

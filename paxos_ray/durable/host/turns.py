@@ -38,6 +38,9 @@ from paxos_ray.machines.standard.messages import pause_ms
 MAX_STARTS: Final = 2
 """A suspicious turn is given up when it has been started this often without an outcome."""
 
+ALONE_S: Final = 1.0
+"""For at most this time no other turn starts while those that were lost with a host run again."""
+
 MAX_UNSENT_BYTES: Final = 4 * BATCH_BYTES
 """No turn begins while the outcomes that wait for a commit have this size."""
 
@@ -72,6 +75,8 @@ class Turns:
         self._bytes = 0
         self._isolated: Turn | None = None  # the one turn that runs again after a crash
         self._to_isolate: dict[Actor, None] = {}
+        self._alone_until: float | None = None
+        self._held: list[Turn] = []  # those that are ready, but wait until then
 
     def actor(self, slot: Slot, key: str) -> Actor:
         """The actor with this key, which is about to get a turn."""
@@ -105,9 +110,17 @@ class Turns:
         """A turn to run now, or None. Pass its outcome to `finish`."""
         while self.ready and self._store.unsent_bytes < MAX_UNSENT_BYTES:
             turn = self.ready.popleft()
-            if not turn.actor.slot.forgotten:
+            if self._alone_until is not None and turn is not self._isolated:
+                self._held.append(turn)
+            elif not turn.actor.slot.forgotten:
                 return turn
         return None
+
+    def tick(self) -> None:
+        """Do what depends on the time."""
+        if self._alone_until is not None and self.now >= self._alone_until:
+            self._release_held()
+        self.evict()
 
     def finish(self, turn: Turn, outcome: Outcome) -> None:
         """A turn has run."""
@@ -227,7 +240,7 @@ class Turns:
 
     def _begin_suspicious(self, turn: Turn) -> None:
         """Have the store count the start of a turn before it runs. Those that were counted before
-        run one at a time, so that one that kills its host takes no other with it again."""
+        run one at a time, and alone, so that none is blamed for what another has caused."""
         actor = turn.actor
         starts = actor.slot.starts.get(turn.name, 0)
         if starts >= MAX_STARTS:
@@ -239,7 +252,14 @@ class Turns:
             return
         if starts and self._isolated is None:
             self._isolated = turn
-        elif starts and not any(waiting.origin for waiting in actor.queue):
+            if not self._to_isolate and self._alone_until is None:
+                self._alone_until = self.now + ALONE_S
+        elif starts and any(waiting.origin for waiting in actor.queue):
+            # The isolated turn may be waiting for it. It is not alone, so its start is not noted.
+            self._begin(actor).counted = True
+            self.ready.append(turn)
+            return
+        elif starts:
             actor.waiting, self._to_isolate[actor] = True, None
             return
         self._begin(actor).counted = True
@@ -254,6 +274,12 @@ class Turns:
             del self._to_isolate[actor]
             actor.waiting = False
             self.advance(actor)
+        if self._isolated is None:
+            self._release_held()
+
+    def _release_held(self) -> None:
+        self.ready.extendleft(reversed(self._held))
+        self._alone_until, self._held = None, []
 
     # -- after a turn -------------------------------------------------------------------------
 
