@@ -218,10 +218,13 @@ class ActorHosts(MessageStore):
 
     @change(host=TEXT)
     def make_room(self, context: Context, host: str) -> None:
-        """The new host `host` finds no room on the cluster: let an outdated one leave first."""
+        """The new host `host` finds no room on the cluster: let an outdated one leave first. Until
+        a new host has joined, only one leaves: there may be no room for them at all."""
         waiting, hosts = self._hosts.get(host), self._hosts
         outdated = [id for id in hosts if hosts[id].version != self._version]
-        if waiting and not waiting.node and outdated and len(hosts) > self._wanted:
+        joined = [record.version for record in hosts.values() if record.node]
+        can_spare = len(joined) >= self._wanted or self._version in joined
+        if waiting and not waiting.node and outdated and len(hosts) > self._wanted and can_spare:
             hosts[outdated[0]] = hosts[outdated[0]]._replace(evicted=True)
             self._plan(context)
 
