@@ -215,7 +215,7 @@ class ActorStore(ActorMail):
             case "state", str(key):
                 row = self._states.get(key)
                 return row, 0 if row is None else len(row[0]) + len(row[2])
-            case "epoch", int(slot):
+            case "epoch", slot if SLOT.fits(slot):
                 return (self._slots[slot].host, self._slots[slot].epoch), 0
             case "replies", str(caller), int(slot), int(after):
                 if caller not in self._callers:
@@ -224,7 +224,7 @@ class ActorStore(ActorMail):
                 sized = ((row, sum(map(len, row[1])) + _ROW_BYTES * len(row[1])) for _, row in rows)
                 found, complete, size = _take(sized, left)
                 return (self._marks.get((caller, slot), (0,))[0], found, complete), size
-            case "mail", int(slot), int(after):
+            case "mail", slot, int(after) if SLOT.fits(slot):
                 mail = self._mail.items((slot, after + 1), (slot + 1, 0))
                 sized = (((number, *row), len(row[-1])) for (_, number), row in mail)
                 found, complete, size = _take(sized, left)
