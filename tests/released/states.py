@@ -23,11 +23,18 @@ from paxos_ray.machines.pickling.by_value import pack
 from paxos_ray.simulation.workloads.object_schedule import STATE_QUERIES
 from tests.machines.classes.test_deployed_object import Shop
 from tests.machines.conftest import ScriptedLog
+from tests.machines.standard.actors import KEY, SLOT, WALL_MS, Store
 from tests.machines.standard.test_bad_input import TWICE
 
 HERE = Path(__file__).parent
 LATER_MS = 200
 """After this time, in ms of log time, leases have ended, and timers have called their methods."""
+
+ACTOR_QUERIES = (
+    ("backlog",),
+    ("dead", 10),
+    ("fetch", [("state", KEY), ("replies", "c", SLOT, 0), ("mail", SLOT, 0), ("result", "key")]),
+)
 
 
 @paxos_ray.replicated
@@ -88,6 +95,12 @@ def keys(shop: Shop) -> None:
         shop.send(with_key(operation, key, ttl_ms, bytes(16)))
 
 
+def actors(shop: Shop) -> None:
+    """Fill a store of durable actors. Some of its timers and messages are due within `LATER_MS`."""
+    shop.log.append(encode_clock(WALL_MS, bytes(range(16))))
+    Store(shop).fill()
+
+
 def _without_path(cls: type) -> type:
     """The class, without the path of this checkout."""
     globals()["__file__"] = "states.py"  # goes with the class, as other globals do
@@ -113,17 +126,18 @@ def pass_time(replica: Replica) -> None:
 
 def answers(replica: Replica) -> list[str]:
     """What the standard objects answer."""
+    queries = {**STATE_QUERIES, "actors": ACTOR_QUERIES}
     return [
         f"{kind}.{method}: {replica.query(kind, method, tuple(given))!r}"
         for kind, present in replica.objects().items()
-        for method, *given in STATE_QUERIES.get(present, ())
+        for method, *given in queries.get(present, ())
     ]
 
 
 def main() -> None:
     """Write the file."""
     written = {}
-    for fill in (standard, timers, clock, keys):
+    for fill in (standard, timers, clock, keys, actors):
         shop = Shop(ScriptedLog())
         shop.log.append(encode_raise(LEVEL, ()))
         fill(shop)

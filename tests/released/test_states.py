@@ -11,7 +11,7 @@ from paxos_ray.machines import LEVEL
 from paxos_ray.machines.classes.deployed_class import PYTHON
 from tests.released.states import HERE, answers, pass_time, read
 
-FILES = sorted(HERE.glob("state-*.json"))
+FILES = sorted(HERE.glob("state-*.json"), key=lambda path: int(path.stem.removeprefix("state-")))
 STATES = {
     f"{path.stem}-{name}": stored
     for path in FILES

@@ -97,6 +97,9 @@ def test_an_object_of_another_kind_is_not_touched(shop: Shop, kind: str) -> None
     shop.log.append(encode_raise(LEVEL, ()))
     if kind == "object":
         shop.deploy(Inventory)
+    elif kind == "actors":
+        deployment = {"class": "Cart", "methods": {}, "max_waiting": 1}
+        shop.send(("x", "actors.deploy", ("h", 0, deployment, 1)))
     else:
         shop.send(("", "create", ("x", kind)))
     before = shop.replica.digests()["x"]
