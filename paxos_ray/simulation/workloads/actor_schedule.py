@@ -62,6 +62,9 @@ RATES: Final = {
 }
 """The highest probability of each event, wherever it can happen. A schedule has half of them."""
 
+FAULTS: Final = ("kill", "freeze", "give up", "clock jump", "scale", "new version", "end session")
+"""The faults that happen at chosen times."""
+
 _KEYS: Final = keys_in_few_slots(3, 2)
 
 
@@ -125,8 +128,7 @@ class ActorSchedule:
             for kind in random.choices(kinds, weights, k=random.randint(1, 3)):
                 caller.after(at_ms, caller.make, kind, random.choice(self._keys))
                 at_ms += random.choice((0, 0, 3))
-        faults = ["kill", "freeze", "give up", "clock jump", "scale", "new version", "end session"]
-        for fault in random.choices(random.sample(faults, 3), k=random.randint(0, 4)):
+        for fault in random.choices(random.sample(FAULTS, 3), k=random.randint(0, 4)):
             clock.at(random.randrange(50, FAULTS_MS), self._inject, fault)
         if random.random() < 0.1:
             clock.at(random.randrange(50, FAULTS_MS), self._inject, "snapshot")

@@ -104,6 +104,26 @@ def test_a_failure_is_reported_with_its_seed(
     assert "2 failed" in ran.out
 
 
+def test_a_failure_of_durable_actors_is_not_shrunk(
+    program: Callable[..., Any], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    MUTANTS["reply_before_its_commit"].plant(monkeypatch)
+    ran = program("swarm", "--workload", "actors", "--jobs", "1", "--most", "1")
+    assert ran.code == 1
+    assert "--workload actors --trace" in ran.out
+    assert "--record" not in ran.out
+    assert "scenario" not in ran.out
+
+
+@pytest.mark.parametrize("option", ["--scenarios", "--record"])
+def test_options_for_citizens_are_refused_with_durable_actors(
+    program: Callable[..., Any], tmp_path: Path, option: str
+) -> None:
+    ran = program("swarm", "--workload", "actors", option, tmp_path)
+    assert ran.code == 2
+    assert "has no citizens" in ran.err
+
+
 def test_json_has_the_same_results(
     program: Callable[..., Any], monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
