@@ -39,6 +39,16 @@ def procession(json: Json = None, trials: int = 7) -> None:
 
 
 @app.command()
+def actors(json: Json = None, trials: int = 5, kills: int = 5, many: int = 1_000_000) -> None:
+    """Durable actors, compared with a plain actor: calls, messages, `--many` of them, and pauses
+    when their hosts change."""
+    from benchmarks.actors import measure
+
+    console = Console(file=sys.stdout)  # still prints while the output of Ray is hidden
+    _finish(measure(console, trials, kills, many), console, json)
+
+
+@app.command()
 def archive(json: Json = None, seconds: float = 30.0, per_s: int = 1000, trials: int = 3) -> None:
     """How far the archive is behind while clients write, and what it costs them.
 

@@ -12,7 +12,7 @@ import contextlib
 import logging
 import time
 from collections import defaultdict
-from functools import cached_property
+from functools import cached_property, partial
 from typing import Any
 
 import ray
@@ -50,7 +50,7 @@ read for the second. An island without durable actors is not polled."""
 PING_S = 0.5
 PROBE_TIMEOUT_S = 1.5
 """A host is pinged at this interval. If it is late by as much, its process is probed, and it is
-given up unless that answers within this time. A method cannot block the probe."""
+given up if that does not answer within this time, twice. A method cannot block the probe."""
 
 NO_ROOM_S = 15.0
 """If Ray has not started a new host by then, an outdated one is stopped to make room."""
@@ -195,7 +195,7 @@ class HostSupervisor:
             enable_task_events=False,
         )
         arguments = router.island, router.republic, settings, router.credentials, name, id
-        return await asyncio.to_thread(configured.remote, *arguments)
+        return await asyncio.to_thread(lambda: configured.remote(*arguments))
 
     def _kill(self, id: str) -> None:
         with contextlib.suppress(RayError, OSError, RuntimeError, ValueError):  # it ends by itself
@@ -222,4 +222,5 @@ async def _lives(peer: HostPeer, introduction: HostIntroduction) -> bool:
     if introduction.ray_address is None:
         await asyncio.sleep(PING_S)
         return True
-    return await process_answers(introduction.ray_address, PROBE_TIMEOUT_S)
+    probe = partial(process_answers, introduction.ray_address, PROBE_TIMEOUT_S)
+    return await probe() or await probe()  # this process may have been the slow one

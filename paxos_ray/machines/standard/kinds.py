@@ -26,13 +26,15 @@ STANDARD: tuple[type[Standard], ...] = (
 )
 """The kinds whose methods are declared in tables (see `Standard`), and are called by users."""
 
+_DECLARED: tuple[type[Standard], ...] = (*STANDARD, ActorStore)
+
 KINDS: dict[str, Callable[[], Machine]] = {
     "counter": Counter,
-    **{machine.kind: machine for machine in (*STANDARD, ActorStore)},
+    **{machine.kind: machine for machine in _DECLARED},
 }
 """All kinds, by name."""
 
-_LEVEL_BY_KIND = {machine.kind: machine.since for machine in (*STANDARD, ActorStore)}
+_LEVEL_BY_KIND = {machine.kind: machine.since for machine in _DECLARED}
 
 
 def new(kind: str, level: int = LEVEL) -> Machine:

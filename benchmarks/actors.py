@@ -1,0 +1,245 @@
+"""Durable actors, each figure beside that of a plain Ray actor or of the other case in one run."""
+
+from __future__ import annotations
+
+import os
+import pickle
+import signal
+import threading
+import time
+from collections import defaultdict
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager
+from functools import partial
+from itertools import count, cycle
+from pathlib import Path
+from statistics import median
+from tempfile import TemporaryDirectory
+from typing import Any
+
+import ray
+from rich.console import Console
+
+import paxos_ray
+from benchmarks.bare_chain import Plain
+from benchmarks.counters import CITIZENS, local_ray, p50_ms, rate
+from benchmarks.report import Report
+from paxos_ray.machines.standard.actor_keys import SLOTS, encode_key, slot_of
+
+PIPELINED = 20_000
+PLAIN_PIPELINED = 1_500
+HOPS = 200
+COMPUTE_S = 0.005
+FEW = 10_000
+"""The number of actors with which the large group is compared."""
+
+HOT = 250
+"""The number of actors that are called in turn, and so stay in memory."""
+
+
+def tally_class(version: int) -> type:
+    """The class of the actors. Each version has other code."""
+
+    class Tally:
+        def __init__(self) -> None:
+            self.total = 0
+
+        def increment(self, by: int) -> int:
+            self.total += by
+            return self.total
+
+        def hop(self, left: int) -> None:
+            context = paxos_ray.context()
+            if left:
+                context.actors[left % 50].hop.send(left - 1)
+            else:
+                context.island.queue("arrived").offer.send(None)
+
+        def compute(self, seconds: float) -> None:
+            until = time.thread_time() + seconds
+            while time.thread_time() < until:
+                pass
+
+        def version(self) -> int:
+            return version
+
+    return Tally
+
+
+def measure(console: Console, trials: int, kills: int, many: int) -> Report:
+    """Measure on a new local Ray."""
+    report = Report()
+    with local_ray(), TemporaryDirectory(dir=".") as directory:
+        remote: Any = ray.remote(num_cpus=0)
+        plain = remote(Plain).remote()
+        with _island("stored", storage=Path(directory).resolve()) as island:
+            console.print("on a stored island")
+            actor = island.actors("tallies", tally_class(0))[0]
+            calls = {"stored_call": lambda: p50_ms(lambda: actor.increment(1))}
+            _compare(report, trials, lambda: _plain_ms(plain), "over_plain", calls)
+        with _island("actors") as island:
+            actors = island.actors("tallies", tally_class(0))
+            console.print("calls and messages")
+            _calls(report, trials, island, actors, plain)
+            console.print("killing, scaling and replacing hosts")
+            report.figures["actors.host_killed_ms"] = [_failover_ms(actors) for _ in range(kills)]
+            _changes(report, trials, island, actors)
+            console.print(f"{many:,} actors")
+            _sizes(report, trials, island, many)
+    return report
+
+
+@contextmanager
+def _island(name: str, **options: Any) -> Iterator[paxos_ray.Island]:
+    island = paxos_ray.launch(name, CITIZENS, progress=False, **options)
+    try:
+        yield island
+    finally:
+        island.shutdown()
+
+
+def _compare(
+    report: Report,
+    trials: int,
+    baseline: Callable[[], float],
+    suffix: str,
+    cases: dict[str, Callable[[], float]],
+) -> None:
+    """Measure each case between two measurements of the baseline. The first trial is not
+    counted."""
+    ratios, values = defaultdict(list), defaultdict(list)
+    before = baseline()
+    for _ in range(trials + 1):
+        measured = {name: case() for name, case in cases.items()}
+        after = baseline()
+        for name, value in measured.items():
+            ratios[name].append(2 * value / (before + after))
+            values[name].append(value)
+            values[f"{name}.baseline"].append((before + after) / 2)
+        before = after
+    report.figures.update({f"actors.{name}_{suffix}": each[1:] for name, each in ratios.items()})
+    report.details.update({f"actors.{name}": median(each[1:]) for name, each in values.items()})
+
+
+def _plain_ms(plain: Any) -> float:
+    return p50_ms(lambda: ray.get(plain.increment.remote(1)))
+
+
+def _pipeline(methods: Iterable[Any], argument: object = 1) -> None:
+    for response in [method.remote(argument) for method in methods]:
+        response.result()
+
+
+def _calls(report: Report, trials: int, island: paxos_ray.Island, actors: Any, plain: Any) -> None:
+    def hop_ms() -> float:
+        began = time.perf_counter()
+        actors[0].hop.send(HOPS)
+        with island.queue("arrived").taking():
+            return 1e3 * (time.perf_counter() - began) / HOPS
+
+    def per_s(keys: int) -> float:
+        return rate(lambda n: _pipeline(actors[i % keys].increment for i in range(n)), PIPELINED)
+
+    def plain_per_s() -> float:
+        return rate(
+            lambda n: ray.get([plain.increment.remote(1) for _ in range(n)]), PLAIN_PIPELINED
+        )
+
+    latencies = {"call": lambda: p50_ms(lambda: actors[0].increment(1)), "message": hop_ms}
+    _compare(report, trials, lambda: _plain_ms(plain), "over_plain", latencies)
+    rates = {"many_pipelined": lambda: per_s(1_000), "one_pipelined": lambda: per_s(1)}
+    _compare(report, trials, plain_per_s, "over_plain", rates)
+
+    def computing_per_s(group: Any) -> float:
+        return rate(lambda n: _pipeline((group[i].compute for i in range(n)), COMPUTE_S), 256)
+
+    alone = island.actors("alone", tally_class(0), hosts=1)
+    two = {"two_hosts": lambda: computing_per_s(actors)}
+    _compare(report, trials, lambda: computing_per_s(alone), "over_one", two)
+    island.retire("alone")
+
+
+def _keys_of_all_slots() -> list[int]:
+    keys: dict[int, int] = {}
+    for key in count():
+        keys.setdefault(slot_of(encode_key(key)), key)
+        if len(keys) == SLOTS:
+            break
+    return list(keys.values())
+
+
+def _failover_ms(actors: Any) -> float:
+    """Kill one of two hosts. Returns when an actor of each slot has answered."""
+    actors.scale(2)
+    methods = [actors[key].increment for key in _keys_of_all_slots()]
+    for _ in range(3):
+        _pipeline(methods)
+        time.sleep(0.3)
+    os.kill(
+        actors.status().hosts[0].pid, signal.SIGKILL
+    )  # a worker of the Ray that was started here
+    killed = time.perf_counter()
+    _pipeline(methods)
+    return 1e3 * (time.perf_counter() - killed)
+
+
+def _changes(report: Report, trials: int, island: paxos_ray.Island, actors: Any) -> None:
+    scaling, replacing = [], []
+    for trial in range(trials):
+        actors.scale(2)
+        scaling.append(_longest_wait_ms(actors, lambda: actors.scale(4)))
+        actors.scale(2)
+        new_code = tally_class(trial + 1)
+        replacing.append(_longest_wait_ms(actors, partial(island.actors, "tallies", new_code)))
+    report.figures["actors.scaling_wait_ms"] = scaling
+    report.figures["actors.new_code_wait_ms"] = replacing
+
+
+def _longest_wait_ms(actors: Any, change: Callable[[], object]) -> float:
+    """The longest time that calls to an actor of each slot take together, during a change."""
+    methods, longest_s = [actors[key].increment for key in _keys_of_all_slots()], 0.0
+    _pipeline(methods)
+    changing = threading.Thread(target=change)
+    changing.start()
+    while changing.is_alive():
+        began = time.perf_counter()
+        _pipeline(methods)
+        longest_s = max(longest_s, time.perf_counter() - began)
+        time.sleep(0.02)
+    return 1e3 * longest_s
+
+
+def _sizes(report: Report, trials: int, island: paxos_ray.Island, many: int) -> None:
+    """Compare calls in a large and a small group, of actors that are in memory and that are not."""
+    island.retire("tallies")
+    groups = {
+        size: island.actors(f"{size} tallies", tally_class(0), cache_bytes=4 << 20)
+        for size in (FEW, many)
+    }
+
+    def fill(size: int, keys: range) -> None:
+        for first in keys[::PIPELINED]:
+            last = min(first + PIPELINED, keys.stop)
+            _pipeline(groups[size][key].increment for key in range(first, last))
+
+    fill(FEW, range(FEW))
+    fill(many, range(many // 5))  # this also fills the buffers of the citizens
+    before = _citizen_bytes(island)
+    fill(many, range(many // 5, many))
+    grown = (_citizen_bytes(island) - before) / (many - many // 5)
+    state_bytes = len(pickle.dumps({"total": 1}, 5))
+    report.figures["actors.idle_bytes"] = grown - state_bytes
+
+    def call_ms(size: int, keys: Iterator[int]) -> Callable[[], float]:
+        return lambda: p50_ms(lambda: groups[size][next(keys) * 7_919 % size].increment(1))
+
+    for name, keys in (("hot", lambda: cycle(range(HOT))), ("cold", lambda: count(HOT))):
+        large = {f"{name}_call_among_many": call_ms(many, keys())}
+        _compare(report, trials, call_ms(FEW, keys()), "over_few", large)
+
+
+def _citizen_bytes(island: paxos_ray.Island) -> float:
+    """The median resident memory of the citizens."""
+    pids = [citizen.pid for citizen in island.status().citizens]
+    pages = [int(Path(f"/proc/{pid}/statm").read_text().split()[1]) for pid in pids]
+    return median(pages) * os.sysconf("SC_PAGE_SIZE")
