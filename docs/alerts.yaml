@@ -61,3 +61,33 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "Island {{ $labels.island }}: a method is not deterministic, so acknowledged data can be lost. `paxos-ray status` names the object: correct its class, and upgrade it."
+      - alert: ActorsWithoutHost
+        expr: ray_paxos_ray_actor_slots_without_host > 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "Island {{ $labels.island }}: actors of {{ $labels.group }} have no host, so their calls wait. `paxos-ray status` says why."
+      - alert: HostsMissing
+        expr: ray_paxos_ray_actor_hosts_missing > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "Island {{ $labels.island }}: {{ $value }} hosts of {{ $labels.group }} do not start. See `paxos-ray status`, and check the cluster's free resources."
+      - alert: MigrationFailed
+        expr: ray_paxos_ray_actor_migrations_failed > 0
+        for: 10s
+        labels: { severity: critical }
+        annotations:
+          summary: "Island {{ $labels.island }}: a migration of {{ $labels.group }} has failed, so some actors cannot be called. `paxos-ray status` has the error: deploy a corrected function."
+      - alert: DeadMessages
+        expr: ray_paxos_ray_messages_dead > 0
+        for: 10s
+        labels: { severity: warning }
+        annotations:
+          summary: "Island {{ $labels.island }}: {{ $value }} messages to {{ $labels.group }} are dead. `paxos-ray messages dead` has their errors: revive or drop them."
+      - alert: MessagesNearLimit
+        expr: ray_paxos_ray_messages_fill_ratio >= 0.5
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "Island {{ $labels.island }}: the messages to {{ $labels.group }} take half of their limit or more, at which sending fails."

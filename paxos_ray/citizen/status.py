@@ -12,6 +12,7 @@ from paxos_ray.citizen.persistence import Persistence
 from paxos_ray.citizen.state import CitizenState
 from paxos_ray.citizen.watchdog import POLL_INTERVAL_S, Watchdog
 from paxos_ray.machines import LEVEL
+from paxos_ray.machines.operations import REGISTRY
 from paxos_ray.machines.values.digest import digest
 from paxos_ray.serving.queries import ReplicaQueries
 from paxos_ray.wire.reports import CitizenReport, Introduction
@@ -108,4 +109,8 @@ class StatusReporter:
             stuck_object=stuck_object,
             stuck_method=stuck_method,
             stuck_s=stuck_s,
+            stores={
+                REGISTRY: applied_log.replica.query(REGISTRY, "messages.backlog"),
+                **applied_log.replica.query(REGISTRY, "actors"),
+            },
         )

@@ -1,10 +1,14 @@
-"""The status of a group of durable actors."""
+"""The status of a group of durable actors, and the alarms about actors and messages."""
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+import shlex
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any
+
+from paxos_ray.machines.standard.actor_keys import SLOTS
+from paxos_ray.machines.standard.messages import MAX_WAITING_BYTES
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,6 +51,16 @@ class ActorsStatus:
     error: str | None
     failed_migrations: tuple[str, ...]
 
+    @property
+    def running_hosts(self) -> int:
+        """The number of hosts that have started."""
+        return sum(host.pid is not None for host in self.hosts)
+
+    @property
+    def slots_without_host(self) -> int:
+        """The number of slots that no host owns. Calls of their actors wait."""
+        return SLOTS - sum(host.slots for host in self.hosts)
+
 
 def status_of(name: str, summary: Mapping[str, Any]) -> ActorsStatus:
     """The status, from the `summary` of a store."""
@@ -63,6 +77,54 @@ def status_of(name: str, summary: Mapping[str, Any]) -> ActorsStatus:
         failed_migrations=tuple(summary["failed migrations"].values()),
         **{field: summary[field] for field in _AS_THEY_ARE},
     )
+
+
+def fill_of(backlog: Mapping[str, Any]) -> float:
+    """The share of its limit that a store's messages take, by their number or by their bytes."""
+    by_number = (backlog["waiting"] + backlog["dead"]) / backlog["max_waiting"]
+    return float(max(by_number, backlog["bytes"] / MAX_WAITING_BYTES))
+
+
+def alarms_of(island: str, name: str, summary: Mapping[str, Any], share: float) -> Iterator[str]:
+    """A line for each problem of the actors called `name`; if that is empty, of the messages to
+    objects. Messages cause one from this `share` of their limit on."""
+    whose = f"the actors {name!r}" if name else "objects"
+    if name:
+        yield from _host_alarms(whose, summary, status_of(name, summary))
+    if dead := summary["dead"]:
+        command = shlex.join(["messages", "dead", island, *(["--actors", name] if name else [])])
+        yield (
+            f"{dead:,} {'message' if dead == 1 else 'messages'} to {whose} "
+            f"{'is' if dead == 1 else 'are'} dead: see why with `paxos-ray {command}`, then revive "
+            "or drop each"
+        )
+    if fill_of(summary) >= share:
+        remedy = "add hosts, or raise max_waiting" if name else "correct the methods that fail"
+        yield (
+            f"{whose} have {summary['waiting'] + dead:,} messages with {summary['bytes']:,} bytes. "
+            f"At {summary['max_waiting']:,} or {MAX_WAITING_BYTES >> 20} MiB, sending raises "
+            f"TooManyMessages: send fewer, drop dead ones, {remedy}"
+        )
+
+
+def _host_alarms(whose: str, summary: Mapping[str, Any], status: ActorsStatus) -> Iterator[str]:
+    if status.error is not None:
+        kept = "" if summary["error"][0] == status.version else " The earlier code goes on."
+        yield (
+            f"a host of {whose} cannot start: {status.error}.{kept} Correct the class or its "
+            "ray_options, and deploy it again"
+        )
+    if status.slots_without_host:
+        yield (
+            f"{status.slots_without_host} of the {SLOTS} slots of {whose} have no host, so their "
+            "calls and messages wait. If this lasts, check that the cluster has free resources for "
+            "the hosts' ray_options"
+        )
+    for error in status.failed_migrations:
+        yield (
+            f"a migration of {whose} has failed: {error}. The actors concerned keep their states, "
+            "but cannot be called: deploy a corrected function of the same name"
+        )
 
 
 _AS_THEY_ARE = ("version", "actors", "settled", "waiting", "dead", "max_waiting", "timers")

@@ -8,6 +8,8 @@ from pathlib import Path
 
 from paxos_ray.core.government import Government
 from paxos_ray.core.position import Position
+from paxos_ray.durable.status import ActorsStatus, alarms_of, status_of
+from paxos_ray.machines.operations import REGISTRY
 from paxos_ray.released_names import keep_names
 from paxos_ray.wire.reports import CitizenReport, Divergence, IslandReport, confirmed_progress
 from paxos_ray.wire.settings import Autoscale, Limits
@@ -150,7 +152,8 @@ class IslandStatus:
     - `underway`: which citizens are being added or removed, and what each waits for.
     - `limits`: the memory limits.
     - `alarms`: a line for each problem: a method that does not return, replicas that disagree, a
-      memory limit that is nearly reached, an archive that is behind.
+      memory limit that is nearly reached, an archive that is behind, dead messages, durable actors
+      without a host, a failed migration.
     - `divergences`: differences between the states of citizens that audits have found recently, the
       oldest first.
     - `autoscale`: the rules by which `population` follows the rate of reads; None if it does not.
@@ -158,6 +161,8 @@ class IslandStatus:
     - `storage`: the directory in which the island is stored, as `launch` was given it; None if it
       is not stored.
     - `archive`: the state of the archive; None if there is none.
+    - `actors`: each group of durable actors, by name, as the citizen with the latest state has it.
+    - `waiting_messages`, `dead_messages`: the numbers of messages to objects.
     """
 
     name: str
@@ -177,6 +182,9 @@ class IslandStatus:
     reads_per_s: float | None = None
     storage: str | None = None
     archive: ArchiveStatus | None = None
+    actors: tuple[ActorsStatus, ...] = ()
+    waiting_messages: int = 0
+    dead_messages: int = 0
 
     @property
     def leader(self) -> CitizenStatus | None:
@@ -223,6 +231,8 @@ def status_from_report(name: str, report: IslandReport) -> IslandStatus:
     )
     limits, directory = progress.settings.limits, progress.settings.storage
     archive = _archive(progress.settings.archive, citizens)
+    stores = report.stores
+    backlog = stores.get(REGISTRY, {})
     return IslandStatus(
         name=name,
         republic=progress.republic,
@@ -239,6 +249,7 @@ def status_from_report(name: str, report: IslandReport) -> IslandStatus:
             *_divergence_alarms(report.divergences),
             *_memory_alarms(citizens, coordinator, limits),
             *_archive_alarms(archive),
+            *(line for store in stores.items() for line in alarms_of(name, *store, limits.alarm)),
         ),
         nodes=_nodes(report, citizens),
         divergences=report.divergences,
@@ -246,6 +257,9 @@ def status_from_report(name: str, report: IslandReport) -> IslandStatus:
         reads_per_s=report.reads_per_s,
         storage=None if directory is None else str(Path(directory).parent),
         archive=archive,
+        actors=tuple(status_of(group, stores[group]) for group in stores if group != REGISTRY),
+        waiting_messages=backlog.get("waiting", 0),
+        dead_messages=backlog.get("dead", 0),
     )
 
 
@@ -338,6 +352,7 @@ def _citizen(government: Government, id: str, report: CitizenReport | None) -> C
         node_id = government.citizens[id].properties.get("node")
         return CitizenStatus(id, own_seat, acclimated, alive=False, node_id=node_id)
     fields = {_STATUS_NAMES.get(name, name): value for name, value in report._asdict().items()}
+    del fields["stores"]
     return CitizenStatus(seat=own_seat, acclimated=acclimated, alive=True, **fields)
 
 

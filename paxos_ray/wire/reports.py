@@ -132,7 +132,10 @@ class DeputyReport(NamedTuple):
 
 class CitizenReport(NamedTuple):
     """A citizen's part of `Island.status`. `CitizenStatus` explains the fields; `node`, `entries`
-    and `heft` are its `node_id`, `log_entries` and `log_heft`."""
+    and `heft` are its `node_id`, `log_entries` and `log_heft`.
+
+    `stores` has the `summary` of each group of durable actors by its name, and the `backlog` of the
+    messages to objects under an empty name. These are plain values, which any release can read."""
 
     id: str
     pid: int
@@ -165,6 +168,7 @@ class CitizenReport(NamedTuple):
     stuck_object: str | None = None
     stuck_method: str | None = None
     stuck_s: float | None = None
+    stores: dict[str, dict[str, Any]] | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -202,6 +206,12 @@ class IslandReport:
     nodes: tuple[Node, ...]
     divergences: tuple[Divergence, ...] = ()
     reads_per_s: float | None = None  # reads answered by the citizens directly, if measured
+
+    @property
+    def stores(self) -> dict[str, dict[str, Any]]:
+        """The `stores` of the citizen that has applied the most."""
+        known = {report.applied: report.stores for report in self.citizen_reports if report.stores}
+        return known[max(known)] if known else {}
 
 
 class Digests(NamedTuple):

@@ -11,11 +11,12 @@ import logging
 import os
 from collections.abc import Awaitable, Callable, Iterable, Iterator
 from math import ceil
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from ray.util.metrics import Gauge
 
 from paxos_ray.coordinator.relaying.router import Router
+from paxos_ray.durable.status import fill_of, status_of
 from paxos_ray.wire import messages
 from paxos_ray.wire.reports import Divergence, IslandReport
 
@@ -29,6 +30,9 @@ REPORT_TIMEOUT_S = 2.0
 """How long to wait for the report of a citizen."""
 
 PREFIX = "paxos_ray_"
+
+OBJECTS = "(objects)"
+"""The tag `group` of the messages to objects."""
 
 
 class Metric(NamedTuple):
@@ -61,6 +65,19 @@ METRICS = {
     "method_stuck_seconds": Metric((), "for how long a method has not returned; 0 below 5 s"),
     "divergences_total": Metric((), "differences between replicas that comparisons have found"),
     "archive_lag_seconds": Metric((), "how far the archive is behind"),
+    "actors": Metric(("group",), "durable actors that exist"),
+    "actor_hosts": Metric(("group",), "hosts that have started"),
+    "actor_hosts_missing": Metric(("group",), "hosts that are wanted, but have not started"),
+    "actor_slots_without_host": Metric(
+        ("group",), "parts of the keys, of 128, whose calls wait for a host"
+    ),
+    "actor_migrations_failed": Metric(
+        ("group",), "migrations that have failed, and are not corrected"
+    ),
+    "actor_timers": Metric(("group",), "timers and delayed messages"),
+    "messages_waiting": Metric(("group",), "messages that are delayed, or wait for an attempt"),
+    "messages_dead": Metric(("group",), "messages whose last attempt has failed"),
+    "messages_fill_ratio": Metric(("group",), "share of their limit that the messages take"),
 }
 """All metrics by name, without `PREFIX`."""
 
@@ -176,3 +193,21 @@ def samples(report: IslandReport, router: Router, totals: Totals) -> Iterator[Sa
             yield "storage_writes_total", (id,), citizen.storage_writes or 0
         if citizen.archive_lag_s is not None:
             yield "archive_lag_seconds", (), citizen.archive_lag_s
+    for name, summary in report.stores.items():
+        yield from _store_samples(name, summary)
+
+
+def _store_samples(name: str, summary: dict[str, Any]) -> Iterator[Sample]:
+    """The samples of the actors called `name`; if that is empty, of the messages to objects."""
+    tags = (name or OBJECTS,)
+    yield "messages_waiting", tags, summary["waiting"]
+    yield "messages_dead", tags, summary["dead"]
+    yield "messages_fill_ratio", tags, fill_of(summary)
+    if name:
+        group = status_of(name, summary)
+        yield "actors", tags, group.actors
+        yield "actor_hosts", tags, group.running_hosts
+        yield "actor_hosts_missing", tags, max(0, group.wanted_hosts - group.running_hosts)
+        yield "actor_slots_without_host", tags, group.slots_without_host
+        yield "actor_migrations_failed", tags, len(group.failed_migrations)
+        yield "actor_timers", tags, group.timers

@@ -1,5 +1,5 @@
 # For `promtool test rules`: each alert fires at Prometheus's default intervals of one minute.
-rule_files: [../../docs/alerts.yaml]
+rule_files: [../../../docs/alerts.yaml]
 evaluation_interval: 1m
 tests:
   - name: two of three voters are missing
@@ -122,3 +122,48 @@ tests:
       - expr: count(ALERTS{alertname="ReplicasDisagree", alertstate="firing"})
         eval_time: 70m
         exp_samples: []
+
+  - name: slots have no host
+    interval: 1m
+    input_series:
+      - { series: 'ray_paxos_ray_actor_slots_without_host{island="shop", group="carts"}', values: 0 128 128 }
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="ActorsWithoutHost", alertstate="firing"})
+        eval_time: 2m
+        exp_samples: [{ value: 1 }]
+
+  - name: a host does not start
+    interval: 1m
+    input_series:
+      - { series: 'ray_paxos_ray_actor_hosts_missing{island="shop", group="carts"}', values: 0 1x6 }
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="HostsMissing", alertstate="firing"})
+        eval_time: 6m
+        exp_samples: [{ value: 1 }]
+
+  - name: a migration fails
+    interval: 1m
+    input_series:
+      - { series: 'ray_paxos_ray_actor_migrations_failed{island="shop", group="carts"}', values: 0 1 1 }
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="MigrationFailed", alertstate="firing"})
+        eval_time: 2m
+        exp_samples: [{ value: 1 }]
+
+  - name: messages die
+    interval: 1m
+    input_series:
+      - { series: 'ray_paxos_ray_messages_dead{island="shop", group="carts"}', values: 0 3 3 }
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="DeadMessages", alertstate="firing"})
+        eval_time: 2m
+        exp_samples: [{ value: 1 }]
+
+  - name: messages pile up
+    interval: 1m
+    input_series:
+      - { series: 'ray_paxos_ray_messages_fill_ratio{island="shop", group="carts"}', values: 0.1 0.6 0.6 }
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="MessagesNearLimit", alertstate="firing"})
+        eval_time: 2m
+        exp_samples: [{ value: 1 }]
