@@ -32,6 +32,10 @@ if TYPE_CHECKING:  # the names that `_WHERE` lists, for type checkers
     from paxos_ray.durable.actors import Actors as Actors
     from paxos_ray.durable.context import ActorContext as ActorContext
     from paxos_ray.durable.handles import ActorHandle as ActorHandle
+    from paxos_ray.durable.inspection import ActorInspection as ActorInspection
+    from paxos_ray.durable.inspection import ActorTimer as ActorTimer
+    from paxos_ray.durable.inspection import StoredObject as StoredObject
+    from paxos_ray.durable.inspection import WaitingMessage as WaitingMessage
     from paxos_ray.durable.status import ActorsStatus as ActorsStatus
     from paxos_ray.durable.status import HostStatus as HostStatus
     from paxos_ray.durable.transient import transient as transient
@@ -175,6 +179,7 @@ _WHERE = {
     "durable.actors": "Actors",
     "durable.context": "ActorContext",
     "durable.handles": "ActorHandle",
+    "durable.inspection": "ActorInspection ActorTimer StoredObject WaitingMessage",
     "durable.status": "ActorsStatus HostStatus",
     "durable.transient": "transient",
     "handles.messages": "DeadMessage Messages",

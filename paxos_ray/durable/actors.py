@@ -9,6 +9,7 @@ from typing import Any, Generic, TypeVar
 from paxos_ray.client.client import Client
 from paxos_ray.client.progress import display
 from paxos_ray.durable.handles import ActorHandle, ActorMethod
+from paxos_ray.durable.inspection import ActorInspection, inspection_of
 from paxos_ray.durable.protocol import DELETE
 from paxos_ray.durable.status import ActorsStatus, status_of
 from paxos_ray.handles.messages import Messages
@@ -89,6 +90,14 @@ class Actors(Messages, Generic[T]):
         """Delete an actor and its timers, after the calls that it has already. None of its code
         runs. Another call or message creates a new one."""
         ActorMethod(self._client, self.name, encode_key(key), DELETE).remote().result(timeout_s)
+
+    def inspect(self, key: ActorKey) -> ActorInspection | None:
+        """The stored attributes, timers and waiting messages of an actor; None if it has none. This
+        does not create the actor, needs neither its class nor a host, and runs none of its code."""
+        found = self._read("inspect", encode_key(key))
+        if found["state"] is None and not found["timers"] and not found["messages"]:
+            return None
+        return inspection_of(key, found, self._read("deployment", ["class", "layouts"]))
 
     def status(self) -> ActorsStatus:
         """The numbers of actors and messages, and the hosts."""

@@ -15,7 +15,7 @@ from paxos_ray.machines.operations import Operation
 from paxos_ray.machines.paging.paged_map import Pages
 from paxos_ray.machines.standard.actor_hosts import ActorHosts
 from paxos_ray.machines.standard.actor_keys import slot_of
-from paxos_ray.machines.standard.base import MAX_ENDED_PER_ENTRY, natural
+from paxos_ray.machines.standard.base import MAX_ENDED_PER_ENTRY, first, natural
 from paxos_ray.machines.standard.method_spec import change
 from paxos_ray.machines.standard.schedule import Schedule
 from paxos_ray.machines.values.argument_kinds import BYTES, DELAY, NATURAL, TEXT
@@ -173,12 +173,13 @@ class ActorMail(ActorHosts):
             timers.set((key, id), due, every if every > 0 else None, *call)
 
     def _timers_of(self, key: str, limit: int) -> list[tuple[str, str, bool, int, int | None]]:
-        """`(name, method, at a wall time, due, every)` of an actor's first timers."""
-        bounds: Any = (key, 1), (key + "\0",)
+        """`(name, method, at a wall time, due, every)` of an actor's first timers and delayed
+        messages."""
+        bounds: Any = (key,), (key + "\0",)
         found = [
             (row[3], row[4], timers is self._wall_timers, row[1], row[2])
             for timers in (self._timers, self._wall_timers)
-            for _, row in timers.rows(*bounds)
+            for _, row in first(timers.rows(*bounds), limit)
         ]
         return found[:limit]
 

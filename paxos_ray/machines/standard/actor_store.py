@@ -257,7 +257,8 @@ class ActorStore(ActorMail):
     @query(key=TEXT)
     def inspect(self, key: str) -> dict[str, Any]:
         """An actor's `state` and its `version`, or None; its `host`; its first `timers`; and
-        `(method, attempts, payload)` of its first `messages`."""
+        `(method, attempts, payload)` of its first `messages`. `clock` is the wall time minus the
+        log time, or None."""
         state, version, _ = self._states.get(key, (None, None, None))
         slot = slot_of(key)
         mail = (row for _, row in self._mail.items((slot, 0), (slot + 1, 0)) if row[0] == key)
@@ -267,6 +268,7 @@ class ActorStore(ActorMail):
             "version": version,
             "host": self._slots[slot].host,
             "timers": self._timers_of(key, _LISTED),
+            "clock": None if self.island.clock is None else self.island.clock[0],
             "messages": _take(sized, LOAD_BYTES)[0],
         }
 

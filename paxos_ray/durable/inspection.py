@@ -1,0 +1,225 @@
+"""Reads what the island stores of one durable actor, without loading or running any user's code."""
+
+from __future__ import annotations
+
+import pickle
+from collections.abc import Iterable, Mapping
+from contextlib import suppress
+from dataclasses import dataclass
+from datetime import UTC, datetime, timedelta
+from io import BytesIO
+from reprlib import recursive_repr
+from typing import Any, ClassVar, Self
+from zoneinfo import ZoneInfo
+
+from paxos_ray.machines.pickling.by_value import Key
+from paxos_ray.machines.pickling.layouts import Layout
+from paxos_ray.machines.standard.actor_keys import ActorKey, decode_key
+
+_LOADED = {
+    "builtins": "bool bytearray bytes complex dict float frozenset int list range set str tuple",
+    "collections": "Counter OrderedDict defaultdict deque",
+    "datetime": "date datetime time timedelta timezone",
+    "decimal": "Decimal",
+    "fractions": "Fraction",
+    "uuid": "UUID",
+    "zoneinfo": "ZoneInfo",
+    "numpy": "_frombuffer _reconstruct dtype ndarray scalar",
+}
+"""The names that are really loaded, by their package."""
+
+
+class StoredObject:
+    """Stands for an instance in a stored state whose class was not loaded, and prints like
+    `Line(article='rope', count=2)`."""
+
+    class_name: str
+    fields: dict[str, Any]
+    """Its attributes by name."""
+    values: list[Any]
+    """All that is stored without a name, such as the items of a subclass of `list`."""
+
+    @recursive_repr()
+    def __repr__(self) -> str:
+        named = (f"{name}={value!r}" for name, value in self.fields.items())
+        return f"{self.class_name}({', '.join([*map(repr, self.values), *named])})"
+
+
+@dataclass(frozen=True, slots=True)
+class ActorTimer:
+    """A timer or a delayed message. `name` is None if it has none. `due` is when it next calls
+    `method`, or None if the island does not know the time yet. `every` is its period, if any."""
+
+    name: str | None
+    method: str
+    due: datetime | None
+    every: timedelta | None
+
+
+@dataclass(frozen=True, slots=True)
+class WaitingMessage:
+    """A message that its actor has yet to handle, and how many `attempts` at it have failed."""
+
+    method: str
+    args: tuple[Any, ...]
+    kwargs: dict[str, Any]
+    attempts: int
+
+
+@dataclass(frozen=True, slots=True)
+class ActorInspection:
+    """What the island stores of one actor.
+
+    - `attributes`: as of its last commit, before any migration that is still to run. Instances of
+      other than the usual classes of Python and NumPy are `StoredObject`s, and all that is stored
+      without a name is under `<values>`. None if no message has created the actor yet.
+    - `state_bytes`: the size of its pickled state.
+    - `host`: the id of the host that owns it; None if there is none now.
+    - `timers`, `messages`: the first hundred of each.
+    """
+
+    key: ActorKey
+    class_name: str
+    attributes: dict[str, Any] | None
+    state_bytes: int
+    host: str | None
+    timers: tuple[ActorTimer, ...]
+    messages: tuple[WaitingMessage, ...]
+
+
+def inspection_of(
+    key: ActorKey, found: Mapping[str, Any], deployment: Mapping[str, Any]
+) -> ActorInspection:
+    """The inspection, from the store's answer to `inspect`, and the `class` and `layouts` of its
+    deployment."""
+    name, state, clock = deployment["class"], found["state"], found["clock"]
+
+    def load(packed: bytes, version: int | None = None) -> Any:
+        known = (each for since, each in deployment["layouts"] if since <= (version or since))
+        return _Reader(packed, name, pickle.loads([*known][-1])).load()
+
+    attributes = None
+    if state is not None:
+        actor = attributes = load(state, found["version"])
+        if isinstance(actor, StoredObject):
+            attributes = {**actor.fields, **({"<values>": actor.values} if actor.values else {})}
+        elif type(actor) is not dict:  # its class has a `__reduce__`
+            attributes = {"<values>": [actor]}
+    timers = (
+        ActorTimer(
+            timer or None,
+            method,
+            _time(due) if is_wall else None if clock is None else _time(due + clock),
+            None if every is None else timedelta(milliseconds=every),
+        )
+        for timer, method, is_wall, due, every in found["timers"]
+    )
+    messages = []
+    for method, attempts, payload in found["messages"]:
+        args, kwargs = load(payload)
+        messages.append(WaitingMessage(method, args, kwargs, attempts))
+    size, host = len(state or b""), found["host"] or None
+    return ActorInspection(key, name, attributes, size, host, tuple(timers), tuple(messages))
+
+
+def _time(ms: int) -> datetime:
+    with suppress(OverflowError):
+        return datetime.fromtimestamp(0, UTC) + timedelta(milliseconds=ms)
+    return datetime.max.replace(tzinfo=UTC)
+
+
+class _Name(type):
+    """The type of the stand-ins for classes, functions and members of enums."""
+
+    def __repr__(cls) -> str:
+        return cls.__name__
+
+
+class _StandIn(StoredObject, metaclass=_Name):
+    """Records what a pickle does to make an instance. Each name in the pickle gets a subclass."""
+
+    layout: ClassVar[Layout] = Layout("class")
+    module: ClassVar[str] = ""
+
+    def __new__(cls, /, *args: Any, **kwargs: Any) -> Self:
+        name, layout = cls.__name__, cls.layout
+        for member, value in layout.members:
+            if args == (value,):
+                return _attribute(cls, member)  # type: ignore[no-any-return]
+        if name == "_make_function":  # of cloudpickle
+            return _Name("<function>", (_StandIn,), {})  # type: ignore[return-value]
+        if cls.module.startswith("paxos_ray") and args and repr(args[0]) == "home_client()":
+            args = (args[1], decode_key(args[2])) if name == "ActorHandle" else args[1:2]
+        self = super().__new__(cls)
+        self.class_name, self.fields, self.values = name, kwargs, []
+        if args:
+            self.__setstate__(args)
+        return self
+
+    def __call__(self, /, *args: Any) -> Any:
+        return _Name(repr(self), (_StandIn,), {})(*args)
+
+    def __setstate__(self, state: Any) -> None:
+        names, is_sequence = self.layout.fields, type(state) in (tuple, list)
+        if self.module.startswith("paxos_ray") and self.class_name in ("Credentials", "Authority"):
+            return  # the key in a handle of another island; pickles have the released name
+        if type(state) is dict and "__pydantic_fields_set__" in state:
+            for part in ("__dict__", "__pydantic_extra__", "__pydantic_private__"):
+                self.fields.update(state.get(part) or {})
+        elif type(state) is dict:
+            self.fields.update(state)
+        elif self.layout.form != "NamedTuple" and _is_state_with_slots(state):
+            self.fields.update({**(state[0] or {}), **state[1]})
+        elif is_sequence and len(state) == len(names):
+            self.fields.update(zip(names, state, strict=True))
+        else:
+            self.values.extend(state if is_sequence else [state])
+
+    def __setitem__(self, key: Any, value: Any) -> None:
+        self.values.append((key, value))
+
+    def extend(self, items: Iterable[Any]) -> None:
+        """Pickle adds the items of a list with this."""
+        self.values.extend(items)
+
+
+def _is_state_with_slots(state: Any) -> bool:
+    return type(state) is tuple and tuple(map(type, state)) in ((dict, dict), (type(None), dict))
+
+
+def _attribute(owner: Any, name: str) -> Any:
+    """In place of `getattr`, by which pickles refer to methods and members of enums."""
+    if owner is ZoneInfo:
+        return lambda key, _: ZoneInfo(key)
+    return _Name(f"{owner!r}.{name}", (_StandIn,), {})
+
+
+def _datetime(*args: Any) -> Any:
+    """In place of `datetime`, which refuses a stand-in as its time zone."""
+    if isinstance(args[-1], StoredObject):
+        return _Name("datetime", (_StandIn,), {})(datetime(*args[:-1]).isoformat(), args[-1])
+    return datetime(*args)
+
+
+class _Reader(pickle.Unpickler):
+    def __init__(self, packed: bytes, class_name: str, layouts: Mapping[Key, Any]) -> None:
+        super().__init__(BytesIO(packed))
+        self._class_name, self._layouts = class_name, layouts
+
+    def find_class(self, module: str, name: str) -> Any:
+        package = module.partition(".")[0]
+        match package, name:
+            case "paxos_ray", "resolve":
+                return self._stand_in
+            case "builtins", "getattr":
+                return _attribute
+            case "datetime", "datetime":
+                return _datetime
+        if name in _LOADED.get(package, "").split():
+            with suppress(ImportError):
+                return super().find_class(module, name)
+        return self._stand_in(module, name)
+
+    def _stand_in(self, module: str, name: str, _code: bytes = b"") -> type:
+        layout = Layout(*self._layouts.get((module, name), ("class",)))
+        return _Name(name or self._class_name, (_StandIn,), {"layout": layout, "module": module})
