@@ -13,6 +13,7 @@ import typer
 import paxos_ray
 from paxos_ray.cli import cluster, secret
 from paxos_ray.cli.commands import (
+    actors,
     backup,
     chaos,
     counters,
@@ -112,6 +113,8 @@ registration.add(
 app.add_typer(counters.app)
 app.add_typer(data.maps)
 app.add_typer(data.queues)
+app.add_typer(actors.app)
+app.add_typer(actors.messages)
 app.add_typer(storage.app)
 
 

@@ -17,7 +17,7 @@ import paxos_ray
 # `1,000` is refused, because it means 1 in some countries.
 _INTEGER = re.compile(r"[-+]?\d+(_\d+)*")
 _NEGATIVE = re.compile(r"-\.?\d")
-_VALUES = ("value", "arguments")  # the arguments that are values rather than names
+_VALUES = ("value", "arguments", "actor")  # the arguments that can be negative numbers
 _ADDRESS_HELP = (
     "The Ray cluster: HOST:PORT, ray://HOST:PORT or auto. By default the one in the variable "
     "RAY_ADDRESS, else the one that runs on this machine."

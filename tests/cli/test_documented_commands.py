@@ -21,6 +21,7 @@ import typer
 
 import paxos_ray
 from paxos_ray.cli.app import app
+from tests.cli.commands.test_actors import Cart
 from tests.machines.users import Inventory
 from tests.shown import ROOT
 
@@ -88,6 +89,8 @@ def parse(command: Command) -> str:
             del words[0]
         elif word in ("COMMAND", "--help", "--version"):
             return word
+        elif names == ["actors"] and word == "shop":
+            words[:0] = "ls", word
         else:
             assert word in found.commands, f"{command}: no command {word}"
             found = found.commands[word]
@@ -131,6 +134,8 @@ def prepare(name: str, words: list[str]) -> None:
         paxos_ray.launch("shop", progress=False)
     if name == "call":
         paxos_ray.attach("shop").deploy("inventory", Inventory, "rope", each=5)
+    if name.startswith(("actors", "messages")):
+        paxos_ray.attach("shop").actors("carts", Cart, progress=False)
 
 
 def local(word: str) -> str:

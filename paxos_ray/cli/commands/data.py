@@ -13,11 +13,12 @@ from paxos_ray.cli.commands import registration
 from paxos_ray.cli.exact import decode, encode, is_json
 from paxos_ray.cli.exit_codes import CommandError, Exit, exit_codes
 from paxos_ray.cli.options import Address, IslandName, Json, TakesNumbers, Timeout, number
+from paxos_ray.cli.output.advice import quoted_command
 from paxos_ray.cli.output.render import cell, print_json, print_table, print_text, table, to_json
 from paxos_ray.cli.signals import until_pipe_closes
 
 if TYPE_CHECKING:
-    from paxos_ray import Change, Island
+    from paxos_ray import Change, Island, Response
 
 maps = registration.new_app("map", "Use replicated maps.", exit_codes())
 queues = registration.new_app("queue", "Use replicated queues.", exit_codes())
@@ -31,6 +32,11 @@ DeadId = Annotated[
 ]
 Key = Annotated[str, typer.Argument(metavar="KEY", help="The key.")]
 Value = Annotated[str, typer.Argument(metavar="VALUE", help="The value: text, unless --exact.")]
+MethodName = Annotated[str, typer.Argument(metavar="METHOD", help="The name of its method.")]
+Arguments = Annotated[
+    list[str] | None,
+    typer.Argument(metavar="ARGUMENTS…", help="Its arguments: text, unless --exact."),
+]
 IdempotencyKey = Annotated[
     str | None,
     typer.Option(
@@ -63,21 +69,21 @@ def _parse_value(text: str, exact: bool) -> Any:
         ) from None
 
 
-def _parse_argument(text: str, exact: bool) -> Any:
+def parse_argument(text: str, exact: bool) -> Any:
     """Parse one argument of a method. With `exact`, text that begins with a letter needs no quotes,
     unless it looks like a constant of JSON or Python."""
     is_word = text[:1].isalpha() and text.strip().lower() not in _CONSTANTS
     return _parse_value(text, exact and not is_word)
 
 
-def _value_text(value: Any) -> str:
+def value_text(value: Any) -> str:
     """The human-readable form of a value: text as it is, all else as JSON if possible."""
     if isinstance(value, str):
         return value
     return to_json(value) if is_json(value) else repr(value)
 
 
-def _value_json(value: Any) -> dict[str, Any]:
+def value_json(value: Any) -> dict[str, Any]:
     """The value for programs. If JSON lacks a type in it, `value` is text, and `exact` has the
     value in a form that --exact reads."""
     if is_json(value):
@@ -104,10 +110,10 @@ def get(
     value, version, *_ = entry
     if as_json:
         print_json(
-            {"island": name, "map": map, "key": key, "version": version, **_value_json(value)}
+            {"island": name, "map": map, "key": key, "version": version, **value_json(value)}
         )
     else:
-        print_text(_value_text(value))
+        print_text(value_text(value))
 
 
 def put(
@@ -128,7 +134,7 @@ def put(
     parsed, ttl_ms = _parse_value(value, exact), None if ttl is None else round(1000 * ttl)
     with cluster.running(address):
         version = secret.attach(name).map(map).put(key, parsed, ttl_ms, timeout_s=timeout)
-    _print(as_json, version, island=name, map=map, key=key, version=version)
+    print_result(as_json, version, island=name, map=map, key=key, version=version)
 
 
 def delete(
@@ -146,7 +152,7 @@ def delete(
     with cluster.running(address):
         found = secret.attach(name).map(map)
         deleted = int((found.delete_prefix if prefix else found.delete)(key, timeout_s=timeout))
-    _print(as_json, deleted, island=name, map=map, deleted=deleted)
+    print_result(as_json, deleted, island=name, map=map, deleted=deleted)
 
 
 def ls(
@@ -164,8 +170,8 @@ def ls(
     """List the keys of a map with their values, in the order of the keys."""
     with cluster.running(address):
         for key, value, version in secret.attach(name).map(map).scan(prefix, timeout_s=timeout):
-            row = {"key": key, "version": version, **_value_json(value)}
-            print_text(to_json(row) if as_json else f"{key}\t{_value_text(value)}")
+            row = {"key": key, "version": version, **value_json(value)}
+            print_text(to_json(row) if as_json else f"{key}\t{value_text(value)}")
 
 
 def watch(
@@ -190,8 +196,10 @@ def watch(
     the event.
     """
     with until_pipe_closes(), cluster.running(address):
-        found = secret.attach(name).map(map)
-        with found.watch(prefix=prefix, timeout_s=timeout) as changes:
+        island = secret.attach(name)
+        if island.objects().get(map) == "actors":  # their events are for their hosts
+            raise CommandError(f"{map!r} are durable actors, not a map", Exit.REFUSED)
+        with island.map(map).watch(prefix=prefix, timeout_s=timeout) as changes:
             for printed, change in enumerate(changes, 1):
                 print_text(_change_line(change, as_json))
                 if printed == count:
@@ -203,8 +211,8 @@ def _change_line(change: Change, as_json: bool) -> str:
     values = rest[:1] if event == "put" else []
     if as_json:
         fields = {"position": str(change.position), "key": change.key, "event": event}
-        return to_json({**fields, **(_value_json(values[0]) if values else {})})
-    return "\t".join([str(change.position), change.key, event, *map(_value_text, values)])
+        return to_json({**fields, **(value_json(values[0]) if values else {})})
+    return "\t".join([str(change.position), change.key, event, *map(value_text, values)])
 
 
 # -- queues ----------------------------------------------------------------------------------
@@ -231,7 +239,7 @@ def put_item(
     with cluster.running(address):
         put = secret.attach(name).queue(queue).put.options(idempotency_key=idempotency_key)
         id = put(parsed, priority, timeout_s=timeout)
-    _print(as_json, id, island=name, queue=queue, id=id)
+    print_result(as_json, id, island=name, queue=queue, id=id)
 
 
 def take(
@@ -250,9 +258,9 @@ def take(
         taken = found.take(timeout_s=timeout)
         if as_json:
             details = {"id": taken.id, "priority": taken.priority, "attempts": taken.attempts}
-            print_json({"island": name, "queue": queue, **details, **_value_json(taken.value)})
+            print_json({"island": name, "queue": queue, **details, **value_json(taken.value)})
         else:
-            print_text(_value_text(taken.value))
+            print_text(value_text(taken.value))
         found.acknowledge(taken.delivery, timeout_s=timeout)
 
 
@@ -266,7 +274,7 @@ def size(
     """Print how many items a queue has."""
     with cluster.running(address):
         items = secret.attach(name).queue(queue).size(timeout_s=timeout)
-    _print(as_json, items, island=name, queue=queue, size=items)
+    print_result(as_json, items, island=name, queue=queue, size=items)
 
 
 def dead(
@@ -285,12 +293,12 @@ def dead(
     with cluster.running(address):
         found = secret.attach(name).queue(queue).dead(timeout_s=timeout)
     for id, value, priority, attempts, reason in found:
-        row = {"id": id, "priority": priority, "attempts": attempts, **_value_json(value)}
+        row = {"id": id, "priority": priority, "attempts": attempts, **value_json(value)}
         if as_json:
             print_text(to_json({**row, "reason": reason if is_json(reason) else repr(reason)}))
             continue
-        why = "" if reason is None else f"\t{_value_text(reason)}"
-        print_text(f"{id}\t{attempts}\t{_value_text(value)}{why}")
+        why = "" if reason is None else f"\t{value_text(reason)}"
+        print_text(f"{id}\t{attempts}\t{value_text(value)}{why}")
 
 
 def revive(
@@ -304,7 +312,7 @@ def revive(
     """Put a dead item back into a queue, or all of them, and print how many there were."""
     with cluster.running(address):
         items = secret.attach(name).queue(queue).revive(id, timeout_s=timeout)
-    _print(as_json, items, island=name, queue=queue, revived=items)
+    print_result(as_json, items, island=name, queue=queue, revived=items)
 
 
 def drop(
@@ -318,7 +326,7 @@ def drop(
     """Delete a dead item of a queue, or all of them, and print how many there were."""
     with cluster.running(address):
         items = secret.attach(name).queue(queue).drop(id, timeout_s=timeout)
-    _print(as_json, items, island=name, queue=queue, dropped=items)
+    print_result(as_json, items, island=name, queue=queue, dropped=items)
 
 
 # -- objects of any kind ---------------------------------------------------------------------
@@ -327,11 +335,8 @@ def drop(
 def call(
     name: IslandName,
     object: Annotated[str, typer.Argument(metavar="OBJECT", help="The name of the object.")],
-    method: Annotated[str, typer.Argument(metavar="METHOD", help="The name of its method.")],
-    arguments: Annotated[
-        list[str] | None,
-        typer.Argument(metavar="ARGUMENTS…", help="Its arguments: text, unless --exact."),
-    ] = None,
+    method: MethodName,
+    arguments: Arguments = None,
     exact: Exact = False,
     address: Address = None,
     timeout: Timeout = 30.0,
@@ -343,23 +348,28 @@ def call(
     The object can be of any kind: a counter, a lock, or one of your own classes. With --exact, text
     that begins with a letter needs no quotes: `paxos-ray call shop stock add rope 2 --exact`.
     """
-    values = [_parse_argument(argument, exact) for argument in arguments or ()]
+    values = [parse_argument(argument, exact) for argument in arguments or ()]
     with cluster.running(address):
         bound = _method(secret.attach(name), object, method)
-        bound = bound.options(idempotency_key=idempotency_key)
-        try:
-            value = bound.remote(*values).result(timeout_s=timeout)
-        except Exception as error:
-            if not isinstance(error.__cause__, paxos_ray.RemoteTraceback):
-                raise
-            message = f"{object}.{method} raised {type(error).__name__}: {error}".removesuffix(": ")
-            if isinstance(error, TypeError) and values and not exact:
-                message += ". Its arguments were text: pass --exact for numbers and other values"
-            raise CommandError(message, Exit.REFUSED) from error
+        response = bound.options(idempotency_key=idempotency_key).remote(*values)
+        value = result_of(response, f"{object}.{method}", timeout, bool(values) and not exact)
     if as_json:
-        print_json({"island": name, "object": object, "method": method, **_value_json(value)})
+        print_json({"island": name, "object": object, "method": method, **value_json(value)})
     elif value is not None:
-        print_text(_value_text(value))
+        print_text(value_text(value))
+
+
+def result_of(response: Response[Any], method: str, timeout: float, got_text: bool) -> Any:
+    """The result of a call. Raises `CommandError` if the method has raised an exception."""
+    try:
+        return response.result(timeout_s=timeout)
+    except Exception as error:
+        if not isinstance(error.__cause__, paxos_ray.RemoteTraceback):
+            raise
+        message = f"{method} raised {type(error).__name__}: {error}".removesuffix(": ")
+        if isinstance(error, TypeError) and got_text:
+            message += ". Its arguments were text: pass --exact for numbers and other values"
+        raise CommandError(message, Exit.REFUSED) from error
 
 
 def _method(island: Island, object: str, method: str) -> Any:
@@ -367,6 +377,9 @@ def _method(island: Island, object: str, method: str) -> Any:
     kind = island.objects().get(object)
     if kind is None:
         raise CommandError(f"island {island.name!r} has no object {object!r}", Exit.REFUSED)
+    if kind == "actors":
+        command = quoted_command("actors", "call", island.name, object, "KEY", method)
+        raise CommandError(f"{object!r} are durable actors: use {command}", Exit.REFUSED)
     make = getattr(type(island), kind, None)
     handle = island.get(object) if make is None else make(island, object)
     found = None if method.startswith("_") else getattr(handle, method, None)
@@ -390,7 +403,8 @@ def objects(
     print_table(f"{name}: {len(found)} objects", rows)
 
 
-def _print(as_json: bool, plain: object, **fields: Any) -> None:
+def print_result(as_json: bool, plain: object, **fields: Any) -> None:
+    """Print the fields as JSON, or else `plain`."""
     if as_json:
         print_json(fields)
     else:

@@ -12,14 +12,13 @@ from paxos_ray import Position
 from paxos_ray.cli import cluster, secret
 from paxos_ray.cli.exact import encode, is_json
 from paxos_ray.cli.options import Address, IslandName, number
-from paxos_ray.cli.output.render import government_json, print_text, results, to_json
+from paxos_ray.cli.output.render import government_json, on_one_line, print_text, results, to_json
 from paxos_ray.cli.signals import until_pipe_closes
 
 if TYPE_CHECKING:
     from paxos_ray import Government, Island, LogEntry, LogOperation
 
 _POSITION = re.compile(r"(\d+)/(\d+)")
-_CONTROL = re.compile(r"[\x00-\x1f\x7f-\x9f]")
 EARLIEST = Position(0, 0)
 _MAX_VALUE_CHARS = 200  # a terminal shows this many characters of a value
 
@@ -128,7 +127,7 @@ def _as_text(entry: LogEntry, short: bool) -> Iterator[str]:
             if operation.error is None
             else f"raises {type(operation.error).__name__}: {operation.error}"
         )
-        yield head + _on_one_line(f"{operation.object}.{operation.method}({arguments}) {outcome}")
+        yield head + on_one_line(f"{operation.object}.{operation.method}({arguments}) {outcome}")
 
 
 def _government(government: Government) -> str:
@@ -143,9 +142,3 @@ def _short(value: Any) -> str:
         if len(text) <= _MAX_VALUE_CHARS
         else f"{text[:_MAX_VALUE_CHARS]}… ({len(text)} characters)"
     )
-
-
-def _on_one_line(text: str) -> str:
-    """The text with escaped control characters: names and messages may have line breaks or terminal
-    escape sequences."""
-    return _CONTROL.sub(lambda match: repr(match[0])[1:-1], text)

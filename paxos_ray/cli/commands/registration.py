@@ -7,16 +7,17 @@ import inspect
 from collections.abc import Callable
 
 import typer
-from typer.core import TyperCommand
+from typer.core import TyperCommand, TyperGroup
 
 from paxos_ray.cli.exit_codes import exit_codes
 from paxos_ray.cli.signals import clean_exit
 
 
-def new_app(name: str, help: str, epilog: str) -> typer.Typer:
+def new_app(name: str, help: str, epilog: str, cls: type[TyperGroup] | None = None) -> typer.Typer:
     """A program or a group of commands. Its help pages are plain text, which fits any terminal."""
     return typer.Typer(
         name=name,
+        cls=cls,
         help=help,
         epilog=epilog,
         no_args_is_help=True,

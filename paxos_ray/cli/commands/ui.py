@@ -141,17 +141,18 @@ def island_endpoints(island: Island) -> Endpoints:
                 list(map(str, row)) for row in zip(*(c.cells for c in rows.columns), strict=True)
             ],
             "notes": [str(note) for note in sample.notes()],
-            "objects": _objects(island),
+            "objects": _objects(island, {g.name: g.actors for g in sample.status.actors}),
         }
 
     return {"about": about, "island": now}
 
 
-def _objects(island: Island) -> list[list[str]]:
-    """Name, kind and size of the first objects; the size is empty if it is not known."""
+def _objects(island: Island, actors: dict[str, int]) -> list[list[str]]:
+    """Name, kind and size of the first objects; the size is empty if it is not known. `actors`
+    has the size of each group of durable actors."""
     rows = []
     for name, kind in islice(island.objects().items(), _MAX_OBJECTS):
-        size = ""
+        size = f"{actors[name]:,}" if name in actors else ""
         if kind in _SIZES:
             query = getattr(getattr(island, kind)(name), _SIZES[kind])
             size = f"{query.options(consistency='eventual')(timeout_s=_TIMEOUT_S):,}"

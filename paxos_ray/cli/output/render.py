@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 import sys
 import time
 from collections.abc import Collection, Iterable, Iterator
@@ -28,6 +29,7 @@ if TYPE_CHECKING:
 
 MINUTE_S = 60.0
 _UNLIMITED_WIDTH = 1 << 30  # columns
+_CONTROL = re.compile(r"[\x00-\x1f\x7f-\x9f]")
 
 
 _output: TextIO | None = None  # standard output, while that is redirected
@@ -80,6 +82,12 @@ err = _Console(stderr=True)
 def beginning(text: str, length: int) -> str:
     """The first `length` characters of the text on a terminal, and all of it in a file."""
     return text[:length] if out.file.isatty() else text
+
+
+def on_one_line(text: str) -> str:
+    """The text with escaped control characters: names and messages may have line breaks or terminal
+    escape sequences."""
+    return _CONTROL.sub(lambda match: repr(match[0])[1:-1], text)
 
 
 def say(message: str, style: str = "") -> None:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from typing import TYPE_CHECKING, Any
 
 from paxos_ray import redact_url
@@ -18,7 +18,7 @@ from paxos_ray.cli.output.render import (
 if TYPE_CHECKING:
     from rich.table import Table
 
-    from paxos_ray import CitizenStatus, IslandStatus, NodeStatus
+    from paxos_ray import ActorsStatus, CitizenStatus, IslandStatus, NodeStatus
 
 COLUMNS = ("citizen", "seat", "process", "node", "applied")
 """The first columns of each table of citizens, see `cells_of`."""
@@ -46,7 +46,34 @@ def status_json(status: IslandStatus) -> dict[str, Any]:
         "government": government and government_json(government),
         "nodes": [fields_json(node) for node in status.nodes],
         "citizens": [fields_json(citizen) for citizen in status.citizens],
+        "actors": [actors_json(group) for group in status.actors],
+        **fields_json(status, "waiting_messages", "dead_messages"),
     }
+
+
+def actors_json(group: ActorsStatus) -> dict[str, Any]:
+    """The status of a group of durable actors as a JSON object."""
+    return {**fields_json(group), "hosts": [fields_json(host) for host in group.hosts]}
+
+
+def actors_table(groups: Iterable[ActorsStatus]) -> Table:
+    """A row for each group of durable actors."""
+    rows = table(
+        "group", "class", "hosts", "actors", "waiting", "dead", "timers", right=range(2, 7)
+    )
+    for group in groups:
+        numbers = (f"{n:,}" for n in (group.actors, group.waiting, group.dead, group.timers))
+        rows.add_row(*map(cell, (group.name, group.class_name, _hosts(group), *numbers)))
+    return rows
+
+
+def _hosts(group: ActorsStatus) -> str:
+    """The number of hosts, and how far they are from the target."""
+    if group.settled:
+        return str(group.wanted_hosts)
+    outdated = sum(host.outdated for host in group.hosts)
+    running = f"{group.running_hosts} of {group.wanted_hosts}"
+    return running + (f" ({outdated} outdated)" if outdated else "")
 
 
 def show_status(status: IslandStatus) -> None:
@@ -89,12 +116,22 @@ def _address(node: NodeStatus) -> str:
 
 
 def notes(status: IslandStatus) -> Iterator[str]:
-    """The notes, one line each: first problems, then changes under way, then settings."""
+    """The notes, one line each: first problems, then changes under way, actors and settings."""
     yield from status.alarms
     yield from map(str, status.divergences)
     if not status.shaped:
         yield "the island has not reached its target yet"
     yield from status.underway
+    for group in status.actors:
+        yield (
+            f"{group.name} ({group.class_name}): actors {group.actors:,}, hosts {_hosts(group)}, "
+            f"messages waiting {group.waiting:,}, dead {group.dead:,}, timers {group.timers:,}"
+        )
+    if status.waiting_messages or status.dead_messages:
+        yield (
+            f"messages to objects: waiting {status.waiting_messages:,}, "
+            f"dead {status.dead_messages:,}"
+        )
     if status.autoscale is not None:
         yield f"autoscale: {status.autoscale}; now {status.reads_per_s or 0:,.0f} reads a second"
     if status.storage is not None:

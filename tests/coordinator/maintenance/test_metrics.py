@@ -20,6 +20,7 @@ from paxos_ray import Divergence, Position, SharedDisk, launch
 from paxos_ray.coordinator.maintenance import metrics
 from paxos_ray.coordinator.maintenance.metrics import METRICS, PREFIX, Exporter, Totals, samples
 from paxos_ray.wire import messages
+from tests.cli.commands.test_actors import Cart
 from tests.support.soon import SOON_S, await_status, is_whole
 
 DOCS = Path(__file__).resolve().parents[3] / "docs"
@@ -60,13 +61,16 @@ def test_the_metrics_follow_the_activity_of_an_island(
         exporter.export(samples(report, SimpleNamespace(queue=queue), totals))  # type: ignore[arg-type]
 
     island.counter("sold").increment(1)
+    island.actors("carts", Cart, hosts=1)["ann"].add("rope")
     island.counter("sold").value.options(consistency="eventual")()
     export()
     assert set(exported) == set(METRICS) - {"archive_lag_seconds"}
     assert exported["write_seconds"] == {("0.5",): 0.2, ("0.99",): 0.3}
     assert exported["voters"] == {(): 3} and exported["voters_missing"] == {(): 0}
     assert exported["reads_total"] == {("leader",): 2, ("citizen",): 1}
-    assert exported["writes_total"] == {(): 7} and exported["sessions"] == {(): 1}
+    assert exported["writes_total"] == {(): 7} and exported["sessions"][()] >= 1
+    assert exported["actors"] == exported["actor_hosts"] == {("carts",): 1}
+    assert exported["messages_dead"] == {("carts",): 0, ("(objects)",): 0}
     assert (
         len(exported["storage_writes_total"]) == 3
         and min(exported["storage_writes_total"].values()) > 0

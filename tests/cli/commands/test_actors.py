@@ -1,0 +1,152 @@
+"""The commands for durable actors and dead messages. They run on an island in this process."""
+
+from __future__ import annotations
+
+import json
+import sys
+from collections.abc import Iterator
+from dataclasses import dataclass
+from datetime import timedelta
+from threading import Event
+from types import SimpleNamespace
+from typing import Any
+from uuid import UUID
+
+import pytest
+
+import paxos_ray
+from paxos_ray import testing
+from paxos_ray.cli import cluster, secret
+from paxos_ray.cli.output.render import only_results
+
+ID = UUID(int=7)
+
+
+@dataclass
+class Line:
+    article: Any
+    count: int
+
+
+class Cart:
+    def __init__(self) -> None:
+        self.lines: list[Line] = []
+
+    def add(self, article: Any, count: int = 1) -> Line:
+        self.lines.append(Line(article, count + 0))
+        paxos_ray.context().after(timedelta(hours=1), self.expire, name="idle")
+        return self.lines[-1]
+
+    def expire(self) -> None:
+        paxos_ray.context().delete()
+
+    def call(self) -> str:
+        return repr(paxos_ray.context().key)
+
+
+@paxos_ray.replicated
+class Till:
+    def ring(self, amount: int) -> None:
+        raise ValueError("closed\nfor today")
+
+
+@pytest.fixture
+def shop(monkeypatch: pytest.MonkeyPatch) -> Iterator[testing.LocalIsland]:
+    with testing.island("shop") as island:
+        monkeypatch.setattr(cluster, "running", lambda _: only_results(sys.stderr))
+        monkeypatch.setattr(secret, "attach", lambda _: island)
+        island.actors("carts", Cart, attempts=1)
+        yield island
+
+
+@pytest.fixture
+def run(shop: testing.LocalIsland, program: Any) -> Any:
+    return lambda command, *words: program("actors", command, "shop", "carts", *words)
+
+
+def test_groups_are_listed_with_or_without_ls(
+    shop: Any, program: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    status = SimpleNamespace(actors=(shop.actors("carts").status(),))
+    monkeypatch.setattr(shop, "status", lambda **_: status, raising=False)
+    assert "Cart" in program("actors", "shop").out
+    for words in (("ls", "shop", "--json"), ("shop", "--json"), ("--json", "shop")):
+        (group,) = json.loads(program("actors", *words).out)["actors"]
+        assert (group["name"], [host["slots"] for host in group["hosts"]]) == ("carts", [64, 64])
+    ran = program("actors", "inspct", "shop", "carts", "ann")
+    assert (ran.code, "No such command 'inspct'" in ran.err) == (2, True)
+
+
+def test_a_key_is_text_unless_its_type_is_given(run: Any) -> None:
+    assert run("call", "-5", "call", "--key-type", "integer").out == "-5\n"
+    ran = run("call", "-5", "call", "--exact")
+    assert (ran.out, "pass --key-type integer" in ran.err) == ("'-5'\n", True)
+    assert run("call", ID, "call", "--key-type", "uuid").out == f"{ID!r}\n"
+    assert [run("call", "x", "call", "--key-type", kind).code for kind in ("integer", "uuid")] == [
+        2,
+        2,
+    ]
+    run("call", "ann", "call")
+    assert run("keys").out == f"-5\tinteger\n-5\nann\n{ID}\tuuid\n"
+    assert run("keys", "a").out == "ann\n"
+    page = run("keys", "--after", "-5", "--key-type", "integer", "--count", "1", "--json").out
+    assert json.loads(page) == {"key": "-5", "key_type": "text"}
+
+
+def test_an_actor_is_called_inspected_and_deleted(run: Any) -> None:
+    assert run("call", "ann", "add", "5").out == "Line(article='5', count=1)\n"
+    assert run("send", "ann", "add", "sail", "2", "--exact", "--delay", "60")[:2] == (0, "")
+    _, state, delayed, idle = run("inspect", "ann").out.splitlines()
+    assert state == "  lines = [Line(article='5', count=1)]"
+    assert delayed.startswith("  timer: add at ") and idle.startswith("  timer 'idle': expire at ")
+    printed = json.loads(run("inspect", "ann", "--json").out)
+    assert printed["attributes"]["lines"]["value"] == "[Line(article='5', count=1)]"
+    assert [run("delete", "ann").out for _ in range(2)] == ["1\n", "0\n"]
+    assert json.loads(run("scale", 3, "--json").out)["wanted_hosts"] == 3
+
+
+def test_errors_say_what_is_wrong(run: Any, program: Any) -> None:
+    for ran, says in (
+        (run("inspect", "bob"), "'carts' has no actor with the key 'bob'"),
+        (run("call", "ann", "add", "rope", "2"), "pass --exact"),
+        (run("send", "ann", "empty"), "Cart has no public method 'empty', but add"),
+        (run("call", "ann", "_client"), "not a public method"),
+        (run("call", "", "add"), "an actor's key must be"),
+        (run("scale", 500), "at most 128"),
+        (program("actors", "keys", "shop", "cart"), "named 'cart', but 'carts'"),
+        (program("call", "shop", "carts", "add"), "`paxos-ray actors call shop carts KEY add`"),
+        (program("map", "watch", "shop", "carts", "--timeout", 1), "actors"),
+    ):
+        assert (ran.code, says in ran.err) == (4, True), ran.err
+
+
+def test_the_timeout_holds_for_reads(run: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    answered = Event()
+    monkeypatch.setattr(paxos_ray.Actors, "keys", lambda *_, **__: answered.wait() and [])
+    ran = run("keys", "--timeout", 0.1)
+    answered.set()
+    assert (ran.code, "within 0.1 s" in ran.err) == (5, True)
+
+
+def test_dead_messages_of_actors(shop: Any, run: Any, program: Any) -> None:
+    def messages(command: str, *words: object) -> str:
+        return str(program("messages", command, "shop", *words, "--actors", "carts").out)
+
+    run("send", "ann", "add", "rope", "2")
+    run("call", "ann", "call")  # after the message
+    assert messages("dead").startswith("1\t1\tcarts['ann'].add('rope', '2')\tTypeError")
+    assert [messages("revive", 9), messages("revive", 1)] == ["0\n", "1\n"]
+    shop.advance(1)
+    printed = json.loads(messages("dead", "--json"))
+    assert (printed["id"], printed["key"], printed["args"][0]) == (2, "ann", {"value": "rope"})
+    assert [messages("drop"), messages("dead")] == ["1\n", ""]
+
+
+def test_dead_messages_of_objects(shop: Any, program: Any) -> None:
+    assert "pass --actors" in program("messages", "dead", "shop").err
+    shop.deploy("till", Till).ring.send(amount=3)
+    for _ in range(20):
+        shop.advance(timedelta(minutes=1))
+    line = program("messages", "dead", "shop").out
+    assert line == "1\t20\ttill.ring(amount=3)\tValueError: closed\\nfor today\n"
+    assert json.loads(program("messages", "drop", "shop", "--json").out)["dropped"] == 1

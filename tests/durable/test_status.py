@@ -1,0 +1,73 @@
+"""The status, alarms and metrics of durable actors, from the reports of citizens."""
+
+from __future__ import annotations
+
+import json
+from typing import Any
+
+import pytest
+
+from paxos_ray import IslandStatus, Position
+from paxos_ray.cli.output.status_table import notes, status_json
+from paxos_ray.coordinator.maintenance.metrics import _store_samples
+from paxos_ray.island.status import status_from_report
+from paxos_ray.wire.reports import CitizenReport, IslandReport, Progress
+from paxos_ray.wire.settings import Settings, TargetSize
+from tests.core.harness import government
+
+BACKLOG = {"waiting": 2, "dead": 0, "bytes": 50, "max_waiting": 100}
+SUMMARY = {
+    **BACKLOG,
+    "class": "Cart",
+    "version": 2,
+    "wanted": 1,
+    "settled": True,
+    "error": None,
+    "hosts": [("h-1", 2, "node", 17, 128)],
+    "actors": 5,
+    "timers": 3,
+    "failed migrations": {},
+}
+
+
+def status_with(*stores: Any) -> IslandStatus:
+    """The status if citizens report these stores, and each has applied more than the one before."""
+    blank: Any = dict.fromkeys(CitizenReport._fields)
+    reports = tuple(
+        CitizenReport(**{**blank, "id": id, "applied": Position(1, n), "stores": each})
+        for n, (id, each) in enumerate(zip("abc", stores, strict=False))
+    )
+    progress = Progress("r", Settings(), TargetSize(1, 3), True, government("ab", "c"), (), (), 1)
+    return status_from_report("shop", IslandReport(1, "node", progress, (), 0, 0, 0, reports, ()))
+
+
+def test_the_latest_state_counts_and_earlier_releases_report_none() -> None:
+    status = status_with({"": {**BACKLOG, "dead": 1}}, {"": BACKLOG, "carts": SUMMARY}, None)
+    assert (status.waiting_messages, status.dead_messages, status.alarms) == (2, 0, ())
+    assert "carts (Cart): actors 5, hosts 1, messages waiting 2, dead 0, timers 3" in notes(status)
+    assert json.loads(json.dumps(status_json(status)))["actors"][0]["hosts"][0]["pid"] == 17
+    assert status_with(None).actors == ()
+
+
+@pytest.mark.parametrize(
+    ("name", "change", "says", "metric"),
+    [
+        ("", {"dead": 1}, "1 message to objects is dead", "messages_dead"),
+        ("carts", {"dead": 2}, "`paxos-ray messages dead shop --actors carts`", "messages_dead"),
+        ("", {"bytes": 250 << 20}, "TooManyMessages", "messages_fill_ratio"),
+        ("carts", {"waiting": 50}, "raise max_waiting", "messages_fill_ratio"),
+        ("carts", {"error": (3, "no torch")}, "no torch. The earlier code goes on", None),
+        ("carts", {"error": (2, "no torch")}, "cannot start: no torch. Correct", None),
+        ("carts", {"hosts": [("h-2", 2, "", 0, 0)]}, "128 of the 128", "actor_hosts_missing"),
+        ("carts", {"failed migrations": {"d": "f raised"}}, "f raised", "actor_migrations_failed"),
+    ],
+)
+def test_each_problem_has_one_alarm(name: str, change: Any, says: str, metric: str | None) -> None:
+    healthy = SUMMARY if name else BACKLOG
+    (alarm,) = status_with({name: {**healthy, **change}}).alarms
+    assert says in alarm
+    before, after = (
+        {sample[0]: sample[2] for sample in _store_samples(name, summary)}
+        for summary in (healthy, {**healthy, **change})
+    )
+    assert metric is None or after[metric] > before[metric]
