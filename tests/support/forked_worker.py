@@ -6,51 +6,51 @@ time. There are `ORIGINS` such processes for each node, so that citizens on the 
 differ in hash seeds and addresses.
 """
 
-from __future__ import annotations
-
-import gc
-import json
+# This program runs once for each worker, so it imports only modules that are built into Python or
+# loaded already. All others would triple its time.
+import _socket
+import marshal
 import os
-import pickle
-import runpy
-import signal
-import socket
 import sys
 import time
 
 ORIGINS = int(os.environ.get("WORKER_ORIGINS", "4"))
+WITH_PACKAGE = os.environ.get("WORKER_ORIGINS_IMPORT_PACKAGE", "1") == "1"
+"""False on a node whose release of the package changes: each worker must then import it itself."""
+
+TOOLS = {"__main__", "chaos", "cli", "pytest_plugin", "simulation", "testing"}
+"""The parts of the package that the processes of an island do not import."""
+
 CONTEXT = "--serialized-runtime-env-context"
 NODE_CHECK_INTERVAL_S = 1.0  # how often the origins check whether their node has ended
 
 
 def main() -> None:
-    """Have this worker forked, and end. A worker that needs more of its runtime environment than a
-    priority is started in Ray's own way."""
-    given = dict(each.split("=", 1) for each in sys.argv if "=" in each)
-    context = json.loads(given.get(CONTEXT, "{}"))
-    variables = context.get("env_vars", {})
-    if context.get("command_prefix") or variables.keys() - {"RAY_worker_niceness"}:
-        setup = os.path.join(os.path.dirname(sys.argv[1]), "setup_worker.py")
-        os.execv(sys.executable, [sys.executable, setup, *sys.argv[1:]])
-    arguments = [each for each in sys.argv[2:] if not each.startswith((CONTEXT, "--language"))]
-    path = f"{given['--raylet-name']}.{os.getpid() % ORIGINS}"
-    with socket.socket(socket.AF_UNIX) as listening:
-        try:
-            listening.bind(path)
-        except OSError:  # there is an origin already
-            pass
-        else:
-            listening.listen()
-            if not os.fork():
-                serve(listening)
-    with connected(path) as asking, asking.makefile("wb") as request:
-        pickle.dump((arguments, os.environ | variables, os.getcwd()), request)
+    """Have this worker forked, and end."""
+    path = f"{option(sys.argv, '--raylet-name')}.{os.getpid() % ORIGINS}"
+    listening = _socket.socket(_socket.AF_UNIX)
+    try:
+        listening.bind(path)
+    except OSError:  # there is an origin already
+        pass
+    else:
+        listening.listen()
+        if not os.fork():
+            serve(listening.detach())
+    listening.close()
+    connected(path).sendall(marshal.dumps((sys.argv[1:], dict(os.environ), os.getcwd())))
+    os._exit(0)
 
 
-def connected(path: str) -> socket.socket:
+def option(arguments: list[str], name: str) -> str:
+    """The value of an option on a command line, or an empty string."""
+    return dict(each.split("=", 1) for each in arguments if "=" in each).get(name, "")
+
+
+def connected(path: str) -> _socket.socket:
     """A connection to an origin, which may have been bound to `path`, but not listen yet."""
     while True:
-        asking = socket.socket(socket.AF_UNIX)
+        asking = _socket.socket(_socket.AF_UNIX)
         try:
             asking.connect(path)
             return asking
@@ -59,26 +59,18 @@ def connected(path: str) -> socket.socket:
             time.sleep(0.001)
 
 
-def serve(listening: socket.socket) -> None:
-    """Be an origin until the node ends."""
-    import importlib
-    import pkgutil
-    from unittest.mock import Mock
+def serve(descriptor: int) -> None:
+    """Be an origin until the node ends. `descriptor` is that of its listening socket."""
+    import gc
+    import signal
+    import socket
 
-    import pytest  # noqa: F401
-    import ray._private.workers.default_worker as worker
-    from ray.util import serialization_addons
-
-    import paxos_ray
-
-    for package in ("coordinator", "handles", "island"):
-        for module in pkgutil.iter_modules([os.path.join(paxos_ray.__path__[0], package)]):
-            importlib.import_module(f"paxos_ray.{package}.{module.name}")
-
-    serialization_addons.apply(Mock())  # each worker does so, which imports more
-
+    gc.disable()  # imports leave little garbage
+    preload()
     gc.freeze()
+    gc.enable()
     signal.signal(signal.SIGCHLD, signal.SIG_IGN)  # dead workers do not stay as zombies
+    listening = socket.socket(fileno=descriptor)
     listening.settimeout(NODE_CHECK_INTERVAL_S)
     while os.path.exists(f"/proc/{os.environ['RAY_RAYLET_PID']}"):
         try:
@@ -86,7 +78,7 @@ def serve(listening: socket.socket) -> None:
         except TimeoutError:
             continue
         with asked, asked.makefile("rb") as request:
-            arguments, environment, folder = pickle.load(request)
+            arguments, environment, folder = marshal.loads(request.read())
         if not os.fork():
             listening.close()
             signal.signal(signal.SIGCHLD, signal.SIG_DFL)
@@ -94,11 +86,60 @@ def serve(listening: socket.socket) -> None:
             os.chdir(folder)
             os.environ.clear()
             os.environ.update(environment)
-            sys.argv[:] = [worker.__file__, *arguments]
-            sys.path[0] = os.path.dirname(worker.__file__)
-            runpy.run_path(worker.__file__, run_name="__main__")
+            work(arguments)
             break
     os._exit(0)
+
+
+def preload() -> None:
+    """Import what all workers import."""
+    import runpy
+    from unittest.mock import Mock
+
+    from ray.util import serialization_addons
+
+    # The package `tests` cannot be imported on all nodes.
+    runpy.run_path(os.path.join(os.path.dirname(__file__), "lean_node.py"))["skip_disassembly"]()
+    serialization_addons.apply(Mock())  # each worker does so, which imports more
+    if WITH_PACKAGE:
+        import pytest  # noqa: F401
+
+        import_all("paxos_ray")
+
+
+def import_all(name: str) -> None:
+    """Import a module, or a package with all that is in it, except for the `TOOLS`."""
+    import importlib
+    import pkgutil
+
+    try:
+        module = importlib.import_module(name)
+    except ImportError:  # it needs an optional package, and a worker that uses it will say so
+        return
+    for part in pkgutil.iter_modules(getattr(module, "__path__", [])):
+        if part.name not in TOOLS:
+            import_all(f"{name}.{part.name}")
+
+
+def work(arguments: list[str]) -> None:
+    """Be the worker with this command line. A worker that needs more of its runtime environment
+    than a priority is started in Ray's own way."""
+    import importlib
+    import json
+    import runpy
+
+    program = arguments[0]
+    context = json.loads(option(arguments, CONTEXT) or "{}")
+    variables = context.get("env_vars", {})
+    if context.get("command_prefix") or variables.keys() - {"RAY_worker_niceness"}:
+        setup = os.path.join(os.path.dirname(program), "setup_worker.py")
+        os.execv(sys.executable, [sys.executable, setup, *arguments])
+    os.environ.update(variables)
+    sys.argv[:] = [each for each in arguments if not each.startswith((CONTEXT, "--language"))]
+    sys.path[0] = os.path.dirname(program)
+    if not WITH_PACKAGE:
+        importlib.invalidate_caches()
+    runpy.run_path(program, run_name="__main__")
 
 
 if __name__ == "__main__":

@@ -1,7 +1,12 @@
-"""Makes the nodes of Ray that the tests start take less processor time."""
+"""Makes the nodes of Ray that the tests start take less processor time.
+
+It imports nothing else of the tests, so that programs with any release can load it by its path.
+"""
 
 from __future__ import annotations
 
+import contextlib
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
@@ -13,15 +18,24 @@ PYTHON = "_build_python_executable_command_memory_profileable"
 
 HERE = Path(__file__).parent
 
+QUIET = {
+    "enable_metrics_collection": False,
+    "event_stats": False,
+    "task_events_report_interval_ms": 0,
+}
+"""Settings that stop Ray from collecting figures for the dashboard, which does not run."""
+
 
 def make_lean(parameters: Any, head: bool = True) -> None:
-    """Have a node fork its workers, see `forked_worker`, and start no dashboard agent, see
-    `idle_agent`. `parameters` are the `RayParams` of the node. Ray also says whether it is the
-    `head`, which makes no difference."""
+    """Have a node fork its workers, see `forked_worker`, and start neither the dashboard nor its
+    agent, see `idle_agent`. `parameters` are the `RayParams` of the node. The other nodes get their
+    settings from the `head`."""
     from ray._private import ray_constants, services
 
     parameters.setup_worker_path = str(HERE / "forked_worker.py")
     parameters.ray_client_server_port = None  # with grpcio, `ray start --head` would serve one
+    if head:
+        parameters._system_config = QUIET | (parameters._system_config or {})
     python = getattr(services, PYTHON)
 
     def command(component: str, *arguments: Any, **options: Any) -> list[str]:
@@ -30,3 +44,33 @@ def make_lean(parameters: Any, head: bool = True) -> None:
         return list(python(component, *arguments, **options))
 
     setattr(services, PYTHON, command)
+    # With `include_dashboard=False`, Ray still starts its process, only for usage statistics.
+    services.start_api_server = lambda *_, **__: ("", None)
+
+
+@contextlib.contextmanager
+def lean_init() -> Iterator[None]:
+    """A context in which `ray.init` starts a lean node. Ray has no public options for this."""
+    from ray._private import parameter, services
+
+    made, python, server = parameter.RayParams, getattr(services, PYTHON), services.start_api_server
+
+    def lean(**given: Any) -> Any:
+        parameters = made(**given, include_log_monitor=False, no_monitor=True)
+        make_lean(parameters)
+        return parameters
+
+    parameter.RayParams = lean
+    try:
+        yield
+    finally:
+        parameter.RayParams, services.start_api_server = made, server
+        setattr(services, PYTHON, python)
+
+
+def skip_disassembly() -> None:
+    """Stop Ray from disassembling each class of actors that this process uses. That takes a tenth
+    of a second for a citizen, and gives a hash that Ray stores and never reads."""
+    from ray._private.function_manager import FunctionActorManager
+
+    FunctionActorManager.compute_collision_identifier = lambda *_: b""

@@ -8,14 +8,11 @@ import os
 import warnings
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Any
 
-import pytest
 import ray
-from ray._private import parameter, services
 
 from tests.support.installed import SITE
-from tests.support.lean_node import PYTHON, make_lean
+from tests.support.lean_node import lean_init, skip_disassembly
 
 ROOT = Path(__file__).resolve().parents[2]
 
@@ -33,18 +30,9 @@ def lean_ray() -> Iterator[str]:
     SITE.mkdir(exist_ok=True)
     paths = [str(ROOT), str(SITE), os.environ.get("PYTHONPATH")]
     os.environ["PYTHONPATH"] = os.pathsep.join(filter(None, paths))
-    made = parameter.RayParams
-
-    def lean(**given: Any) -> parameter.RayParams:
-        parameters = made(**given, include_log_monitor=False, no_monitor=True)
-        make_lean(parameters)
-        return parameters
-
-    with warnings.catch_warnings(), pytest.MonkeyPatch.context() as patch:
+    skip_disassembly()
+    with warnings.catch_warnings(), lean_init():
         warnings.simplefilter("ignore")  # Ray's own
-        # Ray has no public options for this.
-        patch.setattr(parameter, "RayParams", lean)
-        patch.setattr(services, PYTHON, getattr(services, PYTHON))  # `make_lean` replaces it
         context = ray.init(
             address="local",
             num_cpus=4,
