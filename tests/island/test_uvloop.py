@@ -10,6 +10,7 @@ import json
 import os
 import subprocess
 import sys
+from pathlib import Path
 
 import pytest
 
@@ -22,6 +23,7 @@ import ray
 from ray.exceptions import ActorUnavailableError
 import paxos_ray
 from paxos_ray.wire.settings import COORDINATOR, namespace
+from tests.support.lean_node import lean_init
 
 def loop_of(coordinator):
     return type(coordinator._router._loop).__module__
@@ -34,7 +36,8 @@ def loop():
         except ActorUnavailableError:  # the deputy has answered while Ray restarts it
             time.sleep(0.1)
 
-ray.init(address="local", num_cpus=1, include_dashboard=False, log_to_driver=False)
+with lean_init():
+    ray.init(address="local", num_cpus=1, include_dashboard=False, log_to_driver=False)
 island = paxos_ray.launch("shop", citizens=3)
 sold = island.counter("sold")
 loops = [loop()]
@@ -53,6 +56,7 @@ def test_an_island_on_uvloop() -> None:
     ran = subprocess.run(
         [sys.executable, "-c", PROGRAM],
         env={**os.environ, "RAY_USE_UVLOOP": "1"},
+        cwd=Path(__file__).parents[2],
         capture_output=True,
         text=True,
         check=False,

@@ -12,14 +12,17 @@ import json
 import logging
 import os
 import pickle
+import runpy
 import sys
 import threading
+from pathlib import Path
 
 import ray
 
 import paxos_ray
 
 OPTIONS = {"num_cpus": 4, "include_dashboard": False}
+LEAN_NODE = str(Path(__file__).parents[1] / "support" / "lean_node.py")
 WINDOW = 20
 PAUSE_S = 0.05
 LIMIT_S = 120
@@ -102,8 +105,12 @@ def unpickled(text):
 def main():
     """Evaluate the lines of the standard input until it ends."""
     address, answers = sys.argv[1:]
-    options = OPTIONS if address == "local" else {}
-    ray.init(address, log_to_driver=False, logging_level=logging.ERROR, **options)
+    if address == "local":
+        os.environ["WORKER_ORIGINS_IMPORT_PACKAGE"] = "0"
+        with runpy.run_path(LEAN_NODE)["lean_init"]():
+            ray.init(address, log_to_driver=False, logging_level=logging.ERROR, **OPTIONS)
+    else:
+        ray.init(address, log_to_driver=False, logging_level=logging.ERROR)
     known = {**globals(), "address": ray.get_runtime_context().gcs_address}
     with os.fdopen(int(answers), "w") as output:
         for line in sys.stdin:
