@@ -24,11 +24,14 @@ SOON_S = 60.0
 @pytest.fixture
 def collections() -> Iterator[FreezeAfterSlowCollection]:
     """A `FreezeAfterSlowCollection` that is registered with the garbage collector during a test."""
+    gc.unfreeze()  # tests/conftest.py has frozen the collected tests
     callback = FreezeAfterSlowCollection()
     gc.callbacks.append(callback)
     yield callback
     gc.callbacks.remove(callback)
     gc.unfreeze()
+    gc.collect()
+    gc.freeze()
 
 
 @pytest.mark.usefixtures("collections")
