@@ -245,8 +245,8 @@ class Turns:
         starts = actor.slot.starts.get(turn.name, 0)
         if starts >= MAX_STARTS:
             error = HostCrashed(
-                f"{turn.method} was given up: each time that it ran, its host died. The logs of the "
-                "hosts may say why"
+                f"{turn.method} was given up: each time that it ran, its host died. The logs of "
+                "the hosts may say why"
             )
             self._record(self._take(actor), _failure(error), final=True)
             return

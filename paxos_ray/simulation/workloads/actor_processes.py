@@ -51,15 +51,16 @@ class HostProcess(Process):
     def flush(self) -> None:
         """Run the turns that are ready, and send what can be sent."""
         host, turns = self.host, self.host.turns
-        while self.alive:
+        while True:
             while self.alive and (turn := turns.next()) is not None:
                 self._run(turn)
+            if not self.alive:
+                return
             if turns.nested and self.island.ledger.happens("refuse"):
                 turns.refuse(next(iter(turns.nested)), InvalidArguments("a circle of calls"))
             if self._evicts:
                 turns.evict()
-            if self.alive:
-                host.flush((self.clock.now + self.skew_ms) / 1000)
+            host.flush((self.clock.now + self.skew_ms) / 1000)
             if host.ended is not None:
                 self.kill()
             if not turns.ready:
