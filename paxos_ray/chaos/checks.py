@@ -7,7 +7,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, NamedTuple
 
-from paxos_ray.chaos.random_calls import is_private_counter
+from paxos_ray.chaos.random_calls import Transfer, is_private_counter
 from paxos_ray.core.position import Position
 from paxos_ray.machines.replica.log_entries import LogEntry, LogOperation
 from paxos_ray.simulation.histories.exactly_once import (
@@ -67,15 +67,19 @@ class CallHistory:
     def __init__(self, run: str) -> None:
         self._run = run
         self._calls: dict[tuple[str, int], CallReport] = {}
+        self.transfers: dict[str, Transfer] = {}
         self.errors: list[str] = []
         self.answered = 0
 
-    def add(self, reports: Iterable[CallReport | str]) -> None:
+    def add(self, reports: Iterable[CallReport | Transfer | str]) -> None:
         """Add reports of a client, in any order: the first report about a call does not replace the
         one with its outcome."""
         for report in reports:
             if isinstance(report, str):
                 self.errors.append(report)
+                continue
+            if isinstance(report, Transfer):
+                self.transfers[report.id] = report
                 continue
             key = (report.operation.client, report.number)
             known = self._calls.get(key)
@@ -159,7 +163,7 @@ def exactly_once(owned: Sequence[Operation], log: ObservedLog) -> Check:
         f"{acknowledged:,} acknowledged and {len(attempts) - acknowledged:,} other operations "
         f"compared with {log.entries:,} entries of the log"
     )
-    return Check("exactly once", says, _abridged(wrong))
+    return Check("exactly once", says, abridged(wrong))
 
 
 def same_state(digests: Mapping[str, str | None], divergences: Sequence[object]) -> Check:
@@ -169,12 +173,12 @@ def same_state(digests: Mapping[str, str | None], divergences: Sequence[object])
     wrong += [f"{id} did not return a digest" for id, digest in digests.items() if digest is None]
     if len(set(digests.values())) != 1:
         wrong.append(", ".join(f"{id}: {str(digest)[:16]}" for id, digest in digests.items()))
-    return Check("same state", f"the states of {len(digests)} citizens", _abridged(wrong))
+    return Check("same state", f"the states of {len(digests)} citizens", abridged(wrong))
 
 
 def healed(errors: Sequence[str]) -> Check:
     """Whether the island has recovered after each round of faults, and after the run."""
-    return Check("healed", "the status after each round and after the run", _abridged(errors))
+    return Check("healed", "the status after each round and after the run", abridged(errors))
 
 
 def tried(requested: Iterable[str], took_place: Mapping[str, int]) -> Check:
@@ -183,7 +187,7 @@ def tried(requested: Iterable[str], took_place: Mapping[str, int]) -> Check:
     wrong = [
         f"{kind} was requested, but never took place" for kind in kinds if not took_place[kind]
     ]
-    return Check("all tried", f"{len(kinds)} kinds of fault", _abridged(wrong))
+    return Check("all tried", f"{len(kinds)} kinds of fault", abridged(wrong))
 
 
 def undisturbed(errors: Sequence[str], answered: int) -> Check:
@@ -192,9 +196,10 @@ def undisturbed(errors: Sequence[str], answered: int) -> Check:
     wrong = [f"{error} ({count} times)" for error, count in counts.most_common()]
     if not answered:
         wrong.append("no call was answered")
-    return Check("no other errors", f"{answered:,} answers", _abridged(wrong))
+    return Check("no other errors", f"{answered:,} answers", abridged(wrong))
 
 
-def _abridged(wrong: Sequence[str]) -> tuple[str, ...]:
+def abridged(wrong: Sequence[str]) -> tuple[str, ...]:
+    """The first of these errors, and the number of the others."""
     more = len(wrong) - MAX_LISTED
     return (*wrong[:MAX_LISTED], *([f"and {more:,} more"] if more > 0 else []))

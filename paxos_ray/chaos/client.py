@@ -9,9 +9,11 @@ from __future__ import annotations
 import threading
 import time
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from itertools import count, islice
 from typing import Any
 
+from paxos_ray.chaos import accounts
 from paxos_ray.chaos.checks import CallReport
 from paxos_ray.chaos.random_calls import (
     BURST,
@@ -19,6 +21,7 @@ from paxos_ray.chaos.random_calls import (
     Load,
     PlannedCall,
     RandomCalls,
+    Transfer,
     private_counter,
 )
 from paxos_ray.chaos.ray_support import ClockReading, Ledger, read_clock
@@ -69,6 +72,7 @@ class ChaosClient:
         self._clock = CheckerClock.compare(ledger.read_clock, read_clock)
         self._reporter = Reporter(ledger)
         self._numbers = count(1)
+        self._teller = accounts.Teller(name, load.seed, self._clock.late)
         self._stop = threading.Event()
 
     def run(self) -> None:
@@ -79,6 +83,8 @@ class ChaosClient:
             for number in range(self._load.callers)
         ]
         work.append((self._call_private_counter, f"{self._name}/own"))
+        if self._load.transfers:
+            work.append((self._make_transfers, f"{self._name}/transfers"))
         threads = [
             threading.Thread(target=self._run_caller, args=(function, name), name=name, daemon=True)
             for function, name in work
@@ -136,6 +142,16 @@ class ChaosClient:
                     return
             self._make_calls(calls, CALL_TIMEOUT_S)
 
+    def _make_transfers(self, caller: str) -> None:
+        """Make transfers between the accounts. These store all that the checks need of a transfer
+        whose client is killed, so it is not reported beforehand."""
+        generator = RandomCalls(self._load.run, caller, self._load.seed)
+        with suppress(TimedOut, Overloaded):  # this node is cut off; the caller begins again
+            group = self._island.actors(accounts.accounts_name(self._load.run))
+            while not self._stop.wait(generator.pause_s(self._load.rate / accounts.BURST)):
+                for transfer in self._teller.transfer(group):
+                    self._reporter.add(transfer)
+
     def _report_of(self, caller: str, number: int, call: PlannedCall) -> CallReport:
         began = self._clock.early()
         return CallReport(
@@ -174,7 +190,7 @@ class Reporter:
         self._pending: list[Any] = []
         self.closed = False
 
-    def add(self, report: CallReport | str) -> None:
+    def add(self, report: CallReport | Transfer | str) -> None:
         """Add a report that `send` will send."""
         with self._lock:
             self._pending.append(report)

@@ -8,15 +8,19 @@ the driver.
 from __future__ import annotations
 
 import os
+import time
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from signal import SIGCONT, SIGSTOP
 
+from paxos_ray.chaos.accounts import HOSTS
 from paxos_ray.chaos.errors import FaultRefused, FaultSkipped
 from paxos_ray.chaos.ray_support import restart_deputy
 from paxos_ray.chaos.schedule import Strike
 from paxos_ray.chaos.target import SEATS, Target, kill
+from paxos_ray.durable.status import HostStatus
 from paxos_ray.island.status import CitizenStatus, IslandStatus
+from paxos_ray.retry import Deadline
 from paxos_ray.wire.errors import ClusterTooSmall, NotEnoughCitizens, Superseded, TimedOut
 
 Undo = Callable[..., object]
@@ -32,6 +36,8 @@ RPC_EXAMPLE = f'{{"{_PUSH}":{_LOSE},"ray::rpc::{_PUSH}":{_LOSE}}}'
 """An example value: one request in a hundred is lost, and one reply in a hundred."""
 
 _SCALE_TIMEOUT_S = 20.0
+_GIVE_UP_TIMEOUT_S = 90.0
+_POLL_INTERVAL_S = 0.1
 
 
 def kill_citizen(target: Target, strike: Strike, undo: Undo) -> str:
@@ -55,9 +61,9 @@ def freeze(target: Target, strike: Strike, undo: Undo) -> str:
     return f"{', '.join(map(_describe, victims))} frozen"
 
 
-def _thaw(target: Target, citizen: CitizenStatus) -> None:
-    if target.is_alive(citizen.node_id):  # its node may have died
-        target.on(citizen.node_id or "", kill, citizen.pid, SIGCONT)
+def _thaw(target: Target, frozen: CitizenStatus | HostStatus) -> None:
+    if target.is_alive(frozen.node_id):  # its node may have died
+        target.on(frozen.node_id or "", kill, frozen.pid, SIGCONT)
 
 
 def kill_coordinator(target: Target, strike: Strike, undo: Undo) -> str:
@@ -92,6 +98,51 @@ def _scale_to(target: Target, citizens: int) -> None:
         raise NotEnoughCitizens("an island has at least one citizen")
     with suppress(TimedOut, Superseded):  # after a timeout, the island continues to scale
         target.island.scale(citizens, timeout_s=_SCALE_TIMEOUT_S, progress=False)
+
+
+# -- faults of the hosts of the run's own durable actors ----------------------------------------
+
+
+def kill_host(target: Target, strike: Strike, undo: Undo) -> str:
+    """Kill the process of a host."""
+    host = target.victim_host(strike)
+    target.on(host.node_id or "", kill, host.pid)
+    target.lost_hosts.add(host.id)
+    return f"host {host.id} killed"
+
+
+def freeze_host(target: Target, strike: Strike, undo: Undo) -> str:
+    """Stop the process of a host until the island has given it up. Then it continues, with slots
+    that it no longer owns."""
+    host = target.victim_host(strike)
+    undo(_thaw, target, host)
+    target.on(host.node_id or "", kill, host.pid, SIGSTOP)
+    target.lost_hosts.add(host.id)
+    undo(_await_giving_up, target, host)
+    return f"host {host.id} frozen"
+
+
+def _await_giving_up(target: Target, host: HostStatus) -> None:
+    assert target.accounts is not None
+    deadline = Deadline(_GIVE_UP_TIMEOUT_S)
+    while host.id in [each.id for each in target.accounts.status().hosts] and not deadline.expired:
+        time.sleep(_POLL_INTERVAL_S)
+
+
+def scale_hosts(target: Target, strike: Strike, undo: Undo) -> str:
+    """Add one or two hosts for a while, or remove one. The other faults of the round begin while
+    the slots move."""
+    hosts = HOSTS + 1 + strike.pick(2) if strike.part == "up" else HOSTS - 1
+    undo(_scale_hosts_to, target, HOSTS, _POLL_INTERVAL_S)
+    _scale_hosts_to(target, hosts, _POLL_INTERVAL_S)
+    undo(_scale_hosts_to, target, hosts, _SCALE_TIMEOUT_S)  # the round may be shorter than a start
+    return f"scaled from {HOSTS} to {hosts} hosts"
+
+
+def _scale_hosts_to(target: Target, hosts: int, wait_s: float) -> None:
+    assert target.accounts is not None
+    with suppress(TimedOut, Superseded):
+        target.accounts.scale(hosts, timeout_s=wait_s, progress=False)
 
 
 # -- faults that need a driver ----------------------------------------------------------------
@@ -164,6 +215,9 @@ FAULTS: dict[str, Callable[[Target, Strike, Undo], str]] = {
     "coordinator": kill_coordinator,
     "node": kill_node,
     "scale": scale,
+    "host-kill": kill_host,
+    "host-freeze": freeze_host,
+    "host-scale": scale_hosts,
 }
 """All kinds but those that last for the whole run."""
 

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from statistics import median
 from typing import NamedTuple
 
 from paxos_ray.chaos.checks import CallReport
-from paxos_ray.chaos.random_calls import HOME
+from paxos_ray.chaos.random_calls import HOME, Transfer
+from paxos_ray.chaos.schedule import HOST_KINDS
 
 
 class Event(NamedTuple):
@@ -70,16 +71,32 @@ def waits(calls: Sequence[CallReport], began_ns: int) -> list[Wait]:
     return sorted(chosen)
 
 
+def transfer_waits(transfers: Iterable[Transfer], began_ns: int) -> list[Wait]:
+    """As `waits`, for the transfers between durable actors."""
+    return [
+        Wait((transfer.began - began_ns) / 1e9, (transfer.ended - began_ns) / 1e9)
+        for transfer in transfers
+        if transfer.id.startswith(HOME)
+    ]
+
+
 def usual_ms(waits: Sequence[Wait]) -> float:
     """The median of the waits, in ms."""
     return 1e3 * median([wait.ended_s - wait.began_s for wait in waits]) if waits else 0.0
 
 
-def measure(events: Sequence[Event], waits: Sequence[Wait]) -> list[Event]:
+def measure(
+    events: Sequence[Event], waits: Sequence[Wait], of_transfers: Sequence[Wait] = ()
+) -> list[Event]:
     """The events with their pauses. The pause of a fault is the longest time that a call has waited
-    after its start, of the calls that overlap with the fault or with the recovery from it."""
+    after its start, of the calls that overlap with the fault or with the recovery from it. For
+    a fault of a host, these are the transfers."""
     return [
-        event._replace(pause_ms=_pause_ms(event, waits)) if event.happened else event
+        event._replace(
+            pause_ms=_pause_ms(event, of_transfers if event.kind in HOST_KINDS else waits)
+        )
+        if event.happened
+        else event
         for event in events
     ]
 

@@ -43,6 +43,7 @@ class Load(NamedTuple):
     - `rate`: the calls per second of each thread.
     - `began_ns`: when the run began, by the clock of the machine that checks.
     - `seconds`: how long the client runs, at most.
+    - `transfers`: whether one more thread makes transfers between durable actors.
     """
 
     run: str
@@ -51,6 +52,23 @@ class Load(NamedTuple):
     rate: float
     began_ns: int
     seconds: float
+    transfers: bool = False
+
+
+class Transfer(NamedTuple):
+    """A transfer between two accounts, and when its client `began` and `ended` to wait, in ns.
+
+    It is acknowledged if it has a `receipt`. If it has `failed`, it must not be applied. Otherwise
+    its outcome is unknown."""
+
+    id: str
+    source: int
+    target: int
+    amount: int
+    began: int
+    ended: int = 0
+    receipt: tuple[int, int] | None = None
+    failed: bool = False
 
 
 class PlannedCall(NamedTuple):

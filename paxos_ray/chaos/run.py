@@ -12,23 +12,32 @@ from dataclasses import dataclass, field
 from threading import Thread
 from typing import Any, NamedTuple
 
+from paxos_ray.chaos import accounts, faults
 from paxos_ray.chaos import checks as verdict
-from paxos_ray.chaos import faults
 from paxos_ray.chaos.checks import CallHistory, Check, ObservedLog
 from paxos_ray.chaos.client_pool import ClientPool
 from paxos_ray.chaos.driver import Driver
-from paxos_ray.chaos.errors import DriverFailed, FaultSkipped
+from paxos_ray.chaos.errors import DriverFailed, FaultRefused, FaultSkipped
 from paxos_ray.chaos.faults import FAULTS
-from paxos_ray.chaos.pauses import Event, Pauses, Wait, by_kind, measure, usual_ms, waits
+from paxos_ray.chaos.pauses import (
+    Event,
+    Pauses,
+    Wait,
+    by_kind,
+    measure,
+    transfer_waits,
+    usual_ms,
+    waits,
+)
 from paxos_ray.chaos.random_calls import Load
-from paxos_ray.chaos.schedule import KINDS, LASTING, Round, Strike, check_kinds, rounds
+from paxos_ray.chaos.schedule import HOST_KINDS, KINDS, LASTING, Round, Strike, check_kinds, rounds
 from paxos_ray.chaos.target import Target
 from paxos_ray.core.errors import InvalidArgument
 from paxos_ray.island.island import Island
 from paxos_ray.machines.errors import UnknownObject
 from paxos_ray.retry import Deadline
 from paxos_ray.simulation.histories.history import Operation
-from paxos_ray.wire.errors import IslandError, TimedOut
+from paxos_ray.wire.errors import IslandError, TimedOut, UpgradeNeeded
 
 HEAL_S = 180.0
 """How long an island may take to recover from a round of faults, in seconds. On a busy machine,
@@ -45,16 +54,17 @@ _LOG_END_TIMEOUT_S = 90.0
 _END_MARKER_TIMEOUT_S = 30.0
 _UNDO_ATTEMPTS = 3
 _UNDONE_FIRST = ("partition", "oneway")  # undone first: undoing the others may need the network
+_NO_ACTORS = "durable actors need feature level 10, which this island does not have"
 
 
 class Plan(NamedTuple):
     """The parameters of a run.
 
-    - `kinds`: the faults to inject, of `KINDS`.
+    - `kinds`: the faults to inject, of `KINDS` and `HOST_KINDS`.
     - `seconds`: the duration of the run.
     - `seed`: determines the faults and the calls.
     - `clients`: the number of client processes.
-    - `rate`: the calls per second of all clients together.
+    - `rate`: the calls of counters per second, of all clients together. Transfers add a third.
     - `majority`: whether to also freeze and cut off majorities.
     - `driver`: breaks the network and nodes, for the faults that need it.
     - `extra_s`: how much longer the run may take, in seconds, until each kind has taken place.
@@ -127,6 +137,10 @@ class Chaos:
             raise TimedOut(
                 f"island {island.name!r} is incomplete, so the run did not begin: {problem}"
             )
+        self._has_actors = self._supports_actors()
+        if not self._has_actors:
+            self._plan = plan = _without_hosts(plan)
+            says(f"no transfers and no faults of hosts: {_NO_ACTORS}")
         self._began_ns = 0
         self._history = CallHistory(self._name)
         self._log = ObservedLog(self._name)
@@ -149,14 +163,33 @@ class Chaos:
             self._delete_objects()
         return self.findings
 
+    def _supports_actors(self) -> bool:
+        try:
+            with suppress(UnknownObject):
+                self._island.actors(accounts.accounts_name(self._name))
+        except UpgradeNeeded:
+            return False
+        return True
+
     # -- breaking -----------------------------------------------------------------------------
 
     def _run_clients(self) -> None:
         """Run the clients, and inject faults meanwhile."""
+        if self._has_actors:
+            self._progress("starting the hosts of the accounts")
+            self._target.accounts = self._island.actors(
+                accounts.accounts_name(self._name),
+                accounts.Account,
+                hosts=accounts.HOSTS,
+                timeout_s=HEAL_S,
+                progress=False,
+            )
         self._began_ns = time.monotonic_ns()
         per_thread = self._plan.rate / self._plan.clients / (_CALLERS + 1)
         seed, most_s = self._plan.seed, self._plan.seconds + self._plan.extra_s + 3 * HEAL_S
-        load = Load(self._name, seed, _CALLERS, per_thread, self._began_ns, most_s)
+        load = Load(
+            self._name, seed, _CALLERS, per_thread, self._began_ns, most_s, self._has_actors
+        )
         pool = ClientPool(
             self._island, load, self._plan.clients, self._target.own_node_id, self._history
         )
@@ -173,7 +206,7 @@ class Chaos:
         the clients. Raises `TimedOut`."""
         self._progress("waiting for the clients")
         deadline = Deadline(HEAL_S)
-        while not self._history.answered:
+        while not self._history.answered or (self._has_actors and not self._history.transfers):
             if deadline.expired:
                 raise TimedOut(f"no client was answered in {HEAL_S:g} s; no fault was injected")
             time.sleep(_POLL_INTERVAL_S)
@@ -199,8 +232,12 @@ class Chaos:
 
     def _run_round(self, planned: Round) -> None:
         self._target.begin_round()
-        # The faults are undone in the opposite order: first those of the network.
-        strikes = sorted(planned.strikes, key=lambda strike: strike.kind in _UNDONE_FIRST)
+        # The faults are undone in the opposite order: first those of the network, and last those of
+        # hosts, which need an island that works.
+        strikes = sorted(
+            planned.strikes,
+            key=lambda strike: (strike.kind in _UNDONE_FIRST, strike.kind not in HOST_KINDS),
+        )
         with ExitStack() as stack:
             begun = [self._begin(strike, planned.number, stack) for strike in strikes]
             if any(event.happened for event in begun):
@@ -293,9 +330,11 @@ class Chaos:
         calls = history.calls()
         findings.waits = waits(calls, self._began_ns)
         findings.usual_ms = usual_ms(findings.waits)
-        findings.events = measure(findings.events, findings.waits)
+        of_transfers = transfer_waits(history.transfers.values(), self._began_ns)
+        findings.events = measure(findings.events, findings.waits, of_transfers)
         findings.calls = Counter(report.operation.method for report in calls)
         findings.answered = history.answered
+        of_accounts = self._check_accounts()
         self._progress("comparing the citizens' states")
         digests: dict[str, str | None] = {}
         divergences: Sequence[object] = ()
@@ -312,11 +351,22 @@ class Chaos:
         findings.checks = [
             verdict.linearizable([*history.shared(), *self._final_reads]),
             verdict.exactly_once(history.owned(), self._log),
+            *of_accounts,
             verdict.same_state(digests, divergences),
             verdict.healed(self._unhealed),
             verdict.tried(self._plan.kinds, happened),
             verdict.undisturbed(history.errors, history.answered),
         ]
+
+    def _check_accounts(self) -> list[Check]:
+        if self._target.accounts is None:
+            return []
+        self._progress("checking the accounts")
+        try:
+            return accounts.audit(self._target.accounts, self._history.transfers.values(), HEAL_S)
+        except IslandError as error:
+            self._unhealed.append(f"the accounts could not be read after the run: {error}")
+            return []
 
     def _delete_objects(self) -> None:
         """Delete the objects of this run, since the island may have other users."""
@@ -333,6 +383,15 @@ class Chaos:
 
     def _elapsed_s(self) -> float:
         return (time.monotonic_ns() - self._began_ns) / 1e9
+
+
+def _without_hosts(plan: Plan) -> Plan:
+    """The plan for an island without durable actors. Raises `FaultRefused` if faults of hosts were
+    chosen, other than as a part of all."""
+    chosen = [kind for kind in plan.kinds if kind in HOST_KINDS]
+    if chosen and len(plan.kinds) < len(KINDS) + len(HOST_KINDS):
+        raise FaultRefused(f"{', '.join(chosen)}: {_NO_ACTORS}")
+    return plan._replace(kinds=tuple(kind for kind in plan.kinds if kind not in chosen))
 
 
 def _validate(plan: Plan) -> None:

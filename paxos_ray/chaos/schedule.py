@@ -15,7 +15,10 @@ from typing import NamedTuple
 from paxos_ray.core.errors import InvalidArgument
 
 KINDS = ("kill", "freeze", "partition", "oneway", "coordinator", "node", "rpc", "scale")
-"""All kinds of faults, in the order in which they are shown."""
+"""The kinds of faults of an island and its cluster, in the order in which they are shown."""
+
+HOST_KINDS = ("host-kill", "host-freeze", "host-scale")
+"""The kinds of faults of the hosts of durable actors."""
 
 LASTING = ("rpc",)
 """The kinds that last for the whole run, and belong to no round."""
@@ -31,6 +34,9 @@ _PARTS = {
     "node": ("leader", "voter", "coordinator"),
     "coordinator": ("coordinator", "coordinator", "deputy"),
     "scale": ("up", "down"),
+    "host-kill": ("any",),
+    "host-freeze": ("any",),
+    "host-scale": ("up", "down"),
 }
 # The shortest is less than a client waits before it calls another citizen. The longest is more than
 # an island waits before it replaces a silent citizen (5 s), and more than Ray waits before it gives
@@ -71,10 +77,11 @@ class Round(NamedTuple):
 
 def check_kinds(kinds: Sequence[str]) -> None:
     """Raise `InvalidArgument` if `kinds` is empty or has an unknown kind."""
-    unknown = [kind for kind in kinds if kind not in KINDS]
+    known = (*KINDS, *HOST_KINDS)
+    unknown = [kind for kind in kinds if kind not in known]
     if unknown or not kinds:
         description = f"unknown faults: {', '.join(unknown)}" if unknown else "no faults are given"
-        raise InvalidArgument(f"{description}; the known ones are {', '.join(KINDS)}")
+        raise InvalidArgument(f"{description}; the known ones are {', '.join(known)}")
 
 
 def rounds(seed: int, kinds: Sequence[str], majority: bool = False) -> Iterator[Round]:
@@ -84,10 +91,27 @@ def rounds(seed: int, kinds: Sequence[str], majority: bool = False) -> Iterator[
     With `majority`, every second freeze or partition hits a majority. A majority is never killed,
     because an island does not survive that. Raises `InvalidArgument` if `kinds` is empty or has
     unknown ones.
+
+    A fault of a host is added to every second round, which it does not change otherwise. Without
+    other kinds, these faults have the rounds to themselves.
     """
     check_kinds(kinds)
-    random = Random(f"chaos {seed}")
     order = [kind for kind in KINDS if kind in kinds and kind not in LASTING]
+    of_hosts = [kind for kind in HOST_KINDS if kind in kinds]
+    random = Random(f"hosts {seed}")
+    deck = _shuffled(of_hosts, random)
+    parts = {kind: _shuffled(_PARTS[kind], random) for kind in of_hosts}
+    for planned in _rounds(seed, order or of_hosts, majority):
+        added = (
+            [_strike(next(deck), parts, random)]
+            if order and of_hosts and planned.number % 2
+            else []
+        )
+        yield planned._replace(strikes=(*planned.strikes, *added))
+
+
+def _rounds(seed: int, order: Sequence[str], majority: bool) -> Iterator[Round]:
+    random = Random(f"chaos {seed}")
     if not order:
         return
     deck = _shuffled(order, random)

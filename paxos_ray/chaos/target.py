@@ -9,10 +9,13 @@ from contextlib import suppress
 from signal import SIGKILL, Signals
 from typing import Any, TypeVar
 
+from paxos_ray.chaos.accounts import HOSTS
 from paxos_ray.chaos.driver import Driver
 from paxos_ray.chaos.errors import DriverFailed, FaultSkipped
 from paxos_ray.chaos.ray_support import NodeAgents, nodes, own_node_id
 from paxos_ray.chaos.schedule import Strike
+from paxos_ray.durable.actors import Actors
+from paxos_ray.durable.status import HostStatus
 from paxos_ray.island.island import Island
 from paxos_ray.island.status import CitizenStatus, IslandStatus
 from paxos_ray.retry import Deadline
@@ -38,7 +41,12 @@ _STARTED_AFTER_S = 10.0  # if a node is listed this long after its start, it is 
 
 class Target:
     """The target of the faults: the island, its nodes, the driver, and the citizens that this round
-    has already hit. `population` is the number of citizens that the island should have."""
+    has already hit. `population` is the number of citizens that the island should have.
+
+    `accounts` are the durable actors of the run, once they are deployed. `lost_hosts` has the ids
+    of their hosts that were killed or frozen, which the island must replace."""
+
+    accounts: Actors[Any] | None = None
 
     def __init__(self, island: Island, population: int, driver: Driver | None = None) -> None:
         self.island = island
@@ -47,6 +55,7 @@ class Target:
         self.own_node_id = own_node_id()
         self.addresses: dict[str, str] = {}
         self.breakable = () if driver is None else tuple(driver.hosts())
+        self.lost_hosts: set[str] = set()
         self._hit: set[str] = set()
         self._started: dict[str, float] = {}
         self._agents = NodeAgents()
@@ -110,12 +119,21 @@ class Target:
             raise FaultSkipped("it would leave no majority of the voters")
         self._hit.update(citizens)
 
+    def victim_host(self, strike: Strike) -> HostStatus:
+        """The host of the accounts that a fault hits. Raises `FaultSkipped` if none serves."""
+        assert self.accounts is not None
+        hosts = self.accounts.status().hosts
+        serving = [host for host in hosts if host.slots and host.id not in self.lost_hosts]
+        if not serving:
+            raise FaultSkipped("no host serves")
+        return serving[strike.pick(len(serving))]
+
     # -- recovery -----------------------------------------------------------------------------
 
     def await_recovery(self, limit_s: float) -> str | None:
-        """Wait until all nodes are alive, and the island has its size and all citizens answer.
-        Nodes that Ray has given up are started again. Returns None, or the problem that remains
-        after `limit_s` seconds."""
+        """Wait until all nodes are alive, and the island has its size and all citizens answer,
+        and the accounts have their hosts. Nodes that Ray has given up are started again. Returns
+        None, or the problem that remains after `limit_s` seconds."""
         deadline = Deadline(limit_s)
         missed: dict[str, float] = {}
         while True:
@@ -138,7 +156,22 @@ class Target:
             return f"these citizens do not answer: {', '.join(silent)}"
         if status.population != self.population:
             return f"the target is {status.population} citizens, not {self.population}"
-        return None if status.shaped else "; ".join(status.underway) or "citizens are missing"
+        if not status.shaped:
+            return "; ".join(status.underway) or "citizens are missing"
+        return self._find_problem_of_hosts()
+
+    def _find_problem_of_hosts(self) -> str | None:
+        if self.accounts is None:
+            return None
+        status = self.accounts.status()
+        for host in status.hosts:
+            if host.id in self.lost_hosts or (host.node_id and not self.is_alive(host.node_id)):
+                return f"host {host.id} is lost, but was not replaced"
+        if status.wanted_hosts != HOSTS or not status.settled:
+            return (
+                status.error or f"the accounts do not have {HOSTS} hosts that serve: {status.hosts}"
+            )
+        return None
 
     def _restart_dead_nodes(self, missed: dict[str, float]) -> list[str]:
         """The addresses of the breakable nodes that are not alive. Starts them again after a

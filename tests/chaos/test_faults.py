@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterable
 from contextlib import ExitStack
 from pathlib import Path
 from signal import SIGCONT, SIGSTOP
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -13,8 +14,9 @@ import pytest
 from paxos_ray.chaos import faults
 from paxos_ray.chaos.errors import FaultRefused, FaultSkipped
 from paxos_ray.chaos.faults import FAULTS, RPC, RPC_EXAMPLE
-from paxos_ray.chaos.schedule import KINDS, LASTING, Strike
+from paxos_ray.chaos.schedule import HOST_KINDS, KINDS, LASTING, Strike
 from paxos_ray.chaos.target import Target, kill
+from paxos_ray.durable.status import HostStatus
 from paxos_ray.island.status import CitizenStatus, CoordinatorStatus, IslandStatus, NodeStatus
 from paxos_ray.wire.errors import NotEnoughCitizens, TimedOut
 from paxos_ray.wire.settings import Limits
@@ -83,6 +85,7 @@ class FakeTarget(Target):
         self.current = current
         self.done: list[tuple[str, str, tuple[Any, ...]]] = []
         self.lost: set[str] = set()
+        self.lost_hosts = set()
         self._hit = set()
         self._started = {}
         self.undo = ExitStack()
@@ -181,6 +184,30 @@ def test_the_island_scales_and_comes_back_to_its_size() -> None:
     assert target.island.scaled == [5, 3, 2, 4]
 
 
+class FakeAccounts:
+    """Its first host is replaced after `reads` more reads of the status."""
+
+    def __init__(self, reads: int) -> None:
+        self.reads = reads
+
+    def status(self) -> Any:
+        self.reads -= 1
+        numbers = (1, 2) if self.reads >= 0 else (2, 3)
+        hosts = [HostStatus(f"h{n}", f"node{n}", 200 + n, 64, False) for n in numbers]
+        return SimpleNamespace(hosts=hosts, wanted_hosts=2, settled=True)
+
+
+def test_a_frozen_host_continues_only_after_it_was_given_up() -> None:
+    target: Any = FakeTarget(status())
+    target.accounts = FakeAccounts(reads=3)
+    assert target.begin("host-freeze", "any") == "host h1 frozen"
+    assert target._find_problem_of_hosts() == "host h1 is lost, but was not replaced"
+    target.undo.close()
+    assert [arguments for _, _, arguments in target.done] == [(201, SIGSTOP), (201, SIGCONT)]
+    assert target.accounts.reads == -1
+    assert target._find_problem_of_hosts() is None
+
+
 def test_a_node_is_cut_off() -> None:
     target = FakeTarget(status(), driver := FakeDriver())
     description = target.begin("partition", "voter")
@@ -234,7 +261,7 @@ def test_unavailable_faults_are_refused_with_their_requirements() -> None:
 
 
 def test_every_kind_can_begin_or_lasts_for_the_whole_run() -> None:
-    assert {*FAULTS, *LASTING} == {*KINDS}
+    assert {*FAULTS, *LASTING} == {*KINDS, *HOST_KINDS}
 
 
 def test_available_faults_are_not_refused() -> None:

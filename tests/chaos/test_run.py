@@ -10,10 +10,11 @@ import pytest
 
 from paxos_ray.chaos import run
 from paxos_ray.chaos.checks import CallHistory
+from paxos_ray.chaos.errors import FaultRefused
 from paxos_ray.chaos.faults import FAULTS, Undo
 from paxos_ray.chaos.run import Chaos, Plan
-from paxos_ray.chaos.schedule import Round, Strike
-from paxos_ray.wire.errors import TimedOut
+from paxos_ray.chaos.schedule import HOST_KINDS, KINDS, Round, Strike
+from paxos_ray.wire.errors import TimedOut, UpgradeNeeded
 
 
 class FakeIsland:
@@ -26,6 +27,9 @@ class FakeIsland:
 
     def status(self) -> Any:
         return self
+
+    def actors(self, name: str) -> None:
+        raise UpgradeNeeded("some citizens run an earlier release")
 
     def objects(self) -> list[str]:
         return self.left
@@ -139,3 +143,15 @@ def test_without_the_log_no_client_starts(
     with pytest.raises(TimedOut):
         make_chaos(actions).run()
     assert actions == []
+
+
+def test_an_island_without_durable_actors_gets_all_other_faults(
+    actions: list[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(run.faults, "check", lambda *_: None)
+    island: Any = FakeIsland(actions)
+    said: list[str] = []
+    assert Chaos(island, Plan((*KINDS, *HOST_KINDS)), said.append).findings.plan.kinds == KINDS
+    assert said[-1].startswith("no transfers and no faults of hosts")
+    with pytest.raises(FaultRefused, match="host-kill: durable actors need feature level 10"):
+        Chaos(island, Plan(("kill", "host-kill")), said.append)

@@ -6,7 +6,7 @@ from itertools import islice
 
 import pytest
 
-from paxos_ray.chaos.schedule import KINDS, LASTING, Round, rounds
+from paxos_ray.chaos.schedule import HOST_KINDS, KINDS, LASTING, Round, rounds
 
 
 def taken(seed: int, kinds: tuple[str, ...] = KINDS, majority: bool = False) -> list[Round]:
@@ -45,6 +45,19 @@ def test_a_majority_is_only_hit_on_request_and_never_killed() -> None:
     hit = [each.strikes for each in taken(1, majority=True) if each.strikes[0].majority]
     assert {strikes[0].kind for strikes in hit} == {"freeze", "partition"}
     assert {len(strikes) for strikes in hit} == {1}
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_faults_of_hosts_are_added_to_the_first_rounds_and_change_nothing_else(seed: int) -> None:
+    added = []
+    for plain, full in zip(taken(seed), taken(seed, (*KINDS, *HOST_KINDS)), strict=True):
+        assert full._replace(strikes=full.strikes[: len(plain.strikes)]) == plain
+        added.append([strike.kind for strike in full.strikes[len(plain.strikes) :]])
+    assert sorted(added[:5]) == [[], [], *([kind] for kind in sorted(HOST_KINDS))]
+
+
+def test_faults_of_hosts_alone_fill_all_rounds() -> None:
+    assert {each.strikes[0].kind for each in taken(1, HOST_KINDS)} == {*HOST_KINDS}
 
 
 def test_faults_that_last_for_the_whole_run_are_in_no_round() -> None:

@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 
 _SEEDS = 1 << 32
 _DEFAULT_FAULTS = "kill,freeze,coordinator,scale"
-"""The faults that need no preparation of the cluster."""
+"""The faults of an island that need no preparation of the cluster."""
 
 Minutes = Annotated[float, typer.Option(min=0.05, metavar="MINUTES", help="How long to run.")]
 Faults = Annotated[
@@ -37,8 +37,9 @@ Faults = Annotated[
     typer.Option(
         metavar="KINDS",
         help="The faults to inject, separated by commas, or all: kill, freeze, partition, oneway, "
-        "coordinator, node, rpc, scale. partition, oneway and node need --driver. rpc needs a "
-        "cluster that was started with RAY_testing_rpc_failure in its environment.",
+        "coordinator, node, rpc, scale, host-kill, host-freeze, host-scale. partition, oneway and "
+        "node need --driver. rpc needs a cluster that was started with RAY_testing_rpc_failure in "
+        "its environment.",
     ),
 ]
 Seed = Annotated[
@@ -53,7 +54,8 @@ DriverCommand = Annotated[
 Majority = Annotated[bool, typer.Option(help="Also freeze or partition a majority, temporarily.")]
 Clients = Annotated[int, number("The number of client processes.")]
 Rate = Annotated[
-    float, typer.Option(min=1, metavar="RATE", help="The calls per second of all clients together.")
+    float,
+    typer.Option(min=1, metavar="RATE", help="The calls of counters per second, of all clients."),
 ]
 HtmlFile = Annotated[
     Path | None,
@@ -90,6 +92,10 @@ def chaos(
     results are linearizable, the log has each acknowledged operation exactly once, and all citizens
     have the same state.
 
+    The clients also make transfers between 1,000 accounts, which are durable actors. The faults
+    host-kill, host-freeze and host-scale hit only their hosts. At the end the total must be exact,
+    and each acknowledged transfer must have been debited and credited once.
+
     Ray cannot cut the network or kill nodes. For these faults, pass a program as --driver. It is
     called as `COMMAND hosts` (print the addresses of the nodes that may be broken, one per line),
     `COMMAND block FROM TO ...` (for each pair of addresses, drop all traffic from the first to the
@@ -99,10 +105,11 @@ def chaos(
     if not schedule:
         cluster.choose(address)
     # Imported here, because it imports Ray, which takes a second.
-    from paxos_ray.chaos import KINDS, Chaos, Plan, Program, page
+    from paxos_ray.chaos import HOST_KINDS, KINDS, Chaos, Plan, Program, page
 
     chosen = secrets.randbelow(_SEEDS) if seed is None else seed
-    kinds = KINDS if faults == "all" else tuple(filter(None, map(str.strip, faults.split(","))))
+    listed = tuple(filter(None, map(str.strip, faults.split(","))))
+    kinds = (*KINDS, *HOST_KINDS) if faults == "all" else listed
     if schedule:
         _print_schedule(chosen, kinds, majority, 60 * minutes)
         return

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from paxos_ray import FewCitizens, InvalidArgument, attach, launch
-from paxos_ray.chaos import KINDS, Chaos, Plan
+from paxos_ray.chaos import HOST_KINDS, KINDS, Chaos, Plan
 from paxos_ray.chaos.schedule import LASTING
 from paxos_ray.cli.commands import chaos
 from paxos_ray.cli.exit_codes import Exit
@@ -31,6 +31,7 @@ def test_a_run_with_faults_is_good(
     assert "seed 5" in ran.err
     assert {"kill", "coordinator"} == {f["kind"] for f in report["faults"] if not f["left_out"]}
     assert report["answered"] > 0
+    assert "transfers once" in [check["name"] for check in report["checks"]]
     assert set(report["calls"]) <= {"increment", "value", "compare_and_set"}
     assert report["pauses"]["kill"]["worst_ms"] > 0
     assert "Nothing" not in (tmp_path / "page.html").read_text()
@@ -106,7 +107,7 @@ def test_the_schedule_can_be_printed_without_a_run(program: Callable[..., Any]) 
 
 def test_the_command_names_all_faults(program: Callable[..., Any]) -> None:
     page = " ".join(program("chaos", "--help").out.replace("│", " ").split())
-    assert ", ".join(KINDS) in page
+    assert ", ".join((*KINDS, *HOST_KINDS)) in page
     assert chaos._DEFAULT_FAULTS.split(",") == [
         kind
         for kind in KINDS

@@ -1,0 +1,193 @@
+"""The workload of durable actors: random transfers between accounts, and their checks."""
+
+from __future__ import annotations
+
+import time
+import uuid
+from collections import defaultdict
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from itertools import count
+from random import Random
+from typing import Any, NamedTuple
+
+from paxos_ray.chaos.checks import Check, abridged
+from paxos_ray.chaos.random_calls import CALL_TIMEOUT_S, Transfer
+from paxos_ray.durable.actors import Actors
+from paxos_ray.machines.classes.decorators import query
+from paxos_ray.machines.context import context
+from paxos_ray.machines.errors import HostCrashed
+from paxos_ray.retry import Deadline
+from paxos_ray.wire.errors import OutcomeUnknown, Overloaded, TimedOut
+
+ACCOUNTS = 1_000
+OPENING_BALANCE = 1_000
+HOSTS = 2
+
+BURST = 3
+"""How many transfers a client makes together."""
+
+_POLL_INTERVAL_S = 0.1
+
+Booking = tuple[str, int, int, int, tuple[int, int]]
+"""The id, source, target, amount and receipt of a transfer, as an account has stored them."""
+
+
+class Account:
+    """A durable actor that remembers each debit and credit. It may be overdrawn."""
+
+    def __init__(self) -> None:
+        self.balance = OPENING_BALANCE
+        self.debits: list[Booking] = []
+        self.credits: list[Booking] = []
+
+    def transfer(self, id: str, target: int, amount: int) -> tuple[int, int]:
+        """Debit this account, and send the credit. Returns a receipt that differs in each run. So
+        the checks notice a reply or a message of a run that was not committed."""
+        here: Any = context()
+        receipt = time.time_ns(), uuid.uuid4().time_low
+        booking = id, here.key, target, amount, receipt
+        self.balance -= amount
+        self.debits.append(booking)
+        here.actors[target].credit.send(booking)
+        return receipt
+
+    async def credit(self, booking: Booking) -> None:
+        """The second half of a transfer. It is `async`, so that both kinds of method are used."""
+        self.balance += booking[3]
+        self.credits.append(booking)
+
+    @query
+    def statement(self) -> tuple[int, list[Booking], list[Booking]]:
+        """The fields of a `Statement`."""
+        return self.balance, self.debits, self.credits
+
+
+class Statement(NamedTuple):
+    """The state of an account."""
+
+    balance: int
+    debits: list[Booking]
+    credits: list[Booking]
+
+
+def accounts_name(run: str) -> str:
+    """The name of the accounts of a run."""
+    return f"{run}/accounts"
+
+
+class Teller:
+    """Makes the random transfers of one caller. `clock` returns the time in ns."""
+
+    def __init__(self, name: str, seed: int, clock: Callable[[], int] = time.monotonic_ns) -> None:
+        self._name, self._clock = name, clock
+        self._random = Random(f"{seed} {name} transfers")
+        self._numbers = count(1)
+
+    def transfer(self, accounts: Actors[Any]) -> Iterator[Transfer]:
+        """Make `BURST` transfers at once, and yield each with its outcome."""
+        sent = []
+        for _ in range(BURST):
+            id, amount = f"{self._name}/{next(self._numbers)}", self._random.randint(1, 100)
+            source, target = self._random.sample(range(ACCOUNTS), 2)
+            transfer = Transfer(id, source, target, amount, self._clock())
+            sent.append((transfer, accounts[source].transfer.remote(id, target, amount)))
+        for transfer, response in sent:
+            receipt, failed = None, False
+            try:
+                receipt = response.result(CALL_TIMEOUT_S)
+            except HostCrashed:
+                failed = True
+            except (OutcomeUnknown, TimedOut, Overloaded):
+                pass
+            yield transfer._replace(ended=self._clock(), receipt=receipt, failed=failed)
+
+
+def audit(accounts: Actors[Any], transfers: Iterable[Transfer], limit_s: float) -> list[Check]:
+    """Wait until all credits have arrived, and check the accounts. Raises `TimedOut`."""
+    statements = _read_at_rest(accounts, Deadline(limit_s))
+    dead = [f"{each.method}{each.args}: {each.error}" for each in accounts.dead()]
+    return [
+        exact_total(statements),
+        transfers_once(statements, transfers),
+        Check("no dead messages", "the credits that the accounts have sent", abridged(dead)),
+    ]
+
+
+def _read_at_rest(accounts: Actors[Any], deadline: Deadline) -> list[Statement]:
+    """The statements of all accounts at one moment when no message waited. A transfer of unknown
+    outcome may still be applied, so they are read until they are the same before and after it."""
+    before = None
+    while True:
+        while (waiting := accounts.waiting()) and not deadline.expired:
+            time.sleep(_POLL_INTERVAL_S)
+        if deadline.expired:
+            raise TimedOut(f"the accounts do not come to rest; {waiting:,} messages wait")
+        responses = [accounts[key].statement.remote() for key in range(ACCOUNTS)]
+        statements = [Statement(*each.result(deadline.left_s(0.1))) for each in responses]
+        if statements == before:
+            return statements
+        before = statements
+
+
+def exact_total(statements: Sequence[Statement]) -> Check:
+    """Whether the accounts together have as much as at first, and each balance agrees with its
+    bookings."""
+    total, expected = sum(each.balance for each in statements), OPENING_BALANCE * len(statements)
+    wrong = [] if total == expected else [f"the total is {total:,}, not {expected:,}"]
+    for key, (balance, debits, credits) in enumerate(statements):
+        booked = OPENING_BALANCE + sum(b[3] for b in credits) - sum(b[3] for b in debits)
+        if balance != booked:
+            wrong.append(f"account {key} has {balance:,}, but its bookings make {booked:,}")
+    return Check("exact total", f"{total:,} in {len(statements):,} accounts", abridged(wrong))
+
+
+def transfers_once(statements: Sequence[Statement], transfers: Iterable[Transfer]) -> Check:
+    """Whether each acknowledged transfer was debited and credited once, with the receipt that its
+    client got; each failed one never; and each other one once or never. A client that is killed
+    does not report its last transfers, so their outcome is unknown, too."""
+    reported = {transfer.id: transfer for transfer in transfers}
+    debits = _by_id(statement.debits for statement in statements)
+    credits = _by_id(statement.credits for statement in statements)
+    ids, wrong = sorted({*reported, *debits, *credits}), []
+    for id in ids:
+        problem = _problem(reported.get(id), debits.get(id, []), credits.get(id, []))
+        if problem is not None:
+            wrong.append(f"transfer {id} {problem}")
+    acknowledged = sum(transfer.receipt is not None for transfer in reported.values())
+    failed = sum(transfer.failed for transfer in reported.values())
+    if not acknowledged:
+        wrong.append("no transfer was acknowledged")
+    says = (
+        f"{acknowledged:,} acknowledged, {failed:,} failed and "
+        f"{len(ids) - acknowledged - failed:,} other transfers"
+    )
+    return Check("transfers once", says, abridged(wrong))
+
+
+def _by_id(accounts: Iterable[list[Booking]]) -> Mapping[str, list[tuple[int, Booking]]]:
+    """The bookings of each transfer, with the accounts that have them."""
+    found = defaultdict(list)
+    for key, bookings in enumerate(accounts):
+        for booking in bookings:
+            found[booking[0]].append((key, booking))
+    return found
+
+
+def _problem(
+    transfer: Transfer | None,
+    debits: Sequence[tuple[int, Booking]],
+    credits: Sequence[tuple[int, Booking]],
+) -> str | None:
+    if len(debits) != len(credits) or len(debits) > 1:
+        return f"has {len(debits)} debits and {len(credits)} credits"
+    if not debits:
+        return "was acknowledged, but not applied" if transfer and transfer.receipt else None
+    booking = debits[0][1]
+    if (debits[0], credits[0]) != ((booking[1], booking), (booking[2], booking)):
+        return f"was debited as {debits[0]}, but credited as {credits[0]}"
+    if transfer is None:
+        return None
+    if transfer.failed:
+        return "has failed with HostCrashed, but was applied"
+    expected = (*transfer[:4], transfer.receipt or booking[4])
+    return None if booking == expected else f"was booked as {booking}, not as {expected}"
