@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from inspect import signature
 from typing import Any, TypeVar
 
 from paxos_ray.client.client import Client
@@ -20,6 +22,16 @@ class CounterMethod(Method[T]):
     """A method of a counter, whose arguments are integers."""
 
     __slots__ = ()
+
+    remote: Callable[..., Response[T]]
+
+    def _send_message(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Response[Any]:
+        try:
+            bound = signature(self.remote).bind(*args, **kwargs)
+        except TypeError as error:
+            raise InvalidArgument(f"{self._method}: {error}") from None
+        bound.apply_defaults()
+        return super()._send_message(bound.args, {})
 
     def _operation(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> tuple[Operation, int]:
         arguments = tuple([native(argument) for argument in args])

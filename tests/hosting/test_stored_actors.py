@@ -12,7 +12,7 @@ import paxos_ray
 from tests.support.crash import crash
 from tests.support.soon import SOON_S, await_status, is_whole, until
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.filterwarnings("ignore::paxos_ray.SharedDisk")]
 
 SECRET = "sixteen bytes or more"
 

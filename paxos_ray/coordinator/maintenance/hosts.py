@@ -12,13 +12,12 @@ import contextlib
 import logging
 import time
 from collections import defaultdict
-from functools import cached_property, partial
+from functools import partial
 from typing import Any
 
 import ray
 from ray.exceptions import ActorDiedError, RayError, RuntimeEnvSetupError
 
-from paxos_ray.client.client import Client
 from paxos_ray.client.interfaces import ProcessEnded
 from paxos_ray.coordinator.membership import placement
 from paxos_ray.coordinator.relaying.router import Router
@@ -203,12 +202,9 @@ class HostSupervisor:
             if actor is not None:
                 ray.kill(actor)
 
-    @cached_property
-    def _client(self) -> Client:
-        return registry.connect(self._router.island, self._router.credentials)
-
     async def _ask(self, operation: Operation, is_query: bool = False) -> Any:
-        submit = self._client.read_async if is_query else self._client.write_async
+        client = registry.connect(self._router.island, self._router.credentials)
+        submit = client.read_async if is_query else client.write_async
         return await (await submit(operation))
 
 

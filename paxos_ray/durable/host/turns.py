@@ -51,6 +51,7 @@ RESUME: Final = ""
 """In place of a method, for the timer that ends the pause after a failed message."""
 
 _TURN_BYTES: Final = 100
+_BUSY_PER_TICK: Final = 1_000  # that `evict` passes over: a backlog can keep very many busy
 
 
 class Turns:
@@ -186,7 +187,7 @@ class Turns:
     def evict(self) -> None:
         """Drop actors that are idle for long, or while there is too little memory."""
         settings, busy = self._settings, []
-        while self.actors:
+        while self.actors and len(busy) < _BUSY_PER_TICK:
             actor = next(iter(self.actors))
             if self._bytes <= settings.cache_bytes and self.now - actor.used_at < settings.idle_s:
                 break
