@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Callable, Mapping
+from dataclasses import replace
 from datetime import datetime
 from functools import lru_cache
 from hashlib import blake2b
@@ -11,7 +12,7 @@ from math import ceil
 from typing import Any, Final, Protocol
 
 from paxos_ray.client.response import Response
-from paxos_ray.durable.host.slots import TimerOrder, Turn
+from paxos_ray.durable.host.slots import Actor, TimerOrder, Turn
 from paxos_ray.durable.protocol import ActorName, Origin
 from paxos_ray.durable.values import MESSAGE_BYTES, too_large
 from paxos_ray.handles.sending import Message, too_many_messages
@@ -158,6 +159,12 @@ class ActorContext:
         self._count(message.size)
         self.messages.append(message[2:])
 
+    def _detach(self) -> None:
+        """Stop referring to the actor in memory: the tasks in an event loop that it keeps have this
+        context, and must not prevent its eviction."""
+        actor = self._turn.actor
+        self._turn = replace(self._turn, actor=Actor(actor.key, actor.slot))
+
     def note_call(self, island: str, target: ActorName, response: Response[Any]) -> Origin | None:
         """Note a call of another actor, for `waits_for`. Returns its origin."""
         if island != self._group.island.name:
@@ -192,7 +199,7 @@ class ActorContext:
             raise InvalidArguments(f"a timer for {method}: {error}") from None
         name = f"{self._turn.id}+{self._bytes}" if name is None else text("a timer's name", name)
         earlier = self._turn.actor.timers
-        if len(earlier) + len(self.timers) >= MAX_TIMERS and name not in earlier:
+        if len(earlier) + len(self.timers) >= MAX_TIMERS and self._timers_with(name) > MAX_TIMERS:
             raise TooLarge(
                 f"an actor can have {MAX_TIMERS:,} timers: use more actors, or one timer"
             )
@@ -200,6 +207,11 @@ class ActorContext:
         self._count(len(payload) + len(name))
         self.timers[name] = TimerOrder(name, action, time_ms, every_ms, method, payload)
         return name
+
+    def _timers_with(self, name: str) -> int:
+        """How many timers the actor would have with this one."""
+        cancelled = {order.name for order in self.timers.values() if order.action == CANCEL}
+        return len({*self._turn.actor.timers, *self.timers} - cancelled | {name})
 
     def _count(self, size: int) -> None:
         size += self._bytes + _ORDER_BYTES

@@ -3,9 +3,14 @@
 - `class`, `methods`, `parameters`, `signatures`: the description for callers.
 - `code`, `companions`, `arguments`: pickles of the class, of the other classes of its module, and
   of its constructor's arguments. `python` has compiled them, and `fingerprint` is their digest.
-- `former`: the fingerprints of earlier code, and the digests of migrations that were corrected.
+- `names`: the full names of the classes in `code`; their pickles only have the last part.
+- `former`: the fingerprints of earlier code, and the digests of migrations that were corrected,
+  each with the generation that has replaced it.
+- `modules`: the names that the modules of its classes have had in any program.
 - `generation`: counts the deployments. Each state is stored with the one that has written it.
 - `migrations`: `(generation, name, digest, python, pickle)` of each function, for older states.
+- `withdrawn`: `(digest, since, until)` of each migration that was withdrawn by going back to
+  earlier code. The states of these generations have had it.
 - `layouts`: `(generation, pickle)` for each one in which the fields of a class have changed.
 - `ray_options` and `ray_digest`, `max_waiting`, and the `HostSettings`.
 """
@@ -22,6 +27,7 @@ from types import FunctionType
 from typing import Any, Final
 
 from paxos_ray.durable.host.slots import HostSettings
+from paxos_ray.durable.transient import transient_names
 from paxos_ray.durable.values import MESSAGE_BYTES
 from paxos_ray.handles.objects import Handle
 from paxos_ray.machines.classes.call_digest import describe_parameters
@@ -84,6 +90,8 @@ def describe_code(cls: type, args: tuple[Any, ...], kwargs: dict[str, Any]) -> d
     public = {method: each for method, each in functions_of(cls).items() if method[0] != "_"}
     if not public:
         raise InvalidClass(f"{name} has no public method")
+    if transient_names(cls) and not cls.__dictoffset__:
+        raise InvalidClass(f"{name} has transient attributes: add '__dict__' to its __slots__")
     try:
         inspect.signature(cls).bind(*args, **kwargs)
     except TypeError as error:
@@ -119,6 +127,7 @@ def describe_code(cls: type, args: tuple[Any, ...], kwargs: dict[str, Any]) -> d
         "signatures": {method: describe_parameters(each) for method, each in parameters.items()},
         "code": code,
         "companions": [each for each in companions_of(cls) if len(each[2]) < MESSAGE_BYTES // 16],
+        "names": [key_of(own) for own in examine_class(cls)[1]],
         "arguments": arguments,
         "python": PYTHON,
         "fingerprint": fingerprint,
@@ -137,8 +146,7 @@ def describe_ray_options(options: Mapping[str, Any]) -> dict[str, Any]:
 
 def is_outdated(current: Mapping[str, Any], code: Mapping[str, Any]) -> bool:
     """Whether this code was replaced by that of the `current` deployment."""
-    known = code["fingerprint"] in current.get("former", ())
-    return known and code["fingerprint"] != current["fingerprint"] and current["python"] == PYTHON
+    return code["fingerprint"] in current.get("former", ()) and current["python"] == PYTHON
 
 
 def successor(
@@ -153,12 +161,17 @@ def successor(
     same. Raises `InvalidClass` if `migrate` cannot be pickled."""
     generation = current.get("generation", 0) + 1
     is_new_code = code["fingerprint"] != current.get("fingerprint")
-    new = {**DEFAULTS, "former": [], "migrations": [], "layouts": [], **current}
-    new["former"], new["migrations"] = list(new["former"]), list(new["migrations"])
+    new = {**DEFAULTS, "former": {}, "migrations": [], "withdrawn": [], "layouts": [], **current}
+    new["former"], new["migrations"] = dict(new["former"]), list(new["migrations"])
+    modules = {own.__module__ for own in examine_class(cls)[1]} - {"__main__"}
+    new["modules"] = sorted(modules.union(current.get("modules", ())))
     if is_new_code:
         new.update(code)
         if current:
-            new["former"].append(current["fingerprint"])
+            _withdraw_migrations(
+                new, new["former"].pop(code["fingerprint"], generation), generation
+            )
+            new["former"][current["fingerprint"]] = generation
         layouts = _layouts(cls, code)
         if not new["layouts"] or pickle.loads(new["layouts"][-1][1]) != layouts:
             new["layouts"] = [*new["layouts"], (generation, pickle.dumps(layouts, 5))]
@@ -169,6 +182,13 @@ def successor(
     if all(current.get(name) == value for name, value in new.items() if name != "ray_options"):
         return None
     return {**new, "generation": generation}
+
+
+def _withdraw_migrations(new: dict[str, Any], since: int, generation: int) -> None:
+    """Withdraw the migrations from the generation `since` on: they are for later code."""
+    later = [(known[2], known[0], generation) for known in new["migrations"] if known[0] >= since]
+    new["withdrawn"] = [*new["withdrawn"], *later]
+    new["migrations"] = [known for known in new["migrations"] if known[0] < since]
 
 
 def _add_migration(
@@ -193,7 +213,7 @@ def _add_migration(
                 "were migrated already. Give a further migration another name",
                 name,
             )
-            new["former"].append(earlier)
+            new["former"][earlier] = generation
             migrations[index] = since, name, digest, PYTHON, packed
             return
     migrations.append((generation, name, digest, PYTHON, packed))
@@ -202,7 +222,8 @@ def _add_migration(
 def _layouts(cls: type, code: Mapping[str, Any]) -> dict[Key, tuple[Any, ...]]:
     """The layouts of the classes that states refer to by name."""
     layouts = {ACTOR_CLASS: layout_of(cls)}
-    layouts.update((key_of(own), layout_of(own)) for own in examine_class(cls)[1])
+    for own in examine_class(cls)[1]:  # a dataclass with slots refers to its draft, of its name
+        layouts.setdefault(key_of(own), layout_of(own))
     for module, name, packed in code["companions"]:
         for layout in list(layouts_in(packed).values())[:1]:
             layouts.setdefault((module, name), layout)

@@ -36,7 +36,11 @@ def about(client: Client, name: str, fresh: bool = False) -> Mapping[str, Any]:
     to be `fresh`. Raises `UnknownObject`, `WrongKind`."""
     caller = ActorCaller.of(client, name)
     if caller.about is None or fresh:
-        caller.about = client.read((name, "actors.deployment", (ABOUT,))).result(TIMEOUT_S)
+        read = client.read((name, "actors.deployment", (ABOUT,))).result(TIMEOUT_S)
+        if caller.about is not None and caller.about["id"] != read["id"] and not caller.busy:
+            # The actors were retired, and the new ones do not know this caller.
+            caller = client.callers[name] = ActorCaller(client.core, name)
+        caller.about = read
     return caller.about
 
 
@@ -129,7 +133,11 @@ class ActorMethod(ObjectMethod):
     def _for_store(self, method: str, operation: Operation, size: int) -> Operation:
         payload = without_key(operation)[2][0]
         stored = self._object, method, (self._actor, self._method, payload, self._delay_ms, size)
-        return with_key(stored, *operation[2][:3]) if operation[1] == KEYED else stored
+        if operation[1] != KEYED:
+            return stored
+        key, ttl_ms, digest = operation[2][:3]
+        # A message has no result for a call to return, so it must not count as the same call.
+        return with_key(stored, key, ttl_ms, digest[::-1])
 
 
 class ActorHandle(ClassHandle[T]):

@@ -71,8 +71,8 @@ class IslandActors(IslandObjects):
 
         `cls` is an ordinary class, or one with `@ray.remote`. If its code has changed, the hosts
         are replaced one by one. If it was replaced by newer code before, that stays, unless
-        `downgrade` is set. The call returns when the hosts serve. A setting that is None stays as
-        it is.
+        `downgrade` is set; the migrations of the newer code then stop. The call returns when the
+        hosts serve. A setting that is None stays as it is.
 
         - `hosts`: their number, at first 2. Passing the same number again does not undo a `scale`.
         - `ray_options`: what each host needs, such as `{"num_gpus": 1}` or a `runtime_env`.

@@ -13,10 +13,7 @@ T = TypeVar("T")
 class transient(Generic[T]):  # noqa: N801 - a decorator
     """Declares an attribute of a durable actor that is not stored, such as a model or a connection.
     The decorated method makes its value, at the first use after the actor was created or loaded.
-
-        @paxos_ray.transient
-        def model(self):
-            return load_model(self.model_name)
+    An actor is also loaded again after a method has changed it and then raised.
 
     The attribute can also be assigned, and deleted to have it made again. If the method is `async`,
     use `await self.model`."""

@@ -341,6 +341,8 @@ def _has_class(client: Client, name: str, about: Mapping[str, Any], cls: type) -
 def _describe(client: Client, name: str) -> dict[str, Any]:
     """The island's description of a deployed object. Raises `UnknownObject`, `WrongKind`."""
     about: dict[str, Any] = client.read((REGISTRY, "describe", (name,))).result(REGISTRY_TIMEOUT_S)
+    if about["kind"] == "actors":
+        raise WrongKind(f"{name!r} are durable actors: use island.actors({name!r})")
     if about["kind"] != DEPLOYED:
         raise WrongKind(f"{name!r} is a {about['kind']}, not an object of a class")
     return about

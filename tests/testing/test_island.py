@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import pickle
+import subprocess
+import sys
 import threading
 import time
 from collections.abc import Callable, Iterator
@@ -124,10 +126,16 @@ def test_pytest_has_a_fixture(paxos_island: testing.LocalIsland) -> None:
     assert paxos_island.counter("visits").increment(1) == 1
 
 
+def test_a_pickled_handle_only_works_in_this_process(island: testing.LocalIsland) -> None:
+    packed = pickle.dumps(island.counter("visits"))
+    assert pickle.loads(packed).increment(1) == 1
+    loading = [sys.executable, "-c", "import pickle, sys; pickle.load(sys.stdin.buffer)"]
+    other = subprocess.run(loading, input=packed, capture_output=True, check=False)
+    assert b"exists only in the process of its test" in other.stderr
+
+
 def test_an_island_that_is_shut_down_refuses_calls(island: testing.LocalIsland) -> None:
     other = island.another_client()
-    with pytest.raises(TypeError, match="cannot be pickled"):
-        pickle.dumps(island.counter("visits"))
     island.shutdown()
     for each in (island, other):
         with pytest.raises(IslandShutDown):

@@ -56,7 +56,7 @@ class ActorClass:
         try:
             with AtHome(client):
                 self.cls: Any = load_class(deployment["code"])
-                own = {key_of(cls): cls for cls in reversed(examine_class(self.cls)[1])}
+                own = _named(examine_class(self.cls)[1], deployment["names"])
                 for module, name, packed in deployment["companions"]:
                     with suppress(Exception):  # most have nothing to do with the actors
                         own.setdefault((module, name), load_class(packed, own.get))
@@ -68,6 +68,7 @@ class ActorClass:
         self.catalogue = Catalogue(own)
         self.catalogue.find_successor = self._find_class
         self._by_last_name = {name: cls for (_, name), cls in own.items()}
+        self._former_modules = {"__main__", *deployment["modules"]} - {module for module, _ in own}
         self._is_simple = (
             layout_of(self.cls).form == "class"
             and not any(name in vars(base) for base in self.cls.__mro__[:-1] for name in _PICKLING)
@@ -114,7 +115,9 @@ class ActorClass:
 
     def migrations(self, version: int) -> list[tuple[int, str, str, str, bytes]]:
         """The migrations that a state of this version has yet to get."""
-        return [migration for migration in self._deployment["migrations"] if migration[0] > version]
+        withdrawn, migrations = self._deployment["withdrawn"], self._deployment["migrations"]
+        had = {digest for digest, since, until in withdrawn if since <= version < until}
+        return [each for each in migrations if each[0] > version and each[2] not in had]
 
     def load(self, state: bytes, version: int, migrate: Callable[[Any], Any] | None = None) -> Any:
         """The actor of a state. Fields and members of enums are matched by name, and `migrate` gets
@@ -168,9 +171,12 @@ class ActorClass:
         """The present class for one in a state or in arguments. A module can have another name in
         the next program, such as `__main__`."""
         cls = self.cls if key == ACTOR_CLASS else self.catalogue.get(key)
-        if cls is None and not packed:
+        if cls is None:
             cls = self._by_last_name.get(key[1])
-            if cls is None:
+            if cls is not None and packed:  # another module may have another class of that name
+                is_moved = key[0] in self._former_modules or cls.__module__ == "__main__"
+                return cls if is_moved else None
+            if cls is None and not packed:
                 raise LookupError(f"the module of {self.name} no longer has the class {key[1]}")
         return cls
 
@@ -182,3 +188,17 @@ class ActorClass:
             except BaseException:  # noqa: BLE001 - pickling can raise anything
                 return f". The cause is `self.{name}`: declare it with @paxos_ray.transient"
         return ""
+
+
+def _named(classes: list[type], names: list[Key]) -> dict[Key, type]:
+    """Loaded classes by the `names` that they had in the program, where they were found in the same
+    order. Otherwise inner classes would be confused with each other."""
+    left, named = list(names), dict[Key, type]()
+    for cls in classes:
+        for module, name in left:
+            if (module, name.rpartition(".")[2]) == (cls.__module__, cls.__name__):
+                left.remove((module, name))
+                cls.__qualname__ = name
+                break
+        named.setdefault(key_of(cls), cls)
+    return named

@@ -8,7 +8,9 @@ from __future__ import annotations
 
 import asyncio
 import inspect
+import weakref
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from functools import partial
 from typing import Any
 
@@ -16,6 +18,7 @@ from paxos_ray.client.client import Client
 from paxos_ray.client.home import AtHome
 from paxos_ray.durable.context import ActorContext
 from paxos_ray.durable.host.actor_class import ActorClass
+from paxos_ray.durable.host.loops import Loops, discard
 from paxos_ray.durable.host.slots import Actor, Outcome, Turn
 from paxos_ray.durable.island_actors import HostIsland
 from paxos_ray.durable.protocol import NO_RESULT, encode_error, encode_failure
@@ -35,29 +38,26 @@ from paxos_ray.machines.pickling.by_value import pack
 from paxos_ray.machines.pickling.exceptions import reduction
 from paxos_ray.machines.pickling.structural_digest import structural_digest
 
-_SPARE_LOOPS = 16
-
 _GLOBALS_NOTE = (
     "A durable actor only has the global variables that existed when its class was deployed. Its "
     "own group is paxos_ray.context().actors, and its island paxos_ray.context().island."
 )
+_ATTRIBUTE_NOTE = (
+    "If earlier code has created this actor, it only has the attributes of that code. To add "
+    "others, pass a function as migrate= to island.actors."
+)
 
 
 class _Instance:
-    """An actor in memory: the `object` of the user's class, and its pickle after the last turn. One
-    with transient attributes keeps its event `loop`, to which they may be bound."""
+    """An actor in memory: the `object` of the user's class, and its pickle after the last turn,
+    which has this `version`. One that is new or migrated `is_stored` after its first success."""
 
-    __slots__ = ("loop", "object", "state", "transients")
+    __slots__ = ("__weakref__", "is_stored", "loop", "object", "state", "version")
 
     def __init__(self) -> None:
         self.object: Any = None
-        self.state = b""
-        self.transients: dict[str, Any] = {}  # those of an object that was dropped
+        self.state, self.version, self.is_stored = b"", 0, False
         self.loop: asyncio.AbstractEventLoop | None = None
-
-    def __del__(self) -> None:
-        if self.loop is not None:
-            self.loop.close()
 
 
 class _UserError(Exception):
@@ -79,7 +79,10 @@ class Runner:
         self._class = ActorClass(client, deployment)
         self._client, self._on_failed_migration = client, on_failed_migration
         self._state_bytes: int = deployment["state_bytes"]
-        self._loops: list[asyncio.AbstractEventLoop] = []
+        self._loops = Loops()
+        self._kept: dict[
+            asyncio.AbstractEventLoop, weakref.finalize[Any, Any]
+        ] = {}  # between turns
         self.name, self.id, self.full = name, deployment["id"], full
         self.island = HostIsland(client)
         self.functions: Mapping[str, Callable[..., Any]] = self._class.functions
@@ -99,7 +102,7 @@ class Runner:
         try:
             return self._run(turn, instance, context)
         except _UserError as wrapper:
-            reply = raised(_for_user(wrapper.args[0]))
+            reply = raised(_for_user(wrapper.args[0], instance.object))
             self._drop(instance)
             return Outcome(encode_failure(reply), failure_of(reply))
         except BaseException as error:  # noqa: BLE001 - the turn must end in any case
@@ -112,13 +115,15 @@ class Runner:
             context.closed = "the method has returned"
             current_context.reset(token)
             del self.running[actor]
-            if instance.loop is not None and not self._class.transients:
-                self._release_loop(instance)
+            if instance.loop is not None:
+                context._detach()  # noqa: SLF001 - not for users
+                self._leave_loop(instance, instance.loop)
 
     def close(self) -> None:
-        """Close the spare event loops."""
-        while self._loops:
-            self._loops.pop().close()
+        """Close the event loops; those of turns that still run, when these end."""
+        self._loops.close()
+        for end in self._kept.copy().values():
+            end()
 
     def _run(self, turn: Turn, instance: _Instance, context: ActorContext) -> Outcome:
         code, method = self._class, turn.method
@@ -131,7 +136,7 @@ class Runner:
         if is_query := method in code.queries:
             context.closed = f"{method} is a query"
             if is_new:
-                instance.state = code.pack(instance.object)
+                instance.state, instance.version = code.pack(instance.object), code.generation
         try:
             result = function(instance.object, *args, **kwargs)
             if inspect.iscoroutine(result):
@@ -144,16 +149,19 @@ class Runner:
             return Outcome(reply, None, b"", 0, (), context.messages)
         state = code.pack(instance.object)
         is_changed = state != instance.state
-        if is_changed and is_query:
-            self._check_unchanged(method, instance.state, state, is_new, turn.actor)
-        instance.state = state
-        if is_query and not is_new:
-            return Outcome(reply, is_query=True)
-        if len(state) > self._state_bytes and len(state) > len(turn.actor.state or b""):
+        if is_changed and is_query and not self._is_same(instance, state):
+            raise QueryWrites(
+                f"{code.name}.{method} is marked as a query and changes the actor; that was undone"
+            )
+        is_read = is_query and not is_new
+        if not is_read and len(state) > max(self._state_bytes, len(turn.actor.state or b"")):
             raise TooLarge(
                 f"the call was undone: the state of this {code.name} would have {len(state):,} "
                 f"bytes, and the limit is {self._state_bytes:,} (see state_bytes of island.actors)"
             )
+        instance.state, instance.version, instance.is_stored = state, code.generation, True
+        if is_read:
+            return Outcome(reply, is_query=True)
         new_state = state if is_new or is_changed else None
         timers = tuple(context.timers.values())
         return Outcome(reply, None, new_state, code.generation, timers, context.messages)
@@ -175,16 +183,14 @@ class Runner:
                     f"this {code.name} cannot be loaded: {format_error(error)}. Its state is kept: "
                     "deploy code that can load it, or delete the actor"
                 ) from None
-            instance.state = actor.state
+            instance.state, instance.version = actor.state, actor.version
         else:
             try:
                 instance.object = code.create(partial(self._complete, instance))
             except BaseException as error:  # noqa: BLE001 - the caller gets it, whatever it is
                 raise _UserError(error) from None
-        for name, value in instance.transients.items():
-            vars(instance.object).setdefault(name, value)
-        instance.transients = {}
-        return not actor.state or bool(migrations)
+        instance.is_stored = bool(actor.state) and not migrations
+        return not instance.is_stored
 
     def _migrate(self, instance: _Instance, migrations: list[tuple[Any, ...]], actor: Any) -> Any:
         for _, name, digest, python, packed in migrations:
@@ -203,18 +209,12 @@ class Runner:
             actor = actor if result is None else result
         return actor
 
-    def _check_unchanged(
-        self, method: str, before: bytes, after: bytes, is_new: bool, actor: Actor
-    ) -> None:
-        """Raises `QueryWrites` unless two different pickles have equal states."""
+    def _is_same(self, instance: _Instance, state: bytes) -> bool:
+        """Whether a new pickle has the same value as the last one. Its bytes may differ."""
         code = self._class
-        old = code.load(before, code.generation if is_new else actor.version)
+        old, new = code.load(instance.state, instance.version), code.load(state, code.generation)
         with AtHome(self._client):
-            if structural_digest(old) == structural_digest(code.load(after, code.generation)):
-                return
-        raise QueryWrites(
-            f"{code.name}.{method} is marked as a query and changes the actor; that was undone"
-        )
+            return structural_digest(old) == structural_digest(new)
 
     def _pack_result(self, result: Any) -> bytes:
         try:
@@ -230,35 +230,45 @@ class Runner:
         return reply
 
     def _drop(self, instance: _Instance) -> None:
-        """Drop an object that may have changed. Its transient attributes go to the next one."""
-        attributes = getattr(instance.object, "__dict__", {})
-        kept = {name: attributes[name] for name in self._class.transients if name in attributes}
-        instance.object, instance.transients = None, instance.transients | kept
+        """Drop an object after a failure. Transient values can refer to its parts, so they go with
+        it. They are costly to make, so an object that has any stays if it is unchanged."""
+        if instance.is_stored and self._has_transients(instance):
+            with suppress(BaseException):  # pickling can raise anything
+                state = self._class.pack(instance.object)
+                if state == instance.state or self._is_same(instance, state):
+                    return
+        instance.object, instance.is_stored = None, False
+
+    def _has_transients(self, instance: _Instance) -> bool:
+        attributes = getattr(instance.object, "__dict__", ())
+        return any(name in attributes for name in self._class.transients)
 
     def _complete(self, instance: _Instance, coroutine: Any) -> Any:
-        """Run a coroutine in an event loop of its own, so that it delays no other if it blocks."""
-        if instance.loop is None:
-            try:
-                instance.loop = self._loops.pop()
-            except IndexError:
-                instance.loop = asyncio.new_event_loop()
-        return instance.loop.run_until_complete(coroutine)
+        """Run a coroutine in the actor's event loop."""
+        loop = instance.loop = instance.loop or self._loops.take()
+        kept = self._kept.pop(loop, None)
+        if kept is not None:
+            kept.detach()
+        return loop.run_until_complete(coroutine)
 
-    def _release_loop(self, instance: _Instance) -> None:
-        """End the tasks that a method has left behind, and keep its loop for other turns."""
-        loop, instance.loop = instance.loop, None
-        assert loop is not None
-        for task in (tasks := asyncio.all_tasks(loop)):
-            task.cancel()
-        if tasks:
-            loop.run_until_complete(asyncio.wait(tasks, timeout=1.0))
-        if len(self._loops) < _SPARE_LOOPS and not asyncio.all_tasks(loop):
-            self._loops.append(loop)
+    def _leave_loop(self, instance: _Instance, loop: asyncio.AbstractEventLoop) -> None:
+        """After a turn. Transient values may be bound to the loop, so it stays while they do."""
+        if self._has_transients(instance) and not self._loops.closed:
+            if loop not in self._kept:
+                self._kept[loop] = weakref.finalize(instance, self._discard, loop)
+            return
+        instance.loop = None
+        if self._class.transients:  # connections of former values may still be registered in it
+            self._kept.get(loop, partial(discard, loop))()
         else:
-            loop.close()
+            self._loops.release(loop)
+
+    def _discard(self, loop: asyncio.AbstractEventLoop) -> None:
+        self._kept.pop(loop, None)
+        discard(loop)
 
 
-def _for_user(error: BaseException) -> BaseException:
+def _for_user(error: BaseException, actor: Any) -> BaseException:
     """The error of a method, without the frames that lead to it."""
     trace = error.__traceback__
     while trace is not None and str(trace.tb_frame.f_globals.get("__name__")).startswith(
@@ -267,4 +277,6 @@ def _for_user(error: BaseException) -> BaseException:
         trace = trace.tb_next
     if type(error) is NameError:
         error.add_note(_GLOBALS_NOTE)
+    if type(error) is AttributeError and actor is not None and error.obj is actor:
+        error.add_note(_ATTRIBUTE_NOTE)
     return error.with_traceback(trace)

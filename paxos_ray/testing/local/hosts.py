@@ -7,6 +7,7 @@ import os
 import time
 from collections.abc import Callable, Mapping
 from contextlib import suppress
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from paxos_ray.client.client import Client
@@ -20,6 +21,7 @@ from paxos_ray.wire.errors import PaxosError, TimedOut
 
 if TYPE_CHECKING:
     from paxos_ray.durable.host.service import HostService
+    from paxos_ray.durable.protocol import Done
 
 SETTLE_TIMEOUT_S = 60.0
 """How long to wait for the actors to handle their messages."""
@@ -36,22 +38,16 @@ class LocalHosts:
         self._client: Client | None = None
         self._tasks: dict[str, asyncio.Task[None]] = {}
         self._services: dict[str, HostService] = {}
+        self._held: dict[Done, str] = {}  # the host of each request that has no response yet
 
-    def ask(
-        self,
-        host: str,
-        method: str,
-        arguments: tuple[Any, ...],
-        done: Callable[[Any, Exception | None], None],
-    ) -> None:
+    def ask(self, host: str, method: str, arguments: tuple[Any, ...], done: Done) -> None:
         """See `Hosts.ask`."""
         service, loop = self._services.get(host), shared_loop()
         if service is None:
             loop.call_soon(done, None, ProcessEnded("the host has ended"))
         elif method == "exchange":
-            loop.call_soon(
-                service.exchange, *arguments, lambda *outcome: loop.call_soon(done, *outcome)
-            )
+            self._held[done] = host
+            loop.call_soon(service.exchange, *arguments, partial(self._respond, done))
         else:
             loop.call_soon(done, getattr(service, method)(*arguments), None)
 
@@ -64,9 +60,10 @@ class LocalHosts:
 
     def kill(self) -> None:
         """End all hosts, as if their processes had died."""
-        for id in list(self._services):
-            shared_loop().call_soon_threadsafe(self._tasks[id].cancel)
-        killed = set(self._services)
+        killed = set(self._services.copy())
+        for id, task in self._tasks.copy().items():
+            if id in killed:
+                shared_loop().call_soon_threadsafe(task.cancel)
         self._wait(
             lambda groups: killed.isdisjoint(h[0] for g in groups.values() for h in g["hosts"])
         )
@@ -75,6 +72,10 @@ class LocalHosts:
         """Wait until the actors have handled all messages that are due. Raises `TimedOut`."""
         if self._client is not None:
             self._wait(self._is_settled)
+
+    def _respond(self, done: Done, result: Any, error: Exception | None) -> None:
+        if self._held.pop(done, None) is not None:
+            shared_loop().call_soon(done, result, error)
 
     def _wait(self, is_done: Callable[[dict[str, Any]], bool]) -> None:
         deadline = Deadline(SETTLE_TIMEOUT_S)
@@ -131,4 +132,6 @@ class LocalHosts:
                 pass
             finally:
                 self._services.pop(id, None)
+                for done in [done for done, host in self._held.items() if host == id]:
+                    self._respond(done, None, ProcessEnded("the host has ended"))
             await ask_island(client, (name, "actors.remove", (id, error)))

@@ -10,11 +10,11 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from contextvars import copy_context
 from functools import partial
-from typing import Self
+from typing import Any, Self
 
 from paxos_ray.client.client import Client
 from paxos_ray.core.government import Government
-from paxos_ray.durable.island_actors import IslandActors
+from paxos_ray.durable.island_actors import HostIsland, IslandActors
 from paxos_ray.machines.classes.results import unreported_errors
 from paxos_ray.machines.values.checks import Duration, milliseconds, text
 from paxos_ray.retry import Deadline
@@ -44,6 +44,9 @@ class LocalIsland(IslandActors):
 
     def __repr__(self) -> str:
         return f"LocalIsland({self.name!r})"
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return HostIsland, (self._client,)  # for durable actors that use it
 
     def __enter__(self) -> Self:
         return self
@@ -107,6 +110,7 @@ class LocalIsland(IslandActors):
         self._server.running = False
         for client in self._server.clients:
             client.close(shut_down_error(self.name))
+        self._server.end_watches()
 
 
 def _warn_of_errors(work: Callable[[], None]) -> None:

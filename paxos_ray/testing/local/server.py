@@ -99,6 +99,11 @@ class LocalServer:
                     if session is not None:  # the clients' thread may be using its numbers
                         self.append(encode_batch(session.name, 1, 0, []))
 
+    def end_watches(self) -> None:
+        """End the threads that wait for events, by dropping all events for ever."""
+        with self._lock:
+            self._applied.event_feed.restart(Position(self.top.government + 1, 0))
+
     @property
     def top(self) -> Position:
         """The end of the log."""

@@ -1,0 +1,68 @@
+"""The event loops of `async` methods. Each turn has its own, so one that blocks delays no other."""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+from contextlib import suppress
+from typing import Final
+
+SPARE_LOOPS: Final = 16
+"""The most loops that are kept for later turns."""
+
+CANCEL_TIMEOUT_S: Final = 1.0
+"""How long a task that was left behind has to end, after it was cancelled."""
+
+
+class Loops:
+    """Lends event loops to any thread."""
+
+    def __init__(self) -> None:
+        self._spare: list[asyncio.AbstractEventLoop] = []
+        self.closed = False
+
+    def take(self) -> asyncio.AbstractEventLoop:
+        """A loop without tasks."""
+        try:
+            return self._spare.pop()
+        except IndexError:
+            return asyncio.new_event_loop()
+
+    def release(self, loop: asyncio.AbstractEventLoop) -> None:
+        """End the tasks that a turn has left behind, and keep its loop for others."""
+        if _cancel_tasks(loop) and len(self._spare) < SPARE_LOOPS:
+            self._spare.append(loop)
+        else:
+            loop.close()
+        if self.closed:
+            self.close()
+
+    def close(self) -> None:
+        """Close the spare loops, and those that are released later."""
+        self.closed = True
+        with suppress(IndexError):
+            while True:
+                self._spare.pop().close()
+
+
+def discard(loop: asyncio.AbstractEventLoop) -> None:
+    """End the tasks of a loop, and close it. For any thread: it does not wait for users' code."""
+
+    def end() -> None:
+        _cancel_tasks(loop)
+        loop.close()
+
+    if asyncio.all_tasks(loop):
+        with suppress(RuntimeError):  # no thread starts when the program ends
+            threading.Thread(target=end, name="paxos_ray loop", daemon=True).start()
+            return
+    loop.close()
+
+
+def _cancel_tasks(loop: asyncio.AbstractEventLoop) -> bool:
+    """Cancel the tasks of a loop. Returns whether all have ended."""
+    for task in (tasks := asyncio.all_tasks(loop)):
+        task.cancel()
+    if tasks:
+        loop.run_until_complete(asyncio.wait(tasks, timeout=CANCEL_TIMEOUT_S))
+    return not asyncio.all_tasks(loop)

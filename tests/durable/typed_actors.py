@@ -1,0 +1,32 @@
+"""The static types of durable actors. Only mypy reads this file."""
+
+from __future__ import annotations
+
+from typing import Any, assert_type
+
+from paxos_ray import ActorHandle, Actors, Island, Response, context, transient, typed
+
+
+class Cart:
+    @transient
+    def prices(self) -> dict[str, int]:
+        return {}
+
+    def add(self, article: str) -> int:
+        assert_type(context().call_id, str)
+        return assert_type(self.prices[article], int)
+
+    async def check_out(self) -> float:
+        return 0.0
+
+
+async def with_a_class(island: Island) -> None:
+    carts = assert_type(island.actors("carts", Cart, hosts=2), Actors[Cart])
+    cart = assert_type(carts["ann"], ActorHandle[Cart])
+    assert_type(typed(cart).add("rope"), int)
+    assert_type(cart.call(Cart.add, "rope"), Response[int])
+    assert_type(await cart.call(Cart.check_out), float)
+    assert_type(cart.add.send.remote("rope"), Response[None])
+    assert_type(island.actors("carts"), Actors[Any])
+    typed(cart).add(1)  # type: ignore[arg-type]
+    carts[1.5]  # type: ignore[index]
