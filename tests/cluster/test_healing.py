@@ -167,6 +167,22 @@ def test_a_whole_node_freezes_for_a_moment(
         user.call(work.await_status, NAME)
 
 
+def test_durable_actors_and_their_timers_go_on_without_the_node_of_their_host(
+    before: IslandStatus, nodes: Cluster, user: Client
+) -> None:
+    """One node is cut off, and later another one is killed."""
+    user.call(work.start_tickers, NAME, 3)
+    homes = user.call(work.await_hosts, NAME)
+    assert len(set(homes.values())) == 3, "each host has a node of its own"
+    for fault in (nodes.network.cut, nodes.kill):
+        victim = homes[min(user.call(work.await_ticks, NAME) & homes.keys())]
+        fault(victim)
+        homes = user.call(work.await_hosts, NAME, victim)
+        assert user.call(work.await_ticks, NAME) <= homes.keys()
+        user.call(work.await_status, NAME, work.avoids, victim)
+    user.call(work.retire, NAME, "tickers")
+
+
 def test_calls_raise_no_quorum_until_the_majority_is_back(
     before: IslandStatus, nodes: Cluster, user: Client
 ) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import socket
 import time
 import uuid
@@ -9,10 +10,12 @@ from collections.abc import Callable
 from contextlib import ExitStack
 from typing import Any
 
+import ray
+
 import paxos_ray
 from paxos_ray import IslandStatus, StoredIsland
 from tests.island.test_survival import Load
-from tests.support.soon import POLL_INTERVAL_S, SOON_S
+from tests.support.soon import POLL_INTERVAL_S, SOON_S, until
 
 _sockets: dict[int, socket.socket] = {}
 
@@ -73,6 +76,11 @@ def shutdown(name: str) -> None:
     paxos_ray.attach(name).shutdown()
 
 
+def retire(name: str, object: str) -> None:
+    """Delete an object of that island."""
+    paxos_ray.attach(name).retire(object)
+
+
 def await_status(
     name: str, condition: Callable[..., bool] | None = None, *arguments: Any
 ) -> IslandStatus:
@@ -110,6 +118,11 @@ def host_of(seen: IslandStatus, id: str) -> int:
     (citizen,) = [each for each in seen.citizens if each.id == id]
     assert citizen.address is not None
     return int(citizen.address.split(".")[2]) - 1
+
+
+def avoids(seen: IslandStatus, host: int) -> bool:
+    """Whether no citizen is on that host."""
+    return all(host_of(seen, citizen.id) != host for citizen in seen.citizens)
 
 
 def coordinator_host(seen: IslandStatus) -> int:
@@ -164,6 +177,71 @@ def increment(name: str, counter: str, timeout_s: float | None = SOON_S) -> int:
 def value(name: str, counter: str, timeout_s: float | None = SOON_S) -> int:
     """The value of a counter."""
     return paxos_ray.attach(name).counter(counter).value(timeout_s=timeout_s)
+
+
+# -- durable actors -------------------------------------------------------------------------------
+
+
+class Ticker:
+    """Counts the calls of its timer, and remembers the process of each."""
+
+    def __init__(self) -> None:
+        self.pids: list[int] = []
+
+    def start(self) -> None:
+        paxos_ray.context().every(200, self.tick)
+
+    def tick(self) -> None:
+        self.pids.append(os.getpid())
+        here = paxos_ray.context()
+        here.island.counter(f"ticks of {here.key}").increment.send(1)
+
+    @paxos_ray.query
+    def ticks(self) -> list[int]:
+        return self.pids
+
+
+TICKERS = range(12)
+
+
+def start_tickers(name: str, hosts: int) -> None:
+    """Deploy durable actors, each with a repeating timer."""
+    tickers = paxos_ray.attach(name).actors("tickers", Ticker, hosts=hosts, progress=False)
+    for key in TICKERS:
+        tickers[key].start(timeout_s=SOON_S)
+
+
+def await_hosts(name: str, without: int | None = None) -> dict[int, int]:
+    """Wait until all hosts of the tickers serve, none of them on the node `without`. Returns the
+    node of each one's process."""
+    tickers = paxos_ray.attach(name).actors("tickers")
+
+    def homes() -> dict[int, int]:
+        seen = tickers.status()
+        nodes = {n["NodeID"]: int(n["NodeManagerAddress"].split(".")[2]) - 1 for n in ray.nodes()}
+        found = {host.pid: nodes[host.node_id] for host in seen.hosts} if seen.settled else {}
+        return {} if without in found.values() else found
+
+    return until(homes)
+
+
+def await_ticks(name: str) -> set[int]:
+    """Wait, without calling them, until the timers of all tickers have fired again. Returns the
+    processes that have run their latest ticks."""
+    island = paxos_ray.attach(name)
+    counters = [f"ticks of {key}" for key in TICKERS]
+    before = island.values(counters)
+    until(lambda: all(count > before[key] + 1 for key, count in island.values(counters).items()))
+    processes = set()
+    for key, counter in zip(TICKERS, counters, strict=True):
+        least = island.counter(counter).value()
+        pids = island.actors("tickers")[key].ticks(timeout_s=SOON_S)
+        assert least <= len(pids) <= island.counter(counter).value(), "each tick counts once"
+        processes.add(pids[-1])
+    return processes
+
+
+# -- conditions -----------------------------------------------------------------------------------
 
 
 def digests(name: str) -> set[str | None]:
