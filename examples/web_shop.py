@@ -4,12 +4,14 @@
     python examples/web_shop.py
 
 Each request names its order. So a client that got no answer can send it again: it counts once.
+The stock is a replicated map. Each customer's cart is a durable actor, whose host is killed, too.
 """
 
 import os
 import signal
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
+from datetime import timedelta
 from socket import socket
 from typing import Any
 from urllib.error import URLError
@@ -20,19 +22,51 @@ from ray import serve
 
 import paxos_ray
 
-ROPES, ORDERS = 50, 60
+ROPES, ORDERS, CLICKS = 50, 60, 40
+
+
+class Cart:
+    """The articles that one customer has chosen."""
+
+    def __init__(self) -> None:
+        self.articles: list[str] = []
+
+    def add(self, article: str) -> int:
+        """Returns the number of articles. A cart that is left alone for a day is deleted."""
+        self.articles.append(article)
+        paxos_ray.context().after(timedelta(days=1), self._expire, name="idle")
+        return len(self.articles)
+
+    @paxos_ray.query
+    def size(self) -> int:
+        """The number of articles."""
+        return len(self.articles)
+
+    def _expire(self) -> None:
+        paxos_ray.context().delete()
 
 
 @serve.deployment(num_replicas=2, ray_actor_options={"num_cpus": 0})
 class Shop:
-    """Sells ropes. All replicas share the stock."""
+    """Sells ropes. All replicas share the stock and the carts."""
 
     def __init__(self) -> None:
-        self.stock = paxos_ray.attach("web shop").map("stock")
+        island = paxos_ray.attach("web shop")
+        self.stock, self.carts = island.map("stock"), island.actors("carts")
 
-    async def __call__(self, request: Any) -> bool:
+    async def __call__(self, request: Any) -> int | bool:
+        """Serves `/cart` and `/buy`."""
+        handler = self.choose if request.url.path == "/cart" else self.sell
+        return await handler(**request.query_params)
+
+    async def choose(self, customer: str, article: str, click: str) -> int:
+        """Put an article into a cart, once for each click."""
+        add = self.carts[customer].add.options(idempotency_key=click)
+        return await add.remote(article)
+
+    async def sell(self, order: str) -> bool:
         """Whether the customer gets a rope."""
-        order = f"order/{request.query_params['order']}"
+        order = f"order/{order}"
         sold = await self.stock.transaction.submit(
             [(order, "exists", "==", False), ("ropes", "value", "!=", 0)],
             [("increment", "ropes", -1), ("put", order, "one rope")],
@@ -42,14 +76,19 @@ class Shop:
         return now or answers[0]
 
 
-def buy(order: int) -> bool:
-    """Send an order until it is answered."""
+def get(path: str) -> bytes:
+    """Send a request until it is answered."""
     while True:
         try:
-            with urlopen(f"http://127.0.0.1:{port}/?order={order}", timeout=30) as answer:
-                return bool(answer.read() == b"true")
+            with urlopen(f"http://127.0.0.1:{port}{path}", timeout=30) as answer:
+                return bytes(answer.read())
         except (URLError, OSError):
             pass
+
+
+def buy(order: int) -> bool:
+    """Order a rope."""
+    return get(f"/buy?order={order}") == b"true"
 
 
 def kill_a_replica() -> None:
@@ -66,6 +105,7 @@ with closing(socket()) as free:
 ray.init(include_dashboard=False)
 island = paxos_ray.launch("web shop", citizens=3, progress=False)
 island.map("stock").put("ropes", ROPES)
+carts = island.actors("carts", Cart)
 serve.start(http_options={"host": "127.0.0.1", "port": port})
 serve.run(Shop.bind())
 
@@ -82,5 +122,13 @@ with ThreadPoolExecutor(4) as customers:
 stock = island.map("stock")
 print(f"{ORDERS} orders, {ROPES} ropes: {sold} sold, {stock.get('ropes')} left")
 print(f"all orders sent again: still {sum(map(buy, range(ORDERS)))} sold")
+
+clicks = [f"/cart?customer={click % 4}&article=sail&click={click}" for click in range(CLICKS)]
+for number, path in enumerate(clicks * 2):
+    if number == CLICKS // 2:
+        os.kill(carts.status().hosts[0].pid, signal.SIGKILL)
+    get(path)
+articles = sum(carts[customer].size() for customer in carts)
+print(f"{CLICKS} clicks, each sent twice: {len(carts)} carts with {articles} articles")
 serve.shutdown()
 island.shutdown()

@@ -107,6 +107,27 @@ def test_configuration() -> None:
     assert out.count("saw 20 changes, in order: True colour: blue\n") == 3
 
 
+def test_page_views() -> None:
+    out = run("page_views.py")
+    assert "200 pages, 100 in the blog\n" in out
+    assert "the first: {'blog/00': 10, 'blog/01': 10}\n" in out
+    assert "views of the shop: 495\n" in out
+
+
+def test_transfers() -> None:
+    out = run("transfers.py")
+    assert "money, though a host was killed: 2000\n" in out
+    assert re.search(r"^each of \d{3} transfers has arrived once: True$", out, re.MULTILINE), out
+
+
+def test_workflow() -> None:
+    out = run("workflow.py")
+    assert "the driver was killed: True\n" in out
+    assert "the host was killed: ['flight at attempt 2', 'hotel at attempt 1']\n" in out
+    assert "bookings: ['.flight', '.hotel']\n" in out
+    assert "the cluster was restarted: ['cancelled']\n" in out
+
+
 def test_task_results() -> None:
     out = run("task_results.py")
     assert "first: 2 then: 2\n" in out

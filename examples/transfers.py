@@ -1,0 +1,66 @@
+"""Transfers between accounts, which are durable actors. A host is killed, and no money is lost.
+
+A transfer takes money from one account, and sends the other a message. Both are one commit.
+"""
+
+import os
+import random
+import signal
+import time
+import uuid
+
+import ray
+
+import paxos_ray
+
+ACCOUNTS, TRANSFERS = 20, 500
+
+
+class Account:
+    """A balance, and the ids of the transfers that it has received."""
+
+    def __init__(self, balance: int) -> None:
+        self.balance = balance
+        self.received: list[uuid.UUID] = []
+
+    def transfer(self, to: int, amount: int) -> uuid.UUID | None:
+        """Returns the id of the transfer, or None if there is too little money."""
+        if amount > self.balance:
+            return None
+        self.balance -= amount
+        id = uuid.uuid4()
+        paxos_ray.context().actors[to].receive.send(id, amount)
+        return id
+
+    def receive(self, id: uuid.UUID, amount: int) -> None:
+        """The other half of a transfer."""
+        self.balance += amount
+        self.received.append(id)
+
+    @paxos_ray.query
+    def statement(self) -> tuple[int, list[uuid.UUID]]:
+        """The balance, and the transfers."""
+        return self.balance, self.received
+
+
+ray.init(include_dashboard=False)
+island = paxos_ray.launch("bank", citizens=3, progress=False)
+accounts = island.actors("accounts", Account, args=(100,))
+host = accounts.status().hosts[0]
+
+responses = []
+for number in range(TRANSFERS):
+    payer, payee = random.sample(range(ACCOUNTS), 2)
+    responses.append(accounts[payer].transfer.remote(payee, random.randint(1, 30)))
+    if number == TRANSFERS // 2:
+        responses[0].result(timeout_s=60)
+        os.kill(host.pid, signal.SIGKILL)
+made = [id for response in responses if (id := response.result(timeout_s=60))]
+while accounts.waiting():
+    time.sleep(0.01)
+
+statements = [accounts[key].statement() for key in range(ACCOUNTS)]
+received = [id for _, ids in statements for id in ids]
+print("money, though a host was killed:", sum(balance for balance, _ in statements))
+print(f"each of {len(made)} transfers has arrived once:", sorted(received) == sorted(made))
+island.shutdown()
