@@ -40,7 +40,7 @@ plugins:
             extensions: [docs/site/handles.py]
             filters:  # and what is public for other parts of the package only
               - "!^_"
-              - "!^(authority|credentials|client|failed|handle|if_unknown|interrupt|interruption|machine|result_within|set_error|set_result|when_done)$"
+              - "!^(authority|await_hosts|credentials|client|failed|handle|if_unknown|interrupt|interruption|machine|result_within|set_error|set_result|when_done)$"
             heading_level: 2
             inherited_members: true
             members_order: source
@@ -66,6 +66,7 @@ nav:
   - Guides:
       - objects.md
       - classes.md
+      - actors.md
       - determinism.md
       - types.md
       - reads.md
@@ -78,6 +79,7 @@ nav:
           - api/index.md
           - api/objects.md
           - api/classes.md
+          - api/actors.md
           - api/responses.md
           - api/streams.md
           - api/status.md
@@ -103,6 +105,7 @@ nav:
   - Internals:
       - architecture.md
       - protocol.md
+      - hosts.md
       - formats.md
       - procession.md
       - how-it-is-tested.md
