@@ -107,7 +107,7 @@ def test_the_schedule_can_be_printed_without_a_run(program: Callable[..., Any]) 
 
 def test_the_command_names_all_faults(program: Callable[..., Any]) -> None:
     page = " ".join(program("chaos", "--help").out.replace("│", " ").split())
-    assert ", ".join((*KINDS, *HOST_KINDS)) in page
+    assert ", ".join((*KINDS, *HOST_KINDS)) in page.replace("- ", "-")  # lines break at hyphens
     assert chaos._DEFAULT_FAULTS.split(",") == [
         kind
         for kind in KINDS
