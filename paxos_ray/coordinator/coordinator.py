@@ -161,10 +161,6 @@ class Coordinator:
         await self._ready.wait()
         self._membership.renew(ids)
 
-    async def supervise(self) -> None:
-        """Look at the stores of durable actors now, and start or stop their hosts."""
-        self._hosts.wake()
-
     async def progress(self, news: int = -1, limit_s: float = 0.0) -> Progress:
         """The progress of the island. If nothing has changed since the number `news`, waits for a
         change, at most `limit_s` seconds."""
@@ -208,7 +204,10 @@ class Coordinator:
 
     async def survey(self, digest: bool, limit_s: float) -> IslandReport:
         """The report for `Island.status`. Waits for citizens at most `limit_s` seconds. With
-        `digest`, each of them computes the digest of its state."""
+        `digest`, each of them computes the digest of its state.
+
+        This is also how the coordinator learns of durable actors. One that Ray has restarted with a
+        new release still has only the methods of the release that launched it."""
         await self._ready.wait()
         router = self._router
         started = [m for m in router.members.values() if m.able and m.introduction is not None]
@@ -226,6 +225,8 @@ class Coordinator:
             divergences=tuple(self._audit.divergences),
             reads_per_s=self._autoscaler.reads_per_s,
         )
+        if any(report.stores):  # those of durable actors have names
+            self._hosts.wake()
         return replace(report, progress=confirmed_progress(report))
 
     async def _report(self, member: Member, digest: bool, limit_s: float) -> CitizenReport | None:

@@ -26,6 +26,7 @@ PAGE_KEYS = 1_000
 """The default number of keys in a page."""
 
 _POLL_INTERVAL_S = 0.02
+_REMINDER_INTERVAL_S = 2.0
 
 
 class Actors(Messages, Generic[T]):
@@ -132,7 +133,7 @@ class Actors(Messages, Generic[T]):
     ) -> None:
         """For this package: wait until the store's summary `is_done`. Raises `TimedOut`, and
         `InvalidClass` if a host of `version`, by default the current one, cannot start."""
-        self._client.link.hosts.supervise()
+        next_reminder = Deadline(0)
         with display(f"hosts of {self.name!r}", progress) as show:
             while True:
                 summary = self._read("summary")
@@ -142,6 +143,9 @@ class Actors(Messages, Generic[T]):
                     raise InvalidClass(f"a host of {self.name!r} cannot start: {error}{kept}")
                 if is_done(summary):
                     return
+                if next_reminder.expired:  # the coordinator may not know of the change yet
+                    self._client.link.hosts.supervise()
+                    next_reminder = Deadline(_REMINDER_INTERVAL_S)
                 hosts = status_of(self.name, summary).hosts
                 ready = sum(host.pid is not None and not host.outdated for host in hosts)
                 show(state := f"{ready} of {summary['wanted']} are ready")

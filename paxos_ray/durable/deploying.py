@@ -73,7 +73,6 @@ def deploy(
         code = deployment.describe_code(cls, tuple(arguments[0]), dict(arguments[1]))
     feature_level.require(client, Feature.DURABLE_ACTORS)
     client.link.hosts.check_options(given["ray_options"] or {})
-    client.link.hosts.supervise()  # first, in case this process dies after its write
     actors: Actors[Any] = Actors(client, name)
     while True:
         current, summary = _read(client, name)

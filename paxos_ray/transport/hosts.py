@@ -21,6 +21,8 @@ from paxos_ray.wire.settings import HOST
 MAX_KNOWN = 1_024
 """The most hosts that a client remembers. It is not told of those that end."""
 
+_SURVEY_TIMEOUT_S = 1.0
+
 
 class HostPeer(CitizenPeer):
     """A host. The caller itself repeats the calls of a line that is lost, perhaps at another."""
@@ -53,10 +55,9 @@ class RayHosts:
         self._waiting.setdefault(host, []).append((method, arguments, done))
 
     def supervise(self) -> None:
-        """See `Hosts.supervise`."""
-        shared_loop().call_soon_threadsafe(
-            self._coordinator().ask, "supervise", (), lambda *_: None
-        )
+        """See `Hosts.supervise`, and `Coordinator.survey`."""
+        survey = "survey", (False, _SURVEY_TIMEOUT_S), lambda *_: None
+        shared_loop().call_soon_threadsafe(self._coordinator().ask, *survey)
 
     def check_options(self, options: Mapping[str, Any]) -> None:
         """See `Hosts.check_options`."""

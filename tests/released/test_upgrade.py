@@ -131,6 +131,11 @@ def test_an_island_is_upgraded_while_it_is_used(
     assert old.ask("days.next(60).event[1]") == "2026-01-02"
     assert old.ask("stock.get('day')") == "2026-01-02"
 
+    # Ray has restarted the coordinator with the methods of the old release. It starts hosts, too.
+    new.ask("str(Echo := type('Echo', (), {'echo': lambda self, text: text}))")
+    assert new.ask("island.actors('echoes', Echo, hosts=1)['a'].echo('hello')") == "hello"
+    assert old.ask("len(island.status().citizens)") == 3
+
     counted = [value for client in programs for value in client.ask("counting.stop()")]
     assert sorted(counted) == list(range(1, new.ask("sold.value()") + 1)), "each once, none lost"
     digests = new.ask("[citizen.digest for citizen in island.settled(LIMIT_S).citizens]")

@@ -10,7 +10,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
-import time
 from collections import defaultdict
 from functools import partial
 from typing import Any
@@ -39,12 +38,8 @@ log = logging.getLogger("paxos_ray")
 
 POLL_INTERVAL_S = 1.0
 UNSETTLED_POLL_INTERVAL_S = 0.1
-"""How often the stores are read: usually, and while hosts change or a deployment is expected."""
-
-EXPECT_S = 5.0
-REMEMBER_S = 300.0
-"""After a program has announced a deployment, it is expected for the first time, and the stores are
-read for the second. An island without durable actors is not polled."""
+"""How often the stores are read: usually, and while hosts change. An island without durable
+actors is not polled."""
 
 PING_S = 0.5
 PROBE_TIMEOUT_S = 1.5
@@ -63,14 +58,12 @@ class HostSupervisor:
     def __init__(self, router: Router, nodes: placement.Nodes) -> None:
         self._router, self._nodes = router, nodes
         self._changed = asyncio.Event()
-        self._announced_at = float("-inf")
         self._tasks: dict[str, asyncio.Task[None]] = {}  # by the id of their host
         self._homes: dict[str, tuple[str, str]] = {}  # the group and the node of each host
         self._backoffs: dict[tuple[str, int], Backoff] = defaultdict(lambda: Backoff(0.25, 30.0))
 
     def wake(self) -> None:
-        """A program deploys or scales durable actors, or finds no host."""
-        self._announced_at = time.monotonic()
+        """Read the stores now: a program may have deployed or scaled durable actors."""
         self._changed.set()
 
     async def run(self) -> None:
@@ -84,12 +77,10 @@ class HostSupervisor:
                 await asyncio.sleep(POLL_INTERVAL_S)
                 continue
             self._follow(groups)
-            announced_s = time.monotonic() - self._announced_at
-            interval_s = POLL_INTERVAL_S if groups or announced_s < REMEMBER_S else None
-            if announced_s < EXPECT_S or not all(group["settled"] for group in groups.values()):
-                interval_s = UNSETTLED_POLL_INTERVAL_S
+            is_settled = all(group["settled"] for group in groups.values())
+            interval_s = POLL_INTERVAL_S if is_settled else UNSETTLED_POLL_INTERVAL_S
             with contextlib.suppress(TimeoutError):
-                await asyncio.wait_for(self._changed.wait(), interval_s)
+                await asyncio.wait_for(self._changed.wait(), interval_s if groups else None)
 
     async def _read_groups(self) -> dict[str, Any]:
         answer = unseal(await self._router.ask(messages.READ, seal([(REGISTRY, "actors", ())])))
