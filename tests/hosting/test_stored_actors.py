@@ -52,14 +52,14 @@ def test_timers_go_on_after_a_crash_and_a_restore(name: str, tmp_path: Path) -> 
     clocks["b"].fail.send()
     until(clocks.dead)
     ticks_on(island)
-    backup = island.backup(tmp_path / "backup")
+    island.backup(tmp_path / "backup")
     crash(name)
 
     island = paxos_ray.launch(name, **options)
     ticks_on(island)
     island.shutdown()
 
-    for suffix, source in (("b", backup.path), ("a", tmp_path / "archive")):
+    for suffix, source in (("b", tmp_path / "backup"), ("a", tmp_path / "archive")):
         with pytest.warns(paxos_ray.FewCitizens):
             island = paxos_ray.restore(name + suffix, source, 1, parliament_floor=1, secret=SECRET)
         ticks_on(island)
