@@ -121,6 +121,13 @@ def ends_with_session(method: str, arguments: Sequence[Any]) -> bool:
     return method == "barrier.arrive" or "lease_ms" in names or bool(named.get("ephemeral"))
 
 
+def needs_session(method: str, arguments: Sequence[Any]) -> bool:
+    """Whether the call gets or uses something that only the caller's session can hold."""
+    names = _parameters(method)[0] if kind_in_name(method) else ()
+    uses = not {"delivery", "term", "ticket", "token"}.isdisjoint(names)
+    return (uses and not method.endswith(".revoke")) or ends_with_session(method, arguments)
+
+
 class MethodWithKey(partial[R], Generic[P, R]):
     """A method that waits, and can be given an idempotency key with `options`."""
 
@@ -128,6 +135,16 @@ class MethodWithKey(partial[R], Generic[P, R]):
 
         def __call__(self, /, *args: P.args, **kwargs: P.kwargs) -> R:
             """Call the method."""
+
+    else:
+
+        @property
+        def send(self):
+            """Explains why there is none."""
+            raise AttributeError(
+                "this method is made of several calls, so it cannot be sent as a message. For a "
+                "queue, use offer.send"
+            )
 
     def options(
         self, *, idempotency_key: str | None = None, idempotency_ttl_ms: Duration | None = None

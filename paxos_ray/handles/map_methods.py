@@ -19,10 +19,12 @@ from paxos_ray.handles.standard import (
 )
 from paxos_ray.handles.typed import Convert
 from paxos_ray.machines import Context
+from paxos_ray.machines.classes.running_method import in_replicated_method
 from paxos_ray.machines.errors import InvalidArguments, TooLarge
 from paxos_ray.machines.standard.map import Map as Machine
 from paxos_ray.machines.values.argument_kinds import V
 from paxos_ray.machines.values.checks import Duration
+from paxos_ray.wire.settings import Limits
 
 D = TypeVar("D")
 
@@ -134,7 +136,8 @@ class Transaction(ChangeMethod[P, R]):
         """See `MachineMethod.arguments`. Also raises `TooLarge`."""
         args = self.in_order(args, kwargs)
         # A long transaction would delay all other calls, and all other checks take long for it.
-        limit = client.limits.transaction_calls
+        # The clients of the citizens may not all know the island's limits yet.
+        limit = (Limits() if in_replicated_method() else client.limits).transaction_calls
         for part in args:
             if isinstance(part, list | tuple) and len(part) > limit:
                 raise TooLarge(

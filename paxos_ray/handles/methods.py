@@ -14,7 +14,7 @@ from paxos_ray.client.interfaces import ArgumentFailed, References
 from paxos_ray.client.live_iterator import limit_of
 from paxos_ray.client.reads.read_batches import Consistency, check_consistency
 from paxos_ray.client.response import Response
-from paxos_ray.handles.idempotency import IdempotencyKey, ends_with_session
+from paxos_ray.handles.idempotency import IdempotencyKey, needs_session
 from paxos_ray.handles.sending import Message, Send, send_from_replicated
 from paxos_ray.machines import FIRST, Operation
 from paxos_ray.machines.context import Context, Reading, current_context
@@ -228,8 +228,11 @@ class Method(Generic[T]):
             except ArgumentFailed as failed:
                 raise failed.error from None
         operation, _ = self._operation(args, kwargs)
-        if ends_with_session(*operation[1:]):
-            raise InvalidArgument(f"{self!r} cannot be sent: its effect belongs to a session")
+        if needs_session(*operation[1:]):
+            raise InvalidArgument(
+                f"{self._method} of {self._object!r} cannot be sent: it needs the caller's "
+                "session, and a message has none. Call it instead"
+            )
         # The pickle of a replicated method's arguments may differ between citizens.
         size = result_size((args, kwargs)) if type(context) is Context else weigh(operation)
         if self._key is not None:

@@ -9,6 +9,7 @@ import sys
 import threading
 import time
 import uuid
+from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -301,6 +302,33 @@ def test_a_call_whose_host_dies_runs_again_and_counts_once(
     assert outside.notes == [held.result()] * 2
     assert (behind.result(), carts["ann"].identity()) == (2, before)
     assert carts["ann"].hold("a") != held.result()
+
+
+@pytest.mark.parametrize("is_message", [False, True])
+def test_a_call_that_keeps_killing_its_host_is_given_up(
+    island: LocalIsland, is_message: bool
+) -> None:
+    carts = island.actors("carts", Cart, hosts=1)
+    hold = carts["ann"].hold
+    response = hold.send.remote("a") if is_message else hold.remote("a")
+    for runs in range(10):
+        until(lambda: len(outside.notes) > runs or response.error or carts.dead())  # noqa: B023
+        if len(outside.notes) == runs:
+            break
+        assert carts["bob"].add(runs) == runs + 1
+        island.kill_hosts()
+    assert "its host died" in (carts.dead()[0].error if is_message else str(response.error))
+    assert carts["ann"].read() == []
+
+
+def test_calls_go_on_in_a_new_session(island: LocalIsland, carts: Actors[Cart]) -> None:
+    carts["ann"].add(1)
+    island.end_session()
+    for item in (2, 3):
+        with suppress(paxos_ray.OutcomeUnknown):
+            carts["ann"].add(item)
+    carts["ann"].add(4)
+    assert carts["ann"].read() in ([1, 4], [1, 2, 4], [1, 3, 4], [1, 2, 3, 4])
 
 
 def test_scaling_loses_no_call(island: LocalIsland, carts: Actors[Cart]) -> None:

@@ -147,6 +147,19 @@ def test_a_job_is_offered_by_a_message(island: LocalIsland, workers: Actors[Work
     assert jobs.take(timeout_s=outside.LIMIT_S).value == timedelta(1)
 
 
+def test_a_replicated_method_does_not_depend_on_the_limits_of_its_client() -> None:
+    """Each citizen's client learns of them at another time."""
+
+    @paxos_ray.replicated
+    class Writer:
+        def write(self, map: Any) -> None:
+            map.transaction.send([], [("put", "a", 1), ("put", "b", 2)])
+
+    with paxos_ray.testing.island(limits=paxos_ray.Limits(transaction_calls=1)) as island:
+        island.deploy("writer", Writer).write(island.map("map"))
+        assert island.map("map").get("b") == 2
+
+
 def test_what_cannot_be_sent_is_refused(island: LocalIsland, workers: Actors[Worker]) -> None:
     inbox = island.deploy("inbox", Inbox)
     with pytest.raises(paxos_ray.InvalidArgument, match="is a query"):
@@ -155,6 +168,11 @@ def test_what_cannot_be_sent_is_refused(island: LocalIsland, workers: Actors[Wor
         workers["a"].add.options(delay_ms=1)(1)
     with pytest.raises(paxos_ray.InvalidArgument, match="session"):
         island.map("map").put.send("a", 1, ephemeral=True)
+    for method in (island.queue("jobs").acknowledge, island.lock("lock").release):
+        with pytest.raises(paxos_ray.InvalidArgument, match="session"):
+            method.send(1)
+    with pytest.raises(AttributeError, match=r"offer\.send"):
+        island.queue("jobs").put.send(1)
     with pytest.raises(paxos_ray.NoContext, match="query"):
         inbox.tell_in_query(workers["a"])
     for target in (workers["a"], inbox):
@@ -308,6 +326,15 @@ def test_a_timer_that_is_due_can_still_be_replaced(
     held.result()
     island.advance(10)
     assert workers["a"].read() == ["new"]
+
+
+def test_a_failing_timer_is_tried_again(island: LocalIsland, workers: Actors[Worker]) -> None:
+    outside.faults.add("bad")
+    workers["a"].timer("after", 10, "work", "bad")
+    island.advance(10)
+    outside.faults.clear()
+    island.advance(1_000)
+    assert (workers["a"].read(), workers.status().timers) == (["bad"], 0)
 
 
 def test_a_timer_repeats_until_its_actor_is_deleted(
