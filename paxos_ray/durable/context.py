@@ -181,7 +181,7 @@ class ActorContext:
 
     def _set_timer(
         self,
-        name: Any,
+        name: str | None,
         action: int,
         time_ms: int,
         every_ms: int,

@@ -46,7 +46,7 @@ class IslandActors(IslandObjects):
     ) -> Actors[T]: ...
     @overload
     def actors(self, name: str, cls: Any = None, **options: Any) -> Actors[Any]: ...
-    def actors(
+    def actors(  # type: ignore[misc]
         self,
         name: str,
         cls: Any = None,

@@ -47,7 +47,7 @@ class LocalHosts:
             loop.call_soon(done, None, ProcessEnded("the host has ended"))
         elif method == "exchange":
             self._held[done] = host
-            loop.call_soon(service.exchange, *arguments, partial(self._respond, done))
+            loop.call_soon(service.exchange, arguments[0], partial(self._respond, done))
         else:
             loop.call_soon(done, getattr(service, method)(*arguments), None)
 
