@@ -15,15 +15,22 @@ pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("cluster")]
 
 ROOT = Path(__file__).parents[1]
 LIMIT_S = 180
+WITH_LEAN_RAY = """
+import runpy, sys
+from tests.support.lean_node import lean_init
+with lean_init():
+    runpy.run_path(sys.argv.pop(1), run_name="__main__")
+"""
 
 
-def run(example: str, *arguments: object) -> str:
+def run(example: str, *arguments: object, starts_ray: bool = False) -> str:
     """Run an example, and return its output. It uses the cluster that the tests share, because
-    starting Ray takes seconds."""
+    starting Ray takes seconds; one that `starts_ray` itself gets a lean one."""
+    python = [sys.executable, "-c", WITH_LEAN_RAY] if starts_ray else [sys.executable]
     address = ray.get_runtime_context().gcs_address
     environment = {**os.environ, "RAY_ADDRESS": address, "PYTHONPATH": str(ROOT)}
     done = subprocess.run(
-        [sys.executable, str(ROOT / "examples" / example), *map(str, arguments)],
+        [*python, str(ROOT / "examples" / example), *map(str, arguments)],
         env=environment,
         capture_output=True,
         text=True,
@@ -121,7 +128,7 @@ def test_transfers() -> None:
 
 
 def test_workflow() -> None:
-    out = run("workflow.py")
+    out = run("workflow.py", starts_ray=True)
     assert "the driver was killed: True\n" in out
     assert "the host was killed: ['flight at attempt 2', 'hotel at attempt 1']\n" in out
     assert "bookings: ['.flight', '.hotel']\n" in out
