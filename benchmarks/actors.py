@@ -37,7 +37,7 @@ HOT = 250
 """The number of actors that are called in turn, and so stay in memory."""
 
 
-def tally_class(version: int) -> type:
+def tally_class(version: int) -> type[object]:
     """The class of the actors. Each version has other code."""
 
     class Tally:
@@ -140,10 +140,11 @@ def _calls(report: Report, trials: int, island: paxos_ray.Island, actors: Any, p
     def per_s(keys: int) -> float:
         return rate(lambda n: _pipeline(actors[i % keys].increment for i in range(n)), PIPELINED)
 
+    def call_plain(calls: int) -> None:
+        ray.get([plain.increment.remote(1) for _ in range(calls)])
+
     def plain_per_s() -> float:
-        return rate(
-            lambda n: ray.get([plain.increment.remote(1) for _ in range(n)]), PLAIN_PIPELINED
-        )
+        return rate(call_plain, PLAIN_PIPELINED)
 
     latencies = {"call": lambda: p50_ms(lambda: actors[0].increment(1)), "message": hop_ms}
     _compare(report, trials, lambda: _plain_ms(plain), "over_plain", latencies)

@@ -38,6 +38,10 @@ from paxos_ray.machines.pickling.by_value import pack
 from paxos_ray.machines.pickling.exceptions import reduction
 from paxos_ray.machines.pickling.structural_digest import structural_digest
 
+MAX_KEPT_LOOPS = 1_000
+"""The most actors that keep an event loop between their turns: each takes three file descriptors.
+Further ones make their transient values again in each `async` turn."""
+
 _GLOBALS_NOTE = (
     "A durable actor only has the global variables that existed when its class was deployed. Its "
     "own group is paxos_ray.context().actors, and its island paxos_ray.context().island."
@@ -80,9 +84,8 @@ class Runner:
         self._client, self._on_failed_migration = client, on_failed_migration
         self._state_bytes: int = deployment["state_bytes"]
         self._loops = Loops()
-        self._kept: dict[
-            asyncio.AbstractEventLoop, weakref.finalize[Any, Any]
-        ] = {}  # between turns
+        # the loops that actors keep between their turns
+        self._kept: dict[asyncio.AbstractEventLoop, weakref.finalize[Any, Any]] = {}
         self.name, self.id, self.full = name, deployment["id"], full
         self.island = HostIsland(client)
         self.functions: Mapping[str, Callable[..., Any]] = self._class.functions
@@ -254,9 +257,13 @@ class Runner:
     def _leave_loop(self, instance: _Instance, loop: asyncio.AbstractEventLoop) -> None:
         """After a turn. Transient values may be bound to the loop, so it stays while they do."""
         if self._has_transients(instance) and not self._loops.closed:
-            if loop not in self._kept:
+            if loop in self._kept:
+                return
+            if len(self._kept) < MAX_KEPT_LOOPS:
                 self._kept[loop] = weakref.finalize(instance, self._discard, loop)
-            return
+                return
+            for name in self._class.transients:
+                vars(instance.object).pop(name, None)
         instance.loop = None
         if self._class.transients:  # connections of former values may still be registered in it
             self._kept.get(loop, partial(discard, loop))()

@@ -186,7 +186,8 @@ class Turns:
 
     def evict(self) -> None:
         """Drop actors that are idle for long, or while there is too little memory."""
-        settings, busy = self._settings, []
+        settings = self._settings
+        busy: list[Actor] = []
         while self.actors and len(busy) < _BUSY_PER_TICK:
             actor = next(iter(self.actors))
             if self._bytes <= settings.cache_bytes and self.now - actor.used_at < settings.idle_s:
