@@ -160,7 +160,7 @@ class FlowControl:
             self._admit()
 
     def close(self) -> None:
-        """Admit all calls from now on: the client is closed and answers them with an error."""
+        """Admit all calls from now on: the client is closed, or belongs to a host of actors."""
         with self._lock:
             self._closed = True
             self._admit()

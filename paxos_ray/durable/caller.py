@@ -41,9 +41,7 @@ class ActorCaller:
         self._session = client.session
         self._hosted_at = 0.0  # when no call lacked a host
         port, new_id = ClientPort(client, self._wake), lambda: secrets.token_hex(8)
-        self._calls = ActorCalls(
-            name, port, self._exchange, new_id, self._deliver, client.flow_control.leave
-        )
+        self._calls = ActorCalls(name, port, self._exchange, new_id, self._deliver, self._leave)
 
     @classmethod
     def of(cls, client: Client, name: str) -> ActorCaller:
@@ -100,6 +98,9 @@ class ActorCaller:
             if self._timer is not None:
                 self._timer.cancel()
             self._timer, self._timer_due = self._loop.call_at(due, self._on_timer), due
+
+    def _leave(self, weight: int, calls: int) -> None:
+        self._client.flow_control.leave(weight, calls)  # a forked child has another
 
     def _on_timer(self) -> None:
         self._timer = None

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext
 from typing import Any
@@ -25,6 +26,7 @@ class ClientPort:
         lock: AbstractContextManager[Any] | None = None,
     ) -> None:
         self._client, self._after, self._lock = client, after, lock or nullcontext()
+        self._pid = os.getpid()
 
     def write(self, operation: Operation, size: int, done: Done) -> None:
         """See `IslandPort.write`."""
@@ -36,6 +38,8 @@ class ClientPort:
 
     def _submit(self, operation: Operation, size: int, done: Done, is_query: bool) -> None:
         def answered(result: Any, error: Exception | None) -> None:
+            if os.getpid() != self._pid:
+                return  # a forked child fails all calls, and may never get the lock
             with self._lock:
                 done(result, error)
             self._after()

@@ -8,6 +8,7 @@ from typing import Any, NoReturn
 
 from paxos_ray.client.home import AtHome
 from paxos_ray.machines.classes.decorators import ARGUMENT_BYTES
+from paxos_ray.machines.classes.deployed_class import argument_size
 from paxos_ray.machines.errors import InvalidArguments, TooLarge, format_error
 from paxos_ray.machines.pickling.by_value import Catalogue, pack
 from paxos_ray.machines.values.scalar_types import ATOMS
@@ -55,8 +56,9 @@ def pack_arguments(
     except Exception as error:
         why = f"the arguments of {method} cannot be pickled: {format_error(error)}"
         raise InvalidArguments(why) from error
-    if len(payload) > MESSAGE_BYTES:
-        raise too_large(f"the arguments of {method} have", len(payload))
+    size = argument_size(payload, args, kwargs)
+    if size > MESSAGE_BYTES:
+        raise too_large(f"the arguments of {method} have", size)
     return payload
 
 

@@ -32,6 +32,7 @@ from paxos_ray.handles.objects import check_name
 from paxos_ray.handles.typed import Convert, DecodedResponse, convert_values, has_values
 from paxos_ray.handles.watch import Watchable
 from paxos_ray.machines import FIRST, Context, Operation, Standard
+from paxos_ray.machines.classes.running_method import in_replicated_method
 from paxos_ray.machines.errors import InvalidArguments
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.operations import qualified
@@ -271,6 +272,8 @@ class StandardCall(Method[R], Generic[P, R]):
         try:
             arguments, extended = method.arguments(self._client, args, kwargs)
         except InvalidArguments as error:
+            if in_replicated_method():  # not every citizen has a link there
+                raise
             references = self._client.link.references
             place = references.place(args, kwargs)
             if place is None and method.has_values and str(error).endswith(_TYPED_VALUE_ADVICE):

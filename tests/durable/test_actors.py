@@ -521,3 +521,37 @@ def test_a_transient_attribute_needs_a_dict(island: LocalIsland) -> None:
 
     with pytest.raises(paxos_ray.InvalidClass, match="'__dict__' to its __slots__"):
         island.actors("points", Slotted)
+
+
+def test_only_so_many_actors_keep_an_event_loop(
+    island: LocalIsland, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("paxos_ray.durable.host.runner.MAX_KEPT_LOOPS", 2)
+    diaries, before = island.actors("diaries", Diary), open_files()
+    for word in ("first", "second"):
+        assert {diaries[key].shout(word) for key in range(40)} == {word}
+    until(lambda: open_files() - before < 30)
+
+
+class Chain:
+    def pass_on(self, load: bytes, left: int) -> int:
+        return context().actors[left].pass_on(load, left - 1) if left else len(load)
+
+    async def exit_beside_another(self) -> None:
+        async def leave() -> None:
+            sys.exit(3)
+
+        await asyncio.gather(leave(), asyncio.sleep(60))
+
+
+def test_calls_of_methods_do_not_wait_for_capacity_that_only_they_can_free() -> None:
+    with testing.island(limits=paxos_ray.Limits(client_bytes=1_000)) as island:
+        chain = island.actors("chain", Chain, hosts=1)
+        assert chain["first"].pass_on(bytes(2_000), 3, timeout_s=10) == 2_000
+
+
+def test_an_actor_goes_on_after_a_task_has_called_exit(island: LocalIsland) -> None:
+    actor = island.actors("chain", Chain)["first"]
+    with pytest.raises(paxos_ray.OperationFailed, match="SystemExit"):
+        actor.exit_beside_another(timeout_s=10)
+    assert actor.pass_on(b"", 0, timeout_s=10) == 0

@@ -64,5 +64,8 @@ def _cancel_tasks(loop: asyncio.AbstractEventLoop) -> bool:
     for task in (tasks := asyncio.all_tasks(loop)):
         task.cancel()
     if tasks:
-        loop.run_until_complete(asyncio.wait(tasks, timeout=CANCEL_TIMEOUT_S))
+        try:
+            loop.run_until_complete(asyncio.wait(tasks, timeout=CANCEL_TIMEOUT_S))
+        except BaseException:  # noqa: BLE001 - a task's SystemExit, which would end the thread
+            return False
     return not asyncio.all_tasks(loop)

@@ -45,6 +45,8 @@ class HostService:
 
     def __init__(self, client: Client, name: str, id: str, deployment: Mapping[str, Any]) -> None:
         self._client, self._name, self._version = client, name, deployment["version"]
+        # A method's call may have to wait for that of another method, which needs capacity, too.
+        client.flow_control.close()
         self._loop = shared_loop()
         self._lock = threading.Lock()
         self._wake = Waker(self._loop, self._flush)

@@ -24,6 +24,7 @@ from paxos_ray.machines.classes.decorators import (
     unknown_method,
 )
 from paxos_ray.machines.classes.recursion import retry_on_recursion_error
+from paxos_ray.machines.classes.running_method import in_replicated_method
 from paxos_ray.machines.errors import (
     InvalidArguments,
     InvalidClass,
@@ -42,6 +43,7 @@ from paxos_ray.machines.pickling.by_value import (
     was_sent,
 )
 from paxos_ray.machines.pickling.fingerprint import fingerprint
+from paxos_ray.machines.pickling.result_size import result_size
 from paxos_ray.machines.pickling.structural_digest import examine_class
 from paxos_ray.machines.pickling.user_modules import including_package_of, is_user_module
 
@@ -112,7 +114,6 @@ class DeployedClass:
             why = "is a query" if is_query else "is not a query"
             raise UnknownMethod(f"{self.name}.{method} {why}: this handle is outdated")
         payload: bytes = arguments[0]
-        self.check_size(method, len(payload))
         return payload
 
     def restore_constants(self) -> None:
@@ -166,8 +167,14 @@ def pack_arguments(method: str, args: tuple[Any, ...], kwargs: dict[str, Any], l
     except Exception as error:
         why = f"the arguments of {method} cannot be pickled: {format_error(error)}"
         raise InvalidArguments(why) from error
-    check_size(method, len(payload), limit)
+    check_size(method, argument_size(payload, args, kwargs), limit)
     return payload
+
+
+def argument_size(payload: bytes, args: tuple[Any, ...], kwargs: dict[str, Any]) -> int:
+    """The size of arguments, for limits. In a replicated method it is not that of their pickle,
+    which may differ between citizens."""
+    return result_size((args, kwargs)) if in_replicated_method() else len(payload)
 
 
 def pack_for_deployment(cls: type) -> tuple[str, bytes]:

@@ -149,6 +149,7 @@ class DeployedObject:
         """Call a query. An error is returned as the reply, too."""
         try:
             payload = self._check_call(method, arguments, query=True)
+            self.code.check_size(method, len(payload))
         except MachineError as error:
             return Reply(ERROR, describe(error))
         return self._runner.ask(method, payload, reading)
@@ -156,6 +157,10 @@ class DeployedObject:
     def _apply(self, method: str, arguments: tuple[Any, ...], context: Context) -> Reply:
         try:
             payload = self._check_call(method, arguments, query=False)
+            if (
+                context.index >= 0
+            ):  # for a message, the sender has checked
+                self.code.check_size(method, len(payload))
         except MachineError as error:
             return Reply(ERROR, describe(error))
         reply = self._run(call_record("call", (method, payload), context), context)

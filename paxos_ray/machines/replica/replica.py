@@ -150,11 +150,11 @@ class Replica:
                 self._objects.session_ended(decoded.session, contexts)
         elif isinstance(decoded, Runs):
             self.python = decoded.python
-        elif isinstance(decoded, Raise) and set(self._citizens) <= set(decoded.citizens):
-            self._raise_level(decoded.level)
         messages = self._objects.messages
         if messages.sent or messages.waiting.was_used:
             self._objects.deliver_messages(stamp, contexts or self._hook_contexts(events))
+        if type(decoded) is Raise and set(self._citizens) <= set(decoded.citizens):
+            self._raise_level(decoded.level)  # last: all else in this entry has the old level
         if decoded is None and not events:
             return None
         fields = position, replies, fresh, events, type(decoded) is Pass and decoded.audit
