@@ -82,6 +82,7 @@ class Host:
         )
         self.turns = Turns(self._store, settings, self._answer, self._confirm)
         self._callers: dict[str, Caller] = {}
+        self._first_serial = 0
         self._to_tell: dict[Caller, None] = {}
         self._confirming: dict[Slot, list[Callable[[], None]]] = {}
         self._leaving: dict[Slot, None] = {}
@@ -101,7 +102,7 @@ class Host:
         id, parts = request
         caller = self._callers.get(id)
         if caller is None:
-            caller = self._callers[id] = Caller(id, self.turns.now)
+            caller = self._callers[id] = Caller(id, self.turns.now, serial=self._first_serial)
         self._respond(caller)  # to its last request
         caller.respond, caller.seen_at = respond, self.turns.now
         for index, mark, message, calls in () if caller.has_ended else parts:
@@ -229,6 +230,8 @@ class Host:
         ]
         if all(not stream.open and (stream.loaded or caller.has_ended) for stream in streams):
             del self._callers[caller.id]
+            # If it calls again, it sees a gap, and so asks for any replies that it has missed.
+            self._first_serial = max(self._first_serial, caller.serial + 1)
             for stream in streams:
                 stream.arrived.clear()
                 del stream.slot.streams[caller.id]
