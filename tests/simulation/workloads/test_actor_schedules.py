@@ -66,3 +66,8 @@ def test_it_is_neither_recorded_nor_shrunk(tmp_path: Path) -> None:
         record_schedule(0, tmp_path, Workload.ACTORS)
     with pytest.raises(InvalidArgument, match="no citizens"):
         shrink(0, workload=Workload.ACTORS)
+
+
+def test_a_caller_that_its_host_has_dropped_asks_for_the_replies_that_it_has_missed() -> None:
+    """In this schedule, the serial numbers of responses once began anew, and hid a gap."""
+    tally_of(range(6774, 6775))
