@@ -115,7 +115,9 @@ class Target:
         the voters would be left; then they must not be hit."""
         hit = self._hit | set(citizens) | {c.id for c in status.citizens if not c.alive}
         voters = [citizen.id for citizen in _voters(status)]
-        if 2 * len(hit.intersection(voters)) >= len(voters):
+        # Until the fault takes effect, the constituents of a node can become voters.
+        promotable = set(citizens) - set(voters) if len(citizens) > 1 else ()
+        if 2 * (len(hit.intersection(voters)) + len(promotable)) >= len(voters):
             raise FaultSkipped("it would leave no majority of the voters")
         self._hit.update(citizens)
 

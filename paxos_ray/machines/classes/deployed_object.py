@@ -157,9 +157,7 @@ class DeployedObject:
     def _apply(self, method: str, arguments: tuple[Any, ...], context: Context) -> Reply:
         try:
             payload = self._check_call(method, arguments, query=False)
-            if (
-                context.index >= 0
-            ):  # for a message, the sender has checked
+            if context.index >= 0:  # for a message, the sender has checked
                 self.code.check_size(method, len(payload))
         except MachineError as error:
             return Reply(ERROR, describe(error))
