@@ -157,6 +157,13 @@ def test_dead_citizens_count_as_hit() -> None:
     assert target.done == []
 
 
+def test_the_constituents_of_a_node_count_because_they_can_become_voters() -> None:
+    target = FakeTarget(shown := status())
+    with pytest.raises(FaultSkipped, match="majority"):
+        target.hit(shown, ["c0", "c1", "c5"])
+    target.hit(shown, ["c0", "c5"])
+
+
 def test_a_constituent_may_be_hit_in_addition() -> None:
     target = FakeTarget(status(dead=(3, 4)))
     assert target.begin("kill", "any", 0.999) == "c5, constituent killed"
