@@ -219,10 +219,11 @@ def await_hosts(name: str, without: int | None = None) -> dict[int, int]:
     def homes() -> dict[int, int]:
         seen = tickers.status()
         nodes = {n["NodeID"]: int(n["NodeManagerAddress"].split(".")[2]) - 1 for n in ray.nodes()}
-        found = {host.pid: nodes[host.node_id] for host in seen.hosts} if seen.settled else {}
+        found = {h.pid or 0: nodes[h.node_id] for h in seen.hosts} if seen.settled else {}
         return {} if without in found.values() else found
 
-    return until(homes)
+    found: dict[int, int] = until(homes)
+    return found
 
 
 def await_ticks(name: str) -> set[int]:

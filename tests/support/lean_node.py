@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Iterator
+from importlib import import_module
 from pathlib import Path
 from typing import Any
 
@@ -51,8 +52,8 @@ def make_lean(parameters: Any, head: bool = True) -> None:
 @contextlib.contextmanager
 def lean_init() -> Iterator[None]:
     """A context in which `ray.init` starts a lean node. Ray has no public options for this."""
-    from ray._private import parameter, services
-
+    parameter: Any = import_module("ray._private.parameter")
+    services: Any = import_module("ray._private.services")
     made, python, server = parameter.RayParams, getattr(services, PYTHON), services.start_api_server
 
     def lean(**given: Any) -> Any:
@@ -71,6 +72,5 @@ def lean_init() -> Iterator[None]:
 def skip_disassembly() -> None:
     """Stop Ray from disassembling each class of actors that this process uses. That takes a tenth
     of a second for a citizen, and gives a hash that Ray stores and never reads."""
-    from ray._private.function_manager import FunctionActorManager
-
-    FunctionActorManager.compute_collision_identifier = lambda *_: b""
+    manager: Any = import_module("ray._private.function_manager").FunctionActorManager
+    manager.compute_collision_identifier = lambda *_: b""
