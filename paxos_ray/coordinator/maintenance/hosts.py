@@ -46,6 +46,9 @@ PROBE_TIMEOUT_S = 1.5
 """A host is pinged at this interval. If it is late by as much, its process is probed, and it is
 given up if that does not answer within this time, twice. A method cannot block the probe."""
 
+INTRODUCTION_TIMEOUT_S = 5.0
+"""A new coordinator cannot probe the hosts yet. It gives up one that is silent for this time."""
+
 NO_ROOM_S = 15.0
 """If Ray has not started a new host by then, an outdated one is stopped to make room."""
 
@@ -130,7 +133,8 @@ class HostSupervisor:
         peer = HostPeer(actor, self._router.credentials)
         introducing = asyncio.ensure_future(peer.introduce.remote())
         try:
-            while not (await asyncio.wait([introducing], timeout=NO_ROOM_S))[0]:
+            limit_s = INTRODUCTION_TIMEOUT_S if has_joined else NO_ROOM_S
+            while not (await asyncio.wait([introducing], timeout=limit_s))[0]:
                 if has_joined:  # it has frozen while there was no coordinator
                     return None
                 await self._ask((name, "actors.make_room", (id,)))
