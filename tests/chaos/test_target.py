@@ -11,6 +11,7 @@ import pytest
 
 from paxos_ray.chaos import kill, target
 from paxos_ray.chaos.errors import FaultSkipped
+from tests.support.clocks import time_with
 
 
 def started(title: str) -> subprocess.Popen[bytes]:
@@ -48,7 +49,7 @@ class Driver:
 def test_a_node_is_started_again_each_time_it_is_lost(monkeypatch: pytest.MonkeyPatch) -> None:
     """While it is starting, it is left alone, as a busy machine may need a minute for that."""
     now, living = [1000.0], {"10.0.0.1"}
-    monkeypatch.setattr(target, "time", SimpleNamespace(monotonic=lambda: now[0]))
+    monkeypatch.setattr(target, "time", time_with(monotonic=lambda: now[0]))
     monkeypatch.setattr(target, "nodes", lambda: [SimpleNamespace(address=a) for a in living])
     instance = target.Target.__new__(target.Target)
     instance.driver, instance._started = Driver(), {}  # type: ignore[assignment]

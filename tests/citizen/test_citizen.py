@@ -9,7 +9,6 @@ from collections.abc import Generator
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from pathlib import Path
-from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -39,6 +38,7 @@ from paxos_ray.wire.errors import WrongVersion
 from paxos_ray.wire.messages import READ, WRITE, EventRequest, LogExtract, RelayedCall, TurnResult
 from paxos_ray.wire.reports import Identity, InitialState
 from paxos_ray.wire.settings import Limits, Settings, TargetSize
+from tests.support.clocks import time_with
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("cluster")]
 
@@ -359,7 +359,7 @@ def test_a_snapshot_that_nobody_fetches_is_deleted(monkeypatch: pytest.MonkeyPat
     later = time.monotonic() + FETCH_TIMEOUT_S + 1
     turn(leader.turn(OWNER, 0))
     assert leader.citizen.snapshots.sender._requests, "it is not yet too late"
-    monkeypatch.setattr(sender, "time", SimpleNamespace(monotonic=lambda: later))
+    monkeypatch.setattr(sender, "time", time_with(monotonic=lambda: later))
     leader.citizen._ticked_at -= 1  # a turn in the same millisecond would do nothing
     turn(leader.turn(OWNER, 0))
     with pytest.raises(LookupError):

@@ -19,6 +19,7 @@ from paxos_ray.island.large_values import retained, save_values, stored_values
 from paxos_ray.storage.large_values import ValueFiles
 from paxos_ray.testing.local.large_values import CompletedCall
 from paxos_ray.wire.large_values import Content, PackedValue
+from tests.support.clocks import time_with
 from tests.support.soon import SOON_S
 
 VALUE = PackedValue(bytes(range(250)) * 10, 1_000)
@@ -105,7 +106,7 @@ def test_values_without_a_key_stay_during_a_long_backup(
     island: Island, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     now, rounds, prolong = [0.0], threading.Semaphore(0), large_values.prolong
-    monkeypatch.setattr(value_store, "time", SimpleNamespace(monotonic=lambda: now[0]))
+    monkeypatch.setattr(value_store, "time", time_with(monotonic=lambda: now[0]))
     monkeypatch.setattr(large_values, "PROLONG_INTERVAL_S", 0.001)
 
     def half_a_minute(*arguments: Any) -> None:

@@ -7,7 +7,6 @@ from collections import Counter
 from collections.abc import Iterator
 from datetime import UTC, timedelta
 from pathlib import Path
-from types import SimpleNamespace
 
 import pytest
 from fsspec.implementations.memory import MemoryFileSystem
@@ -24,6 +23,7 @@ from paxos_ray.storage.locations import delete, names_in, read_bytes, write_byte
 from tests.citizen import test_archiver
 from tests.storage.test_archive import Clock, begun, check, entries, restored, state, writer
 from tests.storage.test_archive import clock as clock
+from tests.support.clocks import time_with
 from tests.support.s3 import requests_to
 
 RELEASED = Path(__file__).parent.parent / "released"
@@ -167,7 +167,7 @@ class Driven(test_archiver.Citizen):
 
     def __init__(self, url: str, monkeypatch: pytest.MonkeyPatch) -> None:
         self.now = 1e6
-        monkeypatch.setattr(archiver, "time", SimpleNamespace(monotonic=lambda: self.now))
+        monkeypatch.setattr(archiver, "time", time_with(monotonic=lambda: self.now))
         super().__init__(url)
         self.archiver.finish()
 

@@ -15,6 +15,7 @@ from paxos_ray.core import Position
 from paxos_ray.machines import Replica
 from paxos_ray.wire.codec import seal
 from paxos_ray.wire.signing import NO_SECRET
+from tests.support.clocks import time_with
 
 ENTRY_S = 0.001
 
@@ -32,7 +33,7 @@ class Setup:
         self._grows = grows
         store = SimpleNamespace(get=lambda held, timeout: held)
         monkeypatch.setattr(chunks, "ray", store)
-        monkeypatch.setattr(installer, "time", SimpleNamespace(perf_counter=lambda: self.now))
+        monkeypatch.setattr(installer, "time", time_with(perf_counter=lambda: self.now))
         self.installer = SnapshotInstaller(
             self.lock, NO_SECRET, self._create_log, self._entries_after, self.taken.append
         )

@@ -113,7 +113,7 @@ def test_objects_have_their_size() -> None:
         island.map("stock").put("rope", 1)
         island.queue("jobs").put_many([1, 2])
         island.counter("sold").set(1_234)
-        shown = _objects(island)  # type: ignore[arg-type]
+        shown = _objects(island, {})  # type: ignore[arg-type]
     assert shown == [["jobs", "queue", "2"], ["sold", "counter", "1,234"], ["stock", "map", "1"]]
 
 

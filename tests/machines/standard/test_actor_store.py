@@ -302,7 +302,7 @@ def test_keys_are_listed_in_order_and_counted(store: Store) -> None:
 def test_an_actor_is_inspected(full: Store) -> None:
     found = full.ask("inspect", KEY)
     assert (found["state"], found["version"]) == (b"state", 1)
-    assert [timer[0] for timer in found["timers"]] == ["often", "idle", "noon"]
+    assert [timer[0] for timer in found["timers"]] == ["", "often", "idle", "noon"]
     assert found["messages"][:2] == [("add", 1, b"failed"), ("add", 0, b"waiting")]
     assert full.ask("inspect", "sbob")["state"] is None
 
