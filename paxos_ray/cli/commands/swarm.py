@@ -89,7 +89,11 @@ def swarm(
     ] = None,
     workload: Annotated[
         Workload,
-        typer.Option(help="The kind of calls that clients make. By default the seed decides."),
+        typer.Option(
+            metavar="KIND",
+            help="The kind of calls that clients make: "
+            f"{', '.join(kind.value for kind in Workload)}. By default the seed decides.",
+        ),
     ] = Workload.SEED,
     as_json: Json = False,
 ) -> None:
