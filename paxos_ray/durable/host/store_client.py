@@ -47,7 +47,7 @@ class StoreClient:
         self._requests: deque[_Request] = deque()
         self._reading = False
         self.unsent_bytes = 0
-        """The size of the outcomes that were not sent yet. Whoever fills a batch adds to it."""
+        """The size of the outcomes that were not sent yet. The host adds each outcome's size."""
 
     @property
     def idle(self) -> bool:
