@@ -30,7 +30,7 @@ NOT_RUN = {
     "chaos": "it takes minutes; tests/cli/commands/test_chaos.py",
     "explore": "it takes up to a minute; tests/cli/commands/test_explore.py",
     r"swarm --seeds \d+\.\.": "it takes minutes; tests/cli/commands/test_swarm.py",
-    "ui": "it serves a page until Ctrl-C; tests/cli/commands/test_ui.py",
+    "ui": "it serves a page until Ctrl-C; tests/cli/ui",
     "renew": "it replaces every citizen; tests/released/test_surface.py",
     "recover .*--storage": "it needs an island that has lost files",
     "scale shop n": "n stands for a number",

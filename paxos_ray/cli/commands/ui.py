@@ -2,10 +2,7 @@
 
 from __future__ import annotations
 
-import json
 import time
-from collections.abc import Sequence
-from functools import cache
 from itertools import islice
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any
@@ -15,10 +12,10 @@ import typer
 from paxos_ray.cli import cluster, options, secret
 from paxos_ray.cli.commands.top import StatusSample
 from paxos_ray.cli.exit_codes import CommandError, Exit
-from paxos_ray.cli.http_server import Endpoints, PageServer
 from paxos_ray.cli.options import Address
 from paxos_ray.cli.output.render import print_line, say
-from paxos_ray.simulation import RecordError, diagram, records, replay
+from paxos_ray.cli.ui.replay import replay_endpoints
+from paxos_ray.cli.ui.server import Endpoints, PageServer
 
 if TYPE_CHECKING:
     from paxos_ray import Island
@@ -55,13 +52,13 @@ def ui(
     """
     paths = [_path(place) for place in places]
     if all(path.exists() for path in paths):
-        _serve(replay_endpoints(paths), port)
+        _serve("replay.html", replay_endpoints(paths), port)
     elif len(places) > 1 or "/" in places[0]:  # the name of an island has no slash
         missing = next(str(path) for path in paths if not path.exists())
         raise CommandError(f"there is no directory {missing}", Exit.REFUSED)
     else:
         with cluster.running(address):
-            _serve(island_endpoints(secret.attach(places[0])), port)
+            _serve("index.html", island_endpoints(secret.attach(places[0])), port)
 
 
 def _path(place: str) -> Path:
@@ -69,53 +66,15 @@ def _path(place: str) -> Path:
     return options.path("any")(place) if "/" in place or place == "~" else Path(place)
 
 
-def _serve(endpoints: Endpoints, port: int) -> None:
+def _serve(file: str, endpoints: Endpoints, port: int) -> None:
     try:
-        page = PageServer(endpoints, port)
+        page = PageServer(file, endpoints, port)
     except OSError as error:
         raise CommandError(f"port {port} cannot be used: {error.strerror}", Exit.REFUSED) from None
     with page:
         print_line(page.url)
         say("Open this address in a browser on this machine. Ctrl-C ends it.")
         page.serve_forever()
-
-
-# -- recorded runs ---------------------------------------------------------------------------
-
-
-def replay_endpoints(places: Sequence[Path]) -> Endpoints:
-    """The endpoints for runs whose records are in these directories. Raises `CommandError`."""
-    runs = []
-    for place in places:
-        files = records(place)
-        if not files:
-            raise CommandError(f"there is no record in {place}", Exit.REFUSED)
-        try:
-            runs.append((str(place), files, diagram(files, place if place.is_dir() else None)))
-        except RecordError as error:
-            raise CommandError(str(error), Exit.REFUSED) from None
-
-    def about() -> dict[str, Any]:
-        return {"title": f"paxos_ray: {', '.join(map(str, places))}", "runs": len(runs)}
-
-    def run(run: str) -> dict[str, Any]:
-        name, _, drawing = runs[int(run)]
-        return {"name": name, **drawing.jsonable()}
-
-    def line(run: str, track: str, line: str) -> Any:
-        with runs[int(run)][1][int(track)].open("rb") as file:
-            return json.loads(next(islice(file, int(line) - 1, None), b"null"))
-
-    @cache
-    def check(run: str) -> list[dict[str, Any]]:
-        _, files, drawing = runs[int(run)]
-        results = []
-        for path, track in zip(files, drawing.tracks, strict=True):
-            difference = replay(path, up_to_torn=True).difference
-            results.append({"file": track.file, "line": difference and difference.line})
-        return results
-
-    return {"about": about, "run": run, "line": line, "check": check}
 
 
 # -- a running island ------------------------------------------------------------------------

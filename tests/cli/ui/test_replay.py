@@ -1,11 +1,8 @@
-"""The page of `paxos-ray ui`: its JSON endpoints, and its use in a browser."""
+"""The page that shows recorded runs: its JSON endpoints, and its use in a browser."""
 
 from __future__ import annotations
 
 import json
-import os
-import shutil
-import threading
 import time
 import urllib.error
 import urllib.request
@@ -15,9 +12,8 @@ from typing import Any
 
 import pytest
 
-from paxos_ray import testing
-from paxos_ray.cli.commands.ui import _objects, replay_endpoints
-from paxos_ray.cli.http_server import PageServer
+from paxos_ray.cli.ui.replay import replay_endpoints
+from paxos_ray.cli.ui.server import PageServer
 from paxos_ray.simulation import Damaged, diagram, record_schedule, records
 
 SEED = 7
@@ -37,12 +33,8 @@ def run(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 @pytest.fixture
 def page(run: Path) -> Iterator[PageServer]:
-    with PageServer(replay_endpoints([run, run])) as page:
-        thread = threading.Thread(target=page.serve_forever)
-        thread.start()
+    with PageServer("replay.html", replay_endpoints([run, run])).in_background() as page:
         yield page
-        page.shutdown()
-        thread.join()
 
 
 def ask(page: PageServer, path: str, **headers: str) -> Any:
@@ -78,27 +70,6 @@ def test_a_record_that_is_cut_off_is_shown_up_to_there(run: Path, tmp_path: Path
         diagram([damaged])
 
 
-def test_the_page_needs_the_token(page: PageServer) -> None:
-    assert ask(page, "about")["runs"] == 2
-    with pytest.raises(urllib.error.HTTPError, match="403") as refused:
-        urllib.request.urlopen(page.url[:-1], timeout=LIMIT_S)
-    assert "with its token" in json.load(refused.value)["error"]
-
-
-def test_the_page_is_served_through_a_tunnel_but_under_no_other_name(page: PageServer) -> None:
-    def get(host: str) -> int:
-        request = urllib.request.Request(page.url, headers={"Host": host})
-        with urllib.request.urlopen(request, timeout=LIMIT_S) as response:
-            return int(response.status)
-
-    for host in ("localhost:9", "127.0.0.1:8080", "[::1]:8080", "localhost"):
-        assert get(host) == 200
-    for host in ("example.org", "localhost.example.org:80", "127.0.0.1.example.org", "a.localhost"):
-        with pytest.raises(urllib.error.HTTPError, match="403") as refused:
-            get(host)
-        assert "through a tunnel" in json.load(refused.value)["error"]
-
-
 def test_invalid_requests_get_an_error_status(page: PageServer) -> None:
     for path, code in (("nothing", 404), ("line?run=9&track=0&line=1", 400), ("run", 400)):
         with pytest.raises(urllib.error.HTTPError, match=str(code)):
@@ -108,58 +79,14 @@ def test_invalid_requests_get_an_error_status(page: PageServer) -> None:
     assert {item["line"] for item in ask(page, "check?run=0")} == {None}
 
 
-def test_objects_have_their_size() -> None:
-    with testing.island() as island:
-        island.map("stock").put("rope", 1)
-        island.queue("jobs").put_many([1, 2])
-        island.counter("sold").set(1_234)
-        shown = _objects(island, {})  # type: ignore[arg-type]
-    assert shown == [["jobs", "queue", "2"], ["sold", "counter", "1,234"], ["stock", "map", "1"]]
-
-
-@pytest.fixture
-def browser(tmp_path: Path) -> Iterator[Any]:
-    """Chromium without a window."""
-    chromium, driver = shutil.which("chromium"), shutil.which("chromedriver")
-    if not (chromium and driver):
-        assert os.environ.get("PAXOS_RAY_BROWSER") != "must", "there is no chromium or chromedriver"
-        pytest.skip("needs the packages chromium and chromium-driver")
-    from selenium import webdriver
-    from selenium.common.exceptions import WebDriverException
-
-    options = webdriver.ChromeOptions()
-    options.binary_location = chromium
-    quiet = ("gpu", "quic", "background-networking", "component-update", "sync")
-    for flag in ("headless", "no-first-run", *(f"disable-{item}" for item in quiet)):
-        options.add_argument(f"--{flag}")
-    options.add_argument(f"--user-data-dir={tmp_path}")
-    options.add_argument("--window-size=1500,800")
-    if os.geteuid() == 0:
-        options.add_argument("--no-sandbox")  # it does not start as root otherwise
-    for left in (2, 1, 0):  # on a busy machine it may not start in time
-        try:
-            browser = webdriver.Chrome(options, webdriver.ChromeService(driver))
-            break
-        except WebDriverException:
-            if not left:
-                raise
-    yield browser
-    browser.quit()
-
-
 @pytest.mark.slow
 def test_a_user_sees_how_the_leader_was_replaced(
     run: Path, browser: Any, request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.chdir(run.parent.parent)
-    with PageServer(replay_endpoints([run.relative_to(Path.cwd())])) as page:
-        thread = threading.Thread(target=page.serve_forever)
-        thread.start()
-        try:
-            use_the_page(browser, page, request.config.getoption("--rewrite"))
-        finally:
-            page.shutdown()
-            thread.join()
+    endpoints = replay_endpoints([run.relative_to(Path.cwd())])
+    with PageServer("replay.html", endpoints).in_background() as page:
+        use_the_page(browser, page, request.config.getoption("--rewrite"))
 
 
 def use_the_page(browser: Any, page: PageServer, rewrite: bool) -> None:

@@ -1,4 +1,8 @@
-"""Serves one page and its JSON endpoints to browsers on this machine that know a token."""
+"""Serves one page and its JSON endpoints to browsers on this machine that know a token.
+
+The files below `static/` need no token: they are the same in every copy of the package, and a
+browser cannot add one to the imports of a script.
+"""
 
 from __future__ import annotations
 
@@ -6,11 +10,14 @@ import hmac
 import json
 import re
 import secrets
-from collections.abc import Callable, Mapping
+import threading
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager, suppress
 from http import HTTPStatus
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from importlib.resources import files
-from typing import Any
+from importlib.resources.abc import Traversable
+from typing import Any, Self
 from urllib.parse import parse_qsl, urlsplit
 
 HOST = "127.0.0.1"
@@ -24,17 +31,28 @@ _LOOPBACK = re.compile(r"(127\.0\.0\.1|localhost|\[::1\])(:\d+)?", re.IGNORECASE
 not, because a website could make its name resolve to this machine (DNS rebinding)."""
 
 _POLICY = (
-    "default-src 'none'; style-src 'unsafe-inline'; script-src 'unsafe-inline'; connect-src 'self'"
+    "default-src 'none'; style-src 'self'; script-src 'self'; img-src 'self'; connect-src 'self'; "
+    "base-uri 'none'; form-action 'none'; frame-ancestors 'none'"
 )
+
+_CONTENT_TYPES = {
+    "html": "text/html; charset=utf-8",
+    "css": "text/css; charset=utf-8",
+    "js": "text/javascript; charset=utf-8",
+    "svg": "image/svg+xml",
+}
 
 
 class PageServer(ThreadingHTTPServer):
     """The server. `serve_forever` answers until Ctrl-C. Raises `OSError` if the port is in use."""
 
     daemon_threads = True
+    request_queue_size = 64  # a browser asks for many script modules at once
 
-    def __init__(self, endpoints: Endpoints, port: int = 0) -> None:
-        """With `port` 0, any free port is used."""
+    def __init__(self, page: str, endpoints: Endpoints, port: int = 0) -> None:
+        """`page` is the name of an HTML file in `static/`. With `port` 0, any free port is used."""
+        self.page = page
+        self.files = dict(_files_below(files("paxos_ray.cli.ui") / "static", "/static"))
         self.token = secrets.token_urlsafe(16)
         self.endpoints = endpoints
         super().__init__((HOST, port), _Handler)
@@ -44,6 +62,26 @@ class PageServer(ThreadingHTTPServer):
         """The address for a browser, with the token."""
         return f"http://{HOST}:{self.server_port}/?token={self.token}"
 
+    @contextmanager
+    def in_background(self) -> Iterator[Self]:
+        """A context in which a thread answers requests. At its end, the server is closed."""
+        thread = threading.Thread(target=self.serve_forever, args=(0.05,), daemon=True)
+        with self:
+            thread.start()
+            try:
+                yield self
+            finally:
+                self.shutdown()
+
+
+def _files_below(folder: Traversable, path: str) -> Iterator[tuple[str, Traversable]]:
+    """The files that may be served, each with the path of its URL."""
+    for item in folder.iterdir():
+        if item.is_dir():
+            yield from _files_below(item, f"{path}/{item.name}")
+        elif item.name.rpartition(".")[2] in _CONTENT_TYPES:
+            yield f"{path}/{item.name}", item
+
 
 class _Handler(BaseHTTPRequestHandler):
     server: PageServer
@@ -51,19 +89,20 @@ class _Handler(BaseHTTPRequestHandler):
     def do_GET(self) -> None:
         """Answer a request."""
         url = urlsplit(self.path)
-        query = dict(parse_qsl(url.query))
+        query = dict(parse_qsl(url.query, keep_blank_values=True))
         has_token = hmac.compare_digest(query.pop("token", "").encode(), self.server.token.encode())
         if not _LOOPBACK.fullmatch(self.headers.get("Host", "")):
             reason = (
                 "open this page at 127.0.0.1 or localhost, from another machine through a tunnel"
             )
             self._send_json(HTTPStatus.FORBIDDEN, {"error": reason})
+        elif url.path in self.server.files:
+            self._send_file(url.path)
         elif not has_token:
             reason = "use the whole address that paxos-ray ui has printed, with its token"
             self._send_json(HTTPStatus.FORBIDDEN, {"error": reason})
         elif url.path == "/":
-            page = (files("paxos_ray.cli") / "page.html").read_bytes()
-            self._send(HTTPStatus.OK, "text/html; charset=utf-8", page)
+            self._send_file(f"/static/{self.server.page}")
         elif (endpoint := self.server.endpoints.get(url.path[1:])) is None:
             self._send_json(HTTPStatus.NOT_FOUND, {"error": f"there is no {url.path}"})
         else:
@@ -79,6 +118,10 @@ class _Handler(BaseHTTPRequestHandler):
         else:
             self._send_json(HTTPStatus.OK, body)
 
+    def _send_file(self, path: str) -> None:
+        kind = _CONTENT_TYPES[path.rpartition(".")[2]]
+        self._send(HTTPStatus.OK, kind, self.server.files[path].read_bytes())
+
     def _send_json(self, status: HTTPStatus, body: Any) -> None:
         self._send(status, "application/json", json.dumps(body).encode())
 
@@ -89,8 +132,10 @@ class _Handler(BaseHTTPRequestHandler):
         self.send_header("Content-Security-Policy", _POLICY)
         self.send_header("Referrer-Policy", "no-referrer")
         self.send_header("Cache-Control", "no-store")
-        self.end_headers()
-        self.wfile.write(content)
+        self.send_header("X-Content-Type-Options", "nosniff")
+        with suppress(ConnectionError):  # the browser has left the page
+            self.end_headers()
+            self.wfile.write(content)
 
     def log_message(self, *_: object) -> None:
         """Print nothing."""

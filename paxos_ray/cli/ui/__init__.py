@@ -1,0 +1,1 @@
+"""The web pages of `paxos-ray ui`: their server, their JSON endpoints, and their files."""

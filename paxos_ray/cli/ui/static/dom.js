@@ -1,0 +1,92 @@
+// Makes elements, and updates a page in place. Strings become text nodes, and are never parsed.
+
+const SVG = "http://www.w3.org/2000/svg";
+const handlerNames = new WeakMap();
+
+/**
+ * An HTML element.
+ *
+ * Attributes that are null, undefined or false are left out, and so are such children. Children
+ * may be nested in arrays. A function, as in `onclick`, becomes a handler. `style` is an object of
+ * CSS properties, because the Content Security Policy forbids the attribute.
+ */
+export function html(tag, attributes = {}, ...children) {
+  return fill(document.createElement(tag), attributes, children);
+}
+
+/** An SVG element. The arguments are those of `html`. */
+export function svg(tag, attributes = {}, ...children) {
+  return fill(document.createElementNS(SVG, tag), attributes, children);
+}
+
+/**
+ * Make the content of `parent` equal to `children`, and change only the nodes that differ.
+ *
+ * So focus, scroll positions, selected text, typed text and open `details` survive. Elements with
+ * a `data-key` are matched by it, and the others by their order. A handler must find its element
+ * in its event, because the one that it was made with may be dropped.
+ */
+export function update(parent, ...children) {
+  const wanted = nodesOf(children);
+  const unused = Map.groupBy(parent.childNodes, identity);
+  const matches = wanted.map((node) => unused.get(identity(node))?.shift());
+  // Removing first means that kept nodes need not move, which would take the focus from them.
+  for (const node of [...unused.values()].flat()) node.remove();
+  wanted.forEach((node, index) => {
+    const kept = matches[index];
+    if (kept) copy(node, kept);
+    const present = parent.childNodes[index] ?? null;
+    if (present !== kept) parent.insertBefore(kept ?? node, present);
+  });
+}
+
+function isPresent(value) {
+  return value !== null && value !== undefined && value !== false;
+}
+
+function nodesOf(children) {
+  return children
+    .flat(Number.POSITIVE_INFINITY)
+    .filter(isPresent)
+    .map((child) => (child instanceof Node ? child : document.createTextNode(child)));
+}
+
+function fill(element, attributes, children) {
+  for (const [name, value] of Object.entries(attributes)) {
+    if (typeof value === "function") {
+      element[name] = value;
+      handlerNames.set(element, [...(handlerNames.get(element) ?? []), name]);
+    } else if (name === "style") {
+      for (const [property, setting] of Object.entries(value)) {
+        element.style.setProperty(property, setting);
+      }
+    } else if (isPresent(value)) {
+      element.setAttribute(name, value === true ? "" : value);
+    }
+  }
+  element.append(...nodesOf(children));
+  return element;
+}
+
+function identity(node) {
+  return `${node.nodeName} ${node.dataset?.key ?? ""}`;
+}
+
+function copy(source, target) {
+  if (!(source instanceof Element)) {
+    if (target.data !== source.data) target.data = source.data;
+    return;
+  }
+  for (const name of target.getAttributeNames()) {
+    if (name !== "open" && !source.hasAttribute(name)) target.removeAttribute(name);
+  }
+  for (const { name, value } of source.attributes) {
+    if (target.getAttribute(name) === value) continue;
+    if (name === "style") target.style.cssText = value;
+    else target.setAttribute(name, value);
+  }
+  const names = handlerNames.get(source) ?? [];
+  for (const name of [...(handlerNames.get(target) ?? []), ...names]) target[name] = source[name];
+  handlerNames.set(target, names);
+  update(target, [...source.childNodes]);
+}

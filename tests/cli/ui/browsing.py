@@ -1,0 +1,43 @@
+"""Functions for tests that use a page, with or without a browser."""
+
+from __future__ import annotations
+
+import json
+import time
+import urllib.request
+from collections.abc import Callable
+from typing import Any
+from urllib.parse import urlencode
+
+from paxos_ray.cli.ui.server import PageServer
+
+LIMIT_S = 60.0
+
+
+def ask(server: PageServer, path: str, /, **query: object) -> Any:
+    """The reply of a JSON endpoint. Raises `HTTPError`."""
+    url = f"{server.url.partition('?')[0]}{path}?{urlencode({**query, 'token': server.token})}"
+    with urllib.request.urlopen(url, timeout=LIMIT_S) as response:
+        return json.load(response)
+
+
+def set_screen(browser: Any, width: int, height: int, theme: str = "light") -> None:
+    """Give the page this size in pixels, and the theme "light" or "dark"."""
+    size = {"width": width, "height": height, "deviceScaleFactor": 1, "mobile": False}
+    browser.execute_cdp_cmd("Emulation.setDeviceMetricsOverride", size)
+    features = [{"name": "prefers-color-scheme", "value": theme}]
+    browser.execute_cdp_cmd("Emulation.setEmulatedMedia", {"features": features})
+
+
+def text_of(browser: Any, selector: str = "body") -> str:
+    """The visible text of all elements that match a CSS selector, in one step of the page."""
+    script = "return [...document.querySelectorAll(arguments[0])].map((e) => e.innerText)"
+    return "\n".join(browser.execute_script(script, selector))
+
+
+def until(browser: Any, predicate: Callable[[], object]) -> None:
+    """Wait until the predicate holds. The failure shows the page's text."""
+    deadline = time.monotonic() + LIMIT_S
+    while not predicate():
+        assert time.monotonic() < deadline, text_of(browser)
+        time.sleep(0.1)

@@ -1,0 +1,56 @@
+"""A browser for the tests of the pages."""
+
+from __future__ import annotations
+
+import os
+import shutil
+from collections.abc import Iterator
+from typing import Any
+
+import pytest
+
+from tests.cli.ui.browsing import set_screen
+
+
+@pytest.fixture(scope="module")
+def chromium(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Any]:
+    """Chromium without a window, shared by the tests of a module."""
+    program, driver = shutil.which("chromium"), shutil.which("chromedriver")
+    if not (program and driver):
+        assert os.environ.get("PAXOS_RAY_BROWSER") != "must", "there is no chromium or chromedriver"
+        pytest.skip("needs the packages chromium and chromium-driver")
+    from selenium import webdriver
+    from selenium.common.exceptions import WebDriverException
+
+    options = webdriver.ChromeOptions()
+    options.binary_location = program
+    options.set_capability("goog:loggingPrefs", {"browser": "SEVERE"})
+    quiet = ("gpu", "quic", "background-networking", "component-update", "sync")
+    for flag in ("headless", "no-first-run", *(f"disable-{item}" for item in quiet)):
+        options.add_argument(f"--{flag}")
+    # Whatever the flags above miss, no name of another host resolves.
+    options.add_argument("--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1")
+    options.add_argument(f"--user-data-dir={tmp_path_factory.mktemp('chromium')}")
+    options.add_argument("--hide-scrollbars")
+    if os.geteuid() == 0:
+        options.add_argument("--no-sandbox")  # it does not start as root otherwise
+    for left in (2, 1, 0):  # on a busy machine it may not start in time
+        try:
+            browser = webdriver.Chrome(options, webdriver.ChromeService(driver))
+            break
+        except WebDriverException:
+            if not left:
+                raise
+    yield browser
+    browser.quit()
+
+
+@pytest.fixture
+def browser(chromium: Any) -> Iterator[Any]:
+    """Selenium's driver, 1,400 pixels wide and light. The test fails if a script has raised an
+    exception, or the page has broken its Content Security Policy."""
+    set_screen(chromium, 1400, 900)
+    yield chromium
+    errors = [item for item in chromium.get_log("browser") if item["source"] != "network"]
+    chromium.get("about:blank")
+    assert errors == []
