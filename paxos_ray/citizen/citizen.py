@@ -100,7 +100,12 @@ class Citizen:
         self._clock.start()
         self.archiver = start_archiver(state, self.large_values)
         self.status = StatusReporter(
-            state, self.replica_queries, method_watchdog, self.persistence, self.archiver
+            state,
+            self.replica_queries,
+            self._leader_reads,
+            method_watchdog,
+            self.persistence,
+            self.archiver,
         )
 
     def _start(self, initial: InitialState | None) -> None:

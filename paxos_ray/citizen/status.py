@@ -14,6 +14,7 @@ from paxos_ray.citizen.watchdog import POLL_INTERVAL_S, Watchdog
 from paxos_ray.machines import LEVEL
 from paxos_ray.machines.operations import REGISTRY
 from paxos_ray.machines.values.digest import digest
+from paxos_ray.serving.leader_reads import LeaderReads
 from paxos_ray.serving.queries import ReplicaQueries
 from paxos_ray.wire.reports import CitizenReport, Introduction
 from paxos_ray.wire.settings import TargetSize
@@ -26,12 +27,14 @@ class StatusReporter:
         self,
         state: CitizenState,
         replica_queries: ReplicaQueries,
+        leader_reads: LeaderReads,
         watchdog: Watchdog,
         persistence: Persistence | None,
         archiver: Archiver | None,
     ) -> None:
         self._state = state
         self._replica_queries = replica_queries
+        self._leader_reads = leader_reads
         self._watchdog = watchdog
         self._persistence = persistence
         self._archiver = archiver
@@ -106,6 +109,8 @@ class StatusReporter:
             **({} if self._archiver is None else self._archiver.report()),
             sessions=applied_log.replica.sessions,
             reads=self._replica_queries.answered,
+            linearizable_reads=self._leader_reads.answered,
+            writes=applied_log.writes,
             stuck_object=stuck_object,
             stuck_method=stuck_method,
             stuck_s=stuck_s,

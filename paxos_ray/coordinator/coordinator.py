@@ -70,6 +70,8 @@ class Coordinator:
     ) -> None:
         from paxos_ray.coordinator.maintenance.hosts import HostSupervisor
         from paxos_ray.coordinator.maintenance.large_values import LargeValueRepair
+        from paxos_ray.coordinator.maintenance.metrics import metrics_listener
+        from paxos_ray.coordinator.maintenance.polling import Poller
         from paxos_ray.coordinator.maintenance.state_audit import StateAudit
         from paxos_ray.coordinator.membership.autoscaler import Autoscaler
         from paxos_ray.coordinator.relay import Relay
@@ -85,6 +87,8 @@ class Coordinator:
         self._membership.can_spare = self._values.can_spare
         self._autoscaler = Autoscaler(self._router, self._membership)
         self._hosts = HostSupervisor(self._router, self._membership.nodes)
+        self._poller = Poller(self._router, partial(Coordinator.survey, self, False))
+        self._poller.listeners.append(metrics_listener(self._router, self._poller.meter))
         self._line: LineAddress | None = None
         self._is_new = False  # whether this process has founded the island
         spawn(self._run())
@@ -161,11 +165,19 @@ class Coordinator:
         await self._ready.wait()
         self._membership.renew(ids)
 
-    async def progress(self, news: int = -1, limit_s: float = 0.0) -> Progress:
+    async def progress(
+        self, news: int = -1, limit_s: float = 0.0, samples_since: float | None = None
+    ) -> Progress:
         """The progress of the island. If nothing has changed since the number `news`, waits for a
-        change, at most `limit_s` seconds."""
+        change, at most `limit_s` seconds.
+
+        With `samples_since`, it has the samples after that wall time. They have no method of their
+        own, for the reason given at `survey`."""
         await self._ready.wait()
-        return self._progress(await self._router.changed.wait(news, limit_s))
+        progress = self._progress(await self._router.changed.wait(news, limit_s))
+        if samples_since is None:
+            return progress
+        return replace(progress, samples=tuple(map(tuple, self._poller.samples(samples_since))))
 
     def _progress(self, news: int) -> Progress:
         router, membership = self._router, self._membership
@@ -241,7 +253,6 @@ class Coordinator:
     async def _run(self) -> None:
         from paxos_ray.coordinator.maintenance.feature_level import raise_feature_level
         from paxos_ray.coordinator.maintenance.lost_files import delete_lost_files
-        from paxos_ray.coordinator.maintenance.metrics import REPORT_TIMEOUT_S, export_metrics
         from paxos_ray.coordinator.membership.leader_placement import keep_leader_near
 
         await self._relay.begin()
@@ -256,7 +267,7 @@ class Coordinator:
         spawn(delete_lost_files(router, self._membership, self._values, lambda: self._is_new))
         spawn(self._autoscaler.run())
         spawn(self._hosts.run())
-        spawn(export_metrics(router, partial(Coordinator.survey, self, False, REPORT_TIMEOUT_S)))
+        spawn(self._poller.run())
         while True:
             await asyncio.sleep(SWEEP_INTERVAL_S)
             self._relay.sweep()

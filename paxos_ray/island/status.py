@@ -48,7 +48,9 @@ class CitizenStatus:
       archive; see `IslandStatus.archive`.
     - `sessions`: how many sessions of clients are open.
     - `reads`: how many reads it has answered without the leader, since its process was started.
-    - `storage_writes`: how often it has written to its disk since then.
+    - `linearizable_reads`: how many reads it has answered as the leader since then.
+    - `writes`: how many calls that write it has applied since then, or since its last snapshot.
+    - `storage_writes`: how often it has written to its disk since its process was started.
     - `stuck_object`, `stuck_method`, `stuck_s`: a method that has not returned for 5 s or more,
       such as `Orders.place`, with its object and its seconds so far; None if there is none.
     """
@@ -87,6 +89,8 @@ class CitizenStatus:
     stuck_object: str | None = None
     stuck_method: str | None = None
     stuck_s: float | None = None
+    writes: int | None = None
+    linearizable_reads: int | None = None
 
 
 @dataclass(frozen=True, slots=True)

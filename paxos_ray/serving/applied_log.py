@@ -29,7 +29,15 @@ class AppliedLog:
     """Applies entries to `replica`. It stores them in `tail`, for log streams, and their events in
     `event_feed`, for watches. `flush` is called before the process ends after an error."""
 
-    __slots__ = ("_failed", "_flush", "_known_after", "event_feed", "replica", "tail")
+    __slots__ = (
+        "_failed",
+        "_flush",
+        "_known_after",
+        "_operations",
+        "event_feed",
+        "replica",
+        "tail",
+    )
 
     def __init__(
         self, replica: Replica, tail: LogTail, event_feed: EventFeed, flush: Callable[[], None]
@@ -40,6 +48,12 @@ class AppliedLog:
         self._flush = flush
         self._failed: dict[Position, FailedCalls] = {}  # of the entries in the tail that have any
         self._known_after = replica.applied
+        self._operations = 0  # applied so far
+
+    @property
+    def writes(self) -> int:
+        """The number of calls that were applied here. Each turn of a durable actor is one."""
+        return self._operations + self.replica.extra_calls
 
     def for_installed_state(self, replica: Replica) -> AppliedLog:
         """A new applied log for a state that was installed from a snapshot. It shares the
@@ -101,6 +115,7 @@ class AppliedLog:
         if applied is None:
             self.tail.append(entry)
             return None
+        self._operations += applied.fresh
         replies = encode_replies(applied.replies)
         self.tail.append(entry, applied.fresh, replies)
         return replies

@@ -92,6 +92,7 @@ class LeaderReads:
         self._results = results
         self._jobs: SimpleQueue[ReadJob] = SimpleQueue()
         self._thread: threading.Thread | None = None
+        self.answered = 0  # the number of queries so far
 
     def read(self, call: RelayedCall, owner: str) -> CallResult:
         """The answer to a read, or the status `WAITS` if it is completed in the background. An
@@ -100,6 +101,7 @@ class LeaderReads:
             return CallResult(call.number, messages.RETRY, "")
         try:
             job = ReadJob(owner, call.number, unseal(call.payload), time.monotonic(), call.version)
+            self.answered += len(job.queries)
             if job.advance(self._state.replica()) and not takes_long(job.answers):
                 return self._result(job)
         except Exception as error:  # noqa: BLE001 - an invalid read must not harm others

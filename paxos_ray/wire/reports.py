@@ -169,6 +169,23 @@ class CitizenReport(NamedTuple):
     stuck_method: str | None = None
     stuck_s: float | None = None
     stores: dict[str, dict[str, Any]] | None = None
+    writes: int | None = None
+    linearizable_reads: int | None = None
+
+
+class Sample(NamedTuple):
+    """An island's activity in the second before `time`, in seconds since the epoch.
+
+    The rates are of calls; reads of all consistencies count. The latencies are those of writes,
+    from their arrival at the coordinator to their answer; None without any. The maximum includes
+    writes that still wait. `lag` is in entries, of the citizen that is furthest behind."""
+
+    time: float
+    writes_per_s: float
+    reads_per_s: float
+    latency_p50_s: float | None
+    latency_max_s: float | None
+    lag: int
 
 
 @dataclass(frozen=True, slots=True)
@@ -177,7 +194,7 @@ class Progress:
 
     `underway` says in words which citizens are being added or removed, and what that waits for.
     `news` numbers the changes: pass it to wait for the next one. `line` is where the coordinator
-    accepts lines.
+    accepts lines. `samples` has the fields of each `Sample`, if they were asked for.
     """
 
     republic: str
@@ -189,6 +206,7 @@ class Progress:
     underway: tuple[str, ...]
     news: int
     line: LineAddress | None = None
+    samples: tuple[tuple[Any, ...], ...] = ()
 
 
 @dataclass(frozen=True, slots=True)

@@ -9,7 +9,7 @@ import pytest
 
 from paxos_ray import IslandStatus, Position
 from paxos_ray.cli.output.status_table import notes, status_json
-from paxos_ray.coordinator.maintenance.metrics import _store_samples
+from paxos_ray.coordinator.maintenance.metrics import _store_readings
 from paxos_ray.island.status import status_from_report
 from paxos_ray.wire.reports import CitizenReport, IslandReport, Progress
 from paxos_ray.wire.settings import Settings, TargetSize
@@ -67,7 +67,7 @@ def test_each_problem_has_one_alarm(name: str, change: Any, says: str, metric: s
     (alarm,) = status_with({name: {**healthy, **change}}).alarms
     assert says in alarm
     before, after = (
-        {sample[0]: sample[2] for sample in _store_samples(name, summary)}
+        {sample[0]: sample[2] for sample in _store_readings(name, summary)}
         for summary in (healthy, {**healthy, **change})
     )
     assert metric is None or after[metric] > before[metric]

@@ -1,33 +1,31 @@
 """Metrics of an island, in Ray's own: Prometheus finds them where it finds Ray's.
 
-The coordinator asks the citizens regularly, as for `Island.status`. So only the coordinator does
-anything for them when it relays a write. After its restart, counters begin at 0 again.
+They come from the coordinator's regular survey, see `polling`. After its restart, counters begin at
+0 again.
 """
 
 from __future__ import annotations
 
-import asyncio
-import logging
 import os
-from collections.abc import Awaitable, Callable, Iterable, Iterator
-from math import ceil
+import time
+from collections.abc import Callable, Iterable, Iterator
+from math import ceil, inf
 from typing import Any, NamedTuple
 
 from ray.util.metrics import Gauge
 
+from paxos_ray.coordinator.maintenance.samples import QueueMeter
+from paxos_ray.coordinator.relaying.leader_queue import LeaderQueue
 from paxos_ray.coordinator.relaying.router import Router
 from paxos_ray.durable.status import fill_of, status_of
 from paxos_ray.wire import messages
 from paxos_ray.wire.reports import Divergence, IslandReport
 
-log = logging.getLogger("paxos_ray")
-
 VARIABLE = "PAXOS_RAY_METRICS"
 """There are no metrics if this variable is 0 in the environment of the nodes."""
 
-EXPORT_INTERVAL_S = 5.0
-REPORT_TIMEOUT_S = 2.0
-"""How long to wait for the report of a citizen."""
+MIN_EXPORT_INTERVAL_S = 4.5
+"""So the quantiles cover five seconds, even while the citizens are surveyed every second."""
 
 PREFIX = "paxos_ray_"
 
@@ -81,12 +79,12 @@ METRICS = {
 }
 """All metrics by name, without `PREFIX`."""
 
-Sample = tuple[str, tuple[str, ...], float]
+Reading = tuple[str, tuple[str, ...], float]
 """The name of a metric, the values of its tags, and its value."""
 
 
 class Exporter:
-    """Exports the samples of one island.
+    """Exports the readings of one island.
 
     Counters are exported as gauges, too: a counter of Ray appears only with its first event, which
     Prometheus then cannot see as an increase."""
@@ -96,10 +94,10 @@ class Exporter:
         self._metrics: dict[str, Gauge] = {}
         self._last: set[tuple[str, tuple[str, ...]]] = set()
 
-    def export(self, samples: Iterable[Sample]) -> None:
-        """Export these samples. An earlier one that is missing, as its citizen has left, becomes
+    def export(self, readings: Iterable[Reading]) -> None:
+        """Export these readings. An earlier one that is missing, as its citizen has left, becomes
         0."""
-        present = {(name, tags): value for name, tags, value in samples}
+        present = {(name, tags): value for name, tags, value in readings}
         for name, tags in sorted(self._last - set(present)):
             self._set(name, tags, 0.0)
         for (name, tags), value in present.items():
@@ -115,18 +113,18 @@ class Exporter:
         self._metrics[name].set(value, tag_values)
 
 
-async def export_metrics(router: Router, survey: Callable[[], Awaitable[IslandReport]]) -> None:
-    """Run for ever: export the metrics regularly."""
-    if os.environ.get(VARIABLE) == "0":
-        return
+def metrics_listener(router: Router, meter: QueueMeter) -> Callable[[IslandReport], None]:
+    """A listener for the `Poller` that exports the metrics, unless they are turned off."""
     exporter, totals = Exporter(router.island), Totals()
-    while True:
-        await asyncio.sleep(EXPORT_INTERVAL_S)
-        try:
-            report = await survey()
-            exporter.export(samples(report, router, totals))
-        except Exception:
-            log.exception("island %s: its metrics could not be exported", router.island)
+    due = inf if os.environ.get(VARIABLE) == "0" else time.monotonic() + MIN_EXPORT_INTERVAL_S
+
+    def export(report: IslandReport) -> None:
+        nonlocal due
+        if (now := time.monotonic()) >= due:
+            due = now + MIN_EXPORT_INTERVAL_S
+            exporter.export(readings(report, router.queue, meter, totals))
+
+    return export
 
 
 class Totals:
@@ -155,10 +153,12 @@ class Totals:
             self._reads[citizen.id] = count
 
 
-def samples(report: IslandReport, router: Router, totals: Totals) -> Iterator[Sample]:
+def readings(
+    report: IslandReport, queue: LeaderQueue, meter: QueueMeter, totals: Totals
+) -> Iterator[Reading]:
     """The present value of each metric that the island has."""
     totals.add(report)
-    government, queue = report.progress.government, router.queue
+    government = report.progress.government
     reports = {citizen.id: citizen for citizen in report.citizen_reports}
     leader = None if government is None else reports.get(government.leader)
     yield "shaped", (), float(report.progress.shaped)
@@ -171,8 +171,8 @@ def samples(report: IslandReport, router: Router, totals: Totals) -> Iterator[Sa
     yield "writes_total", (), queue.answered[messages.WRITE]
     yield "reads_total", ("leader",), queue.answered[messages.READ]
     yield "reads_total", ("citizen",), totals.reads
-    times = sorted(queue.write_s)
-    queue.write_s.clear()
+    times = sorted(meter.write_s)
+    meter.write_s.clear()
     for quantile in (0.5, 0.99):
         if times:
             yield "write_seconds", (str(quantile),), times[ceil(quantile * len(times)) - 1]
@@ -194,11 +194,11 @@ def samples(report: IslandReport, router: Router, totals: Totals) -> Iterator[Sa
         if citizen.archive_lag_s is not None:
             yield "archive_lag_seconds", (), citizen.archive_lag_s
     for name, summary in report.stores.items():
-        yield from _store_samples(name, summary)
+        yield from _store_readings(name, summary)
 
 
-def _store_samples(name: str, summary: dict[str, Any]) -> Iterator[Sample]:
-    """The samples of the actors called `name`; if that is empty, of the messages to objects."""
+def _store_readings(name: str, summary: dict[str, Any]) -> Iterator[Reading]:
+    """The readings of the actors called `name`; if that is empty, of the messages to objects."""
     tags = (name or OBJECTS,)
     yield "messages_waiting", tags, summary["waiting"]
     yield "messages_dead", tags, summary["dead"]

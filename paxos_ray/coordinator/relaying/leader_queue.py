@@ -25,8 +25,8 @@ no more."""
 CALL_BYTES = 1_024
 """Memory for a call beside its contents: its future, and Ray's part of it."""
 
-MAX_SAMPLES = 1_000
-"""The number of writes whose durations are remembered."""
+MAX_DURATIONS = 50_000
+"""The number of writes whose durations are remembered: more than there are in a second."""
 
 FULL_RETRY_DELAY_S = 0.03
 """The pause before a leader with a full log is given another entry, and only one."""
@@ -103,8 +103,9 @@ class LeaderQueue:
         self.asked_at = self._loop.time()  # when a client called last
         self.settled = 0  # how many calls have had a result
         self.answered = dict.fromkeys(_CLIENT_KINDS, 0)  # the same for those of clients, by kind
-        self.write_s: deque[float] = deque(maxlen=MAX_SAMPLES)
+        self.write_s: deque[float] = deque(maxlen=MAX_DURATIONS)
         """How long the latest writes took, in seconds. Readers empty it."""
+        self._expired_since: float | None = None  # see `take_waiting_since`
         self._left = False
 
     def add(self, kind: str, payload: Any, future: ResultSink) -> None:
@@ -234,9 +235,21 @@ class LeaderQueue:
             late = call.kind in _CLIENT_KINDS and now - call.asked_at > limit_s
             if late and not call.future.done():
                 call.future.set_exception(why or TimedOut("the leader has not answered"))
+                if call.kind == messages.WRITE:
+                    self._expired_since = min(call.asked_at, self._expired_since or now)
         self._writes = deque(call for call in self._writes if self._is_needed(call))
         self._others = deque(call for call in self._others if self._is_needed(call))
         self._open = {number: call for number, call in self._open.items() if self._is_needed(call)}
+
+    def take_waiting_since(self) -> float | None:
+        """When the oldest write arrived that still waits, or has expired since the last call of
+        this method; None if there is none."""
+        calls = (*self._writes, *self._open.values())
+        times = [call.asked_at for call in calls if call.kind == messages.WRITE]
+        if self._expired_since is not None:
+            times.append(self._expired_since)
+        self._expired_since = None
+        return min(times, default=None)
 
     def leave(self) -> None:
         """Let all calls of clients fail from now on, because this process is about to end."""

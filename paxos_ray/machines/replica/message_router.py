@@ -30,11 +30,12 @@ Message = tuple[Operation, int, int]
 class MessageRouter:
     """The messages of one replica. It is also the `IslandServices` of its stores of actors."""
 
-    __slots__ = ("_keys", "clock", "sent", "stores", "waiting")
+    __slots__ = ("_keys", "clock", "extra_calls", "sent", "stores", "waiting")
 
     def __init__(self, keys: IdempotencyKeys) -> None:
         self._keys = keys
         self.clock: ClockSetting | None = None
+        self.extra_calls = 0
         self.sent: deque[Message] = deque()
         """The messages of the present entry. It is empty between entries."""
         self.stores: dict[str, ActorStore] = {}

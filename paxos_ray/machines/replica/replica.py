@@ -226,6 +226,11 @@ class Replica:
         """The number of open sessions."""
         return len(self._sessions)
 
+    @property
+    def extra_calls(self) -> int:
+        """See `IslandServices.extra_calls`."""
+        return self._objects.messages.extra_calls
+
     def due(self) -> int | None:
         """The least stamp (ms of log time) at which any entry would trigger something: an alarm, or
         the end of a session that an object listens to. None if there is none."""

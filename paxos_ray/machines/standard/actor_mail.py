@@ -42,6 +42,10 @@ class IslandServices(Protocol):
     clock: ClockSetting | None
     """Relates log time to the wall clock."""
 
+    extra_calls: int
+    """The turns that this process has applied, less the commits that had them. It is only for
+    statistics, and no part of the state."""
+
     def send(self, operation: Operation, delay_ms: int, size: int) -> None:
         """Deliver a message after the present operation."""
 

@@ -157,12 +157,14 @@ class ActorStore(ActorMail):
         for slot, number, outcome, error in of_accepted(handled):
             self._slots[slot].starts.pop(("", number), None)
             self._finish(slot, number, outcome, error)
+            self.island.extra_calls += 1
         for order in of_accepted(timers):
             self._order_timer(context, order[1:])
         for _, name, method, arguments, delay_ms, size in of_accepted(messages):
             self.island.send((name, method, arguments), delay_ms, size)
         for _, key, ttl_ms, digest, reply in of_accepted(results):
             self.island.store_result(self.name, key, context.stamp + max(ttl_ms, 0), digest, reply)
+        self.island.extra_calls -= 1
         return list(accepted), list(ended), self.island.full()
 
     def _accept(self, host: str, index: int, epoch: int, number: int) -> bool:
@@ -186,6 +188,7 @@ class ActorStore(ActorMail):
             self._replies.cut((caller, slot, 0), (caller, slot, mark + 1))
         if numbers:
             self._replies[caller, slot, max(numbers)] = numbers, replies
+            self.island.extra_calls += len(numbers)
         starts = self._slots[slot].starts
         for number in numbers if starts else ():
             starts.pop((caller, number), None)

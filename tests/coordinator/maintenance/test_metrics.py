@@ -18,7 +18,7 @@ import yaml
 
 from paxos_ray import Divergence, Position, SharedDisk, launch
 from paxos_ray.coordinator.maintenance import metrics
-from paxos_ray.coordinator.maintenance.metrics import METRICS, PREFIX, Exporter, Totals, samples
+from paxos_ray.coordinator.maintenance.metrics import METRICS, PREFIX, Exporter, Totals, readings
 from paxos_ray.wire import messages
 from tests.cli.commands.test_actors import Cart
 from tests.support.soon import SOON_S, await_status, is_whole
@@ -54,11 +54,12 @@ def test_the_metrics_follow_the_activity_of_an_island(
     with pytest.warns(SharedDisk):
         island = launch(name, storage=str(tmp_path))
     exporter, totals = Exporter(name), Totals()
-    queue = SimpleNamespace(answered={messages.WRITE: 7, messages.READ: 2}, write_s=[0.1, 0.3, 0.2])
+    queue: Any = SimpleNamespace(answered={messages.WRITE: 7, messages.READ: 2})
+    meter: Any = SimpleNamespace(write_s=[0.1, 0.3, 0.2])
 
     def export() -> None:
         report = island.ask("survey", time.monotonic() + SOON_S, False, 2.0)
-        exporter.export(samples(report, SimpleNamespace(queue=queue), totals))  # type: ignore[arg-type]
+        exporter.export(readings(report, queue, meter, totals))
 
     island.counter("sold").increment(1)
     island.actors("carts", Cart, hosts=1)["ann"].add("rope")

@@ -1,0 +1,68 @@
+"""The coordinator's one regular survey of the citizens, for samples, metrics and alarms."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import time
+from collections.abc import Awaitable, Callable
+
+from paxos_ray.coordinator.maintenance.samples import QueueMeter, SampleHistory, Second
+from paxos_ray.coordinator.relaying.router import Router
+from paxos_ray.retry import spawn
+from paxos_ray.wire.reports import IslandReport, Sample
+
+log = logging.getLogger("paxos_ray")
+
+SAMPLE_INTERVAL_S = 1.0
+
+SAMPLES_PER_SURVEY = 5
+"""While nobody asks for samples, the citizens are surveyed once for this many."""
+
+REPORT_TIMEOUT_S = 2.0
+"""How long to wait for the report of a citizen."""
+
+
+class Poller:
+    """Surveys the citizens, keeps the samples, and passes each report to the `listeners`.
+
+    `survey` takes the time limit for the citizens, in seconds."""
+
+    def __init__(self, router: Router, survey: Callable[[float], Awaitable[IslandReport]]) -> None:
+        self.listeners: list[Callable[[IslandReport], None]] = []
+        self.meter = QueueMeter(router.queue, time.monotonic())
+        self._island = router.island
+        self._survey = survey
+        self._history = SampleHistory()
+        self._is_wanted = True  # whether the next survey is due with the next sample
+
+    def samples(self, since: float) -> tuple[Sample, ...]:
+        """The samples after the wall time `since`. A caller that asks again soon finds new ones."""
+        self._is_wanted = True
+        return self._history.since(since)
+
+    async def run(self) -> None:
+        """Run for ever. The seconds are measured even while a survey waits for a citizen."""
+        poll = spawn(self._poll([]))
+        seconds: list[Second] = []
+        while True:
+            await asyncio.sleep(SAMPLE_INTERVAL_S)
+            seconds.append(self.meter.take(time.monotonic(), time.time()))
+            if poll.done() and (self._is_wanted or len(seconds) >= SAMPLES_PER_SURVEY):
+                self._is_wanted = False
+                poll, seconds = spawn(self._poll(seconds)), []
+
+    async def _poll(self, seconds: list[Second]) -> None:
+        try:
+            report = await self._survey(REPORT_TIMEOUT_S)
+            self._history.add(seconds, report)
+        except Exception:
+            log.exception("island %s: its citizens could not be surveyed", self._island)
+            return
+        if not report.citizen_reports:  # the island is starting: counting begins with a report
+            self._is_wanted = True
+        for listener in self.listeners:
+            try:
+                listener(report)
+            except Exception:
+                log.exception("island %s: a survey could not be processed", self._island)

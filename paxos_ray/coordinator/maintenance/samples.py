@@ -1,0 +1,145 @@
+"""The rates, latency and lag of an island in each of the last seconds.
+
+The coordinator knows when it answered each batch, and how long that took, but it does not read
+batches. The citizens count the calls, but are asked only every few seconds. So the calls between
+two surveys are divided among the seconds in proportion to their batches.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Sequence
+from statistics import median_low
+from typing import NamedTuple
+
+from paxos_ray.coordinator.relaying.leader_queue import LeaderQueue
+from paxos_ray.core.position import Position
+from paxos_ray.wire.messages import READ, WRITE
+from paxos_ray.wire.reports import CitizenReport, IslandReport, Sample
+
+HISTORY_LENGTH = 600
+"""The number of samples that are kept: ten minutes."""
+
+QUANTILE_WRITES = 1_000
+"""Quantiles are those of at most this many of the latest writes."""
+
+
+class Second(NamedTuple):
+    """The coordinator's measurements in the `length_s` seconds before the wall time `time`."""
+
+    time: float
+    length_s: float
+    write_batches: int
+    read_batches: int
+    latency_p50_s: float | None
+    latency_max_s: float | None
+
+
+class QueueMeter:
+    """Measures the calls in a queue, from the monotonic time `now` on."""
+
+    def __init__(self, queue: LeaderQueue, now: float) -> None:
+        self.write_s: deque[float] = deque(maxlen=QUANTILE_WRITES)
+        """How long the latest writes took, in seconds. The metrics empty it."""
+        self._queue = queue
+        self._taken_at = now
+        self._answered = dict(queue.answered)
+        self._waiting_since: float | None = None
+
+    def take(self, now: float, wall_time: float) -> Second:
+        """The measurements since the previous call."""
+        queue = self._queue
+        durations_s = list(queue.write_s)
+        queue.write_s.clear()
+        latest_s = durations_s[-QUANTILE_WRITES:]
+        self.write_s.extend(latest_s)
+        since = queue.take_waiting_since()
+        if since is not None:
+            # In a long pause, writes fail and are sent again, but their callers wait all the time.
+            if self._waiting_since is not None and not durations_s:
+                since = min(since, self._waiting_since)
+            durations_s.append(now - since)
+        second = Second(
+            wall_time,
+            now - self._taken_at,
+            queue.answered[WRITE] - self._answered[WRITE],
+            queue.answered[READ] - self._answered[READ],
+            median_low(latest_s) if latest_s else None,
+            max(durations_s, default=None),
+        )
+        self._taken_at, self._answered, self._waiting_since = now, dict(queue.answered), since
+        return second
+
+
+class SampleHistory:
+    """The latest samples of an island."""
+
+    def __init__(self) -> None:
+        self._samples: deque[Sample] = deque(maxlen=HISTORY_LENGTH)
+        self._reports: dict[str, CitizenReport] = {}  # of the previous survey
+        self._applied: dict[str, Position] = {}  # by each citizen, when it last answered
+
+    def since(self, time: float) -> tuple[Sample, ...]:
+        """The samples after this wall time, the oldest first."""
+        return tuple(sample for sample in self._samples if sample.time > time)
+
+    def add(self, seconds: Sequence[Second], report: IslandReport) -> None:
+        """Add a sample for each of the `seconds` between the previous survey and this one. There
+        are none if no citizen has counted the calls in that time."""
+        reports = {citizen.id: citizen for citizen in report.citizen_reports}
+        pairs = [
+            (before, after)
+            for id, after in reports.items()
+            if (before := self._reports.get(id)) is not None and _continues(before, after)
+        ]
+        self._reports = reports
+        lag = self._lag(report)
+        if not pairs or not seconds:
+            return
+        # Every citizen counts all writes, the one that is furthest ahead most promptly.
+        first, last = max(pairs, key=lambda pair: (pair[1].applied, pair[0].applied))
+        writes = _increase(first.writes, last.writes)
+        linearizable = sum(_increase(a.linearizable_reads, b.linearizable_reads) for a, b in pairs)
+        weaker = sum(_increase(a.reads, b.reads) for a, b in pairs)
+        length_s = sum(second.length_s for second in seconds)
+        write_batches = sum(second.write_batches for second in seconds)
+        read_batches = sum(second.read_batches for second in seconds)
+        for second in seconds:
+            # Without batches, the calls have passed the deputy.
+            share = second.length_s / length_s
+            write_share = second.write_batches / write_batches if write_batches else share
+            read_share = second.read_batches / read_batches if read_batches else share
+            # Otherwise an idle island would show the latency of its clients' keep-alives.
+            is_idle = not writes and second.write_batches > 0
+            self._samples.append(
+                Sample(
+                    second.time,
+                    writes * write_share / second.length_s,
+                    (linearizable * read_share + weaker * share) / second.length_s,
+                    None if is_idle else second.latency_p50_s,
+                    None if is_idle else second.latency_max_s,
+                    lag,
+                )
+            )
+
+    def _lag(self, report: IslandReport) -> int:
+        """The entries that the citizen furthest behind has not applied. One that does not answer
+        counts with its last report, until it has left the island."""
+        government, reports = report.progress.government, report.citizen_reports
+        known = self._applied | {citizen.id: citizen.applied for citizen in reports}
+        ids = () if government is None else government.acclimated
+        self._applied = {id: known[id] for id in ids if id in known}
+        top = max((citizen.top for citizen in reports if citizen.top), default=None)
+        return max((applied.entries_to(top) for applied in self._applied.values()), default=0)
+
+
+def _continues(before: CitizenReport, after: CitizenReport) -> bool:
+    """Whether a citizen has counted between two reports. Those of release 0.6.0 do not count, and
+    the count begins again after a restart or a snapshot."""
+    if before.writes is None or after.writes is None:
+        return False
+    return before.pid == after.pid and before.writes <= after.writes
+
+
+def _increase(before: int | None, after: int | None) -> int:
+    return (after or 0) - (before or 0)
