@@ -1,28 +1,28 @@
 """A recorded run as a space-time diagram: each citizen is a line, each message an arrow.
 
-A record has the times of one process. Here, the clocks of all processes are aligned: a
-message arrives, on average, halfway between its departure and the arrival of its answer. An event
-is never drawn earlier than its cause, but may be some milliseconds off.
+A record has the times of one process. Here, the clocks of all processes are aligned. An event is
+never drawn earlier than its cause, but may be some milliseconds off.
 """
 
 from __future__ import annotations
 
 import re
 from bisect import bisect_right
-from collections import Counter, defaultdict, deque
-from collections.abc import Iterable, Sequence
+from collections import defaultdict
+from collections.abc import Iterator, Sequence
 from contextlib import closing
 from dataclasses import dataclass, field
 from functools import cache
+from math import inf
 from pathlib import Path
-from statistics import median
-from typing import Any
+from typing import Any, NamedTuple
 
-from paxos_ray.recording.files import RecordLine, Torn, read
+from paxos_ray.core.position import Position
+from paxos_ray.recording.clocks import Clock, Exchange, clock_groups
+from paxos_ray.recording.decoding import MALFORMED
+from paxos_ray.recording.files import Damaged, RecordError, RecordLine, Torn, read
 
 _STATE = re.compile(r"(leads|stands|follows (.*?)) at (\d+)/(\d+),")
-NEIGHBOURS = 9
-"""The number of consecutive messages whose median gives the offset between two clocks."""
 
 _QUIET = frozenset(("wakeup", "outcomes"))
 """Calls that are shown only if they returned something, or changed the state."""
@@ -44,6 +44,7 @@ class Message:
     at: int | None = None  # the recipient's line
     answer: str = ""
     answered: float | None = None
+    cookie: str = ""  # the incarnation id that the sender expects of the recipient
 
 
 @dataclass(slots=True)
@@ -60,7 +61,27 @@ class Track:
     """`(time, line, call)`."""
     states: list[tuple[float, int, str, str, int, int, str]] = field(default_factory=list)
     """`(time, line, role, leader, government, entry, text)`, each until the next one. The role is
-    `leads`, `stands` or `follows`; the two numbers are the end of its log."""
+    `leads`, `stands` or `follows`, the leader "None" if it knows none; the two numbers are the end
+    of its log."""
+    cookie: str = ""
+    restarts: int = 0
+    """The number of earlier processes of this citizen, if this one has started from its disk."""
+    ping_ms: int = 0
+    timeout_ms: int = 0
+    reports: dict[int, str] = field(default_factory=dict)
+    """The citizens that were reported dead to this one, by line."""
+    clock: int = 0
+    """Tracks with the same number are connected by messages. Between others, only the order is
+    known, not the time."""
+
+
+class Seats(NamedTuple):
+    """A committed government: the incarnation ids of its citizens by id, those that vote, and the
+    position before it in the log, if a record has that."""
+
+    citizens: dict[str, str]
+    voters: tuple[str, ...]
+    after: Position | None
 
 
 @dataclass(slots=True)
@@ -69,12 +90,18 @@ class Diagram:
 
     tracks: list[Track]
     messages: list[Message]
+    governments: dict[int, Seats] = field(default_factory=dict)
+    """By number. Elections skip numbers, and a government that was sent to nobody is missing."""
+
+    @property
+    def duration(self) -> float:
+        """The time at which the last record ends."""
+        return max((track.ends for track in self.tracks), default=0.0)
 
     def jsonable(self) -> dict[str, Any]:
         """The diagram as JSON for the viewer, with short lists instead of objects."""
-        ends = max((track.ends for track in self.tracks), default=0.0)
         return {
-            "duration": ends,
+            "duration": self.duration,
             "tracks": [
                 {
                     "id": track.id,
@@ -85,9 +112,16 @@ class Diagram:
                     "inputs": track.inputs,
                     "events": track.events,
                     "states": track.states,
+                    "cookie": track.cookie,
+                    "timeout": track.timeout_ms,
+                    "reports": track.reports,
                 }
                 for track in self.tracks
             ],
+            "governments": {
+                number: {"citizens": seats.citizens, "voters": seats.voters}
+                for number, seats in self.governments.items()
+            },
             "messages": [
                 [
                     *(
@@ -116,41 +150,67 @@ def diagram(files: Sequence[Path], root: Path | None = None) -> Diagram:
     `OSError`; a last line that is cut off is left out.
 
     Names of files are relative to `root`."""
-    tracks, messages = [], []
-    arrivals: dict[tuple[Any, ...], deque[tuple[int, float, int, str]]] = defaultdict(deque)
-    for number, path in enumerate(files):
-        reader = _TrackReader(number, path, str(path.relative_to(root)) if root else path.name)
-        tracks.append(reader.track)
-        messages += reader.messages
-        for key, *arrival in reader.arrivals:
-            arrivals[key].append((number, *arrival))  # type: ignore[arg-type]
-    for message, key in messages:
-        matching = arrivals.get(key)
-        if matching:
-            message.recipient, message.received, message.at, answer = matching.popleft()
-            message.answer = message.answer or answer
-    result = Diagram(tracks, [message for message, _ in messages])
-    _align(result)
+    readers = [
+        _TrackReader(number, path, str(path.relative_to(root)) if root else path.name)
+        for number, path in enumerate(files)
+    ]
+    result = Diagram([reader.track for reader in readers], [])
+    requests: dict[tuple[Any, ...], _Request] = defaultdict(lambda: _Request([], []))
+    for reader in sorted(readers, key=lambda reader: reader.track.restarts):
+        for key, message in reader.messages:
+            requests[key].messages.append(message)
+            result.messages.append(message)
+        for key, arrival in reader.arrivals:
+            requests[key].arrivals.append(arrival)
+        for number, seats in reader.governments.items():
+            if seats.after is not None or number not in result.governments:
+                result.governments[number] = seats
+    _align(result, list(requests.values()))
     result.messages.sort(key=lambda message: message.sent)
     return result
+
+
+class _Arrival(NamedTuple):
+    """A request in the record of its recipient."""
+
+    recipient: int
+    at: float
+    line: int
+    answer: str
+
+
+class _Request(NamedTuple):
+    """All departures and arrivals of equal requests, in order. Heartbeats are often equal."""
+
+    messages: list[Message]
+    arrivals: list[_Arrival]
 
 
 class _TrackReader:
     """Reads one record."""
 
     def __init__(self, number: int, path: Path, name: str) -> None:
-        self.messages: list[tuple[Message, tuple[Any, ...]]] = []
-        self.arrivals: list[tuple[tuple[Any, ...], float, int, str]] = []
+        self.messages: list[tuple[tuple[Any, ...], Message]] = []
+        self.arrivals: list[tuple[tuple[Any, ...], _Arrival]] = []
+        self.governments: dict[int, Seats] = {}
+        self._accepted: dict[int, Seats] = {}  # governments that may never be committed
         self._number = number
         self._open: dict[str, dict[str, Message]] = {}  # by the pulse's id
         self._now: float | None = None
         with closing(read(path)) as lines:
-            self.track = Track(next(lines).fields["id"], name)
+            line = next(lines)
             try:
+                ping, timeout = (line.fields["options"][option] for option in ("ping", "timeout"))
+                self.track = Track(line.fields["id"], name, ping_ms=ping, timeout_ms=timeout)
                 for line in lines:
                     self._read_line(line)
             except Torn:
                 self.track.torn = True
+            except RecordError:
+                raise
+            except MALFORMED as error:
+                why = f"no recorder writes this line ({type(error).__name__}: {error})"
+                raise Damaged(path, line.number, why) from None
 
     def _read_line(self, line: RecordLine) -> None:
         number, _, fields = line
@@ -163,27 +223,56 @@ class _TrackReader:
                 track.begins = now
             self._now = track.ends = now
         at = self._now or 0.0
-        if call == "outbox" and type(gives) is dict:
-            self._sent(gives, at, number)
-        elif call == "receive":
-            kind, request = _only(fields["request"])
-            answer = _only(gives)[0] if type(gives) is dict else str(fields.get("raises", ""))
-            self.arrivals.append((_key(kind, request), at, number, answer))
-        elif call == "sent" and type(fields["pulse"]) is str:
-            self._answered(fields["pulse"], fields["replies"], at)
         if "state" in fields and (state := _STATE.match(fields["state"])) is not None:
             role, leader, government, entry = state.groups()
+            if role == "leads" and f"promised ({government},{track.id})" not in fields["state"]:
+                role, leader = "follows", "None"  # its government names it, but it has resigned
             place = int(government), int(entry)
             shown = role.partition(" ")[0], leader or track.id, *place, fields["state"]
             track.states.append((at, number, *shown))
         track.events.append((at, number, call))
+        if call == "receive" and type(fields["request"]) is dict:  # a faulty peer may send anything
+            self._received(fields, at, number)
+        elif "raises" in fields:
+            return
+        elif call == "outbox" and type(gives) is dict:
+            self._sent(gives, at, number)
+        elif call == "sent" and type(fields["pulse"]) is str:
+            self._answered(fields["pulse"], fields["replies"], at)
+        elif call == "unreachable":
+            track.reports[number] = fields["id"]
+        elif call in ("bootstrap", "refound", "join"):
+            track.cookie = str(fields.get("cookie", fields["republic"]))
+        elif call == "resume":
+            _, cookie, *_, track.restarts = fields["kept"]["kept"]
+            track.cookie = str(cookie)
+
+    def _received(self, fields: dict[str, Any], at: float, line: int) -> None:
+        kind, request = _only(fields["request"])
+        gives = fields.get("gives")
+        answer = _only(gives)[0] if type(gives) is dict else str(fields.get("raises", ""))
+        self.arrivals.append((_key(kind, request), _Arrival(self._number, at, line, answer)))
+        if answer in ("", "Denied") or "raises" in fields or not self.track.states:
+            return
+        reached = self.track.states[-1][4]
+        committed = {number: seats for number, seats in self._accepted.items() if number <= reached}
+        for number in committed:
+            del self._accepted[number]
+        if request["written"] is not None and "state" in fields:
+            self.governments |= committed
+        if request["start"] is not None:
+            self.governments.setdefault(*_seats(request["start"], None))
+        self.governments.update(_governments(request["entries"]))
+        if answer == "Received" and (proposed := request.get("proposals") or request.get("chain")):
+            self._accepted = dict(_governments(proposed))
 
     def _sent(self, pulse: dict[str, Any], at: float, line: int) -> None:
         result = self._open.setdefault(pulse["id"], {})
         for to, request in pulse["requests"].items():
             kind, request_fields = _only(request)
             message = Message(self._number, at, line, kind, to, _summary(kind, request_fields))
-            self.messages.append((message, _key(kind, request_fields)))
+            message.cookie = str(request_fields["cookie"])
+            self.messages.append((_key(kind, request_fields), message))
             result[to] = message
 
     def _answered(self, pulse: str, replies: dict[str, Any], at: float) -> None:
@@ -198,12 +287,28 @@ def _only(value: dict[str, Any]) -> tuple[str, Any]:
     return next(iter(value.items()))
 
 
+def _governments(entries: list[dict[str, Any]]) -> Iterator[tuple[int, Seats]]:
+    """The governments among entries that are written in full. Each begins a run of entries."""
+    for run in entries:
+        if run["at"].endswith("/0"):
+            yield _seats(run["bodies"][0], Position(*map(int, run["after"].split("/"))))
+
+
+def _seats(encoded: dict[str, Any], after: Position | None) -> tuple[int, Seats]:
+    """The number and the seats of a government."""
+    government = encoded["government"]
+    citizens = [citizen["citizen"] for citizen in government["citizens"]]
+    cookies = {citizen["id"]: str(citizen["cookie"]) for citizen in citizens}
+    voters = (*government["majority"], *government["minority"])
+    return int(government["promise"].partition("/")[0]), Seats(cookies, voters, after)
+
+
 def _key(kind: str, request: Any) -> tuple[Any, ...]:
     """A key that identifies a request. It is the same in the sender's and in the recipient's
     record."""
     if type(request) is not dict:
         return kind, str(request)
-    names = "sender", "to", "ballot", "top", "minimum", "written"
+    names = "sender", "to", "cookie", "ballot", "top", "minimum", "written"
     ends = [_ends(request.get(name)) for name in ("entries", "proposals", "chain")]
     return kind, *(str(request.get(name)) for name in names), *ends
 
@@ -228,43 +333,23 @@ def _summary(kind: str, request: Any) -> str:
     return " ".join(filter(None, (kind, entries, f"at {number} by {candidate}")))
 
 
-class _ClockCorrection:
-    """Converts the times of one citizen to common ones.
-
-    `samples` are pairs of a time of the citizen and its offset to the common time, as estimated
-    from one message message. A citizen's clock can run unevenly, as it leaves out times in which
-    the citizen could not work. So the offset changes over time, by the median of neighbouring
-    samples."""
-
-    def __init__(self, samples: Iterable[tuple[float, float]] = ()) -> None:
-        ordered, medians = sorted(samples), []
-        for start in range(0, len(ordered), NEIGHBOURS):
-            part = ordered[start : start + NEIGHBOURS]
-            medians.append((median(at for at, _ in part), median(offset for _, offset in part)))
-        self._at = [at for at, _ in medians] or [0.0]
-        self._offsets = [offset for _, offset in medians] or [0.0]
-
-    def __call__(self, at: float) -> float:
-        """The common time."""
-        place = bisect_right(self._at, at)
-        if place in (0, len(self._at)):
-            return at + self._offsets[min(place, len(self._at) - 1)]
-        (low, high), (one, other) = (
-            series[place - 1 : place + 1] for series in (self._at, self._offsets)
-        )
-        return at + one + (other - one) * (at - low) / (high - low)
+# -- one time for all records ----------------------------------------------------------------
 
 
-def _align(result: Diagram) -> None:
-    """Align the clocks of all citizens, and let the times begin at 0."""
-    clocks = _clocks(result)
-    begin = min((clocks[n](track.begins) for n, track in enumerate(result.tracks)), default=0.0)
+def _align(result: Diagram, requests: list[_Request]) -> None:
+    """Give all tracks and messages a common time, which begins at 0, and each message its
+    arrival."""
+    exchanges = (exchange for request in requests for exchange in _exchanges(request))
+    groups = list(clock_groups(len(result.tracks), exchanges))
+    clocks = {number: clock for group in groups for number, clock in group.items()}
+    shifts = _shifts(result, groups, clocks)
 
     @cache  # most times come several times
     def common(citizen: int, at: float) -> float:
-        return round(clocks[citizen](at) - begin, 2)
+        return round(clocks[citizen](at) + shifts[citizen], 2)
 
     for n, track in enumerate(result.tracks):
+        track.clock = next(index for index, group in enumerate(groups) if n in group)
         track.begins, track.ends = common(n, track.begins), common(n, track.ends)
         track.events = [(common(n, at), line, call) for at, line, call in track.events]
         track.states = [(common(n, at), *rest) for at, *rest in track.states]  # type: ignore[misc]
@@ -272,37 +357,75 @@ def _align(result: Diagram) -> None:
         message.sent = common(message.sender, message.sent)
         if message.answered is not None:
             message.answered = common(message.sender, message.answered)
-        if message.recipient is not None and message.received is not None:
-            received = max(message.sent, common(message.recipient, message.received))
-            message.received = min(received, message.answered or received)
+    for messages, arrivals in requests:
+        for index, (recipient, own_time, line, answer) in enumerate(arrivals):
+            at = common(recipient, own_time)
+            sent = messages[index] if len(messages) == len(arrivals) else _departure(messages, at)
+            if sent is not None:
+                sent.recipient, sent.at, sent.answer = recipient, line, sent.answer or answer
+                sent.received = min(max(sent.sent, at), sent.answered or inf)
 
 
-def _clocks(result: Diagram) -> dict[int, _ClockCorrection]:
-    """The clock of each citizen. The common time is that of the citizen with the most messages."""
-    between: dict[tuple[int, int], list[tuple[float, float]]] = defaultdict(list)
-    for message in result.messages:
-        if (
-            message.recipient is not None
-            and message.received is not None
-            and message.answered is not None
-        ):
+def _exchanges(request: _Request) -> Iterator[Exchange]:
+    """The answered messages whose arrival can be told without a common time. If some of the equal
+    requests were lost or doubled, those are only the first and the last."""
+    messages, arrivals = request
+    pairs = zip(messages, arrivals, strict=False)
+    if len(messages) != len(arrivals):
+        pairs = zip(messages[:1] + messages[-1:], arrivals[:1] + arrivals[-1:], strict=False)
+    for message, arrival in pairs:
+        if message.answered is not None:
             middle = (message.sent + message.answered) / 2
-            between[message.sender, message.recipient].append((middle, message.received))
-            between[message.recipient, message.sender].append((message.received, middle))
-    busy = Counter(one for (one, _), times in between.items() for _ in times)
-    clocks: dict[int, _ClockCorrection] = {}
-    for first in sorted(range(len(result.tracks)), key=lambda n: -busy[n]):
-        if first not in clocks:  # the first one of all that messages connect
-            clocks[first] = _ClockCorrection()
-            waiting = [first]
-            while waiting:
-                citizen = waiting.pop(0)
-                near = [(pair, times) for pair, times in between.items() if pair[0] == citizen]
-                for (_, other), times in sorted(near, key=lambda neighbour: -len(neighbour[1])):
-                    if other not in clocks:
-                        clock = clocks[citizen]
-                        clocks[other] = _ClockCorrection(
-                            (own, clock(at) - own) for at, own in times
-                        )
-                        waiting.append(other)
-    return clocks
+            yield Exchange(message.sender, middle, arrival.recipient, arrival.at)
+
+
+def _departure(messages: list[Message], at: float) -> Message | None:
+    """Of equal messages, the one that arrived at this time. None if that has arrived before: the
+    network has doubled it."""
+
+    def distance(message: Message) -> float:
+        return max(message.sent - at, at - (message.answered or message.sent))
+
+    index = bisect_right(messages, at, key=lambda message: message.sent)
+    nearest = min(messages[max(0, index - 2) : index + 1], key=distance, default=None)
+    return nearest if nearest is not None and nearest.recipient is None else None
+
+
+def _shifts(
+    result: Diagram, groups: list[dict[int, Clock]], clocks: dict[int, Clock]
+) -> dict[int, float]:
+    """For each track, the time to add to that of its group.
+
+    No message connects two groups, and their clocks may differ by any time. So citizens that have
+    restarted are put right after their earlier processes, a newcomer that never answered at the
+    first request to it, and a group whose log is ahead of all others after them."""
+    tracks, shifts = result.tracks, dict[int, float]()
+    first_requests: dict[tuple[str, str], Message] = {}
+    for message in result.messages:
+        first_requests.setdefault((message.to, message.cookie), message)
+
+    def age(group: dict[int, Clock]) -> tuple[tuple[float, ...], int]:
+        tops = [tracks[n].states[0][4:6] for n in group if tracks[n].states]
+        return min(tops, default=(inf,)), min(tracks[n].restarts for n in group)
+
+    def earliest(track: Track) -> float:
+        """The common time at which the track begins, at the earliest."""
+        request = first_requests.get((track.id, track.cookie))
+        before = [
+            n
+            for n in shifts
+            if (tracks[n].id, tracks[n].cookie) == (track.id, track.cookie)
+            and tracks[n].restarts < track.restarts
+        ]
+        if not before and request is not None and request.sender in shifts:
+            return clocks[request.sender](request.sent) + shifts[request.sender]
+        tops = [tracks[n].states[-1][4:6] for n in shifts if tracks[n].states]
+        if track.states and all(top < track.states[0][4:6] for top in tops):
+            before = list(shifts)
+        ends = (clocks[n](tracks[n].ends) + shifts[n] + track.ping_ms for n in before)
+        return max(ends, default=0.0)
+
+    for group in sorted(groups, key=age):
+        shift = max(earliest(tracks[n]) - clock(tracks[n].begins) for n, clock in group.items())
+        shifts |= dict.fromkeys(group, shift)
+    return shifts

@@ -21,8 +21,10 @@ from paxos_ray.recording.files import (
     Torn,
     Unrecordable,
 )
+from paxos_ray.recording.incidents import Incident, incidents
 from paxos_ray.recording.recorder import Recorder, Recording
 from paxos_ray.recording.replay import Difference, Replayed, records, replay
+from paxos_ray.recording.runs import runs
 from paxos_ray.simulation.exhaustive import Bounds, CrewError, Exploration, Finding, explore
 from paxos_ray.simulation.histories.counterexample import Window
 from paxos_ray.simulation.histories.history import HistoryRecorder, InvalidHistory, Operation
@@ -47,6 +49,7 @@ __all__ = [
     "Exploration",
     "Finding",
     "HistoryRecorder",
+    "Incident",
     "InvalidHistory",
     "NotARecord",
     "NotFailing",
@@ -71,6 +74,7 @@ __all__ = [
     "check_sessions",
     "diagram",
     "explore",
+    "incidents",
     "local_path",
     "record_schedule",
     "records",
@@ -79,5 +83,6 @@ __all__ = [
     "run_objects",
     "run_schedule",
     "run_schedules",
+    "runs",
     "shrink",
 ]

@@ -28,10 +28,21 @@ from paxos_ray.cli.output.render import (
     say,
     table,
 )
-from paxos_ray.simulation import Difference, RecordError, Replayed, Torn, records, replay
+from paxos_ray.simulation import (
+    Difference,
+    RecordError,
+    Replayed,
+    Torn,
+    diagram,
+    incidents,
+    records,
+    replay,
+    runs,
+)
 
 _WIDTH = 600  # the number of characters shown of a long line
 _LEAD = 200  # how many of them come before the difference
+_MAX_INCIDENT_BYTES = 64 << 20  # of records; unlike a replay, a diagram is all in memory
 
 
 @dataclass(frozen=True, slots=True)
@@ -77,7 +88,8 @@ def replay_records(
 
     The command gives each recorded input to a new Legislator (the state machine of the protocol),
     which must give the recorded output. For each citizen, it prints how many inputs, entries and
-    governments were the same, and the first difference with the lines before it.
+    governments were the same, and the first difference with the lines before it. If there is
+    none, it also lists the elections and the citizens that did not answer; paxos-ray ui shows them.
     """
     try:
         files = records(place)
@@ -85,17 +97,18 @@ def replay_records(
         raise CommandError(f"{error.filename}: {error.strerror}", Exit.REFUSED) from None
     if not files:
         raise CommandError(f"there is no record in {place}", Exit.REFUSED)
+    size = sum(file.stat().st_size for file in files if file.exists())
     columns = (TextColumn("replaying"), BarColumn(), DownloadColumn(), TimeRemainingColumn())
     with Progress(*columns, shown=err.is_terminal) as progress:
-        bar = progress.add_task(
-            "", total=sum(file.stat().st_size for file in files if file.exists())
-        )
+        bar = progress.add_task("", total=size)
         passed = partial(progress.advance, bar)
         results = [_replay_file(file, place, up_to_torn, passed) for file in files]
     if as_json:
         identical = all(result.identical for result in results)
         print_json({"identical": identical, "records": [*map(_result_json, results)]})
     else:
+        if size <= _MAX_INCIDENT_BYTES and all(result.identical for result in results):
+            _show_incidents(files)
         _show(results)
     if any(result.difference is not None for result in results):
         raise typer.Exit(Exit.WRONG)
@@ -140,6 +153,15 @@ def _result_json(result: ReplayResult) -> dict[str, Any]:
 
 
 # -- text ------------------------------------------------------------------------------------
+
+
+def _show_incidents(files: list[Path]) -> None:
+    for name, run in runs(files).items():
+        failures = [incident for incident in incidents(diagram(run)) if incident.severity != "info"]
+        if failures:
+            print_line(f"Incidents in {name}", "bold")
+        for incident in failures:
+            print_line(f"{incident.begins / 1000:9.3f} s  {incident.text}")
 
 
 def _show(results: list[ReplayResult]) -> None:

@@ -13,6 +13,7 @@ from typing import Any
 import pytest
 
 from paxos_ray.simulation import record_schedule, records
+from tests.recording import stories
 from tests.recording.test_files import resealed
 
 
@@ -251,3 +252,11 @@ def test_a_swarm_records(program: Any, tmp_path: Path) -> None:
     ran = program(*arguments)
     assert ran.code == 4
     assert "there are records in" in ran.err
+
+
+@pytest.mark.slow
+def test_incidents_are_listed(program: Any, tmp_path: Path) -> None:
+    stories.record(tmp_path, "citizens a b c; crash c; run 2000")
+    ran = program("replay", tmp_path)
+    assert ran.code == 0, ran.err
+    assert " s  The voter c stopped answering." in ran.out and "joined" not in ran.out

@@ -1,0 +1,70 @@
+"""Finds the offsets between the clocks of records, from the requests that were answered.
+
+A request arrives, on average, halfway between its departure and the arrival of its answer.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from collections import Counter, defaultdict
+from collections.abc import Iterable, Iterator
+from statistics import median
+from typing import NamedTuple
+
+NEIGHBOURS = 9
+"""The number of consecutive messages whose median gives the offset between two clocks."""
+
+
+class Exchange(NamedTuple):
+    """One moment on the clocks of two records, which are given by their numbers."""
+
+    sender: int
+    sender_ms: float
+    recipient: int
+    recipient_ms: float
+
+
+class Clock:
+    """Converts the times of one record to common ones.
+
+    `samples` are pairs of a time of the record and its offset to the common time, as estimated
+    from one message. A citizen's clock can run unevenly, as it leaves out times in which the
+    citizen could not work. So the offset changes over time, by the median of neighbouring
+    samples."""
+
+    def __init__(self, samples: Iterable[tuple[float, float]] = ()) -> None:
+        ordered, medians = sorted(samples), []
+        for start in range(0, len(ordered), NEIGHBOURS):
+            part = ordered[start : start + NEIGHBOURS]
+            medians.append((median(at for at, _ in part), median(offset for _, offset in part)))
+        self._at = [at for at, _ in medians] or [0.0]
+        self._offsets = [offset for _, offset in medians] or [0.0]
+
+    def __call__(self, at: float) -> float:
+        """The common time."""
+        place = bisect_right(self._at, at)
+        if place in (0, len(self._at)):
+            return at + self._offsets[min(place, len(self._at) - 1)]
+        (low, high), (one, other) = (
+            series[place - 1 : place + 1] for series in (self._at, self._offsets)
+        )
+        return at + one + (other - one) * (at - low) / (high - low)
+
+
+def clock_groups(count: int, exchanges: Iterable[Exchange]) -> Iterator[dict[int, Clock]]:
+    """The clocks of `count` records, in groups that exchanges connect. The common time of a group
+    is that of its record with the most exchanges; the times of two groups cannot be compared."""
+    between: dict[tuple[int, int], list[tuple[float, float]]] = defaultdict(list)
+    for sender, sender_ms, recipient, recipient_ms in exchanges:
+        between[sender, recipient].append((sender_ms, recipient_ms))
+        between[recipient, sender].append((recipient_ms, sender_ms))
+    busy = Counter(one for (one, _), times in between.items() for _ in times)
+    left = sorted(range(count), key=lambda number: -busy[number])
+    while left:
+        clocks = {left[0]: Clock()}
+        while links := [pair for pair in between if pair[0] in clocks and pair[1] not in clocks]:
+            known, other = max(links, key=lambda pair: len(between[pair]))
+            clock = clocks[known]
+            clocks[other] = Clock((own, clock(at) - own) for at, own in between[known, other])
+        left = [number for number in left if number not in clocks]
+        yield clocks
