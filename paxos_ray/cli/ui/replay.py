@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Sequence
+from dataclasses import asdict
 from functools import cache
 from itertools import islice
 from pathlib import Path
@@ -11,39 +12,45 @@ from typing import Any
 
 from paxos_ray.cli.exit_codes import CommandError, Exit
 from paxos_ray.cli.ui.server import Endpoints
-from paxos_ray.simulation import RecordError, diagram, records, replay
+from paxos_ray.simulation import RecordError, diagram, incidents, records, replay, runs
 
 
 def replay_endpoints(places: Sequence[Path]) -> Endpoints:
-    """The endpoints for runs whose records are in these directories. Raises `CommandError`."""
-    runs = []
-    for place in places:
-        files = records(place)
-        if not files:
-            raise CommandError(f"there is no record in {place}", Exit.REFUSED)
-        try:
-            runs.append((str(place), files, diagram(files, place if place.is_dir() else None)))
-        except RecordError as error:
-            raise CommandError(str(error), Exit.REFUSED) from None
+    """The endpoints for the records in these directories, which are shown side by side. Each may
+    have several runs, of which only the first is read at once. Raises `CommandError`."""
+    runs_by_place: list[list[tuple[str, list[Path]]]] = []
+
+    def files(place: str, run: str) -> list[Path]:
+        return runs_by_place[int(place)][int(run)][1]
 
     def about() -> dict[str, Any]:
-        return {"title": f"paxos_ray: {', '.join(map(str, places))}", "runs": len(runs)}
+        return {"places": [[name for name, _ in found] for found in runs_by_place]}
 
-    def run(run: str) -> dict[str, Any]:
-        name, _, drawing = runs[int(run)]
-        return {"name": name, **drawing.jsonable()}
+    @cache
+    def run(*, place: str, run: str) -> dict[str, Any]:
+        drawing = diagram(files(place, run))
+        return {**drawing.jsonable(), "incidents": [*map(asdict, incidents(drawing))]}
 
-    def line(run: str, track: str, line: str) -> Any:
-        with runs[int(run)][1][int(track)].open("rb") as file:
+    def line(place: str, run: str, track: str, line: str) -> Any:
+        with files(place, run)[int(track)].open("rb") as file:
             return json.loads(next(islice(file, int(line) - 1, None), b"null"))
 
     @cache
-    def check(run: str) -> list[dict[str, Any]]:
-        _, files, drawing = runs[int(run)]
+    def check(place: str, run: str) -> list[dict[str, Any]]:
         results = []
-        for path, track in zip(files, drawing.tracks, strict=True):
+        for path in files(place, run):
             difference = replay(path, up_to_torn=True).difference
-            results.append({"file": track.file, "line": difference and difference.line})
+            results.append({"file": path.name, "line": difference and difference.line})
         return results
 
+    for number, place in enumerate(places):
+        try:
+            if not (found := runs(records(place))):
+                raise CommandError(f"there is no record in {place}", Exit.REFUSED)
+            runs_by_place.append(list(found.items()))
+            run(place=str(number), run="0")
+        except RecordError as error:
+            raise CommandError(str(error), Exit.REFUSED) from None
+        except OSError as error:
+            raise CommandError(f"{error.filename}: {error.strerror}", Exit.REFUSED) from None
     return {"about": about, "run": run, "line": line, "check": check}
