@@ -83,11 +83,15 @@ class EventReader:
         self._loop = shared_loop()
         self.wake = Waker(self._loop, self._dispatch)
         """Call this when the state of a buffer has changed: all of them are checked soon."""
+        self.prefers_leader = False
+        """Whether to call the leader, which has events first. Otherwise the rest of the majority is
+        called, which has them a round later: the leader has the most work."""
         self._buffers: list[EventBuffer] = []
         self._timer: asyncio.TimerHandle | None = None
         self._polls: dict[str, WatchPoll] = {}
         self._citizens: tuple[str, ...] = ()
-        self._followers: Sequence[str] = ()  # the rest of the majority: it gets entries first
+        self._first_choice: Sequence[str] = ()
+        self._government = 0  # the number of the one by which these were chosen
         self._directory = CitizenDirectory(client.link)
         self._preferred: str | None = None  # the citizen to call if possible
         self._unchanged: dict[str, tuple[Position, float]] = {}  # last position, and since when
@@ -221,6 +225,8 @@ class EventReader:
         if untrusted and not self._locating:
             self._locate(untrusted, EventBuffer.check)
         upto, now = max(answer.upto for answer in found), time.monotonic()
+        if self.prefers_leader and upto.government > self._government:
+            self._outdated = True
         before, since_s = self._unchanged.get(id, (None, now))
         if not idle or before != upto:
             self._unchanged[id] = upto, now
@@ -286,7 +292,7 @@ class EventReader:
         buffer.citizen = self._preferred
         if self._preferred not in available:
             buffer.citizen = random.choice(
-                [id for id in available if id in self._followers] or available
+                [id for id in available if id in self._first_choice] or available
             )
         if not buffer.search.active:
             self._preferred = buffer.citizen
@@ -301,14 +307,13 @@ class EventReader:
             progress = await self._ask_coordinator("progress")
             government = None if progress is None else progress.government
             if government is not None:
-                # The leader has the most work; the minority and constituents get entries later.
-                self._followers = government.majority[1:]
+                majority, self._government = government.majority, government.position.government
+                self._first_choice = majority[:1] if self.prefers_leader else majority[1:]
                 self._citizens = (*government.parliament, *government.constituents)
-                followers = self._directory.available(self._followers)
                 if (
-                    followers
+                    self._directory.available(self._first_choice)
                     and self._preferred is not None
-                    and self._preferred not in self._followers
+                    and self._preferred not in self._first_choice
                 ):
                     self._unassign(self._preferred)  # it was only a fallback
             else:

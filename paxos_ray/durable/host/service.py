@@ -47,6 +47,7 @@ class HostService:
         self._client, self._name, self._version = client, name, deployment["version"]
         # A method's call may have to wait for that of another method, which needs capacity, too.
         client.flow_control.close()
+        client.events.prefers_leader = True  # messages arrive as events
         self._loop = shared_loop()
         self._lock = threading.Lock()
         self._wake = Waker(self._loop, self._flush)

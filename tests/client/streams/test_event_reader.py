@@ -22,10 +22,11 @@ from paxos_ray.procession import END
 from paxos_ray.wire.codec import seal
 from paxos_ray.wire.errors import EventsGone, ProcessForked
 from paxos_ray.wire.messages import ClientAnswer
+from tests.support.soon import until
 
 SOON_S = 30.0
 BEGAN = Position(1, 1)
-GOVERNMENT = SimpleNamespace(majority=("a",), parliament=("a",), constituents=())
+GOVERNMENT = SimpleNamespace(position=BEGAN, majority=("a",), parliament=("a",), constituents=())
 
 
 class Process:
@@ -163,6 +164,33 @@ def test_another_citizen_may_have_the_events(answer: Callable[..., Any]) -> None
     assert notified.wait(SOON_S)
     change = buffer.take()
     assert change.event == "granted"  # type: ignore[union-attr]
+    buffer.close()
+
+
+def test_a_reader_that_prefers_the_leader_follows_it_to_the_next_government() -> None:
+    majority, top, called = ["a", "b"], [BEGAN], []
+
+    def progress() -> Any:
+        seats = {"majority": tuple(majority), "parliament": ("a", "b"), "constituents": ()}
+        return SimpleNamespace(government=SimpleNamespace(position=top[0], **seats))
+
+    def citizen(id: str) -> Process:
+        def watch(*_: Any) -> bytes:
+            called.append(id)
+            return seal([(HELD, (), top[0], BEGAN)])
+
+        return Process(watch=watch)
+
+    holders = lambda *_: ("a", "b")  # noqa: E731
+    client = Client(coordinator(progress=progress, holders=holders), a=citizen("a"), b=citizen("b"))
+    reader, buffer = EventReader(client), EventBuffer("lock", None, BEGAN, 1_000)
+    reader.prefers_leader = True
+    reader.add(buffer)
+    until(lambda: called)
+    assert set(called) == {"a"}
+    majority.reverse()
+    top[0] = Position(2, 0)
+    until(lambda: called[-1] == "b")
     buffer.close()
 
 
