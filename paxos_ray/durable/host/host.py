@@ -153,7 +153,7 @@ class Host:
         for slot, answers in self._confirming.items():
             self._store.fetch(("epoch", slot.index), slot, partial(self._on_epoch, slot, answers))
         self._confirming = {}
-        self._store.flush()
+        self._store.flush(now, bool(self.turns.ready))
         callers, self._to_tell = self._to_tell, {}
         for caller in callers:
             self._respond(caller)

@@ -15,6 +15,10 @@ from paxos_ray.wire.errors import OutcomeUnknown
 MAX_COMMITS: Final = 4
 """The most commits in progress. A second one is only sent if it has its full size."""
 
+LINGER_S: Final = 0.02
+"""While more turns are ready, a commit that is not full waits until the last one is this old. A
+commit takes about as much CPU time as a method that computes for a few milliseconds."""
+
 MAX_REQUESTS: Final = 2_000
 """The most requests in one read."""
 
@@ -44,6 +48,7 @@ class StoreClient:
         self._batch_bytes = batch_bytes
         self._unsent: dict[Slot, None] = {}
         self._commits = 0
+        self._committed_at = float("-inf")
         self._requests: deque[_Request] = deque()
         self._reading = False
         self.unsent_bytes = 0
@@ -78,12 +83,14 @@ class StoreClient:
 
         self._island.write((self._name, f"actors.{method}", (self._host, slots)), 0, done)
 
-    def flush(self) -> None:
-        """Send what can be sent."""
+    def flush(self, now: float, expects_more: bool) -> None:
+        """Send what can be sent. `expects_more` says that more outcomes will follow soon."""
+        lingers = expects_more and now - self._committed_at < LINGER_S
         while self._unsent and (
-            not self._commits
+            not (self._commits or lingers)
             or (self._commits < MAX_COMMITS and self.unsent_bytes >= self._batch_bytes)
         ):
+            self._committed_at = now
             self._commit()
         if self._requests and not self._reading:
             count = min(len(self._requests), MAX_REQUESTS)

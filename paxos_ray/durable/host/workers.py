@@ -30,17 +30,18 @@ IDLE_S: Final = 30.0
 
 
 class Workers:
-    """Runs the `turns` with `run`, and calls `finished` after each. `lock` guards `turns` and this
-    object. The methods are called in one event loop, with the lock held."""
+    """Runs the `turns` with `run`, and calls `changed` when one has finished or may have begun,
+    which must lead to a call of `wake`. `lock` guards `turns` and this object. The methods are
+    called in one event loop, with the lock held."""
 
     def __init__(
         self,
         turns: Turns,
         lock: AbstractContextManager[Any],
         run: Callable[[Turn], Outcome],
-        finished: Callable[[], None],
+        changed: Callable[[], None],
     ) -> None:
-        self._turns, self._lock, self._run, self._finished = turns, lock, run, finished
+        self._turns, self._lock, self._run, self._changed = turns, lock, run, changed
         self._threads = 0
         self._idle: list[threading.Lock] = []  # each is held while its thread waits for it
         self._lead: threading.Lock | None = None
@@ -65,7 +66,8 @@ class Workers:
     def _watch(self) -> None:
         self._watching = True
         since = time.monotonic(), time.process_time()
-        asyncio.get_running_loop().call_later(WAITING_S, self._check, *since)
+        delay_s = COMPUTING_S / 4 if self._is_computing else WAITING_S
+        asyncio.get_running_loop().call_later(delay_s, self._check, *since)
 
     def _check(self, since: float, used_before: float) -> None:
         now = time.monotonic()
@@ -76,7 +78,7 @@ class Workers:
                 more = 1 if self._is_computing else 1 + (self._threads - len(self._idle)) // 4
                 for _ in range(min(more, len(self._turns.ready))):
                     self._start_lead()
-            self.wake()
+        self._changed()
 
     def _start_lead(self) -> None:
         self._lead_began = time.monotonic()
@@ -107,7 +109,7 @@ class Workers:
                     self._lead = None if turn is None else own
                     self._lead_began = time.monotonic()
             if outcome is not None:
-                self._finished()
+                self._changed()
             outcome = None if turn is None else self._run(turn)
             if turn is None and not own.acquire(timeout=IDLE_S):
                 with self._lock:
