@@ -36,6 +36,8 @@ FEW = 10_000
 HOT = 250
 """The number of actors that are called in turn, and so stay in memory."""
 
+_STRIDE = 7_919  # a prime, which spreads consecutive numbers over all keys
+
 
 def tally_class(version: int) -> type[object]:
     """The class of the actors. Each version has other code."""
@@ -232,8 +234,10 @@ def _sizes(report: Report, trials: int, island: paxos_ray.Island, many: int) -> 
     report.figures["actors.idle_bytes"] = grown - state_bytes
 
     def call_ms(size: int, keys: Iterator[int]) -> Callable[[], float]:
-        return lambda: p50_ms(lambda: groups[size][next(keys) * 7_919 % size].increment(1))
+        return lambda: p50_ms(lambda: groups[size][next(keys) * _STRIDE % size].increment(1))
 
+    for size, group in groups.items():
+        _pipeline(group[key * _STRIDE % size].increment for key in range(HOT))
     for name, keys in (("hot", lambda: cycle(range(HOT))), ("cold", lambda: count(HOT))):
         large = {f"{name}_call_among_many": call_ms(many, keys())}
         _compare(report, trials, call_ms(FEW, keys()), "over_few", large)
