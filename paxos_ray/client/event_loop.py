@@ -61,19 +61,21 @@ def shared_loop() -> asyncio.AbstractEventLoop:
         return _shared[0]
 
 
+def set_outcome(future: asyncio.Future[T], result: Any, error: BaseException | None) -> None:
+    """Give a future its result, or else its error, unless it was cancelled."""
+    if future.done():
+        return
+    if error is None:
+        future.set_result(result)
+    else:
+        future.set_exception(error)
+
+
 async def in_thread(work: Callable[..., T], *arguments: Any) -> T:
     """Call `work`, which may take long, in a thread, and return its result. Unlike those of
     `asyncio.to_thread`, the thread does not keep the program from ending."""
     loop = asyncio.get_running_loop()
     future: asyncio.Future[T] = loop.create_future()
-
-    def set_outcome(result: Any, error: BaseException | None) -> None:
-        if future.done():
-            return
-        if error is None:
-            future.set_result(result)
-        else:
-            future.set_exception(error)
 
     def run() -> None:
         try:
@@ -81,7 +83,7 @@ async def in_thread(work: Callable[..., T], *arguments: Any) -> T:
         except BaseException as error:  # noqa: BLE001 - it is raised where the result is awaited
             outcome = None, error  # type: ignore[assignment]
         with contextlib.suppress(RuntimeError):  # the loop may be closed by now
-            loop.call_soon_threadsafe(set_outcome, *outcome)
+            loop.call_soon_threadsafe(set_outcome, future, *outcome)
 
     threading.Thread(target=run, name="paxos_ray request", daemon=True).start()
     return await future

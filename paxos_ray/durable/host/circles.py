@@ -10,10 +10,12 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import Iterable
-from typing import Any, Final
+from functools import partial
+from typing import Final
 
 from paxos_ray.client.client import Client
-from paxos_ray.durable.protocol import ActorName, Done, Origin
+from paxos_ray.client.event_loop import set_outcome
+from paxos_ray.durable.protocol import ActorName, Origin
 from paxos_ray.machines.errors import CircularCall
 from paxos_ray.machines.standard.actor_keys import decode_key, slot_of
 
@@ -58,7 +60,7 @@ async def _search(client: Client, start: ActorName, origins: frozenset[Origin]) 
             routes[group] = await (await client.read_async((group, "actors.routes", ())))
         host = routes[group][slot_of(key)]
         answer: asyncio.Future[tuple[str, list[ActorName]]] = asyncio.Future()
-        client.link.hosts.ask(host, "waits_for", (key,), _setter(answer))
+        client.link.hosts.ask(host, "waits_for", (key,), partial(set_outcome, answer))
         turn, targets = await answer
         path = [*paths[actor], (group, key, turn)]
         if start in targets and path[-1] in origins:
@@ -67,15 +69,3 @@ async def _search(client: Client, start: ActorName, origins: frozenset[Origin]) 
             if paths.setdefault(target, path) is path and target not in queue:
                 queue.append(target)
     return []
-
-
-def _setter(future: asyncio.Future[Any]) -> Done:
-    def done(result: Any, error: Exception | None) -> None:
-        if future.done():
-            return
-        if error is None:
-            future.set_result(result)
-        else:
-            future.set_exception(error)
-
-    return done
