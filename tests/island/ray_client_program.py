@@ -37,6 +37,7 @@ def use_handles(island: Island) -> None:
     with pytest.raises(paxos_ray.InvalidArguments, match="Ray Client"):
         images.put("sail", [ray.put(1)])
     assert ray.get(island.singleton("clerk", Clerk).greet.remote()) == "hello"
+    assert island.actors("clerks", Clerk, hosts=1)["ann"].greet(timeout_s=LIMIT_S) == "hello"
 
 
 def main(address: str, name: str, directory: str) -> None:
@@ -62,6 +63,7 @@ def main(address: str, name: str, directory: str) -> None:
         restored = paxos_ray.restore(f"{name}-b", backup, 1)
         assert restored.counter("sold").value() == 5
         assert restored.large_map("images").contains("rope")
+        assert list(restored.actors("clerks")) == ["ann"]
         restored.shutdown()
 
     connection = ray.init(address, allow_multiple=True, log_to_driver=False)
