@@ -153,7 +153,8 @@ class Host:
         for slot, answers in self._confirming.items():
             self._store.fetch(("epoch", slot.index), slot, partial(self._on_epoch, slot, answers))
         self._confirming = {}
-        self._store.flush(now, bool(self.turns.ready))
+        ready = self.turns.ready
+        self._store.flush(now, now - ready[0].began if ready else 0)
         callers, self._to_tell = self._to_tell, {}
         for caller in callers:
             self._respond(caller)

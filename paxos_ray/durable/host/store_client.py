@@ -15,9 +15,9 @@ from paxos_ray.wire.errors import OutcomeUnknown
 MAX_COMMITS: Final = 4
 """The most commits in progress. A second one is only sent if it has its full size."""
 
-LINGER_S: Final = 0.02
-"""While more turns are ready, a commit that is not full waits until the last one is this old. A
-commit takes about as much CPU time as a method that computes for a few milliseconds."""
+MAX_LINGER_S: Final = 0.05
+"""While turns wait to run, a commit that is not full waits, too: as long as they have, and at most
+this time. A commit takes as much CPU time as a method that computes for a few milliseconds."""
 
 MAX_REQUESTS: Final = 2_000
 """The most requests in one read."""
@@ -83,9 +83,9 @@ class StoreClient:
 
         self._island.write((self._name, f"actors.{method}", (self._host, slots)), 0, done)
 
-    def flush(self, now: float, expects_more: bool) -> None:
-        """Send what can be sent. `expects_more` says that more outcomes will follow soon."""
-        lingers = expects_more and now - self._committed_at < LINGER_S
+    def flush(self, now: float, backlog_s: float) -> None:
+        """Send what can be sent. The next turn has been waiting to run for `backlog_s` seconds."""
+        lingers = now - self._committed_at < min(backlog_s, MAX_LINGER_S)
         while self._unsent and (
             not (self._commits or lingers)
             or (self._commits < MAX_COMMITS and self.unsent_bytes >= self._batch_bytes)
