@@ -22,6 +22,7 @@ from paxos_ray.cli.commands import (
     islands,
     lock,
     log,
+    messages,
     recovery,
     registration,
     replay,
@@ -114,7 +115,7 @@ app.add_typer(counters.app)
 app.add_typer(data.maps)
 app.add_typer(data.queues)
 app.add_typer(actors.app)
-app.add_typer(actors.messages)
+app.add_typer(messages.app)
 app.add_typer(storage.app)
 
 

@@ -59,6 +59,7 @@ Record = Annotated[
     ),
 ]
 Json = Annotated[bool, typer.Option("--json", help="Print the result as one JSON object.")]
+JsonLines = Annotated[bool, typer.Option("--json", help="Print one line of JSON for each.")]
 Timeout = Annotated[
     float, typer.Option(min=0.1, metavar="SECONDS", help="The maximum time to wait.")
 ]

@@ -1,0 +1,93 @@
+"""Finds durable actors for the commands: their group within a time limit, and their keys."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from concurrent.futures import Future, wait
+from contextlib import suppress
+from enum import StrEnum
+from functools import partial
+from threading import Thread
+from typing import TYPE_CHECKING, Any, TypeVar
+from uuid import UUID
+
+import typer
+
+import paxos_ray
+from paxos_ray.cli import secret
+from paxos_ray.cli.exit_codes import CommandError, Exit
+from paxos_ray.cli.options import integer
+from paxos_ray.cli.output.render import say
+
+if TYPE_CHECKING:
+    from paxos_ray import Actors
+
+T = TypeVar("T")
+ActorKey = str | int | UUID
+
+
+class KeyType(StrEnum):
+    """The types of keys."""
+
+    TEXT = "text"
+    INTEGER = "integer"
+    UUID = "uuid"
+
+
+def parse_key(text: str, key_type: KeyType) -> ActorKey:
+    """The key of this type that a command line names. Raises `BadParameter`."""
+    if key_type is KeyType.INTEGER:
+        return integer()(text)
+    try:
+        return UUID(text) if key_type is KeyType.UUID else text
+    except ValueError:
+        raise typer.BadParameter(f"{text!r} is not a UUID.") from None
+
+
+def type_of(key: ActorKey) -> KeyType:
+    """The type of a key."""
+    return {str: KeyType.TEXT, int: KeyType.INTEGER, UUID: KeyType.UUID}[type(key)]
+
+
+def key_json(key: ActorKey) -> dict[str, Any]:
+    """The fields that name a key in a JSON object."""
+    return {"key": str(key) if isinstance(key, UUID) else key, "key_type": type_of(key)}
+
+
+def within(timeout: float, function: Callable[[], T]) -> T:
+    """The result of a function that has no time limit as an argument. Raises `CommandError`."""
+    future: Future[T] = Future()
+
+    def run() -> None:
+        try:
+            future.set_result(function())
+        except BaseException as error:  # noqa: BLE001 - the caller raises it
+            future.set_exception(error)
+
+    Thread(target=run, daemon=True).start()
+    if not wait([future], timeout).done:
+        raise CommandError(f"the island has not answered within {timeout:g} s", Exit.TIMEOUT)
+    return future.result()
+
+
+def find_actors(name: str, group: str, timeout: float, key: ActorKey | None = None) -> Actors[Any]:
+    """The durable actors called `group`, for a command about `key`."""
+    island = secret.attach(name)
+    try:
+        actors = within(timeout, partial(island.actors, group))
+    except (paxos_ray.UnknownObject, paxos_ray.WrongKind):
+        kinds = island.objects(timeout)
+        groups = ", ".join(repr(each) for each in sorted(kinds) if kinds[each] == "actors")
+        message = f"island {name!r} has no durable actors named {group!r}"
+        raise CommandError(message + (groups and f", but {groups}"), Exit.REFUSED) from None
+    if key is not None:
+        within(timeout, partial(_point_out_other_type, actors, key))
+    return actors
+
+
+def _point_out_other_type(actors: Actors[Any], key: ActorKey) -> None:
+    """Say so if the key is a text that names no actor, but would as an integer or a UUID."""
+    for key_type in (KeyType.INTEGER, KeyType.UUID) if isinstance(key, str) else ():
+        with suppress(typer.BadParameter, paxos_ray.InvalidArgument):
+            if parse_key(str(key), key_type) in actors and key not in actors:
+                say(f"{key!r} is text here. For the actor that exists, pass --key-type {key_type}.")

@@ -1,0 +1,109 @@
+"""`paxos-ray messages`: the dead messages to durable actors and objects."""
+
+from __future__ import annotations
+
+import re
+from functools import partial
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from paxos_ray.cli import cluster, secret
+from paxos_ray.cli.commands import registration
+from paxos_ray.cli.commands.actor_lookup import find_actors, key_json, within
+from paxos_ray.cli.commands.actor_output import message_json, message_text
+from paxos_ray.cli.commands.data import print_result
+from paxos_ray.cli.exit_codes import exit_codes
+from paxos_ray.cli.options import Address, IslandName, Json, JsonLines, Timeout
+from paxos_ray.cli.output.render import on_one_line, print_text, say, to_json
+from paxos_ray.cli.signals import until_pipe_closes
+
+if TYPE_CHECKING:
+    from paxos_ray import DeadMessage, Messages
+
+_FRAMES = re.compile(r"\A.*^  File [^\n]*\n( [^\n]*\n)*", re.DOTALL | re.MULTILINE)
+"""All of a traceback before its last exception."""
+
+
+app = registration.new_app("messages", "List, revive and drop dead messages.", exit_codes())
+
+OfGroup = Annotated[
+    str | None,
+    typer.Option(
+        "--actors",
+        metavar="GROUP",
+        help="The messages to these durable actors. By default, those to objects.",
+    ),
+]
+DeadId = Annotated[
+    int | None, typer.Argument(metavar="[ID]", min=1, help="The id of the message; by default all.")
+]
+
+
+def _messages(name: str, group: str | None, timeout: float) -> Messages:
+    return secret.attach(name).messages if group is None else find_actors(name, group, timeout)
+
+
+def dead(
+    name: IslandName,
+    group: OfGroup = None,
+    address: Address = None,
+    timeout: Timeout = 30.0,
+    as_json: JsonLines = False,
+) -> None:
+    """List the dead messages, whose last attempt has failed.
+
+    Each line has the id, the number of attempts, the call, and the error. --json also has its
+    traceback.
+    """
+    last = 0
+    with until_pipe_closes(), cluster.running(address):
+        found = _messages(name, group, timeout)
+        while page := within(timeout, partial(found.dead, after=last)):
+            for message in page:
+                print_text(_dead_line(message, group, as_json))
+            last = page[-1].id
+    if not last and group is None and not as_json:
+        say("No message to an object is dead. For those to durable actors, pass --actors.")
+
+
+def _dead_line(message: DeadMessage, group: str | None, as_json: bool) -> str:
+    id, target, error = message.id, message.target, message.error
+    if as_json:
+        receiver = {"object": target} if group is None else key_json(target)
+        return to_json({"id": id, **receiver, **message_json(message), "error": error})
+    call = f"{target if group is None else f'{group}[{target!r}]'}.{message_text(message)}"
+    exception = _FRAMES.sub("", error).strip()
+    return f"{id}\t{message.attempts}\t{on_one_line(call)}\t{on_one_line(exception)}"
+
+
+def revive(
+    name: IslandName,
+    id: DeadId = None,
+    group: OfGroup = None,
+    address: Address = None,
+    timeout: Timeout = 30.0,
+    as_json: Json = False,
+) -> None:
+    """Deliver a dead message again, or all of them, and print how many there were."""
+    with cluster.running(address):
+        count = within(timeout, partial(_messages(name, group, timeout).revive, id))
+    print_result(as_json, count, island=name, group=group, revived=count)
+
+
+def drop(
+    name: IslandName,
+    id: DeadId = None,
+    group: OfGroup = None,
+    address: Address = None,
+    timeout: Timeout = 30.0,
+    as_json: Json = False,
+) -> None:
+    """Delete a dead message, or all of them, and print how many there were."""
+    with cluster.running(address):
+        count = within(timeout, partial(_messages(name, group, timeout).drop, id))
+    print_result(as_json, count, island=name, group=group, dropped=count)
+
+
+for _command in (dead, revive, drop):
+    registration.add(app, _command)
