@@ -108,7 +108,10 @@ def integer(least: int | None = None) -> Callable[[str | int], int]:
             raise typer.BadParameter(
                 f"{text!r} is not an integer: use digits only, for example 1000."
             )
-        number = int(text)
+        try:
+            number = int(text)
+        except ValueError:
+            raise typer.BadParameter("the integer has too many digits.") from None
         if least is not None and number < least:
             raise typer.BadParameter(f"{number} is too small: it must be at least {least}.")
         return number

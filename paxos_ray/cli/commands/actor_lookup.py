@@ -7,7 +7,7 @@ from concurrent.futures import Future, wait
 from contextlib import suppress
 from enum import StrEnum
 from functools import partial
-from threading import Thread
+from threading import TIMEOUT_MAX, Thread
 from typing import TYPE_CHECKING, Any, TypeVar
 from uuid import UUID
 
@@ -65,7 +65,7 @@ def within(timeout: float, function: Callable[[], T]) -> T:
             future.set_exception(error)
 
     Thread(target=run, daemon=True).start()
-    if not wait([future], timeout).done:
+    if not wait([future], min(timeout, TIMEOUT_MAX)).done:
         raise CommandError(f"the island has not answered within {timeout:g} s", Exit.TIMEOUT)
     return future.result()
 

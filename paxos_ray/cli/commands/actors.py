@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import math
+import sys
 from collections.abc import Iterator
 from functools import partial
 from itertools import islice
@@ -129,7 +131,9 @@ def keys(
 
     start = None if after is None else parse_key(after, key_type)
     with until_pipe_closes(), cluster.running(address):
-        for key in islice(scan(find_actors(name, group, timeout), start), count):
+        for key in islice(
+            scan(find_actors(name, group, timeout), start), count and min(count, sys.maxsize)
+        ):
             line = on_one_line(key) if isinstance(key, str) else f"{key}\t{type_of(key)}"
             print_text(to_json(key_json(key)) if as_json else line)
 
@@ -213,6 +217,8 @@ def send(
     """
     key = parse_key(actor, key_type)
     values = [parse_argument(argument, exact) for argument in arguments or ()]
+    if delay is not None and math.isinf(1000 * delay):
+        raise typer.BadParameter(f"{delay} is too long.", param_hint="'--delay'")
     delay_ms = None if delay is None else round(1000 * delay)
     with cluster.running(address):
         bound = _find_method(name, group, key, method, timeout)

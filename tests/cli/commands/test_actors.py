@@ -128,6 +128,17 @@ def test_the_timeout_holds_for_reads(run: Any, monkeypatch: pytest.MonkeyPatch) 
     assert (ran.code, "within 0.1 s" in ran.err) == (5, True)
 
 
+def test_huge_numbers_are_no_internal_errors(run: Any) -> None:
+    for words, code in (
+        (("call", "ann", "call", "--timeout", "inf"), 0),
+        (("keys", "--count", 10**30), 0),
+        (("send", "ann", "call", "--delay", "inf"), 2),
+        (("inspect", "9" * 5_000, "--key-type", "integer"), 2),
+        (("inspect", "9" * 5_000), 4),
+    ):
+        assert run(*words).code == code, words
+
+
 def test_dead_messages_of_actors(shop: Any, run: Any, program: Any) -> None:
     def messages(command: str, *words: object) -> str:
         return str(program("messages", command, "shop", *words, "--actors", "carts").out)
