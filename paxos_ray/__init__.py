@@ -165,6 +165,7 @@ if TYPE_CHECKING:  # the names that `_WHERE` lists, for type checkers
     from paxos_ray.wire.reports import Divergence as Divergence
     from paxos_ray.wire.settings import Autoscale as Autoscale
     from paxos_ray.wire.settings import Limits as Limits
+    from paxos_ray.wire.story import IslandEvent as IslandEvent
     from paxos_ray.wire.urls import redact_url as redact_url
     from paxos_ray.wire.version import __version__ as __version__
 
@@ -235,6 +236,7 @@ _WHERE = {
     ),
     "wire.reports": "Divergence",
     "wire.settings": "Autoscale Limits",
+    "wire.story": "IslandEvent",
     "wire.version": "__version__",
     "wire.urls": "redact_url",
 }

@@ -22,6 +22,7 @@ from paxos_ray.wire.fields import BASELINE_VERSION
 from paxos_ray.wire.large_values import Content
 from paxos_ray.wire.reports import CitizenReport, Digests, Holdings, InstallProgress, Introduction
 from paxos_ray.wire.settings import TargetSize
+from paxos_ray.wire.story import Mark, Rows
 
 PROBE_GROUP = "probes"
 VALUE_GROUP = "values"
@@ -101,7 +102,13 @@ class CitizenEndpoints:
         return self.citizen.status.introduce(target)
 
     @ray.method(concurrency_group=WATCH_GROUP)
-    def portray(self, digest: bool) -> CitizenReport:
+    def portray(
+        self, digest: bool, events: tuple[Rows, Mark | None] | None = None
+    ) -> CitizenReport | tuple[Rows, Mark]:
+        """With `events`, this is `StoryCopy.exchange` instead. That has no method of its own: a
+        citizen that an earlier release has launched has only that release's methods."""
+        if events is not None:
+            return self.citizen.status.story_copy.exchange(*events)
         return self.citizen.status.report_status(digest)
 
     def answered(self) -> int:

@@ -10,6 +10,7 @@ import ray
 from paxos_ray.citizen.archiver import Archiver
 from paxos_ray.citizen.persistence import Persistence
 from paxos_ray.citizen.state import CitizenState
+from paxos_ray.citizen.story_copy import StoryCopy
 from paxos_ray.citizen.watchdog import POLL_INTERVAL_S, Watchdog
 from paxos_ray.machines import LEVEL
 from paxos_ray.machines.operations import REGISTRY
@@ -18,6 +19,7 @@ from paxos_ray.serving.leader_reads import LeaderReads
 from paxos_ray.serving.queries import ReplicaQueries
 from paxos_ray.wire.reports import CitizenReport, Introduction
 from paxos_ray.wire.settings import TargetSize
+from paxos_ray.wire.version import __version__
 
 
 class StatusReporter:
@@ -38,6 +40,7 @@ class StatusReporter:
         self._watchdog = watchdog
         self._persistence = persistence
         self._archiver = archiver
+        self.story_copy = StoryCopy(None if persistence is None else persistence.disk.file.path)
         self._digest_lock = threading.Lock()  # one digest is computed at a time
 
     def introduce(self, target: TargetSize | None = None) -> Introduction:
@@ -64,6 +67,8 @@ class StatusReporter:
                 in_pieces=True,
                 line=state.line_address,
                 hands_over=True,
+                release=__version__,
+                has_damage=self.story_copy.story.has_damage,
             )
 
     def report_status(self, with_digest: bool) -> CitizenReport:

@@ -18,6 +18,7 @@ from paxos_ray.cli.commands import (
     chaos,
     counters,
     data,
+    events,
     explore,
     islands,
     lock,
@@ -72,6 +73,7 @@ registration.add(app, islands.scale, cls=TakesNumbers)
 registration.add(app, islands.autoscale, cls=TakesNumbers)
 registration.add(app, islands.renew)
 registration.add(app, islands.status)
+registration.add(app, events.events)
 registration.add(app, top.top)
 registration.add(app, ui.ui)
 registration.add(app, islands.shutdown)

@@ -42,6 +42,8 @@ from paxos_ray.wire.settings import (
     TargetSize,
 )
 from paxos_ray.wire.signing import NO_SECRET, Credentials
+from paxos_ray.wire.story import Rows, counted, from_rows, to_rows
+from paxos_ray.wire.version import __version__
 
 if TYPE_CHECKING:
     from paxos_ray.coordinator.relaying.members import Member
@@ -50,6 +52,8 @@ log = logging.getLogger("paxos_ray")
 
 DEPUTY_DELAY_S = 2.0
 """The deputy of a new island is started this long after its citizens, in seconds."""
+
+EVENTS_IN_STATUS = 8
 
 MAX_READER_LAG_S = 0.5
 """How long a log stream waits for the citizen that it reads from, when others have newer
@@ -73,6 +77,7 @@ class Coordinator:
         from paxos_ray.coordinator.maintenance.metrics import metrics_listener
         from paxos_ray.coordinator.maintenance.polling import Poller
         from paxos_ray.coordinator.maintenance.state_audit import StateAudit
+        from paxos_ray.coordinator.maintenance.survey_events import SurveyEvents
         from paxos_ray.coordinator.membership.autoscaler import Autoscaler
         from paxos_ray.coordinator.relay import Relay
         from paxos_ray.coordinator.relaying.router import Router
@@ -89,6 +94,8 @@ class Coordinator:
         self._hosts = HostSupervisor(self._router, self._membership.nodes)
         self._poller = Poller(self._router, partial(Coordinator.survey, self, False))
         self._poller.listeners.append(metrics_listener(self._router, self._poller.meter))
+        self._survey_events = SurveyEvents(island, self._router.events, self._poller.hurry)
+        self._poller.listeners.append(self._survey_events.on_report)
         self._line: LineAddress | None = None
         self._is_new = False  # whether this process has founded the island
         spawn(self._run())
@@ -111,6 +118,7 @@ class Coordinator:
 
     async def leave(self) -> None:
         """Send clients to the deputy, because this process is about to be restarted."""
+        await self._survey_events.announce_restart()
         self._relay.leave()
 
     async def greet(self) -> str:
@@ -128,6 +136,9 @@ class Coordinator:
         await self._ready.wait()
         if not self._router.members:
             self._is_new = True
+            size = counted(self._membership.target.citizens, "replica")
+            text = f"The island was launched for {size}, with paxos_ray {__version__}."
+            self._router.events.record("launched", "info", text, id="launched")
             self._membership.joining.found()
 
     async def want(self, citizens: int, leaving: tuple[str, ...], version: int) -> TargetSize:
@@ -166,15 +177,26 @@ class Coordinator:
         self._membership.renew(ids)
 
     async def progress(
-        self, news: int = -1, limit_s: float = 0.0, samples_since: float | None = None
+        self,
+        news: int = -1,
+        limit_s: float = 0.0,
+        samples_since: float | None = None,
+        events: Rows | None = None,
     ) -> Progress:
         """The progress of the island. If nothing has changed since the number `news`, waits for a
         change, at most `limit_s` seconds.
 
-        With `samples_since`, it has the samples after that wall time. They have no method of their
-        own, for the reason given at `survey`."""
+        With `samples_since`, it has the samples after that wall time. With `events`, these are
+        added to the story, and it has the whole story. Neither has a method of its own, for the
+        reason given at `survey`."""
         await self._ready.wait()
         progress = self._progress(await self._router.changed.wait(news, limit_s))
+        if events is not None:
+            await self._survey_events.ready.wait()
+            if events:
+                self._router.events.merge(from_rows(events))
+                await self._router.events.share()
+            progress = replace(progress, events=to_rows(self._router.events.story.events))
         if samples_since is None:
             return progress
         return replace(progress, samples=tuple(map(tuple, self._poller.samples(samples_since))))
@@ -236,6 +258,9 @@ class Coordinator:
             nodes=tuple(self._membership.nodes.all),
             divergences=tuple(self._audit.divergences),
             reads_per_s=self._autoscaler.reads_per_s,
+            events=to_rows(router.events.story.events[-EVENTS_IN_STATUS:]),
+            writes_held=router.queue.held,
+            lost_values=self._values.lost,
         )
         if any(report.stores):  # those of durable actors have names
             self._hosts.wake()
@@ -268,6 +293,7 @@ class Coordinator:
         spawn(self._autoscaler.run())
         spawn(self._hosts.run())
         spawn(self._poller.run())
+        spawn(self._survey_events.run())
         while True:
             await asyncio.sleep(SWEEP_INTERVAL_S)
             self._relay.sweep()

@@ -114,7 +114,7 @@ class Deputy:
 
     async def alive(self) -> int:
         """The process id, once this process relays calls."""
-        return await self._awake().alive()
+        return await self._awake(by_client=False).alive()
 
     async def leave(self) -> None:
         """Send clients to the coordinator, because this process is about to be restarted. Does
@@ -127,10 +127,13 @@ class Deputy:
         """Pass a call that came by a line to the router."""
         self._awake().router.submit(kind, payload, sink)
 
-    def _awake(self) -> Relay:
-        """The relay, which is started if the deputy is idle."""
+    def _awake(self, by_client: bool = True) -> Relay:
+        """The relay, which is started if the deputy is idle: `by_client`, or in advance."""
         if self._relay is None:
             self._relay = self._new_relay()
+            self._relay.router.events.is_deputy = True
+            if by_client:
+                self._relay.router.narrator.on_deputy_called()
             spawn(self._run(self._relay))
         return self._relay
 
@@ -141,7 +144,7 @@ class Deputy:
         for member in list(router.members.values()):
             if member.able and member.introduction is None and ports.get(member.id) in silent:
                 probe = asyncio.ensure_future(self._error_of(member.handle.probe.remote()))
-                router.failure_handler.suspect(member, probe)
+                router.failure_handler.suspect(member, probe, "its node cannot be reached")
 
     async def _run(self, relay: Relay) -> None:
         spawn(self._check_nodes(relay.router))

@@ -85,6 +85,7 @@ class Relay:
             )
             end_process()
             raise
+        spawn(self.router.events.run())
 
     def sweep(self) -> None:
         """Call `Router.sweep`, and log its errors."""
@@ -108,7 +109,7 @@ class Relay:
             if router.leader in self._silent and router.leader.able:
                 # Ray cannot reach it, but may take long to find out whether it is dead.
                 probe = asyncio.ensure_future(error_of(router.leader.handle.probe.remote()))
-                router.failure_handler.suspect(router.leader, probe)
+                router.failure_handler.suspect(router.leader, probe, "Ray cannot reach it")
             if router.leader.able:
                 await router.run_round(router.leader, "turn")
         self.ready.set()

@@ -10,6 +10,9 @@ from typing import Any
 from paxos_ray.machines.standard.actor_keys import SLOTS
 from paxos_ray.machines.standard.messages import MAX_WAITING_BYTES
 
+Alarm = tuple[str, str]
+"""The name of an alarm, which stays the same while it lasts, and its line."""
+
 
 @dataclass(frozen=True, slots=True)
 class HostStatus:
@@ -85,46 +88,51 @@ def fill_of(backlog: Mapping[str, Any]) -> float:
     return float(max(by_number, backlog["bytes"] / MAX_WAITING_BYTES))
 
 
-def alarms_of(island: str, name: str, summary: Mapping[str, Any], share: float) -> Iterator[str]:
-    """A line for each problem of the actors called `name`; if that is empty, of the messages to
+def alarms_of(island: str, name: str, summary: Mapping[str, Any], share: float) -> Iterator[Alarm]:
+    """An alarm for each problem of the actors called `name`; if that is empty, of the messages to
     objects. Messages cause one from this `share` of their limit on."""
     whose = f"the actors {name!r}" if name else "objects"
     if name:
         yield from _host_alarms(whose, summary, status_of(name, summary))
     if dead := summary["dead"]:
         command = shlex.join(["messages", "dead", island, *(["--actors", name] if name else [])])
-        yield (
+        line = (
             f"{dead:,} {'message' if dead == 1 else 'messages'} to {whose} "
             f"{'is' if dead == 1 else 'are'} dead: see why with `paxos-ray {command}`, then revive "
             "or drop each"
         )
+        yield f"dead messages to {whose}", line
     if fill_of(summary) >= share:
         remedy = "add hosts, or raise max_waiting" if name else "correct the methods that fail"
-        yield (
+        line = (
             f"{whose} have {summary['waiting'] + dead:,} messages with {summary['bytes']:,} bytes. "
             f"At {summary['max_waiting']:,} or {MAX_WAITING_BYTES >> 20} MiB, sending raises "
             f"TooManyMessages: send fewer, drop dead ones, {remedy}"
         )
+        yield f"the number of messages to {whose}", line
 
 
-def _host_alarms(whose: str, summary: Mapping[str, Any], status: ActorsStatus) -> Iterator[str]:
+def _host_alarms(whose: str, summary: Mapping[str, Any], status: ActorsStatus) -> Iterator[Alarm]:
     if status.error is not None:
         kept = "" if summary["error"][0] == status.version else " The earlier code goes on."
-        yield (
+        line = (
             f"a host of {whose} cannot start: {status.error}.{kept} Correct the class or its "
             "ray_options, and deploy it again"
         )
+        yield f"a host of {whose} that cannot start", line
     if status.slots_without_host:
-        yield (
+        line = (
             f"{status.slots_without_host} of the {SLOTS} slots of {whose} have no host, so their "
             "calls and messages wait. If this lasts, check that the cluster has free resources for "
             "the hosts' ray_options"
         )
-    for error in status.failed_migrations:
-        yield (
+        yield f"{whose} without a host", line
+    for digest, error in summary["failed migrations"].items():
+        line = (
             f"a migration of {whose} has failed: {error}. The actors concerned keep their states, "
             "but cannot be called: deploy a corrected function of the same name"
         )
+        yield f"the migration {digest[:8]} of {whose}", line
 
 
 _AS_THEY_ARE = ("version", "actors", "settled", "waiting", "dead", "max_waiting", "timers")

@@ -24,6 +24,7 @@ from paxos_ray.handles.objects import list_objects
 from paxos_ray.island.control import RETRY_DELAY_S, Control
 from paxos_ray.island.large_values import retained, save_values, warn_of_missing
 from paxos_ray.island.state_copy import ANSWER_TIMEOUT_S, copy_state, fetch_state
+from paxos_ray.island.story import tell_coordinator
 from paxos_ray.machines.level import Feature
 from paxos_ray.retry import Deadline
 from paxos_ray.storage.backup import KIND, Backup, save
@@ -32,6 +33,7 @@ from paxos_ray.storage.paths import PathName
 from paxos_ray.wire.errors import TimedOut, UpgradeNeeded
 from paxos_ray.wire.large_values import REFERENCES_MAP, Content, by_content, split_key
 from paxos_ray.wire.reports import Holdings
+from paxos_ray.wire.story import counted, event_now
 from paxos_ray.wire.urls import redact_url
 
 _MAX_COPY_ATTEMPTS = 5  # to copy the state of an earlier release while no large map changes
@@ -54,6 +56,9 @@ def write_backup(
                 if deadline.expired:
                     reason = error if isinstance(error, TimedOut) else type(error).__name__
                     raise TimedOut(f"island {name!r} does not send its state ({reason})") from None
+    text = f"A backup of {backup.size:,} bytes was written to {redact_url(url)}."
+    text += f" It lacks {counted(len(lost), 'lost large value')}." if lost else ""
+    tell_coordinator(Control(client), event_now("backup", "warning" if lost else "info", text))
     if lost:
         text = f"the backup {redact_url(url)} lacks large values that island {name!r} has lost"
         warn_of_missing(text, lost, stacklevel=3)

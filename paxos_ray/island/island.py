@@ -16,6 +16,7 @@ from paxos_ray.client.live_iterator import seconds_of
 from paxos_ray.core.government import Government
 from paxos_ray.durable.island_actors import IslandActors
 from paxos_ray.island.control import ATTEMPT_TIMEOUT_S, RETRY_DELAY_S, Control, with_grace
+from paxos_ray.island.story import read_story, tell_coordinator
 from paxos_ray.machines.values.checks import Duration, flag, integer, native, text
 from paxos_ray.released_names import keep_names
 from paxos_ray.retry import Deadline
@@ -32,6 +33,7 @@ from paxos_ray.wire.errors import (
 from paxos_ray.wire.reports import IslandReport, Progress
 from paxos_ray.wire.settings import Autoscale
 from paxos_ray.wire.signing import Credentials, credentials_of
+from paxos_ray.wire.story import IslandEvent, event_now
 
 if TYPE_CHECKING:
     from paxos_ray.island.recovery_plan import Prospect
@@ -110,6 +112,15 @@ class Island(IslandActors):
             "survey", deadline, digests, limit_s, attempt_s=attempt_s
         )
         return status_from_report(self.name, report)
+
+    def events(self, *, timeout_s: Duration = 30.0) -> tuple[IslandEvent, ...]:
+        """What has happened to the island, the oldest first: failures, elections, pauses,
+        replacements, scaling, backups and alarms. This needs no majority.
+
+        At most 500 events are kept; those that repeat most are dropped first. Raises `TimedOut`,
+        `IslandShutDown`, `InvalidArgument`, and `UpgradeNeeded` while the coordinator runs release
+        0.6.0 or an earlier one."""
+        return read_story(self._control, Deadline(seconds_of(timeout_s)))
 
     def settled(self, timeout_s: Duration = 30.0) -> IslandStatus:
         """Wait until the island has its target size and all citizens have applied the same entries.
@@ -228,6 +239,8 @@ class Island(IslandActors):
         task = f"island {self.name!r}: {len(old_ids)} citizens renewed"
         renewed = self._control.await_target(task, current.target, timeout_s, progress, poll)
         self._control.restart(Deadline(deadline.left_s(at_least=ATTEMPT_TIMEOUT_S)))
+        text = "The renewal is complete: all replicas, the coordinator and its deputy are new."
+        tell_coordinator(self._control, event_now("renewal", "info", text))
         return renewed
 
     def recover(
@@ -297,6 +310,8 @@ class Island(IslandActors):
             )
         if progress is not None and progress.settings.storage is not None:
             with contextlib.suppress(IslandShutDown, NotAdmitted, TimedOut):
+                event = event_now("shutdown", "info", "The island is being shut down on request.")
+                tell_coordinator(self._control, event)
                 client.release(_RELEASE_TIMEOUT_S)
                 save_all(client.link, progress, deadline)
         if not isinstance(client.closed_by, IslandReplaced):

@@ -34,6 +34,7 @@ from paxos_ray.island.restart import (
     without_coordinator,
 )
 from paxos_ray.island.shutdown import kill_actors
+from paxos_ray.island.story import tell_citizens
 from paxos_ray.retry import Deadline
 from paxos_ray.storage.inventory import RestartPlan
 from paxos_ray.transport.ray_calls import names
@@ -57,6 +58,7 @@ from paxos_ray.wire.settings import (
     TargetSize,
 )
 from paxos_ray.wire.signing import Credentials, credentials_of
+from paxos_ray.wire.story import IslandEvent, event_now
 from paxos_ray.wire.urls import redact_url
 
 _SHUTDOWN_S = 5.0  # a shutdown kills the citizens within this time after the coordinator
@@ -180,6 +182,7 @@ class Launcher:
                 )
                 with killed_on_error(name, [first]):
                     values = restoring.finish(name, first, folder)
+                    tell_citizens([first], [_restored(source, moment)])
             with killed_on_error(name, [first]):
                 self._create_coordinator(republic, credentials)
             client = connect(name, credentials)
@@ -218,6 +221,15 @@ class Launcher:
                 kill_actors(self.name, client.coordinator, _CLEANUP_TIMEOUT_S)
             raise
         return Island(self.name, client)
+
+
+def _restored(source: str, moment: datetime | Position | None) -> IslandEvent:
+    """The first event of a restored island."""
+    as_of = "" if moment is None else f", as of {moment}"
+    text = (
+        f"The island was restored from {redact_url(source)}{as_of}. Any later writes are not in it."
+    )
+    return event_now("restored", "warning", text)
 
 
 def _check_founder(progress: Progress) -> None:

@@ -44,6 +44,7 @@ from paxos_ray.island.restart import (
     started,
 )
 from paxos_ray.island.state_copy import ANSWER_TIMEOUT_S, copy_state
+from paxos_ray.island.story import tell_citizens
 from paxos_ray.machines.values.checks import Duration, native
 from paxos_ray.released_names import keep_names
 from paxos_ray.retry import Deadline
@@ -63,6 +64,7 @@ from paxos_ray.wire.errors import (
 from paxos_ray.wire.reports import Holdings, Identity, InitialState
 from paxos_ray.wire.settings import COORDINATOR, DEPUTY, RECOVERY, Settings, TargetSize, namespace
 from paxos_ray.wire.signing import Credentials, credentials_of, root_of
+from paxos_ray.wire.story import DAMAGE, NOTHING_LOST, IslandEvent, counted, event_now
 
 START_TIMEOUT_S = 120.0
 """The minimum time that `prospect` waits for the processes of a stored island to start."""
@@ -232,11 +234,24 @@ def _relaunch(
     )
     with killed_on_error(name, [first]):
         pass_values(name, first, [members[id] for id in retired])
+        story = tell_citizens([members[id] for id in retired], ())
+        tell_citizens([first], [*story, _recovered(plan, story)])
     _start_coordinator(name, credentials, republic, retired)
     for id in silent:
         with contextlib.suppress(Exception):
             ray.kill(members[id].handle)
     return plan
+
+
+def _recovered(plan: Prospect, story: list[IslandEvent]) -> IslandEvent:
+    """The event of a recovery. `story` has the events before it."""
+    text = f"The island was recovered from {counted(len(plan.survivors), 'surviving replica')}."
+    if plan.losses:
+        text += f" Acknowledged writes may be lost: {'; '.join(plan.losses)}."
+        return event_now("data_loss", "error", text)
+    if len(plan.government.parliament) >= 3 and not any(event.kind in DAMAGE for event in story):
+        text += " " + NOTHING_LOST
+    return event_now("recovered", "warning", text)
 
 
 # -- which citizens are left ------------------------------------------------------------------

@@ -25,6 +25,7 @@ from paxos_ray.coordinator.membership.stored_files import (
 )
 from paxos_ray.coordinator.relaying.members import Member
 from paxos_ray.island.checks import check_storage_directories
+from paxos_ray.island.story import tell_citizens
 from paxos_ray.machines.classes.deployed_class import PYTHON
 from paxos_ray.retry import Deadline
 from paxos_ray.storage.archive_writer import folder_to_continue
@@ -43,6 +44,7 @@ from paxos_ray.wire.errors import (
 )
 from paxos_ray.wire.settings import CITIZEN, Settings, TargetSize
 from paxos_ray.wire.signing import Credentials
+from paxos_ray.wire.story import DAMAGE, NOTHING_LOST, counted, event_now
 
 log = logging.getLogger("paxos_ray")
 
@@ -169,9 +171,24 @@ def started(
         for file in remaining.unusable:
             if not file.unfinished:
                 log.warning("island %s starts without %s: %s", name, file.path, file.problem)
+        if not recovering:
+            running = [m for m, file in zip(members, files, strict=True) if not file.problem]
+            _record_restart(running, remaining)
         yield
     if not keep_running:
         _kill(name, members)
+
+
+def _record_restart(members: Sequence[Member], plan: RestartPlan) -> None:
+    """Add the restart to the story of these citizens, which have started from their files."""
+    text = f"The island was started again from the files of {counted(len(members), 'replica')}."
+    options = latest_options(plan)
+    if options is None or not options[0].storage_sync:
+        text += " They were not synced, so a power failure may have lost the last writes."
+    elif len(plan.government.parliament) >= 3:
+        if not any(event.kind in DAMAGE for event in tell_citizens(members, ())):
+            text += " " + NOTHING_LOST
+    tell_citizens(members, [event_now("resumed", "info", text)])
 
 
 def _await_start(

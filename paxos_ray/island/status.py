@@ -2,21 +2,20 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable
 from dataclasses import dataclass
 from pathlib import Path
 
+from paxos_ray.coordinator.health import Health, alarms_in, health_of
 from paxos_ray.core.government import Government
 from paxos_ray.core.position import Position
-from paxos_ray.durable.status import ActorsStatus, alarms_of, status_of
+from paxos_ray.durable.status import ActorsStatus, status_of
 from paxos_ray.machines.operations import REGISTRY
 from paxos_ray.released_names import keep_names
 from paxos_ray.wire.reports import CitizenReport, Divergence, IslandReport, confirmed_progress
 from paxos_ray.wire.settings import Autoscale, Limits
+from paxos_ray.wire.story import IslandEvent, from_rows
 from paxos_ray.wire.urls import redacted_repr
-
-MAX_ARCHIVE_LAG_S = 10.0
-"""An archive that is further behind causes an alarm."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -147,6 +146,11 @@ class ArchiveStatus:
 class IslandStatus:
     """The status of an island.
 
+    - `health`: `down` if writes wait: the leader or half of the voters do not answer, a method does
+      not return, or the disks are full. `degraded` if a citizen does not answer, citizens or hosts
+      are fewer than wanted, a large value is lost, or there is an alarm. Otherwise `healthy`.
+    - `health_reason`: the most important reason, in a sentence.
+    - `events`: the last few of `Island.events`.
     - `republic`: the cluster id. A recovery gives the island a new one.
     - `population`: the target number of citizens.
     - `shaped`: whether the island has reached its target, and all its voters have just answered.
@@ -189,6 +193,9 @@ class IslandStatus:
     actors: tuple[ActorsStatus, ...] = ()
     waiting_messages: int = 0
     dead_messages: int = 0
+    health: Health = "healthy"
+    health_reason: str = ""
+    events: tuple[IslandEvent, ...] = ()
 
     @property
     def leader(self) -> CitizenStatus | None:
@@ -237,6 +244,7 @@ def status_from_report(name: str, report: IslandReport) -> IslandStatus:
     archive = _archive(progress.settings.archive, citizens)
     stores = report.stores
     backlog = stores.get(REGISTRY, {})
+    health, health_reason = health_of(name, report)
     return IslandStatus(
         name=name,
         republic=progress.republic,
@@ -248,13 +256,7 @@ def status_from_report(name: str, report: IslandReport) -> IslandStatus:
         citizens=citizens,
         underway=progress.underway,
         limits=limits,
-        alarms=(
-            *_stuck_alarms(citizens),
-            *_divergence_alarms(report.divergences),
-            *_memory_alarms(citizens, coordinator, limits),
-            *_archive_alarms(archive),
-            *(line for store in stores.items() for line in alarms_of(name, *store, limits.alarm)),
-        ),
+        alarms=tuple(alarms_in(name, report).values()),
         nodes=_nodes(report, citizens),
         divergences=report.divergences,
         autoscale=progress.target.autoscale,
@@ -264,6 +266,9 @@ def status_from_report(name: str, report: IslandReport) -> IslandStatus:
         actors=tuple(status_of(group, stores[group]) for group in stores if group != REGISTRY),
         waiting_messages=backlog.get("waiting", 0),
         dead_messages=backlog.get("dead", 0),
+        health=health,
+        health_reason=health_reason,
+        events=from_rows(report.events),
     )
 
 
@@ -275,56 +280,6 @@ def _archive(url: str | None, citizens: Iterable[CitizenStatus]) -> ArchiveStatu
             fields = citizen.archived, citizen.archive_lag_s, citizen.archive_problem
             return ArchiveStatus(url, *fields)
     return ArchiveStatus(url)
-
-
-def _stuck_alarms(citizens: Iterable[CitizenStatus]) -> Iterator[str]:
-    """A line for each citizen on which a method does not return."""
-    for citizen in citizens:
-        if citizen.stuck_s is not None:
-            yield (
-                f"{citizen.stuck_method} of {citizen.stuck_object!r} has not returned for "
-                f"{citizen.stuck_s:,.0f} s on {citizen.id}, at log position {citizen.applied}: "
-                "calls wait for it. The citizen's log has its stack"
-            )
-
-
-def _divergence_alarms(divergences: Iterable[Divergence]) -> Iterator[str]:
-    """A line for each object whose replicas have disagreed."""
-    latest = {divergence.object: divergence.position for divergence in divergences}
-    if len(latest) > 1:
-        latest.pop("", None)  # sessions keep the answers of methods, so they differ with an object
-    for name, position in latest.items():
-        method = f"a method of {name!r}" if name else "the answer or timer of a method"
-        yield (
-            f"{method} is not deterministic: replicas disagreed at {position}, and acknowledged "
-            "data can be lost. Find it with paxos_ray.testing.twice, correct it, and upgrade the "
-            "object"
-        )
-
-
-def _archive_alarms(archive: ArchiveStatus | None) -> Iterator[str]:
-    """A line if the archive is late or cannot be written."""
-    if archive is None:
-        return
-    if archive.problem is not None:
-        yield f"the archive cannot be written: {archive.problem}"
-    if archive.lag_s is not None and archive.lag_s > MAX_ARCHIVE_LAG_S:
-        yield f"the archive is {archive.lag_s:,.0f} s behind: it lacks the latest writes"
-
-
-def _memory_alarms(
-    citizens: Iterable[CitizenStatus], coordinator: CoordinatorStatus, limits: Limits
-) -> Iterator[str]:
-    """A line for each memory limit that is nearly reached."""
-    usage: list[tuple[str, int | None, int]] = [
-        ("the calls of clients at the coordinator", coordinator.weight, limits.coordinator_bytes)
-    ]
-    for citizen in citizens:
-        usage.append((f"the log of {citizen.id}", citizen.log_weight, limits.log_bytes))
-        usage.append((f"the queue of {citizen.id}", citizen.queue_weight, limits.queue_bytes))
-    for subject, weight, limit in usage:
-        if weight is not None and weight >= limits.alarm * limit:
-            yield f"{subject}: {weight:,} bytes; the limit is {limit:,}"
 
 
 def _nodes(report: IslandReport, citizens: tuple[CitizenStatus, ...]) -> tuple[NodeStatus, ...]:

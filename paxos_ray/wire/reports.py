@@ -16,6 +16,7 @@ from paxos_ray.machines.classes.recorded_failures import FailuresByEntry
 from paxos_ray.released_names import keep_names
 from paxos_ray.wire.fields import pickle_by_fields
 from paxos_ray.wire.settings import Settings, TargetSize
+from paxos_ray.wire.story import Rows
 
 RayAddress = tuple[str, int]
 """IP address and port at which Ray's own threads answer for a process, even if its interpreter is
@@ -106,6 +107,8 @@ class Introduction(NamedTuple):
     - `in_pieces`: whether it can send and receive snapshots in pieces.
     - `line`: where it accepts lines.
     - `hands_over`: whether it has the method `hand_over`.
+    - `release`: its version of paxos_ray; empty up to 0.6.0. Later ones keep a copy of the story.
+    - `has_damage`: see `Story.has_damage`.
     """
 
     identity: Identity
@@ -120,6 +123,8 @@ class Introduction(NamedTuple):
     in_pieces: bool = False
     line: LineAddress | None = None
     hands_over: bool = False
+    release: str = ""
+    has_damage: bool = False
 
 
 class DeputyReport(NamedTuple):
@@ -194,7 +199,8 @@ class Progress:
 
     `underway` says in words which citizens are being added or removed, and what that waits for.
     `news` numbers the changes: pass it to wait for the next one. `line` is where the coordinator
-    accepts lines. `samples` has the fields of each `Sample`, if they were asked for.
+    accepts lines. `samples` has the fields of each `Sample`, and `events` the story, if they were
+    asked for.
     """
 
     republic: str
@@ -207,6 +213,7 @@ class Progress:
     news: int
     line: LineAddress | None = None
     samples: tuple[tuple[Any, ...], ...] = ()
+    events: Rows = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -224,6 +231,9 @@ class IslandReport:
     nodes: tuple[Node, ...]
     divergences: tuple[Divergence, ...] = ()
     reads_per_s: float | None = None  # reads answered by the citizens directly, if measured
+    events: Rows = ()  # the last ones
+    writes_held: str = ""  # why the coordinator holds writes back
+    lost_values: int = 0  # large values of which no citizen has a copy
 
     @property
     def stores(self) -> dict[str, dict[str, Any]]:

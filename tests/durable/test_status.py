@@ -32,7 +32,7 @@ SUMMARY = {
 
 def status_with(*stores: Any) -> IslandStatus:
     """The status if citizens report these stores, and each has applied more than the one before."""
-    blank: Any = dict.fromkeys(CitizenReport._fields)
+    blank: Any = {**dict.fromkeys(CitizenReport._fields), "log_weight": 0, "queue_weight": 0}
     reports = tuple(
         CitizenReport(**{**blank, "id": id, "applied": Position(1, n), "stores": each})
         for n, (id, each) in enumerate(zip("abc", stores, strict=False))

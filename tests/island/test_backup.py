@@ -49,6 +49,7 @@ def test_a_backup_has_what_was_acknowledged_before_it(name: str, tmp_path: Path)
     done.set()
     thread.join()
     assert made.island == name and Path(made.url).parent == tmp_path
+    assert any(e.kind == "backup" and made.url in e.text for e in island.events())
 
     with pytest.raises(NameTaken):
         restore(name, made.url)
@@ -58,6 +59,7 @@ def test_a_backup_has_what_was_acknowledged_before_it(name: str, tmp_path: Path)
     assert again.map("prices").get("tea") == "dreißig"
     assert again.get("stock", Inventory).add("rope", 1) == 4
     assert len(again.settled().citizens) == 3
+    assert again.events()[0].kind == "restored"
 
     again.shutdown()
     with pytest.raises(StorageError, match="is stored there already"):

@@ -112,6 +112,8 @@ def test_an_island_is_recovered_from_a_single_survivor(name: str, tmp_path: Path
     assert after.government is not None and after.government.number > 1_000_000
     assert precedes(before.republic, after.republic)
     await_names(name, survivor)
+    kinds = [event.kind for event in island.events()]
+    assert kinds[0] == "launched" and kinds.index("quorum_lost") < kinds.index("data_loss")
 
     kill(after.leader_pid)  # it is an island like any other
     assert counter.increment.remote(1).result(SOON_S) == 60

@@ -110,6 +110,8 @@ def test_an_island_is_upgraded_while_it_is_used(
     renewed = old.ask("list(island.renew(timeout_s=LIMIT_S, progress=False).citizens)")
     assert len(renewed) == 3 and not set(renewed) & set(citizens)
     assert is_too_early(new), "its coordinator is of the old release"
+    with pytest.raises(Failed, match="keeps no events"):
+        new.ask("island.events()")
     old.ask("str(since := island.status().citizens[0].applied)")
 
     new.ask("os.kill(island.status().coordinator.pid, 9)")
@@ -135,6 +137,7 @@ def test_an_island_is_upgraded_while_it_is_used(
     new.ask("str(Echo := type('Echo', (), {'echo': lambda self, text: text}))")
     assert new.ask("island.actors('echoes', Echo, hosts=1)['a'].echo('hello')") == "hello"
     assert old.ask("len(island.status().citizens)") == 3
+    assert "coordinator" in new.ask("[event.kind for event in island.events()]")
 
     counted = [value for client in programs for value in client.ask("counting.stop()")]
     assert sorted(counted) == list(range(1, new.ask("sold.value()") + 1)), "each once, none lost"

@@ -242,7 +242,7 @@ def status(
     ] = False,
     as_json: Json = False,
 ) -> None:
-    """Show an island's government and citizens, or list all islands."""
+    """Show an island's health, citizens and last events, or list all islands."""
     if name is None:
         with cluster.running(address) as ray_cluster:
             names = paxos_ray.islands()

@@ -6,11 +6,14 @@ from collections.abc import Iterable, Iterator
 from typing import TYPE_CHECKING, Any
 
 from paxos_ray import redact_url
+from paxos_ray.cli.output.events import STYLES, show_event
 from paxos_ray.cli.output.render import (
     beginning,
     cell,
     fields_json,
     government_json,
+    on_one_line,
+    print_line,
     print_table,
     table,
 )
@@ -29,7 +32,7 @@ def status_json(status: IslandStatus) -> dict[str, Any]:
     government, archive = status.government, status.archive
     return {
         "island": status.name,
-        **fields_json(status, "republic", "population"),
+        **fields_json(status, "health", "health_reason", "republic", "population"),
         "autoscale": status.autoscale and fields_json(status.autoscale),
         **fields_json(status, "reads_per_s", "shaped", "underway", "alarms", "storage"),
         "archive": archive and {**fields_json(archive), "url": redact_url(archive.url)},
@@ -48,6 +51,7 @@ def status_json(status: IslandStatus) -> dict[str, Any]:
         "citizens": [fields_json(citizen) for citizen in status.citizens],
         "actors": [actors_json(group) for group in status.actors],
         **fields_json(status, "waiting_messages", "dead_messages"),
+        "events": [fields_json(event) for event in status.events],
     }
 
 
@@ -77,10 +81,14 @@ def _hosts(group: ActorsStatus) -> str:
 
 
 def show_status(status: IslandStatus) -> None:
-    """Print a table with a row for each citizen, and notes below it."""
+    """Print the health, a table with a row for each citizen, notes, and the last events."""
+    health = f"{status.health}: {on_one_line(status.health_reason)}"
+    print_line(health, f"bold {STYLES[status.health]}")
     position = "none yet" if status.government is None else status.government.position
     title = f"{status.name}: {status.population} citizens (target), government {position}"
     print_table(title, _citizens(status), notes(status))
+    for event in status.events:
+        show_event(event)
 
 
 def _citizens(status: IslandStatus) -> Table:

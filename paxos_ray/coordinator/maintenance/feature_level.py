@@ -33,9 +33,13 @@ async def raise_feature_level(router: Router) -> None:
             seen = await router.changed.wait(seen, _POLL_INTERVAL_S)
             continue
         body = encode_raise(common, sorted(government.citizens))
+        before = router.level
         await _call_leader(router, messages.WRITE, body)
         if router.level < common:  # a citizen has joined meanwhile
             await asyncio.sleep(_RETRY_DELAY_S)
+        elif before > FIRST:  # else the island is new, or its level could not be read
+            text = f"All replicas run a newer release, so feature level {common} is now in use."
+            router.events.record("upgraded", "info", text, id=f"upgraded {common}")
 
 
 def _common_level(router: Router, government: Government) -> int:

@@ -18,6 +18,7 @@ import ray
 from ray.exceptions import ActorDiedError, RayError, RuntimeEnvSetupError
 
 from paxos_ray.client.interfaces import ProcessEnded
+from paxos_ray.coordinator.maintenance.host_events import HostEvents
 from paxos_ray.coordinator.membership import placement
 from paxos_ray.coordinator.relaying.router import Router
 from paxos_ray.hosting.host_actor import HostActor, HostIntroduction
@@ -52,6 +53,9 @@ INTRODUCTION_TIMEOUT_S = 5.0
 NO_ROOM_S = 15.0
 """If Ray has not started a new host by then, an outdated one is stopped to make room."""
 
+_SILENT = "its process does not answer"
+_BEFORE_RECOVERY = "it ran before the recovery"
+
 _RESOURCES = {"num_cpus", "num_gpus", "memory", "resources", "accelerator_type", "label_selector"}
 
 
@@ -60,6 +64,7 @@ class HostSupervisor:
 
     def __init__(self, router: Router, nodes: placement.Nodes) -> None:
         self._router, self._nodes = router, nodes
+        self._events = HostEvents(router, nodes)
         self._changed = asyncio.Event()
         self._tasks: dict[str, asyncio.Task[None]] = {}  # by the id of their host
         self._homes: dict[str, tuple[str, str]] = {}  # the group and the node of each host
@@ -80,6 +85,7 @@ class HostSupervisor:
                 await asyncio.sleep(POLL_INTERVAL_S)
                 continue
             self._follow(groups)
+            self._events.on_summaries(groups)
             is_settled = all(group["settled"] for group in groups.values())
             interval_s = POLL_INTERVAL_S if is_settled else UNSETTLED_POLL_INTERVAL_S
             with contextlib.suppress(TimeoutError):
@@ -119,6 +125,8 @@ class HostSupervisor:
                 actor = await self._create(name, id)
             if actor is not None:
                 error = await self._watch(name, id, actor, backoff, has_joined)
+            elif has_joined:
+                self._events.on_lost(name, id, "Ray no longer has its process")
             await self._ask((name, "actors.remove", (id, error)))
             self._changed.set()
         except Exception as failure:  # noqa: BLE001 - the next poll tries again
@@ -136,6 +144,7 @@ class HostSupervisor:
             limit_s = INTRODUCTION_TIMEOUT_S if has_joined else NO_ROOM_S
             while not (await asyncio.wait([introducing], timeout=limit_s))[0]:
                 if has_joined:  # it has frozen while there was no coordinator
+                    self._events.on_lost(name, id, _SILENT)
                     return None
                 await self._ask((name, "actors.make_room", (id,)))
             introduction: HostIntroduction = introducing.result()
@@ -145,12 +154,13 @@ class HostSupervisor:
             backoff.reset()
             self._changed.set()
             # After a recovery, a host may know commits that the island has lost.
-            while introduction.republic == self._router.republic and await _lives(
-                peer, introduction
-            ):
-                pass
-            log.warning("island %s: host %s of %r is lost", self._router.island, id, name)
+            how = "" if introduction.republic == self._router.republic else _BEFORE_RECOVERY
+            while not how:
+                how = await _check(peer, introduction)
+            self._events.on_lost(name, id, how, was_watched=how != _BEFORE_RECOVERY)
         except RayError as error:
+            if has_joined:
+                self._events.on_lost(name, id, "Ray cannot reach its process")
             backoff.next_s()
             if not isinstance(error, ActorDiedError) or isinstance(error, RuntimeEnvSetupError):
                 return (
@@ -203,15 +213,17 @@ class HostSupervisor:
         return await (await submit(operation))
 
 
-async def _lives(peer: HostPeer, introduction: HostIntroduction) -> bool:
-    """Ping a host. If that fails or is late, probe its process."""
+async def _check(peer: HostPeer, introduction: HostIntroduction) -> str:
+    """Ping a host. If that fails or is late, probe its process. Returns how its loss was noticed;
+    empty if it lives."""
     outcome: asyncio.Future[Exception | None] = asyncio.get_running_loop().create_future()
     peer.ask("ping", (PING_S,), lambda _, error: outcome.set_result(error))
     await asyncio.wait([outcome], timeout=2 * PING_S)
     if outcome.done() and (outcome.result() is None or isinstance(outcome.result(), ProcessEnded)):
-        return outcome.result() is None
+        return "" if outcome.result() is None else "its process ended"
     if introduction.ray_address is None:
         await asyncio.sleep(PING_S)
-        return True
+        return ""
     probe = partial(process_answers, introduction.ray_address, PROBE_TIMEOUT_S)
-    return await probe() or await probe()  # this process may have been the slow one
+    lives = await probe() or await probe()  # this process may have been the slow one
+    return "" if lives else "its connection was closed" if outcome.done() else _SILENT

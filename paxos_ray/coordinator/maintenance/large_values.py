@@ -70,6 +70,11 @@ class LargeValueRepair:
             return True
         return not others and self._complete_in == self._router.known
 
+    @property
+    def lost(self) -> int:
+        """The number of values that are known to be lost."""
+        return len(self._reported)
+
     def describe(self) -> list[str]:
         """Lines for the status of the island."""
         lines = [f"{id} gets {count:,} large values" for id, count in self.copying.items()]
@@ -148,7 +153,7 @@ class LargeValueRepair:
     def _report_lost(self) -> None:
         new = {value: keys for value, keys in self._lost.items() if value not in self._reported}
         if new and time.monotonic() >= self._report_at:
-            log.error("island %s: %s", self._router.island, _format_lost(new, _MAX_NAMED))
+            self._router.events.record("values_lost", "error", _format_lost(new, _MAX_NAMED) + ".")
             new = {}
         self._reported = {value: keys for value, keys in self._lost.items() if value not in new}
 

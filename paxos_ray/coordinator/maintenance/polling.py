@@ -41,6 +41,10 @@ class Poller:
         self._is_wanted = True
         return self._history.since(since)
 
+    def hurry(self) -> None:
+        """Survey the citizens within a second."""
+        self._is_wanted = True
+
     async def run(self) -> None:
         """Run for ever. The seconds are measured even while a survey waits for a citizen."""
         poll = spawn(self._poll([]))

@@ -28,6 +28,7 @@ from paxos_ray.retry import Deadline
 from paxos_ray.wire import messages
 from paxos_ray.wire.codec import unseal
 from paxos_ray.wire.reports import Digests, Divergence
+from paxos_ray.wire.story import sentence
 
 log = logging.getLogger("paxos_ray")
 
@@ -104,7 +105,8 @@ class StateAudit:
         parts = {id: digests.parts for id, digests in by_citizen.items()}
         divergences = compare(position, parts, leader)
         for divergence in divergences:
-            log.error("island %s: %s", router.island, divergence)
+            text = sentence(str(divergence)) + " Acknowledged data may be lost."
+            router.events.record("divergence", "error", text, subject=divergence.object)
             self.divergences[:] = [*self.divergences, divergence][-_MAX_DIVERGENCES:]
         await self._repair([member for member in members if member.id in by_citizen], divergences)
         return max((digests.took_s for digests in by_citizen.values()), default=0.0)

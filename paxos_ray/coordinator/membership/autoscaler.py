@@ -67,9 +67,7 @@ class Autoscaler:
             return
         citizens = self._decisions.decide(now, rate, target.citizens, len(government.parliament))
         if citizens is not None:
-            details = (self._router.island, target.citizens, citizens, rate)
-            log.info("island %s: from %d to %d citizens, for %.0f reads a second", *details)
-            await membership.want(target.next(citizens, rules))
+            await membership.want(target.next(citizens, rules), f"for {rate:,.0f} reads a second")
 
 
 class RateMeter:

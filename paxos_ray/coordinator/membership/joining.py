@@ -4,7 +4,7 @@ installed the state."""
 from __future__ import annotations
 
 import asyncio
-import logging
+import time
 import uuid
 from collections.abc import Callable, Coroutine
 from typing import Any
@@ -22,8 +22,7 @@ from paxos_ray.wire import messages
 from paxos_ray.wire.errors import NotAdmitted, error_line
 from paxos_ray.wire.reports import Identity, InstallProgress, Introduction
 from paxos_ray.wire.settings import TargetSize
-
-log = logging.getLogger("paxos_ray")
+from paxos_ray.wire.story import sentence
 
 FOUNDER = "founder"
 """The id of an island's first citizen."""
@@ -94,8 +93,10 @@ class Joining:
         self._track(member.id, _INSTALLING, self._await_state(member))
 
     def note_error(self, message: str) -> None:
-        """Note an error. No citizen is launched for a moment after it."""
-        log.warning("island %s: %s", self._router.island, message)
+        """Note an error, which begins with a citizen's id. None is launched for a moment."""
+        # It is repeated with each attempt, so the story keeps one for each minute.
+        id, text = f"join_failed {time.time() // 60:.0f}", sentence(f"The replica {message}")
+        self._router.events.record("join_failed", "warning", text, id=id)
         self.errors[:] = [*self.errors, message][-3:]
         self.paused_until = asyncio.get_running_loop().time() + _PAUSE_AFTER_ERROR_S
 

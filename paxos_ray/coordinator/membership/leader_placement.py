@@ -35,6 +35,7 @@ async def keep_leader_near(router: Router, membership: Membership) -> None:
         present = successor, router.known
         is_stable = present == before
         if leader is not None and successor is not None and is_stable and rate_limit.take(1):
+            router.narrator.handover = successor.id, "to be on the coordinator's node"
             await router.citizens.attempt(leader, leader.citizen.hand_over.remote(successor.id))
             router.schedule(leader, 0.0)
         before = present

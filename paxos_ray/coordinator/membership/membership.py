@@ -29,6 +29,7 @@ from paxos_ray.wire import messages
 from paxos_ray.wire.codec import seal
 from paxos_ray.wire.reports import Introduction
 from paxos_ray.wire.settings import TargetSize
+from paxos_ray.wire.story import counted
 
 log = logging.getLogger("paxos_ray")
 
@@ -64,13 +65,28 @@ class Membership:
 
     # -- the target ---------------------------------------------------------------------------
 
-    async def want(self, target: TargetSize) -> None:
+    async def want(self, target: TargetSize, why: str = "on request") -> None:
         """Set the target size. All citizens that can be reached store it, in case this process is
-        lost."""
+        lost. `why` is for the story."""
+        if target > self.target:
+            self._record_target(target, why)
         self.target = max(self.target, target)
         members = [m for m in self._router.members.values() if m.able and m.introduction]
         await asyncio.gather(*(self.introduce(member) for member in members))
         self._router.changed.notify()
+
+    def _record_target(self, target: TargetSize, why: str) -> None:
+        before, rules, router = self.target, target.autoscale, self._router
+        if rules != before.autoscale:
+            text = "Automatic scaling is off."
+            if rules is not None:
+                text = f"Automatic scaling is on, for {rules.minimum} to {rules.maximum} replicas."
+            router.events.record("scaling", "info", text)
+        if target.citizens != before.citizens:
+            size = counted(target.citizens, "replica")
+            text = f"The island is being scaled from {before.citizens} to {size}, {why}."
+            router.events.record("scaling", "info", text)
+            router.narrator.on_target()
 
     async def introduce(self, member: Member) -> Introduction | None:
         """Tell a citizen the target size, and return its introduction; None if it does not
@@ -90,6 +106,12 @@ class Membership:
         government = self._router.government
         if government is not None:  # forget those that have left
             ids = [id for id in ids if id in government.citizens]
+        if new := {*ids} - self._to_renew.keys():
+            text = (
+                f"A renewal replaces {counted(len(new), 'replica')}, one at a time, by processes "
+                "of the paxos_ray that is installed now."
+            )
+            self._router.events.record("renewal", "info", text)
         self._to_renew = dict.fromkeys(ids)
         self._router.changed.notify()
 
@@ -180,6 +202,7 @@ class Membership:
             leaving = next((id for id in self.target.leaving if id in alive), None)
             leaving = leaving or placement.surplus(self._homes(alive))
             alive.remove(leaving)
+            router.narrator.leaving[leaving] = "which has more than it needs"
             self._leave(leaving, "is being removed")
         if self.shaped:
             self._end_predecessors()
@@ -206,7 +229,10 @@ class Membership:
         for file in files:
             is_listed = government is None or government.lists(file.id, file.cookie)
             if is_listed and not file.problem and file.id not in living:
-                log.warning("island %s: %s starts again from its file", router.island, file.id)
+                id, text = file.id, f"The replica {file.id} is started again from its file."
+                router.events.record(
+                    "restarted", "warning", text, citizen=id, node_id=file.node, subject=id
+                )
                 arguments = router.island, file, router.settings, self.target, router.credentials
                 router.on_restarted(await asyncio.to_thread(start_again, *arguments))
 
@@ -278,6 +304,8 @@ class Membership:
             ):
                 moving, self._moving = self._moving, None
                 alive.remove(moving)
+                why = "for the renewal" if moving in self._to_renew else "for one on a better node"
+                self._router.narrator.leaving[moving] = why
                 self._leave(moving, "is being removed, since another has joined in its place")
         elif not self._is_complete():
             return

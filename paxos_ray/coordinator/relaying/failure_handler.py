@@ -10,6 +10,7 @@ from ray.exceptions import ActorDiedError
 
 from paxos_ray.coordinator.relaying.failure_detector import error_of
 from paxos_ray.coordinator.relaying.members import Member
+from paxos_ray.coordinator.relaying.narrator import Narrator
 from paxos_ray.coordinator.relaying.scheduling import ChangeCounter, TurnScheduler
 from paxos_ray.core.government import Government
 from paxos_ray.lines.errors import LineLost
@@ -38,6 +39,7 @@ class FailureHandler:
         government: Callable[[], Government | None],
         scheduler: TurnScheduler,
         changed: ChangeCounter,
+        narrator: Narrator,
         on_leader_lost: Callable[[], None],
         report_unreachable: Callable[[Member, tuple[str, ...]], Awaitable[None]],
     ) -> None:
@@ -47,6 +49,7 @@ class FailureHandler:
         self._government = government
         self._scheduler = scheduler
         self._changed = changed
+        self._narrator = narrator
         self._on_leader_lost = on_leader_lost
         self._report_unreachable = report_unreachable
 
@@ -76,15 +79,22 @@ class FailureHandler:
             for other in self._members.values():
                 delay_s = 0.0 if other.id in government.majority else NOTIFY_OTHERS_DELAY_S
                 spawn(self._notify(other, (member.id,), delay_s))
+        if not member.stopped:
+            self._narrator.on_death(member.id, "Ray reported the end of its process")
         self._changed.notify()
 
-    def suspect(self, member: Member, probe: Awaitable[Exception | None]) -> None:
-        """Give up all calls to this citizen, which has not answered `probe`.
+    def suspect(
+        self,
+        member: Member,
+        probe: Awaitable[Exception | None],
+        how: str = "it ignored a probe that others answered",
+    ) -> None:
+        """Give up all calls to this citizen, which has not answered `probe`. `how` says in the
+        story how that was noticed.
 
         If it is the leader, the other members of the majority are told, since they can run for
         election. No others are told, because the citizen may come back."""
-        log.warning("island %s: %s does not answer", self._island, member.id)
-        self.on_timeout(member, probe)
+        self.on_timeout(member, probe, how)
         self._stop_turns(member)
         member.give_up()
         if self._leads(member):
@@ -104,11 +114,18 @@ class FailureHandler:
             if other not in (None, member) and other.able and other.in_pieces:
                 spawn(error_of(other.citizen.excuse.remote(past_ms)))
 
-    def on_timeout(self, member: Member, late_answer: Awaitable[Exception | None]) -> None:
+    def on_timeout(
+        self,
+        member: Member,
+        late_answer: Awaitable[Exception | None],
+        how: str = "a call to it timed out",
+    ) -> None:
         """Mark this citizen as hung: it has not answered a call in time. It gets no further calls
         until `late_answer` or another answer arrives."""
         member.hung_at = asyncio.get_running_loop().time()
         spawn(self._await_answer(member, late_answer))
+        if not member.stopped:
+            self._narrator.on_silent(member.id, how)
 
     def on_government(self, government: Government) -> None:
         """Tell the citizens of a new government which of them are dead, and the candidates if the
@@ -170,4 +187,6 @@ class FailureHandler:
             if len(pending) < MAX_PENDING_PROBES:
                 pending.add(asyncio.ensure_future(error_of(member.handle.probe.remote())))
         member.hung_at = None
+        if member.able:
+            self._narrator.on_answer(member.id)
         self._scheduler.schedule(member, 0.0)

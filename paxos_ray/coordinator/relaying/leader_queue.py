@@ -106,6 +106,8 @@ class LeaderQueue:
         self.write_s: deque[float] = deque(maxlen=MAX_DURATIONS)
         """How long the latest writes took, in seconds. Readers empty it."""
         self._expired_since: float | None = None  # see `take_waiting_since`
+        self.on_write_ended: Callable[[float, bool], None] | None = None
+        """Gets the time at which a write arrived, and whether it was answered or has expired."""
         self._left = False
 
     def add(self, kind: str, payload: Any, future: ResultSink) -> None:
@@ -143,6 +145,11 @@ class LeaderQueue:
     def clients_wait(self) -> bool:
         """Whether the leader has calls of clients."""
         return any(call.kind in _CLIENT_KINDS for call in self._open.values())
+
+    @property
+    def has_writes(self) -> bool:
+        """Whether a write has no result."""
+        return bool(self._writes) or any(c.kind == messages.WRITE for c in self._open.values())
 
     def take(self, leader: str, version: int = BASELINE_VERSION) -> bytes | None:
         """Take the waiting calls for this round of `leader`, sealed in `version` of messages. None
@@ -216,6 +223,8 @@ class LeaderQueue:
             self.answered[call.kind] += 1
             if call.kind == messages.WRITE:
                 self.write_s.append(self._loop.time() - call.asked_at)
+                if self.on_write_ended is not None:
+                    self.on_write_ended(call.asked_at, True)
         if call.future.done():
             return
         if isinstance(value, NotAdmitted):
@@ -237,6 +246,8 @@ class LeaderQueue:
                 call.future.set_exception(why or TimedOut("the leader has not answered"))
                 if call.kind == messages.WRITE:
                     self._expired_since = min(call.asked_at, self._expired_since or now)
+                    if self.on_write_ended is not None:
+                        self.on_write_ended(call.asked_at, False)
         self._writes = deque(call for call in self._writes if self._is_needed(call))
         self._others = deque(call for call in self._others if self._is_needed(call))
         self._open = {number: call for number, call in self._open.items() if self._is_needed(call)}

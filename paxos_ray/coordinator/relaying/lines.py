@@ -74,7 +74,8 @@ class _ToCitizen(LinePolicy):
         except OSError as error:
             log.debug("cannot open a line to citizen %s: %s", member.id, error)
             if was_open and isinstance(error, ConnectionRefusedError) and member.able:
-                self._failures.suspect(member, asyncio.ensure_future(_probe_later(member)))
+                probe = asyncio.ensure_future(_probe_later(member))
+                self._failures.suspect(member, probe, "its connection was closed")
             return None
         self._was_open = True
         return line

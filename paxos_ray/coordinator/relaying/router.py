@@ -20,11 +20,13 @@ from typing import Any
 
 from paxos_ray.coordinator.relaying.citizen_calls import CitizenCalls
 from paxos_ray.coordinator.relaying.discovery import Discovery, SoleRelayDetector
+from paxos_ray.coordinator.relaying.event_log import EventLog
 from paxos_ray.coordinator.relaying.failure_detector import HELD_GRACE_S, FailureDetector
 from paxos_ray.coordinator.relaying.failure_handler import FailureHandler
 from paxos_ray.coordinator.relaying.leader_queue import FULL_RETRY_DELAY_S, LeaderQueue, ResultSink
 from paxos_ray.coordinator.relaying.lines import keep_line
 from paxos_ray.coordinator.relaying.members import LOST, Member, stop
+from paxos_ray.coordinator.relaying.narrator import Narrator
 from paxos_ray.coordinator.relaying.quorum import GRACE_S, RESTART_GRACE_S, Quorum, lack_of_room
 from paxos_ray.coordinator.relaying.scheduling import ChangeCounter, TurnScheduler
 from paxos_ray.coordinator.relaying.state_transfer import StateTransfer
@@ -86,6 +88,8 @@ class Router:
         self.known = 0  # number of the latest government
         self.level = FIRST  # a lower bound of the island's feature level
         self.queue = LeaderQueue(settings.limits.coordinator_bytes)
+        self.events = EventLog(island, settings, self.members)
+        self.narrator = Narrator(self.events, settings, self.queue)
         self.scheduler = TurnScheduler(self._on_turn_due)
         self.schedule = self.scheduler.schedule
         self._outgoing_leader: Member | None = None  # it has yet to tell its successor
@@ -100,6 +104,7 @@ class Router:
             lambda: self.government,
             self.scheduler,
             self.changed,
+            self.narrator,
             self._on_leader_lost,
             self._report_unreachable,
         )
@@ -338,7 +343,8 @@ class Router:
         """Hold writes back while too few voters have disk space, see `lack_of_room`."""
         why = lack_of_room(self.government, self.members)
         if why != self.queue.held:
-            log.warning("island %s: %s", self.island, why or "writes continue")
+            text = f"The disks are full: {why}." if why else "Writes no longer wait for disk space."
+            self.events.record("disk", "error" if why else "info", text)
             self.queue.held = why
 
     def _must_send(self, member: Member) -> bool:
@@ -387,6 +393,7 @@ class Router:
         if before is None or before.leader != government.leader:
             self.queue.resend()
         self.failure_handler.on_government(government)
+        self.narrator.on_government(government)
         self.changed.notify()
 
     def _must_react(self, id: str, government: Government) -> bool:
@@ -399,6 +406,7 @@ class Router:
         """Add a citizen whose actor was found; before, only its id was known."""
         if self.members.setdefault(member.id, member) is member:
             member.listed = self.has(member)
+            self.narrator.on_answer(member.id)
             self.schedule(member, 0.001)
             self.changed.notify()
             self._dispatch()
@@ -413,6 +421,8 @@ class Router:
         or Ray has given up its node, and this process cannot call it."""
         if self.government is not None and id == self.government.leader:
             self.failure_handler.notify_candidates(id)
+        if id not in self.members:
+            self.narrator.on_death(id, "Ray no longer has its process")
 
     def on_replicated(self, ids: Iterable[str], top: Position | None) -> None:
         """Note that these citizens have the log up to `top`, and schedule those that pass it on."""
@@ -443,11 +453,13 @@ class Router:
             self.queue.expire(QUORUM_GRACE_S, no_quorum)
         self._check_disks()
         self._dispatch()
+        self.narrator.sweep()
 
     def close(self) -> None:
         """Stop relaying, when the rounds in progress are over: the citizens wait for their
         replies, and would consider them lost."""
         self._detector.close()
+        self.events.close()
         self.discovery.close()
         self.scheduler.close(self.members.values())
         spawn(self._close_lines())

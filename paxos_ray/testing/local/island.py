@@ -24,6 +24,7 @@ from paxos_ray.testing.local.link import LocalLink
 from paxos_ray.testing.local.server import LocalServer
 from paxos_ray.wire.errors import shut_down_error
 from paxos_ray.wire.settings import SESSION_MS, Limits
+from paxos_ray.wire.story import IslandEvent
 
 _PENDING_WRITES_TIMEOUT_S = 10.0  # how long to wait for writes that were in progress
 
@@ -104,6 +105,10 @@ class LocalIsland(IslandActors):
     def government(self) -> Government:
         """The government, which has one citizen."""
         return self._server.government
+
+    def events(self, *, timeout_s: Duration = 30.0) -> tuple[IslandEvent, ...]:
+        """No events: this island has no processes that could fail or be replaced."""
+        return ()
 
     def shutdown(self) -> None:
         """End the island. Further calls of all its clients raise `IslandShutDown`."""

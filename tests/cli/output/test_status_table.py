@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from paxos_ray import Autoscale, IslandStatus, Limits, NodeStatus, Position
+from paxos_ray import Autoscale, IslandEvent, IslandStatus, Limits, NodeStatus, Position
 from paxos_ray.cli.output.render import out
 from paxos_ray.cli.output.status_table import show_status, status_json
 from paxos_ray.island.status import CitizenStatus, CoordinatorStatus
@@ -97,6 +97,14 @@ def test_the_disk_of_each_citizen_is_shown_if_the_island_is_stored() -> None:
     assert "disk lag" not in shown(HEALTHY)
 
 
+def test_the_health_comes_first_and_the_events_last() -> None:
+    event = IslandEvent(1e9, "died", "warning", "The voter c1 died.")
+    status = replace(HEALTHY, health="degraded", health_reason="One is missing.", events=(event,))
+    first, *_, last = shown(status).splitlines()
+    assert first == "degraded: One is missing." and last.endswith("  The voter c1 died.")
+    assert status_json(status)["events"][0]["kind"] == "died"
+
+
 def test_a_silent_citizen_is_not_called_dead() -> None:
     output = shown(HEALTHY)
     assert "silent" in output
@@ -108,7 +116,7 @@ def test_in_a_file_nothing_is_cut_or_wrapped() -> None:
     nodes = (replace(NODES[0], address=node), NODES[1])
     alarm = "the log of c0 " + "weighs " * 100 + "much"
     lines = shown(replace(HEALTHY, name=name, nodes=nodes, alarms=(alarm,))).splitlines()
-    assert lines[0].startswith(f"{name}: 2 citizens")
+    assert lines[1].startswith(f"{name}: 2 citizens")
     assert any(node in line for line in lines)
     assert alarm in lines
 

@@ -38,7 +38,7 @@ class Scene:
             patch.setattr(router, "spawn", lambda work: self.tasks.append(spawn(work)))
             Router.on_introduced(self._router, member, introduction)
 
-    def _suspect(self, member: Member, probe: asyncio.Future[Any]) -> None:
+    def _suspect(self, member: Member, probe: asyncio.Future[Any], how: str) -> None:
         self.suspected.append(member.id)
         probe.cancel()
 

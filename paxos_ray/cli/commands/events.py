@@ -1,0 +1,64 @@
+"""`paxos-ray events`: prints what has happened to an island."""
+
+from __future__ import annotations
+
+import contextlib
+import time
+from collections.abc import Iterator
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+import paxos_ray
+from paxos_ray.cli import cluster, secret
+from paxos_ray.cli.options import Address, IslandName, Timeout
+from paxos_ray.cli.output.events import show_event
+from paxos_ray.cli.output.render import fields_json, print_text, say, to_json
+from paxos_ray.cli.signals import until_pipe_closes
+
+if TYPE_CHECKING:
+    from paxos_ray import Island, IslandEvent
+
+POLL_INTERVAL_S = 0.5
+
+
+def events(
+    name: IslandName,
+    follow: Annotated[
+        bool,
+        typer.Option("--follow", "-f", help="Also print new events, until Ctrl-C or a shutdown."),
+    ] = False,
+    address: Address = None,
+    timeout: Timeout = 30.0,
+    as_json: Annotated[
+        bool, typer.Option("--json", help="Print one line of JSON per event.")
+    ] = False,
+) -> None:
+    """Print what has happened to an island: failures, elections, scaling, backups and alarms.
+
+    The oldest event comes first. Times are local.
+    """
+    with until_pipe_closes(), cluster.running(address):
+        island = secret.attach(name)
+        for event in _follow(island, timeout) if follow else island.events(timeout_s=timeout):
+            if as_json:
+                print_text(to_json(fields_json(event)))
+            else:
+                show_event(event)
+
+
+def _follow(island: Island, timeout_s: float) -> Iterator[IslandEvent]:
+    """All events, each once, until the island is shut down. One that arrives late can be older than
+    those before it."""
+    story = island.events(timeout_s=timeout_s)
+    seen: set[str] = set()
+    while True:
+        yield from (event for event in story if event.id not in seen)
+        seen.update(event.id for event in story)
+        time.sleep(POLL_INTERVAL_S)
+        try:
+            with contextlib.suppress(paxos_ray.TimedOut):  # the story will say why
+                story = island.events(timeout_s=timeout_s)
+        except paxos_ray.IslandShutDown:
+            say(f"The island {island.name} has ended.")
+            return

@@ -1,0 +1,152 @@
+"""The alarms and the health of an island, by the report of its coordinator.
+
+The status, the metrics and the events all use these definitions."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Literal
+
+from paxos_ray.core.government import Government
+from paxos_ray.durable.status import Alarm, alarms_of, status_of
+from paxos_ray.wire.reports import CitizenReport, Divergence, IslandReport
+from paxos_ray.wire.story import counted, sentence
+
+Health = Literal["healthy", "degraded", "down"]
+
+MAX_ARCHIVE_LAG_S = 10.0
+"""An archive that is further behind causes an alarm."""
+
+_MAX_NAMED = 3  # citizens in one reason
+
+
+def health_of(island: str, report: IslandReport) -> tuple[Health, str]:
+    """The health of the island, and the reason in a sentence."""
+    government = report.progress.government
+    if government is None:
+        return "down", "No leader is known, so writes wait."
+    reports = {citizen.id: citizen for citizen in report.citizen_reports}
+    if why := _why_down(report, government, reports):
+        return "down", why
+    if why := _why_degraded(island, report, government, reports):
+        return "degraded", why
+    if len(government.citizens) == 1:
+        return "healthy", "Its only replica answers, but no other could take its place."
+    return (
+        "healthy",
+        f"All {len(government.acclimated)} replicas answer, and {government.leader} leads.",
+    )
+
+
+def _why_down(
+    report: IslandReport, government: Government, reports: dict[str, CitizenReport]
+) -> str | None:
+    voters, leader = government.parliament, reports.get(government.leader)
+    missing = sum(id not in reports for id in voters)
+    if 2 * missing >= len(voters) > 1:
+        silent = f"{missing} of the {len(voters)} voters do not answer"
+        return f"There is no majority: {silent}, so writes wait."
+    if leader is None:
+        return f"The leader {government.leader} does not answer, so writes wait."
+    if leader.stuck_s is not None:
+        method = f"{leader.stuck_method} of {leader.stuck_object!r}"
+        return f"The method {method} does not return, so writes wait."
+    return f"The disks are full: {report.writes_held}." if report.writes_held else None
+
+
+def _why_degraded(
+    island: str, report: IslandReport, government: Government, reports: dict[str, CitizenReport]
+) -> str | None:
+    ready, wanted = government.acclimated, report.progress.target.citizens
+    if silent := [id for id in ready if id not in reports]:
+        if len(silent) == 1:
+            return f"The replica {silent[0]} does not answer, but the others go on."
+        names = ", ".join(silent[:_MAX_NAMED]) + (", …" if len(silent) > _MAX_NAMED else "")
+        return f"{len(silent)} replicas do not answer ({names}), but the others go on."
+    if alarms := list(alarms_in(island, report).values()):
+        more = f" There are {len(alarms)} alarms." if len(alarms) > 1 else ""
+        return sentence(alarms[0].partition(". ")[0]) + more
+    if report.lost_values:
+        return f"It has lost {counted(report.lost_values, 'large value')}."
+    if len(ready) < wanted:
+        return f"It has {len(ready)} of the {wanted} replicas that it should have."
+    for name, summary in report.stores.items():
+        if name and (group := status_of(name, summary)).running_hosts < group.wanted_hosts:
+            wanted_hosts = counted(group.wanted_hosts, "host")
+            return f"The actors {name!r} have {group.running_hosts} of their {wanted_hosts}."
+    return None
+
+
+def alarms_in(island: str, report: IslandReport) -> dict[str, str]:
+    """The line of each alarm, by its name."""
+    government, limits = report.progress.government, report.progress.settings.limits
+    order = () if government is None else (*government.parliament, *government.constituents)
+    reports = {citizen.id: citizen for citizen in report.citizen_reports}
+    citizens = [reports[id] for id in order if id in reports]
+    alarms = (
+        *_stuck_alarms(citizens),
+        *_divergence_alarms(report.divergences),
+        *_memory_alarms(citizens, report),
+        *_archive_alarms(citizens),
+        *(
+            each
+            for store in report.stores.items()
+            for each in alarms_of(island, *store, limits.alarm)
+        ),
+    )
+    return dict(alarms)
+
+
+def _stuck_alarms(citizens: Iterable[CitizenReport]) -> Iterator[Alarm]:
+    """An alarm for each citizen on which a method does not return."""
+    for citizen in citizens:
+        if citizen.stuck_s is not None:
+            line = (
+                f"{citizen.stuck_method} of {citizen.stuck_object!r} has not returned for "
+                f"{citizen.stuck_s:,.0f} s on {citizen.id}, at log position {citizen.applied}: "
+                "calls wait for it. The citizen's log has its stack"
+            )
+            yield f"a method that does not return on {citizen.id}", line
+
+
+def _divergence_alarms(divergences: Iterable[Divergence]) -> Iterator[Alarm]:
+    """An alarm for each object whose replicas have disagreed."""
+    latest = {divergence.object: divergence.position for divergence in divergences}
+    if len(latest) > 1:
+        latest.pop("", None)  # sessions keep the answers of methods, so they differ with an object
+    for name, position in latest.items():
+        method = f"a method of {name!r}" if name else "the answer or timer of a method"
+        line = (
+            f"{method} is not deterministic: replicas disagreed at {position}, and acknowledged "
+            "data can be lost. Find it with paxos_ray.testing.twice, correct it, and upgrade the "
+            "object"
+        )
+        yield f"replicas that disagree on {method}", line
+
+
+def _archive_alarms(citizens: Iterable[CitizenReport]) -> Iterator[Alarm]:
+    """An alarm if the archive is late or cannot be written."""
+    for citizen in citizens:
+        problem, lag_s = citizen.archive_problem, citizen.archive_lag_s
+        if lag_s is not None:
+            if problem is not None:
+                yield "writing the archive", f"the archive cannot be written: {problem}"
+            if lag_s > MAX_ARCHIVE_LAG_S:
+                line = f"the archive is {lag_s:,.0f} s behind: it lacks the latest writes"
+                yield "the lag of the archive", line
+            return
+
+
+def _memory_alarms(citizens: Sequence[CitizenReport], report: IslandReport) -> Iterator[Alarm]:
+    """An alarm for each memory limit that is nearly reached."""
+    limits = report.progress.settings.limits
+    usage = [("the calls of clients at the coordinator", report.weight, limits.coordinator_bytes)]
+    for citizen in citizens:
+        usage.append((f"the log of {citizen.id}", citizen.log_weight, limits.log_bytes))
+        usage.append((f"the queue of {citizen.id}", citizen.queue_weight, limits.queue_bytes))
+    for subject, weight, limit in usage:
+        if weight >= limits.alarm * limit:
+            yield (
+                f"the memory for {subject}",
+                f"{subject}: {weight:,} bytes; the limit is {limit:,}",
+            )

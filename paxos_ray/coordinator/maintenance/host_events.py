@@ -1,0 +1,97 @@
+"""Records the events of durable actors: their deployments, and the changes of their hosts."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from typing import Any
+
+from paxos_ray.coordinator.membership.placement import Nodes
+from paxos_ray.coordinator.relaying.router import Router
+from paxos_ray.durable.status import ActorsStatus, status_of
+from paxos_ray.wire.story import counted
+
+
+class HostEvents:
+    """Compares the summaries of the groups of an island with those before."""
+
+    def __init__(self, router: Router, nodes: Nodes) -> None:
+        self._router, self._nodes = router, nodes
+        self._record = router.events.record
+        self._groups: dict[str, ActorsStatus] | None = None
+        self._lost: dict[str, dict[str, None]] = defaultdict(dict)  # hosts without a successor
+        self._changing: set[str] = set()  # the groups whose return to calm is to be recorded
+
+    def on_summaries(self, summaries: dict[str, Any]) -> None:
+        """Record the changes since the last call. The first call records nothing."""
+        groups = {name: status_of(name, summary) for name, summary in summaries.items()}
+        earlier, self._groups = self._groups, groups
+        if earlier is None:
+            return
+        for name in [name for name in earlier if name not in groups]:
+            self._lost.pop(name, None)
+            self._record(
+                "actors_removed", "info", f"The actors {name!r} were deleted.", subject=name
+            )
+        for name, group in groups.items():
+            self._compare(earlier.get(name), group)
+
+    def on_lost(self, name: str, id: str, how: str, was_watched: bool = False) -> None:
+        """Record that a host of the group `name` is given up, and `how` its loss was noticed.
+        Unless it `was_watched` until then, it may have run before a restore or a recovery."""
+        group, government = (self._groups or {}).get(name), self._router.government
+        hosts = () if group is None else group.hosts
+        node = next((host.node_id for host in hosts if host.id == id), None)
+        if id in self._lost[name]:  # its removal has failed, and is repeated
+            return
+        self._lost[name][id] = None
+        self._changing.add(name)
+        text = (
+            f"The host {id} of the actors {name!r}{self._place(node)} is gone: {how}. Its actors "
+            "continue from their stored states on another host."
+        )
+        if was_watched and government is not None:
+            text += self._router.events.assurance(len(government.parliament))
+        self._record("host_died", "warning", text, node_id=node, subject=id, id=f"host_died {id}")
+
+    def _compare(self, before: ActorsStatus | None, group: ActorsStatus) -> None:
+        name, hosts = group.name, counted(group.wanted_hosts, "host")
+        actors = f"actors {name!r}"
+        if before is None:
+            text = f"The {actors} ({group.class_name}) were deployed, for {hosts}."
+            self._record_change("actors_deployed", text, name)
+        elif group.version > before.version:
+            text = (
+                f"New code of the {actors} was deployed as version {group.version}. Their hosts "
+                "are replaced one at a time."
+            )
+            self._record_change("actors_deployed", text, name)
+        elif group.version < before.version:
+            text = f"The new code of the {actors} cannot start, so version {group.version} stays."
+            self._record("actors_deployed", "warning", text, subject=name)
+        if before is not None and before.wanted_hosts != group.wanted_hosts:
+            self._lost.pop(name, None)
+            text = f"The {actors} are being scaled from {before.wanted_hosts} to {hosts}."
+            self._record_change("actors_scaled", text, name)
+        running = {host.id for host in before.hosts if host.pid} if before else set()
+        for host in group.hosts:
+            if host.pid and host.id not in running:
+                lost = next(iter(self._lost[name]), None)
+                self._lost[name].pop(lost or "", None)
+                text = f"The new host {host.id} of the {actors} runs{self._place(host.node_id)}"
+                text += "." if lost is None else f", and replaces {lost}."
+                fields = {"node_id": host.node_id, "subject": host.id, "replaces": lost}
+                self._record("host_started", "info", text, id=f"host_started {host.id}", **fields)
+        has_lost_host = any(host.id in self._lost[name] for host in group.hosts)
+        if group.settled and name in self._changing and not has_lost_host:
+            self._changing.remove(name)
+            text = (
+                f"All {actors} are served, by {hosts} with version {group.version} of their code."
+            )
+            self._record("actors_settled", "info", text, subject=name)
+
+    def _record_change(self, kind: str, text: str, name: str) -> None:
+        self._changing.add(name)
+        self._record(kind, "info", text, subject=name)
+
+    def _place(self, node_id: str | None) -> str:
+        return next((f" on {node.address}" for node in self._nodes.all if node.id == node_id), "")

@@ -1,0 +1,182 @@
+"""Records the events that the coordinator's regular survey shows: alarms, changes of health,
+restarted citizens and lost nodes. Also records the start of the coordinator."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Callable
+
+import ray
+
+from paxos_ray.coordinator.health import Health, alarms_in, health_of
+from paxos_ray.coordinator.relaying.event_log import EventLog
+from paxos_ray.transport.worker_process import was_restarted
+from paxos_ray.wire.reports import IslandReport
+from paxos_ray.wire.story import IslandEvent, Severity, sentence
+from paxos_ray.wire.version import __version__
+
+ALARM_AFTER_S = 5.0
+"""A shorter alarm is no event: slots have no host for a moment whenever hosts change."""
+
+ALARM_OVER_AFTER_S = 10.0
+"""An alarm that returns within this time has not ended."""
+
+UNHEALTHY_AFTER_S = 10.0
+"""A shorter time without health is no event: its cause has one."""
+
+PLANNED_CHANGE_S = 60.0
+"""The same time for an island that is being launched or scaled, and has had no failure."""
+
+CALM_S = 2.0
+"""A survey may have begun this long ago, so it does not show the effects of later failures."""
+
+_LEAVING = "planned restart"
+"""The subject of the event with which a coordinator announces its restart."""
+
+_SEVERITIES: dict[str, Severity] = {"healthy": "info", "degraded": "warning", "down": "error"}
+_CHANGES = frozenset({"launched", "resumed", "scaling", "renewal", "joined", "left"})
+"""These events, and all warnings and errors, are followed by `healthy` when all is well."""
+
+_BEGINNINGS = frozenset(
+    {"launched", "resumed", "restored", "recovered", "data_loss", "coordinator"}
+)
+
+
+class SurveyEvents:
+    """Records in `events` what the reports on `island` show. `hurry` asks for the next report."""
+
+    def __init__(
+        self,
+        island: str,
+        events: EventLog,
+        hurry: Callable[[], None],
+        clock: Callable[[], float] = time.monotonic,
+    ) -> None:
+        self.ready = asyncio.Event()
+        """Set when the story of earlier coordinators has been fetched."""
+        self._island = island
+        self._events = events
+        self._hurry = hurry
+        self._clock = clock
+        self._alarms: dict[str, float] = {}  # those that were recorded: when each was last seen
+        self._new_alarms: dict[str, float] = {}  # the others: when each was first seen
+        self._health: tuple[Health, float] = "healthy", clock()  # and since when
+        self._pids: dict[str, int] = {}  # of the citizens
+        self._addresses: dict[str, str] = {}  # of the nodes that have had a citizen
+
+    async def run(self) -> None:
+        """Fetch the story, and then have the citizens surveyed after each event."""
+        try:
+            await self._events.share()
+            if was_restarted():
+                self._record_restart()
+            self.resume()
+        finally:
+            self.ready.set()
+        seen = -1
+        while True:
+            before, seen = seen, await self._events.changed.wait(seen, 60.0)
+            if seen != before:
+                self._hurry()
+
+    async def announce_restart(self) -> None:
+        """Record that this process is restarted on request, so that its successor knows."""
+        text = "The coordinator is being restarted on request. Its deputy serves the clients."
+        self._events.record("coordinator", "info", text, subject=_LEAVING)
+        await self._events.share()
+
+    def resume(self) -> None:
+        """Take over the alarms that have not ended according to the story."""
+        kinds = {event.subject: event.kind for event in self._events.story.events}
+        self._alarms = {name: self._clock() for name, kind in kinds.items() if kind == "alarm"}
+
+    def on_report(self, report: IslandReport) -> None:
+        """Record the changes since the previous report."""
+        if self.ready.is_set():
+            self._check_processes(report)
+            self._check_alarms(report)
+            self._check_health(report)
+
+    def _record_restart(self) -> None:
+        story = self._events.story.events
+        beginnings = [event for event in story if event.kind in _BEGINNINGS]
+        new = f"on {ray.util.get_node_ip_address()}"
+        node = str(ray.get_runtime_context().get_node_id())
+        if beginnings and beginnings[-1].subject != _LEAVING:
+            text = f"The coordinator was lost, and Ray has started another {new}."
+            text += " It only passes messages on, and holds no data."
+            self._events.record("coordinator", "warning", text, node_id=node)
+        else:
+            text = f"A new coordinator runs {new}, with paxos_ray {__version__}."
+            text += "" if beginnings else " It knows of no earlier events."
+            self._events.record("coordinator", "info", text, node_id=node)
+
+    def _check_processes(self, report: IslandReport) -> None:
+        government, record = report.progress.government, self._events.record
+        for citizen in report.citizen_reports:
+            id, node = citizen.id, citizen.node
+            if self._pids.setdefault(id, citizen.pid) != citizen.pid:
+                self._pids[id] = citizen.pid
+                text = f"The process of {id} had ended. A new one has resumed from its file."
+                record("restarted", "info", text, citizen=id, node_id=node, subject=id)
+            self._addresses[node] = citizen.address
+        if government is not None:
+            self._pids = {id: pid for id, pid in self._pids.items() if id in government.citizens}
+        living = {node.id for node in report.nodes} | {c.node for c in report.citizen_reports}
+        for node in [node for node in self._addresses if node not in living and report.nodes]:
+            text = f"The node {self._addresses.pop(node)} has left the Ray cluster."
+            record("node_lost", "warning", text, node_id=node, id=f"node_lost {node}")
+
+    def _check_alarms(self, report: IslandReport) -> None:
+        now, alarms = self._clock(), alarms_in(self._island, report)
+        self._new_alarms = {
+            name: self._new_alarms.get(name, now) for name in alarms if name not in self._alarms
+        }
+        for name, line in alarms.items():
+            if name in self._alarms:
+                self._alarms[name] = now
+            elif now - self._new_alarms[name] >= ALARM_AFTER_S:
+                self._alarms[name] = now
+                self._events.record("alarm", "warning", sentence(f"Alarm: {line}"), subject=name)
+            else:
+                self._hurry()
+        for name, seen_at in list(self._alarms.items()):
+            if not report.citizen_reports:  # so nothing is known
+                self._alarms[name] = now
+            elif now - seen_at >= ALARM_OVER_AFTER_S:
+                del self._alarms[name]
+                text = f"The alarm about {name} has ended."
+                self._events.record("alarm_ended", "info", text, subject=name)
+
+    def _check_health(self, report: IslandReport) -> None:
+        now, (health, reason) = self._clock(), health_of(self._island, report)
+        if health != self._health[0]:
+            self._health = health, now
+        recorded, later = _last_health(self._events.story.events)
+        causes = [event for event in later if event.severity != "info" or event.kind in _CHANGES]
+        if health == "healthy":
+            if (recorded == health and not causes) or self._alarms:
+                return
+            is_due = report.progress.shaped and all(
+                e.severity == "info" or abs(time.time() - e.time) > CALM_S for e in causes
+            )
+        elif recorded == health:
+            return
+        else:
+            is_planned = {event.severity for event in causes} == {"info"}
+            is_due = now - self._health[1] >= (
+                PLANNED_CHANGE_S if is_planned else UNHEALTHY_AFTER_S
+            )
+        if is_due:
+            self._events.record(health, _SEVERITIES[health], f"The island is {health}. {reason}")
+        elif health == "healthy" or now - self._health[1] < UNHEALTHY_AFTER_S:
+            self._hurry()
+
+
+def _last_health(story: list[IslandEvent]) -> tuple[str | None, list[IslandEvent]]:
+    """The health that was recorded last, and the events after that."""
+    for index in reversed(range(len(story))):
+        if story[index].kind in _SEVERITIES:
+            return story[index].kind, story[index + 1 :]
+    return None, story

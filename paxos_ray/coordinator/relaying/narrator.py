@@ -1,0 +1,254 @@
+"""Turns the failures and governments that a relay sees into events.
+
+The coordinator and its deputy may both see a change. Then their events have the same id."""
+
+from __future__ import annotations
+
+import asyncio
+from dataclasses import dataclass
+from typing import Any
+
+from paxos_ray.coordinator.relaying.event_log import EventLog
+from paxos_ray.coordinator.relaying.leader_queue import LeaderQueue
+from paxos_ray.coordinator.relaying.pause_meter import PauseMeter
+from paxos_ray.core.government import Citizen, Government
+from paxos_ray.wire.settings import Settings
+from paxos_ray.wire.story import Severity, duration
+
+NEWCOMER_S = 10.0
+"""A citizen that gets a vote within this time after it has joined causes no second event."""
+
+
+@dataclass(slots=True)
+class _Loss:
+    """A citizen that is dead or silent."""
+
+    since: float
+    how: str  # it was noticed
+    is_dead: bool
+    role: str = ""  # when its loss was recorded; empty until then
+    is_replaced: bool = False
+
+
+class Narrator:
+    """Records the events of the citizens in `events`, and the pauses of the writes in `queue`."""
+
+    def __init__(self, events: EventLog, settings: Settings, queue: LeaderQueue) -> None:
+        self.leaving: dict[str, str] = {}
+        """Why citizens are about to leave, by id."""
+        self.handover: tuple[str, str] = "", ""
+        """The citizen that the leader was asked to hand over to, and why."""
+        self._events = events
+        self._settings = settings
+        self._clock = asyncio.get_running_loop().time
+        self._government: Government | None = None
+        self._losses: dict[str, _Loss] = {}  # until they answer, or are removed and replaced
+        self._joined_at: dict[str, float] = {}
+        self._no_quorum_since: float | None = None
+        self._has_lacked_quorum = False
+        self._pauses = PauseMeter(queue, self._record_pause)
+        self._is_pause_partial = False  # it has begun before this relay could measure it
+
+    def on_deputy_called(self) -> None:
+        """Record that a client has turned to this relay, the deputy.
+
+        Clients also do so when the coordinator has no majority. Then it tells the story itself, so
+        this relay's events count only if it finds a majority."""
+        self._events.hold()
+        text = "Clients got no answer from the coordinator, and turned to its deputy."
+        self._events.record("deputy", "warning", text)
+        self._is_pause_partial = True
+        self._pauses.begin()
+
+    def on_silent(self, id: str, how: str) -> None:
+        """Note that a citizen has stopped answering, and `how` that was noticed."""
+        if id not in self._losses:
+            self._losses[id] = _Loss(self._clock(), how, is_dead=False)
+            self._on_loss(id)
+
+    def on_death(self, id: str, how: str) -> None:
+        """Note that a citizen is dead, and `how` that was noticed."""
+        loss = self._losses.setdefault(id, _Loss(self._clock(), how, is_dead=False))
+        if not loss.is_dead:
+            loss.is_dead, loss.how = True, how
+            self._on_loss(id)
+
+    def on_answer(self, id: str) -> None:
+        """Note that a citizen answers, which may have been lost."""
+        loss, government = self._losses.get(id), self._government
+        if loss is None or (loss.role and government and id not in government.citizens):
+            return
+        del self._losses[id]
+        if loss.role and government is not None:
+            text = f"The replica {id} answers again, after {duration(self._clock() - loss.since)}."
+            self._record("returned", "info", text, government.citizens[id])
+            self._check_voters(government)
+
+    def on_government(self, government: Government) -> None:
+        """Record how a newer government differs from the one before."""
+        before, self._government = self._government, government
+        for id, loss in list(self._losses.items()):
+            if not loss.role:
+                self._on_loss(id)
+        if before is None:
+            self._is_pause_partial |= not self._losses.keys().isdisjoint(government.majority)
+        else:
+            if government.leader != before.leader:
+                self._record_leader(before, government)
+            self._record_departures(before, government)
+            self._record_arrivals(before, government)
+        self._check_voters(government)
+        self._losses = {
+            id: loss
+            for id, loss in self._losses.items()
+            if id in government.citizens or (loss.role and not loss.is_replaced)
+        }
+
+    def on_target(self) -> None:
+        """Note a new target size: citizens that join for it replace no lost ones."""
+        for loss in self._losses.values():
+            loss.is_replaced = True
+
+    def sweep(self) -> None:
+        """Record a pause in which no write was left waiting. To be called every second or so."""
+        self._pauses.sweep()
+
+    # -- inside -------------------------------------------------------------------------------
+
+    def _on_loss(self, id: str) -> None:
+        """Record a loss, if the citizen is known to belong to the island."""
+        government, loss = self._government, self._losses[id]
+        if government is None or id not in government.citizens:
+            return
+        role = _role(government, id)
+        if loss.role == "leader" != role:
+            role = "former leader"
+        loss.role = loss.role or role
+        citizen = government.citizens[id]
+        if loss.is_dead:
+            text = f"The {role} {id}{_place(citizen)} died: {loss.how}."
+            self._record("died", "warning", text, citizen, self._settings.launch)
+        else:
+            text = f"The {role} {id}{_place(citizen)} stopped answering: {loss.how}."
+            self._record("silent", "warning", text, citizen)
+        self._check_voters(government)
+
+    def _check_voters(self, government: Government) -> None:
+        """Record the loss and the return of a majority, and measure pauses."""
+        voters = government.parliament
+        missing = sum(id in self._losses for id in voters)
+        has_quorum, since = 2 * missing < len(voters), self._no_quorum_since
+        if not has_quorum and since is None:
+            self._no_quorum_since, self._has_lacked_quorum = self._clock(), True
+            text = "The only voter does not answer. Writes wait until it is back."
+            if len(voters) > 1:
+                text = (
+                    f"There is no majority: {missing} of the {len(voters)} voters do not answer. "
+                    "Writes wait until enough of them are back."
+                )
+            self._events.record("quorum_lost", "error", text)
+        elif has_quorum and since is not None:
+            self._no_quorum_since = None
+            text = f"A majority of the voters is back, after {duration(self._clock() - since)}."
+            text += self._events.assurance(len(voters))
+            self._events.record("quorum_regained", "info", text)
+        if self._losses.keys().isdisjoint(government.majority):
+            self._pauses.end()
+        else:  # all of these must accept each write
+            self._pauses.begin()
+
+    def _record_pause(self, pause_s: float | None) -> None:
+        if not self._has_lacked_quorum:
+            self._events.release()
+        is_partial, self._is_pause_partial = self._is_pause_partial, False
+        relay = "deputy" if self._events.is_deputy else "coordinator"
+        if pause_s is None:
+            if is_partial:
+                return
+            text = "No write was waiting, so none was delayed."
+        elif is_partial:
+            text = (
+                f"Writes paused for at least {duration(pause_s)}: that was the longest wait at the "
+                f"{relay}, without the time until clients reached it."
+            )
+        else:
+            text = f"Writes paused for {duration(pause_s)}, the longest wait at the {relay}."
+        self._events.record("pause", "info", text, pause_s=pause_s)
+
+    def _record_leader(self, before: Government, government: Government) -> None:
+        new, old = government.leader, before.leader
+        if old in self._losses:
+            kind, text = "elected", f"The voters elected {new} as leader, in place of {old}."
+            text += self._events.assurance(len(before.parliament))
+        else:
+            why = f", {self.handover[1]}" if self.handover[0] == new else ""
+            kind, text = "handover", f"The replica {new} took over as leader from {old}{why}."
+        self.handover = "", ""
+        self._record(kind, "info", text, government.citizens[new], government.number)
+
+    def _record_departures(self, before: Government, government: Government) -> None:
+        for id, citizen in before.citizens.items():
+            if id in government.citizens:
+                continue
+            loss, why = self._losses.get(id), self.leaving.pop(id, "")
+            self._joined_at.pop(id, None)
+            if loss is None:
+                text = f"The replica {id} left the island{why and ', ' + why}."
+                self._record("left", "info", text, citizen, "")
+            elif not loss.is_dead:
+                text = f"The replica {id} was removed, because it did not answer."
+                self._record("removed", "warning", text, citizen, "")
+
+    def _record_arrivals(self, before: Government, government: Government) -> None:
+        now = self._clock()
+        for id in government.acclimated:
+            citizen = government.citizens[id]
+            if id not in before.acclimated:
+                self._joined_at[id] = now
+                text = f"The new replica {id}{_place(citizen)} has copied the state"
+                lost = self._take_vacancy(government)
+                if lost is None:
+                    text += ", and has joined."
+                else:
+                    text += f", and replaces {lost}."
+                self._record("joined", "info", text, citizen, "", replaces=lost)
+            elif id in government.parliament and id not in before.parliament:
+                if id not in self._joined_at or now - self._joined_at[id] > NEWCOMER_S:
+                    text = f"The read replica {id} became a voter."
+                    self._record("promoted", "info", text, citizen, government.number)
+
+    def _take_vacancy(self, government: Government) -> str | None:
+        """The lost citizen that a newcomer replaces; None if none has been given up."""
+        silent_since = self._clock() - 2 * self._settings.timeout_ms / 1000
+        for id, loss in self._losses.items():
+            is_given_up = loss.is_dead or id not in government.citizens or loss.since < silent_since
+            if loss.role and is_given_up and not loss.is_replaced:
+                loss.is_replaced = True
+                return id
+        return None
+
+    def _record(
+        self,
+        kind: str,
+        severity: Severity,
+        text: str,
+        citizen: Citizen,
+        key: object = None,
+        **fields: Any,
+    ) -> None:
+        """Record an event of a citizen. The story keeps one of each kind for each `key`."""
+        if key is not None:
+            fields["id"] = f"{kind} {citizen.id} {key}".strip()
+        id, node = citizen.id, citizen.properties.get("node")
+        self._events.record(kind, severity, text, citizen=id, node_id=node, subject=id, **fields)
+
+
+def _role(government: Government, id: str) -> str:
+    if id == government.leader:
+        return "leader"
+    return "voter" if id in government.parliament else "read replica"
+
+
+def _place(citizen: Citizen) -> str:
+    address = citizen.properties.get("address")
+    return f" on {address}" if address else ""

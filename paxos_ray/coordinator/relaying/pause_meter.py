@@ -1,0 +1,58 @@
+"""Measures how long writes wait for a failover."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from math import inf
+
+from paxos_ray.coordinator.relaying.leader_queue import LeaderQueue
+
+
+class PauseMeter:
+    """Measures the longest wait of a write in `queue`, between `begin` and `end`.
+
+    `report` gets that in seconds, or None if no write has waited. Writes that fail and are sent
+    again count as one."""
+
+    def __init__(self, queue: LeaderQueue, report: Callable[[float | None], None]) -> None:
+        self._queue = queue
+        self._report = report
+        self._clock = asyncio.get_running_loop().time
+        self._ended_at = inf
+        self._waiting_since = inf  # of the oldest write that has failed since the last answer
+        self._longest_s: float | None = None
+
+    def begin(self) -> None:
+        """Note that writes cannot be answered now."""
+        self._queue.on_write_ended = self._on_write_ended
+        self._ended_at = inf
+
+    def end(self) -> None:
+        """Note that they can. The result is reported after the next answer, or by `sweep`."""
+        self._ended_at = min(self._ended_at, self._clock())
+
+    def sweep(self) -> None:
+        """Report a pause that has ended, if no write is left to wait for."""
+        is_measuring = self._queue.on_write_ended is not None
+        if is_measuring and self._ended_at < inf and not self._queue.has_writes:
+            self._note_wait(self._ended_at)
+            self._finish()
+
+    def _on_write_ended(self, asked_at: float, is_answered: bool) -> None:
+        self._waiting_since = min(self._waiting_since, asked_at)
+        if is_answered:
+            self._note_wait(self._clock())
+            if self._ended_at < inf:
+                self._finish()
+
+    def _note_wait(self, until: float) -> None:
+        if self._waiting_since <= self._ended_at:
+            self._longest_s = max(self._longest_s or 0.0, until - self._waiting_since)
+        self._waiting_since = inf
+
+    def _finish(self) -> None:
+        self._queue.on_write_ended = None
+        # Later, so that the answers to clients come first.
+        asyncio.get_running_loop().call_soon(self._report, self._longest_s)
+        self._longest_s = None

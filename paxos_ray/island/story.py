@@ -1,0 +1,56 @@
+"""Reads the story of an island, and adds the events of operations that a client carries out. An
+event that cannot be added is dropped: the operation matters more."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Iterable
+from typing import TYPE_CHECKING
+
+from paxos_ray.client.interfaces import CallFailed
+from paxos_ray.island.control import Control
+from paxos_ray.retry import Deadline
+from paxos_ray.wire.errors import PaxosError, UpgradeNeeded
+from paxos_ray.wire.reports import Progress
+from paxos_ray.wire.story import START, IslandEvent, Rows, Story, from_rows, to_rows
+
+if TYPE_CHECKING:
+    from paxos_ray.coordinator.relaying.members import Member
+
+TIMEOUT_S = 2.0
+"""How long an operation waits for its event to be added."""
+
+
+def read_story(control: Control, deadline: Deadline, new: Rows = ()) -> tuple[IslandEvent, ...]:
+    """The story that the coordinator has, with the `new` events added. Raises `UpgradeNeeded`, and
+    the errors of `Control.ask`."""
+    try:
+        progress: Progress = control.ask("progress", deadline, -1, 0.0, None, new)
+    except CallFailed as error:
+        if "positional argument" not in str(error):
+            raise
+        name = control.client.island
+        raise UpgradeNeeded(
+            f"the coordinator of island {name!r} runs a release that keeps no events: run "
+            f"`paxos-ray renew {name}`"
+        ) from None
+    return from_rows(progress.events)
+
+
+def tell_coordinator(control: Control, event: IslandEvent) -> None:
+    """Add an event to the story of a running island."""
+    with contextlib.suppress(CallFailed, PaxosError):
+        read_story(control, Deadline(TIMEOUT_S), to_rows([event]))
+
+
+def tell_citizens(members: Iterable[Member], events: Iterable[IslandEvent]) -> list[IslandEvent]:
+    """Add events to the copies of these citizens, which have no coordinator. Returns the story
+    that they had."""
+    story, rows, deadline = Story(), to_rows(events), Deadline(TIMEOUT_S)
+    for member in members:
+        with contextlib.suppress(CallFailed, PaxosError):
+            limit_s = deadline.left_s(at_least=0.1)
+            if member.citizen.introduce.remote(None).get(limit_s).release:
+                known, _ = member.citizen.portray.remote(False, (rows, START)).get(limit_s)
+                story.merge(from_rows(known))
+    return story.events

@@ -1,0 +1,88 @@
+"""The file with a citizen's copy of the island's story: JSON Lines, which are appended and never
+synced. It may be missing or damaged, and no error of it is raised."""
+
+from __future__ import annotations
+
+import json
+import logging
+import os
+from collections.abc import Sequence
+from dataclasses import asdict
+from pathlib import Path
+from types import NoneType
+from typing import get_args
+
+from paxos_ray.wire.story import MAX_EVENTS, IslandEvent, Severity
+
+log = logging.getLogger("paxos_ray")
+
+VERSION = 1
+
+MAX_LINES = 2 * MAX_EVENTS
+"""A longer file is written anew."""
+
+_HEADER = json.dumps({"format": "paxos_ray events", "version": VERSION}).encode()
+_MAX_BYTES = 16 << 20  # no more is read
+_MAX_SECONDS = 2.0**37  # later times have no date
+_TYPES: dict[str, tuple[type, ...]] = {
+    "time": (float,),
+    "pause_s": (float, NoneType),
+    **dict.fromkeys(("kind", "severity", "text", "subject", "id"), (str,)),
+    **dict.fromkeys(("citizen", "node_id", "replaces"), (str, NoneType)),
+}
+
+
+class StoryFile:
+    """The events beside `citizen_file`. Every release deletes them together with that file."""
+
+    def __init__(self, citizen_file: Path) -> None:
+        self.path = citizen_file.with_name(citizen_file.name + "-events")
+        self._citizen_file = citizen_file
+        self._lines = MAX_LINES  # so a file that has not been read is written anew
+        self._has_failed = False
+
+    def read(self) -> list[IslandEvent]:
+        """The events in the intact lines."""
+        try:
+            with open(self.path, "rb", opener=_open) as file:
+                header, *lines = (file.read(_MAX_BYTES) or b"").split(b"\n")
+        except OSError:
+            return []
+        if header == _HEADER:
+            self._lines = len(lines)
+        return list(filter(None, map(_parse, lines)))
+
+    def add(self, new: Sequence[IslandEvent], story: Sequence[IslandEvent]) -> None:
+        """Append the `new` events, or write the whole `story` anew."""
+        appends = self._lines + len(new) <= MAX_LINES
+        events = new if appends else story
+        # The line break comes first, so that it ends a line that a crash has cut off.
+        lines = b"".join(b"\n" + json.dumps(asdict(event)).encode() for event in events)
+        try:
+            if self._citizen_file.exists():  # else the citizen has left the island
+                with open(self.path, "ab" if appends else "wb", opener=_open) as file:
+                    file.write(lines if appends else _HEADER + lines)
+        except OSError as error:
+            if not self._has_failed:
+                log.warning("the island's events cannot be stored: %s", error)
+            self._lines, self._has_failed = MAX_LINES, True
+        else:
+            self._lines = len(events) + (self._lines if appends else 0)
+
+
+def _open(path: str, flags: int) -> int:
+    return os.open(path, flags | os.O_NONBLOCK, 0o600)
+
+
+def _parse(line: bytes) -> IslandEvent | None:
+    """The event in a line; None if it is damaged."""
+    try:
+        stored = json.loads(line)
+        fields = {name: stored[name] for name in _TYPES}
+    except (ValueError, LookupError, TypeError, RecursionError):
+        return None
+    if any(type(fields[name]) not in types for name, types in _TYPES.items()):
+        return None
+    event = IslandEvent(**fields)
+    has_times = all(0 <= seconds < _MAX_SECONDS for seconds in (event.time, event.pause_s or 0))
+    return event if has_times and event.severity in get_args(Severity) else None

@@ -1,0 +1,152 @@
+"""The story of an island: a bounded list of its events, of which every citizen has a copy.
+
+The story is not in the log, because it is needed most when nothing can be committed. Copies are
+merged by the ids of their events. Nothing but status and messages may depend on it."""
+
+from __future__ import annotations
+
+import time
+import uuid
+from collections import Counter
+from collections.abc import Iterable
+from dataclasses import dataclass, field
+from operator import attrgetter
+from typing import Any, Literal
+
+from paxos_ray.wire.fields import from_fields
+
+MAX_EVENTS = 500
+
+DAMAGE = frozenset({"divergence", "values_lost"})
+"""The kinds of events after which a surviving citizen may lack acknowledged data."""
+
+NOTHING_LOST = "No acknowledged write was lost."
+
+Severity = Literal["info", "warning", "error"]
+
+Rows = tuple[tuple[Any, ...], ...]
+"""The fields of events. Messages have these, because earlier releases lack the class."""
+
+Mark = tuple[str, int]
+"""A point in the history of one copy: its id, and how many events it had taken by then."""
+
+START: Mark = ("", 0)
+
+
+@dataclass(frozen=True, slots=True)
+class IslandEvent:
+    """Something that has happened to an island.
+
+    - `time`: when it was noticed, in seconds since the epoch, by the clock of the node that did.
+    - `kind`: such as `died`, `elected` or `alarm`. Later releases may add kinds.
+    - `text`: the event in plain sentences. Their wording may change.
+    - `citizen`, `node_id`: the citizen and the node concerned, if any.
+    - `pause_s`: of a `pause`, the longest time that a write waited at the coordinator or its
+      deputy; None if no write was waiting.
+    - `subject`: the citizen, host, group of durable actors or alarm concerned; else empty.
+    - `replaces`: the lost citizen or host whose place a new one has taken.
+    - `id`: unique in the island.
+    """
+
+    time: float
+    kind: str
+    severity: Severity
+    text: str
+    citizen: str | None = None
+    node_id: str | None = None
+    pause_s: float | None = None
+    subject: str = ""
+    replaces: str | None = None
+    id: str = field(default_factory=lambda: uuid.uuid4().hex)
+
+
+_fields = attrgetter(*IslandEvent.__match_args__)
+
+
+def event_now(kind: str, severity: Severity, text: str, **fields: Any) -> IslandEvent:
+    """An event that happens now."""
+    return IslandEvent(time.time(), kind, severity, text, **fields)
+
+
+def to_rows(events: Iterable[IslandEvent]) -> Rows:
+    """These events, for a message."""
+    return tuple(map(_fields, events))
+
+
+def from_rows(rows: Rows) -> tuple[IslandEvent, ...]:
+    """The events in a message."""
+    return tuple(from_fields(IslandEvent, row) for row in rows)
+
+
+class Story:
+    """One copy of the story, with at most `limit` events."""
+
+    def __init__(self, limit: int = MAX_EVENTS) -> None:
+        self._limit = limit
+        self._id = uuid.uuid4().hex
+        self._count = 0
+        self._events: dict[str, IslandEvent] = {}
+        self._numbers: dict[str, int] = {}  # `_count` at the arrival of each event
+        self.has_damage = False
+        """Whether it has had an event of a kind in `DAMAGE`."""
+
+    @property
+    def events(self) -> list[IslandEvent]:
+        """All events, the oldest first."""
+        return sorted(self._events.values(), key=_order)
+
+    @property
+    def mark(self) -> Mark:
+        """The present point, for `since`."""
+        return self._id, self._count
+
+    def since(self, mark: Mark) -> list[IslandEvent]:
+        """The events that have arrived after `mark`; all if that is the mark of another copy."""
+        count = mark[1] if mark[0] == self._id else 0
+        return [self._events[id] for id, number in self._numbers.items() if number > count]
+
+    def merge(self, events: Iterable[IslandEvent]) -> list[IslandEvent]:
+        """Add these events, and return those that are new and were kept. If two processes have
+        noticed the same thing, their events have one id, and the earlier one is kept."""
+        before = self.mark
+        for event in events:
+            known = self._events.get(event.id)
+            if known is None or event.time < known.time:
+                self._count += 1
+                self._events[event.id], self._numbers[event.id] = event, self._count
+                self.has_damage = self.has_damage or event.kind in DAMAGE
+        while len(self._events) > self._limit:
+            id = self._most_repeated().id
+            del self._events[id], self._numbers[id]
+        return [] if self.mark == before else self.since(before)
+
+    def _most_repeated(self) -> IslandEvent:
+        """The event to drop: the oldest about the most frequent subject of the most frequent kind.
+        So a cause that flaps displaces only its own events."""
+        events = self.events
+        for key in (attrgetter("kind"), attrgetter("subject")):
+            ((commonest, _),) = Counter(map(key, events)).most_common(1)
+            events = [event for event in events if key(event) == commonest]
+        return events[0]
+
+
+_order = attrgetter("time", "id")
+
+
+def counted(number: int, noun: str) -> str:
+    """Such as `1 host` or `2 hosts`."""
+    return f"{number:,} {noun}{'' if number == 1 else 's'}"
+
+
+def sentence(clause: str) -> str:
+    """The clause with a full stop, and with a capital if it begins with an article."""
+    if clause.startswith(("a ", "the ")):  # not an id or a name
+        clause = clause[0].upper() + clause[1:]
+    return clause.removesuffix(".") + "."
+
+
+def duration(seconds: float) -> str:
+    """Such as `41 ms`, `2.5 s` or `12 min`."""
+    if seconds < 0.9995:
+        return f"{max(1, round(1000 * seconds))} ms"
+    return f"{seconds:.1f} s" if seconds < 120 else f"{seconds / 60:,.0f} min"

@@ -1,0 +1,139 @@
+"""The health of an island, and the events that follow from the coordinator's surveys."""
+
+from __future__ import annotations
+
+import time
+from dataclasses import replace
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from paxos_ray import IslandEvent, Position
+from paxos_ray.coordinator.health import health_of
+from paxos_ray.coordinator.maintenance.host_events import HostEvents
+from paxos_ray.coordinator.maintenance.survey_events import SurveyEvents
+from paxos_ray.coordinator.relaying.event_log import EventLog
+from paxos_ray.wire.reports import CitizenReport, IslandReport, Node, Progress
+from paxos_ray.wire.settings import Settings, TargetSize
+from tests.core.harness import government
+from tests.durable.test_status import BACKLOG, SUMMARY
+
+GOVERNMENT = government("ab", "c")
+NODES = (Node("node", "10.0.0.1", "", 1.0),)
+
+
+def report(answering: str = "abc", wanted: int = 3, **fields: Any) -> IslandReport:
+    """A report in which these citizens have answered, with these fields."""
+    own: Any = dict.fromkeys(CitizenReport._fields)
+    own |= {"node": "node", "applied": Position(1, 1), "log_weight": 0, "queue_weight": 0, **fields}
+    citizens = tuple(CitizenReport(**{**own, "id": id}) for id in answering)
+    shaped = len(answering) == wanted
+    progress = Progress("r", Settings(), TargetSize(1, wanted), shaped, GOVERNMENT, (), (), 1)
+    return IslandReport(1, "node", progress, (), 0, 0, 0, citizens, NODES)
+
+
+def with_dead(count: int) -> IslandReport:
+    return report(stores={"": {**BACKLOG, "dead": count}})
+
+
+@pytest.mark.parametrize(
+    ("given", "health", "reason"),
+    [
+        (report(), "healthy", "All 3 replicas answer, and a leads."),
+        (report("ab"), "degraded", "The replica c does not answer"),
+        (report(wanted=5), "degraded", "3 of the 5 replicas"),
+        (with_dead(1), "degraded", "1 message to objects is dead"),
+        (replace(report(), lost_values=2), "degraded", "2 large values"),
+        (report(stores={"carts": {**SUMMARY, "wanted": 2}}), "degraded", "1 of their 2 hosts"),
+        (report("bc"), "down", "The leader a does not answer"),
+        (report("a"), "down", "2 of the 3 voters do not answer"),
+        (report(stuck_s=6.0, stuck_method="M.m", stuck_object="m"), "down", "does not return"),
+        (replace(report(), writes_held="writes wait"), "down", "The disks are full"),
+    ],
+)
+def test_health(given: IslandReport, health: str, reason: str) -> None:
+    found = health_of("shop", given)
+    assert found[0] == health and reason in found[1]
+
+
+class Scene:
+    def __init__(self, *earlier: IslandEvent) -> None:
+        self.now = 0.0
+        self.log = EventLog("shop", Settings(), {})
+        self.log.merge(earlier)
+        self.events = SurveyEvents("shop", self.log, lambda: None, lambda: self.now)
+        self.events.resume()
+        self.events.ready.set()
+
+    def show(self, given: IslandReport, seconds: int) -> list[str]:
+        """Report this every second. Returns the kinds of the new events."""
+        mark = self.log.story.mark
+        for _ in range(seconds):
+            self.now += 1
+            self.events.on_report(given)
+        return [event.kind for event in self.log.story.since(mark)]
+
+
+def test_an_alarm_begins_and_ends_once_however_it_changes_or_flaps() -> None:
+    scene = Scene()
+    assert scene.show(report(), 2) == ["healthy"]
+    assert scene.show(with_dead(1), 2) + scene.show(report(), 1) == [], "it was too short"
+    assert scene.show(with_dead(1), 20) == ["alarm", "degraded"]
+    for count in range(2, 9):
+        assert scene.show(report(), 5) + scene.show(with_dead(count), 5) == []
+    assert scene.show(report(), 20) == ["alarm_ended", "healthy"]
+
+
+def test_a_new_coordinator_continues_an_alarm() -> None:
+    first = Scene()
+    first.show(with_dead(1), 20)
+    second = Scene(*first.log.story.events)
+    assert second.show(with_dead(1), 20) == []
+    assert second.show(report(""), 20) == ["down"], "silence does not end an alarm"
+    assert second.show(report(), 20) == ["alarm_ended", "healthy"]
+
+
+def test_an_incident_ends_with_health_even_if_no_survey_has_seen_it() -> None:
+    now = time.time()
+    healthy = IslandEvent(now - 9, "healthy", "info", "")
+    assert Scene(healthy, IslandEvent(now - 5, "backup", "info", "")).show(report(), 3) == []
+    died = IslandEvent(now - 5, "died", "warning", "")
+    assert Scene(healthy, died).show(report(), 3) == ["healthy"]
+
+
+def test_growing_is_no_event_of_health_unless_it_takes_long() -> None:
+    scene = Scene(IslandEvent(time.time(), "scaling", "info", ""))
+    assert scene.show(report(wanted=5), 30) == []
+    assert scene.show(report(wanted=5), 60) == ["degraded"]
+
+
+def test_restarted_citizens_and_lost_nodes() -> None:
+    scene = Scene()
+    scene.show(report(pid=1, node="other", address="10.0.0.2"), 1)
+    assert scene.show(report("a", pid=2), 2) == ["restarted", "node_lost"]
+    assert "10.0.0.2" in scene.log.story.events[-1].text
+
+
+def test_the_life_of_a_group_of_actors() -> None:
+    log = EventLog("shop", Settings(), {})
+    router: Any = SimpleNamespace(events=log, government=GOVERNMENT)
+    nodes: Any = SimpleNamespace(all=NODES)
+    hosts = HostEvents(router, nodes)
+
+    def show(**change: Any) -> list[str]:
+        mark = log.story.mark
+        hosts.on_summaries({"carts": {**SUMMARY, **change}})
+        return [event.kind for event in log.story.since(mark)]
+
+    assert show() == [], "a new coordinator finds them as they are"
+    for _ in range(2):
+        hosts.on_lost("carts", "h-1", "its process ended")
+    assert show() == [], "the store does not know yet"
+    successor = [("h-2", 2, "node", 18, 128)]
+    assert show(hosts=successor) == ["host_started", "actors_settled"]
+    died, started, _ = log.story.since(("", 0))
+    assert "on 10.0.0.1" in died.text and started.replaces == died.subject == "h-1"
+    changed = {"hosts": successor, "settled": False, "wanted": 2}
+    assert show(**changed, version=3) == ["actors_deployed", "actors_scaled"]
+    assert show(**changed) == ["actors_deployed"] and "cannot start" in log.story.events[-1].text
