@@ -3,6 +3,12 @@
 groups:
   - name: paxos_ray
     rules:
+      - alert: IslandDown
+        expr: ray_paxos_ray_health == 2
+        for: 30s
+        labels: { severity: critical }
+        annotations:
+          summary: "Island {{ $labels.island }} is down, so writes wait. `paxos-ray status` says why."
       - alert: IslandWithoutMajority
         expr: 2 * ray_paxos_ray_voters_missing >= ray_paxos_ray_voters
         for: 30s

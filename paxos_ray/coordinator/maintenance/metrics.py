@@ -10,10 +10,11 @@ import os
 import time
 from collections.abc import Callable, Iterable, Iterator
 from math import ceil, inf
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, get_args
 
 from ray.util.metrics import Gauge
 
+from paxos_ray.coordinator.health import Health, health_of
 from paxos_ray.coordinator.maintenance.samples import QueueMeter
 from paxos_ray.coordinator.relaying.leader_queue import LeaderQueue
 from paxos_ray.coordinator.relaying.router import Router
@@ -41,6 +42,7 @@ class Metric(NamedTuple):
 
 
 METRICS = {
+    "health": Metric((), "0 if the island is healthy, 1 if it is degraded, 2 if it is down"),
     "shaped": Metric((), "1 if the island has its target size, and all its voters answer"),
     "citizens": Metric((), "citizens that answer"),
     "voters": Metric((), "citizens with a vote"),
@@ -161,6 +163,7 @@ def readings(
     government = report.progress.government
     reports = {citizen.id: citizen for citizen in report.citizen_reports}
     leader = None if government is None else reports.get(government.leader)
+    yield "health", (), get_args(Health).index(health_of("", report)[0])
     yield "shaped", (), float(report.progress.shaped)
     yield "citizens", (), len(reports)
     if government is not None:

@@ -2,6 +2,18 @@
 rule_files: [../../../docs/alerts.yaml]
 evaluation_interval: 1m
 tests:
+  - name: an island is degraded, and then down
+    interval: 1m
+    input_series:
+      - { series: 'ray_paxos_ray_health{island="shop"}', values: 1 1 2 2 2 }
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="IslandDown", alertstate="firing"})
+        eval_time: 1m
+        exp_samples: []
+      - expr: count(ALERTS{alertname="IslandDown", alertstate="firing"})
+        eval_time: 3m
+        exp_samples: [{ value: 1 }]
+
   - name: two of three voters are missing
     interval: 1m
     input_series:
