@@ -8,6 +8,7 @@ import time
 from collections.abc import Awaitable, Callable
 
 from paxos_ray.coordinator.maintenance.samples import QueueMeter, SampleHistory, Second
+from paxos_ray.coordinator.relaying.quorum import missing_voters
 from paxos_ray.coordinator.relaying.router import Router
 from paxos_ray.retry import spawn
 from paxos_ray.wire.reports import IslandReport, Sample
@@ -31,7 +32,7 @@ class Poller:
     def __init__(self, router: Router, survey: Callable[[float], Awaitable[IslandReport]]) -> None:
         self.listeners: list[Callable[[IslandReport], None]] = []
         self.meter = QueueMeter(router.queue, time.monotonic())
-        self._island = router.island
+        self._router = router
         self._survey = survey
         self._history = SampleHistory()
         self._is_wanted = True  # whether the next survey is due with the next sample
@@ -51,17 +52,23 @@ class Poller:
         seconds: list[Second] = []
         while True:
             await asyncio.sleep(SAMPLE_INTERVAL_S)
-            seconds.append(self.meter.take(time.monotonic(), time.time()))
+            seconds.append(self.meter.take(time.monotonic(), time.time(), self._has_majority()))
             if poll.done() and (self._is_wanted or len(seconds) >= SAMPLES_PER_SURVEY):
                 self._is_wanted = False
                 poll, seconds = spawn(self._poll(seconds)), []
+
+    def _has_majority(self) -> bool:
+        government, members = self._router.government, self._router.members
+        if government is None:
+            return False
+        return 2 * len(missing_voters(government, members)) < len(government.parliament)
 
     async def _poll(self, seconds: list[Second]) -> None:
         try:
             report = await self._survey(REPORT_TIMEOUT_S)
             self._history.add(seconds, report)
         except Exception:
-            log.exception("island %s: its citizens could not be surveyed", self._island)
+            log.exception("island %s: its citizens could not be surveyed", self._router.island)
             return
         if not report.citizen_reports:  # the island is starting: counting begins with a report
             self._is_wanted = True
@@ -69,4 +76,4 @@ class Poller:
             try:
                 listener(report)
             except Exception:
-                log.exception("island %s: a survey could not be processed", self._island)
+                log.exception("island %s: a survey could not be processed", self._router.island)

@@ -46,18 +46,21 @@ class QueueMeter:
         self._answered = dict(queue.answered)
         self._waiting_since: float | None = None
 
-    def take(self, now: float, wall_time: float) -> Second:
-        """The measurements since the previous call."""
+    def take(self, now: float, wall_time: float, has_majority: bool = True) -> Second:
+        """The measurements since the previous call. `has_majority` says whether enough voters
+        answer for a write."""
         queue = self._queue
         durations_s = list(queue.write_s)
         queue.write_s.clear()
         latest_s = durations_s[-QUANTILE_WRITES:]
         self.write_s.extend(latest_s)
         since = queue.take_waiting_since()
+        # In a long pause, writes fail and are sent again, also to the deputy, but their callers
+        # wait all the time.
+        is_paused = not durations_s and (since is not None or not has_majority)
+        if is_paused and self._waiting_since is not None:
+            since = self._waiting_since
         if since is not None:
-            # In a long pause, writes fail and are sent again, but their callers wait all the time.
-            if self._waiting_since is not None and not durations_s:
-                since = min(since, self._waiting_since)
             durations_s.append(now - since)
         second = Second(
             wall_time,

@@ -89,21 +89,26 @@ async def test_one_slow_write_shows_among_many(queue: LeaderQueue) -> None:
 
 @within_a_loop
 async def test_a_pause_shows_as_latency_while_writes_fail_and_return(queue: LeaderQueue) -> None:
+    def send_and_fail() -> None:
+        refused = add(queue, WRITE, b"")
+        queue.expire(-1.0, NoQuorum("two of three voters are missing"))
+        assert refused.exception()
+
+    def latency_s(at_s: float, has_majority: bool = True) -> float | None:
+        return meter.take(began + at_s, 0.0, has_majority).latency_max_s
+
     began = asyncio.get_running_loop().time()
     meter = QueueMeter(queue, began)
-    for waited_s in (10, 20):
-        refused = add(queue, WRITE, b"")
-        await asyncio.sleep(0.01)
-        queue.expire(0.0, NoQuorum("two of three voters are missing"))
-        assert refused.exception()
-        first = meter._waiting_since
-        taken = meter.take(began + waited_s, 0.0)
-        assert taken[-2:] == (None, pytest.approx(waited_s, abs=5))
-    assert first == meter._waiting_since, "the second write continues the pause of the first"
+    assert latency_s(10, has_majority=False) is None, "nobody writes"
+    send_and_fail()
+    first_s = latency_s(20) or 0.0
+    send_and_fail()
+    assert latency_s(30) == pytest.approx(first_s + 10, abs=1e-7)
+    assert latency_s(40, has_majority=False) == pytest.approx(first_s + 20), "it tries the deputy"
     add(queue, READ, b"")
-    assert meter.take(began + 30, 0.0).latency_max_s is None
+    assert latency_s(50) is None
     add(queue, WRITE, b"")
-    assert meter.take(began + 40, 0.0).latency_max_s is not None
+    assert latency_s(60) is not None
 
 
 @pytest.mark.parametrize(("is_watched", "surveys"), [(False, 4), (True, 12)])
@@ -116,7 +121,9 @@ def test_surveys_are_frequent_only_while_samples_are_wanted(
         return report(citizen("a", 0, 0))
 
     async def run() -> None:
-        router: Any = SimpleNamespace(island="shop", queue=LeaderQueue())
+        router: Any = SimpleNamespace(
+            island="shop", queue=LeaderQueue(), government=None, members={}
+        )
         poller, slept = polling.Poller(router, survey), []
 
         async def sleep(seconds: float) -> None:
