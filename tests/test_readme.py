@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import re
+import signal
 import subprocess
 import sys
 import tomllib
@@ -26,7 +27,8 @@ COMMANDS = (
 @pytest.mark.usefixtures("cluster")
 @pytest.mark.parametrize("program", PROGRAMS, ids=range(1, len(PROGRAMS) + 1))
 def test_each_program_prints_what_its_comments_say(program: str, tmp_path: Path) -> None:
-    """Run the program in a separate process, on the Ray cluster that the tests share."""
+    """Run the program in a separate process. Unless it asks for a Ray of its own, it uses the one
+    that the tests share."""
     path = tmp_path / "program.py"
     path.write_text(program)
     address = ray.get_runtime_context().gcs_address
@@ -43,9 +45,27 @@ def test_each_program_prints_what_its_comments_say(program: str, tmp_path: Path)
     assert not_printed(program, ran.stdout) == [], ran.stdout
 
 
-def test_the_first_program_has_about_twenty_lines() -> None:
+def test_the_first_program_kills_an_actor_in_fifteen_lines() -> None:
     (first, *_) = PROGRAMS
-    assert 10 <= len([line for line in first.splitlines() if line.strip()]) <= 22
+    assert len([line for line in first.splitlines() if line.strip()]) <= 15
+    assert re.search(rf"^os\.kill\(.*, {signal.SIGKILL:d}\)", first, re.MULTILINE)
+    assert 'ray.init("local")' in first, "on a cluster, the process ids are those of other machines"
+
+
+def test_the_first_screen_has_no_words_of_the_model() -> None:
+    first_screen = README.partition("\n## ")[0]
+    assert re.findall(r"island|citizen|government|constituent|Legislator|pulse", first_screen) == []
+
+
+@pytest.mark.parametrize("figure", re.findall(r"\d[\d.]* ms|\d+,\d{3}", README))
+def test_each_figure_is_one_of_the_measured_ones(figure: str) -> None:
+    assert re.search(rf"\b{re.escape(figure)}", (ROOT / "docs" / "performance.md").read_text())
+
+
+@pytest.mark.parametrize("overview", ["README.md", "docs/index.md"])
+def test_every_page_is_listed(overview: str) -> None:
+    linked = re.findall(r"\]\((?:docs/)?([\w-]+\.md)\)", (ROOT / overview).read_text())
+    assert {page.name for page in (ROOT / "docs").glob("*.md")} - {"index.md", *linked} == set()
 
 
 def test_there_are_exactly_two_commands_to_start_with() -> None:

@@ -7,8 +7,6 @@ from __future__ import annotations
 
 import importlib.util
 import re
-import subprocess
-import sys
 import uuid
 from collections import Counter
 from collections.abc import Iterator
@@ -111,15 +109,6 @@ def test_a_link_out_of_the_documentation_becomes_text(
 def programs(page: str) -> list[str]:
     text = (ROOT / "docs" / page).read_text()
     return re.findall(r"^```python\n(.*?)^```$", text, re.MULTILINE | re.DOTALL)
-
-
-@pytest.mark.slow
-def test_the_first_program_prints_what_it_says(tmp_path: Path) -> None:
-    (program,) = programs("index.md")
-    ran = subprocess.run(
-        [sys.executable, "-c", program], cwd=tmp_path, capture_output=True, text=True, timeout=180
-    )
-    assert (ran.returncode, ran.stdout) == (0, "2\n"), ran.stderr
 
 
 @pytest.mark.slow
