@@ -93,6 +93,7 @@ nav:
   - Operations:
       - deployment.md
       - operations.md
+      - page.md
       - recovery.md
       - storage.md
       - backups.md

@@ -93,14 +93,9 @@ def inspection_of(
     """The inspection, from the store's answer to `inspect`, and the `class` and `layouts` of its
     deployment."""
     name, state, clock = deployment["class"], found["state"], found["clock"]
-
-    def load(packed: bytes, version: int | None = None) -> Any:
-        known = (each for since, each in deployment["layouts"] if since <= (version or since))
-        return _Reader(packed, name, pickle.loads([*known][-1])).load()
-
     attributes = None
     if state is not None:
-        actor = attributes = load(state, found["version"])
+        actor = attributes = load_without_code(state, deployment, found["version"])
         if isinstance(actor, StoredObject):
             attributes = {**actor.fields, **({"<values>": actor.values} if actor.values else {})}
         elif type(actor) is not dict:  # its class has a `__reduce__`
@@ -116,10 +111,21 @@ def inspection_of(
     )
     messages = []
     for method, attempts, payload in found["messages"]:
-        args, kwargs = load(payload)
+        args, kwargs = load_without_code(payload, deployment)
         messages.append(WaitingMessage(method, args, kwargs, attempts))
     size, host = len(state or b""), found["host"] or None
     return ActorInspection(key, name, attributes, size, host, tuple(timers), tuple(messages))
+
+
+def load_without_code(
+    packed: bytes, deployment: Mapping[str, Any] | None, version: int | None = None
+) -> Any:
+    """The value of a pickle, with a `StoredObject` for each instance of a user's class. Their
+    fields get the names that they had in this `version` of a deployment, by default its last."""
+    if deployment is None:
+        return _Reader(packed, "", {}).load()
+    known = (each for since, each in deployment["layouts"] if since <= (version or since))
+    return _Reader(packed, deployment["class"], pickle.loads([*known][-1])).load()
 
 
 def _time(ms: int) -> datetime:

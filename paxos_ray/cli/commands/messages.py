@@ -73,8 +73,12 @@ def _dead_line(message: DeadMessage, group: str | None, as_json: bool) -> str:
         receiver = {"object": target} if group is None else key_json(target)
         return to_json({"id": id, **receiver, **message_json(message), "error": error})
     call = f"{target if group is None else f'{group}[{target!r}]'}.{message_text(message)}"
-    exception = _FRAMES.sub("", error).strip()
-    return f"{id}\t{message.attempts}\t{on_one_line(call)}\t{on_one_line(exception)}"
+    return f"{id}\t{message.attempts}\t{on_one_line(call)}\t{on_one_line(last_exception(error))}"
+
+
+def last_exception(traceback: str) -> str:
+    """The type and the message of the last exception in a traceback."""
+    return _FRAMES.sub("", traceback).strip()
 
 
 def revive(

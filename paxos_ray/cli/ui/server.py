@@ -55,6 +55,8 @@ class PageServer(ThreadingHTTPServer):
         self.files = dict(_files_below(files("paxos_ray.cli.ui") / "static", "/static"))
         self.token = secrets.token_urlsafe(16)
         self.endpoints = endpoints
+        self.opened = threading.Event()
+        """Set when a browser has asked for the page."""
         super().__init__((HOST, port), _Handler)
 
     @property
@@ -103,6 +105,7 @@ class _Handler(BaseHTTPRequestHandler):
             self._send_json(HTTPStatus.FORBIDDEN, {"error": reason})
         elif url.path == "/":
             self._send_file(f"/static/{self.server.page}")
+            self.server.opened.set()
         elif (endpoint := self.server.endpoints.get(url.path[1:])) is None:
             self._send_json(HTTPStatus.NOT_FOUND, {"error": f"there is no {url.path}"})
         else:
@@ -112,7 +115,7 @@ class _Handler(BaseHTTPRequestHandler):
         try:
             body = endpoint(**query)
         except (LookupError, TypeError, ValueError) as error:
-            self._send_json(HTTPStatus.BAD_REQUEST, {"error": f"{type(error).__name__}: {error}"})
+            self._send_json(HTTPStatus.BAD_REQUEST, {"error": str(error)})
         except Exception as error:  # noqa: BLE001 - the page shows it, whatever it is
             self._send_json(HTTPStatus.INTERNAL_SERVER_ERROR, {"error": str(error)})
         else:

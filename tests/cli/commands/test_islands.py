@@ -11,12 +11,15 @@ import sys
 from pathlib import Path
 from threading import Timer
 from typing import Any
+from urllib.request import urlopen
 
 import pytest
 
 import paxos_ray
-from paxos_ray.cli.commands.ui import island_endpoints
+from paxos_ray.cli.demo import command as demo
 from paxos_ray.cli.exact import exactly
+from paxos_ray.cli.ui.server import PageServer
+from paxos_ray.retry import Deadline
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("cluster")]
 
@@ -28,7 +31,9 @@ def program_at(program: Any, monkeypatch: pytest.MonkeyPatch) -> Any:
     return program
 
 
-def test_from_launch_to_shutdown(program_at: Any, name: str) -> None:
+def test_from_launch_to_shutdown(
+    program_at: Any, name: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
     ran = program_at("launch", name, "--citizens", 1, "--json")
     assert ran.code == 0, ran.err
     assert "one citizen: one death can lose data" in " ".join(ran.err.split())
@@ -92,9 +97,11 @@ def test_from_launch_to_shutdown(program_at: Any, name: str) -> None:
     printed = json.loads(program_at("status", name, "--json", "--digests").out)
     assert all(citizen["alive"] for citizen in printed["citizens"])
     assert all(len(citizen["digest"]) == 64 for citizen in printed["citizens"])
-    view = island_endpoints(paxos_ray.attach(name))["island"]()
-    assert "leads government" in view["title"] and len(view["citizens"]) == 3
-    assert all(len(row) == len(view["columns"]) for row in view["citizens"])
+    served: list[Any] = []
+    monkeypatch.setattr(PageServer, "serve_forever", lambda server: served.append(server.endpoints))
+    assert program_at("ui").code == program_at("ui", name).code == 0
+    assert all(name in [island["name"] for island in each["islands"]()] for each in served)
+    assert program_at("ui", f"{name}-not").code == 4
     refreshes = program_at("top", name, "--count", "2", "--interval", "0.1").out
     assert refreshes.count("leads government") == 2 and refreshes.count("leader") == 2
     ran = program_at("status", name)
@@ -171,11 +178,26 @@ def test_a_cluster_without_islands_says_so(
     assert (ran.code, json.loads(ran.out)) == (0, {"islands": []})
 
 
-def test_a_small_demo(program_at: Any, tmp_path: Path) -> None:
+def test_a_small_demo(program_at: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    pages: list[str] = []
+
+    def act_as_user(line: str) -> None:
+        """Open the page; at the end, look at it and press Ctrl-C."""
+        if line.startswith("http"):
+            urlopen(line).close()
+            pages.append(line.replace("?", "islands?"))
+        elif "Ctrl-C" in line:
+            while "The leader" not in str(json.load(urlopen(pages[0]))[0]["incidents"]):
+                assert not deadline.expired
+            raise KeyboardInterrupt
+
+    monkeypatch.setattr(demo, "say", act_as_user)
+    monkeypatch.setattr(demo, "_WATCHED_S", 1.0)
+    deadline = Deadline(180)
     text = tmp_path / "text"
     text.write_text("It was the best of times, it was the worst of times\n" * 20)
     records = tmp_path / "records"
-    ran = program_at("demo", text, "--increments", 6_000, "--json", "--record", records)
+    ran = program_at("demo", text, "--increments", 6_000, "--json", "--record", records, "--ui")
     assert ran.code == 0, ran.err
     printed = json.loads(ran.out)
     assert printed["exact"] is True

@@ -6,6 +6,8 @@ import json
 import time
 import urllib.request
 from collections.abc import Callable
+from io import BytesIO
+from pathlib import Path
 from typing import Any
 from urllib.parse import urlencode
 
@@ -27,6 +29,14 @@ def set_screen(browser: Any, width: int, height: int, theme: str = "light") -> N
     browser.execute_cdp_cmd("Emulation.setDeviceMetricsOverride", size)
     features = [{"name": "prefers-color-scheme", "value": theme}]
     browser.execute_cdp_cmd("Emulation.setEmulatedMedia", {"features": features})
+
+
+def save_picture(browser: Any, path: Path) -> None:
+    """Save a screenshot for the docs. With 256 colours, it takes a third of the space."""
+    from PIL import Image  # of the extra `docs`
+
+    picture = Image.open(BytesIO(browser.get_screenshot_as_png())).convert("RGB")
+    picture.quantize(256, Image.Quantize.MAXCOVERAGE).save(path, optimize=True)
 
 
 def text_of(browser: Any, selector: str = "body") -> str:

@@ -32,6 +32,7 @@ def chromium(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Any]:
     options.add_argument("--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1")
     options.add_argument(f"--user-data-dir={tmp_path_factory.mktemp('chromium')}")
     options.add_argument("--hide-scrollbars")
+    options.add_argument("--disable-lcd-text")  # no coloured fringes in the pictures
     if os.geteuid() == 0:
         options.add_argument("--no-sandbox")  # it does not start as root otherwise
     for left in (2, 1, 0):  # on a busy machine it may not start in time

@@ -1,0 +1,165 @@
+"""The sheets of durable actors, and of the messages to objects."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import TYPE_CHECKING
+from uuid import UUID
+
+from paxos_ray.cli.commands.messages import last_exception
+from paxos_ray.cli.ui import texts
+from paxos_ray.cli.ui.objects import Request
+from paxos_ray.cli.ui.sheets import PAGE_ROWS, Cell, Sheet, Table, code, first_rows, link
+from paxos_ray.durable.viewer import StoredMessage, Viewer
+
+if TYPE_CHECKING:
+    from paxos_ray import ActorsStatus, HostStatus
+
+ActorKey = str | int | UUID
+
+_KEY_TYPES = {"text": str, "integer": int, "uuid": UUID}
+_TYPE_NAMES = {kind: name for name, kind in _KEY_TYPES.items()}
+_TRACEBACK_LENGTH = 8_000
+
+
+def group_sheet(request: Request, dead_after: int) -> Sheet:
+    """The sheet of a group. Its dead messages begin after the id `dead_after`."""
+    viewer, group = request.viewer, request.name
+    status = viewer.status(group)
+    facts = {
+        "Class": texts.plain(status.class_name),
+        "Actors": f"{status.actors:,}",
+        "Hosts": f"{status.running_hosts} of {status.wanted_hosts}",
+        "Waiting messages": f"{status.waiting:,}",
+        "Dead messages": f"{status.dead:,}",
+        "Timers": f"{status.timers:,}",
+    }
+    waiting = [
+        [_actor(group, message.target), _call(message), str(message.attempts)]
+        for message in (viewer.waiting(group, PAGE_ROWS + 1) if status.waiting else ())
+    ]
+    no_waiting = "Only delayed messages wait." if status.waiting else "No message waits."
+    return request.sheet(
+        facts,
+        _hosts(status),
+        _dead_messages(viewer, group, dead_after),
+        first_rows("Waiting messages", ["Actor", "Call", "Failed attempts"], waiting, no_waiting),
+        _keys(request),
+    )
+
+
+def actor_sheet(request: Request, parameter: str) -> Sheet:
+    """The sheet of the actor whose key has this form in a URL."""
+    found = request.viewer.inspect(request.name, _parse_key(parameter))
+    if found.attributes is None and not found.timers and not found.messages:
+        raise LookupError(f"there is no actor with the key {texts.literal(found.key, 200)}")
+    facts = {
+        "Class": texts.plain(found.class_name),
+        "Host": found.host or "none",
+        "Stored state": texts.count(found.state_bytes, "byte"),
+    }
+    attributes: list[list[Cell]] = [
+        [texts.plain(name) if type(name) is str else code(name), code(value)]
+        for name, value in (found.attributes or {}).items()
+    ]
+    timers: list[list[Cell]] = [
+        [
+            {"code": texts.plain(timer.method)},
+            texts.plain(timer.name or ""),
+            "" if timer.due is None else f"{timer.due:%Y-%m-%d %H:%M:%S} UTC",
+            str(timer.every or ""),
+        ]
+        for timer in found.timers
+    ]
+    messages: list[list[Cell]] = [
+        [{"code": texts.call(each.method, each.args, each.kwargs)}, str(each.attempts)]
+        for each in found.messages
+    ]
+    stateless = "It has no attributes." if found.attributes == {} else "It is not created yet."
+    tables = [
+        first_rows("State", ["Attribute", "Value"], attributes, stateless),
+        first_rows("Waiting messages", ["Call", "Failed attempts"], messages, "No message waits."),
+        first_rows("Timers", ["Method", "Name", "Due", "Every"], timers, "It has no timers."),
+    ]
+    return Sheet(texts.plain(str(found.key)), "durable actor", facts, tables)
+
+
+def messages_sheet(viewer: Viewer, dead_after: int) -> Sheet:
+    """The sheet of the messages to objects."""
+    backlog = viewer.read("", "messages.backlog")
+    facts = {"Waiting": f"{backlog['waiting']:,}", "Dead": f"{backlog['dead']:,}"}
+    return Sheet("Messages to objects", "", facts, [_dead_messages(viewer, None, dead_after)])
+
+
+def _hosts(status: ActorsStatus) -> Table:
+    def state(host: HostStatus) -> str:
+        return (
+            "starting" if host.pid is None else "has earlier code" if host.outdated else "serving"
+        )
+
+    rows: list[list[Cell]] = [
+        [host.id, state(host), f"{host.slots}", (host.node_id or "")[:8], str(host.pid or "")]
+        for host in status.hosts
+    ]
+    note = "" if status.error is None else f"A host cannot start: {texts.plain(status.error)}"
+    columns = ["Host", "State", "Slots", "Node", "Process"]
+    return Table("Hosts", columns, rows, "There is no host.", note)
+
+
+def _keys(request: Request) -> Table:
+    viewer, group, search = request.viewer, request.name, request.search
+    start = _parse_key(request.start) if request.start else None
+    keys = viewer.keys(group, search, start, PAGE_ROWS + 1)
+    following = texts.to_parameter(_key_parameter(keys.pop())) if len(keys) > PAGE_ROWS else None
+    for key_type in (UUID, int) if start is None else ():  # these have no prefixes
+        with suppress(ValueError):
+            if viewer.exists(group, key_type(search)):
+                keys.insert(0, key_type(search))
+    return Table(
+        "Actors",
+        ["Key", "Type of key"],
+        [[_actor(group, key), _TYPE_NAMES[type(key)]] for key in keys],
+        "No key begins with this." if search else "There is no actor yet.",
+        search="Keys that begin with",
+        cursor="from",
+        next=following,
+    )
+
+
+def _dead_messages(viewer: Viewer, group: str | None, after: int) -> Table:
+    dead = viewer.dead(group, after, PAGE_ROWS + 1)
+    rows = []
+    for message in dead[:PAGE_ROWS]:
+        name, error = str(message.target), texts.lines(message.error, _TRACEBACK_LENGTH)
+        target = link(name, object=name) if group is None else _actor(group, message.target)
+        why = {"code": error, "summary": texts.plain(last_exception(message.error))}
+        rows.append([str(message.id), target, _call(message), str(message.attempts), why])
+    return Table(
+        "Dead messages",
+        ["Id", "Object" if group is None else "Actor", "Call", "Attempts", "Error"],
+        rows,
+        "No message is dead.",
+        "Their last attempt failed. `paxos-ray messages` revives or drops them." if rows else "",
+        cursor="dead",
+        next=str(dead[PAGE_ROWS - 1].id) if len(dead) > PAGE_ROWS else None,
+    )
+
+
+def _call(message: StoredMessage) -> Cell:
+    return {"code": texts.call(message.method, message.args, message.kwargs)}
+
+
+def _actor(group: str, key: ActorKey) -> Cell:
+    return link(str(key), object=group, key=_key_parameter(key))
+
+
+def _key_parameter(key: ActorKey) -> str:
+    return f"{_TYPE_NAMES[type(key)]}:{key}"
+
+
+def _parse_key(parameter: str) -> ActorKey:
+    name, _, text = parameter.partition(":")
+    if name not in _KEY_TYPES:
+        raise ValueError("the key of an actor must begin with text:, integer: or uuid:")
+    key: ActorKey = _KEY_TYPES[name](text)
+    return key

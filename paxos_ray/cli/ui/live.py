@@ -1,0 +1,234 @@
+"""The JSON endpoints of the live page. They only read.
+
+Names and keys in parameters have the form of `texts.to_parameter`."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Sequence
+from dataclasses import asdict
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+import paxos_ray
+from paxos_ray.cli import secret
+from paxos_ray.cli.ui import actors, objects, story, texts
+from paxos_ray.cli.ui.monitor import Knowledge, Monitor
+from paxos_ray.cli.ui.picture import nodes_of
+from paxos_ray.cli.ui.server import Endpoints
+from paxos_ray.cli.ui.sheets import Sheet
+from paxos_ray.cli.ui.texts import count, from_parameter
+
+if TYPE_CHECKING:
+    from paxos_ray import Island, IslandStatus
+
+_LATEST_EVENTS = 40
+_SPARKLINE_SAMPLES = 120
+
+
+def live_endpoints(
+    names: Callable[[], Sequence[str]], attach: Callable[[str], Island] = secret.attach
+) -> Endpoints:
+    """The endpoints for the islands that `names` lists now, or has listed before."""
+    live = _Live(names, attach)
+    return {
+        "islands": live.islands,
+        "island": live.island,
+        "objects": live.objects,
+        "sheet": live.sheet,
+    }
+
+
+class _Live:
+    def __init__(self, names: Callable[[], Sequence[str]], attach: Callable[[str], Island]) -> None:
+        self._names = names
+        self._attach = attach
+        self._monitors: dict[str, Monitor] = {}
+
+    def islands(self) -> list[dict[str, Any]]:
+        """All islands, with what a card needs. One that was shut down stays for a while."""
+        running = self._discover()
+        monitors = sorted(self._monitors.items())
+        for _, monitor in monitors:
+            monitor.refresh()
+        cards = []
+        for name, monitor in monitors:
+            known = monitor.knowledge()
+            if name in running or time.time() - (known.seen_at or 0.0) < story.RECENT_S:
+                samples = [sample._asdict() for sample in known.samples[-_SPARKLINE_SAMPLES:]]
+                cards.append({**_overview(name, known, 1), "samples": samples, "nodes": None})
+            else:
+                self._monitors.pop(name, None)
+        return cards
+
+    def island(self, island: str, events: str = "") -> dict[str, Any]:
+        """The overview of an island, with its latest events, or with "all"."""
+        monitor = self._monitor(island)
+        monitor.refresh()
+        most = None if events == "all" else _LATEST_EVENTS
+        return _overview(from_parameter(island), monitor.knowledge(), most)
+
+    def objects(self, island: str, search: str, kind: str, start: str) -> dict[str, Any]:
+        """A page of the island's objects."""
+        monitor = self._monitor(island)
+        monitor.refresh()
+        page = monitor.objects().page(search, kind, from_parameter(start))
+        known = monitor.knowledge()
+        status, messages = known.status, None
+        if status is not None and (status.waiting_messages or status.dead_messages):
+            messages = f"{status.waiting_messages:,} waiting, {status.dead_messages:,} dead"
+        return {**page, "messages": messages, "island": _heading(from_parameter(island), known)}
+
+    def sheet(
+        self,
+        island: str,
+        object: str,
+        search: str = "",
+        start: str = "",
+        dead: str = "0",
+        key: str | None = None,
+    ) -> dict[str, Any]:
+        """The sheet of an object, or of one `key` in it; without an object, that of the messages
+        to objects."""
+        monitor, name = self._monitor(island), from_parameter(object)
+        monitor.refresh()
+        viewer = monitor.objects().viewer
+        if name:
+            kind = viewer.describe(name)["kind"]
+            request = objects.Request(viewer, name, kind, search, from_parameter(start))
+            sheet = _sheet(request, None if key is None else from_parameter(key), int(dead))
+        else:
+            sheet = actors.messages_sheet(viewer, int(dead))
+        return {
+            "sheet": asdict(sheet),
+            "parent": None if key is None else texts.plain(name),
+            "island": _heading(from_parameter(island), monitor.knowledge()),
+        }
+
+    def _discover(self) -> Sequence[str]:
+        names = self._names()
+        for name in names:
+            self._monitors.setdefault(name, Monitor(partial(self._attach, name)))
+        return names
+
+    def _monitor(self, parameter: str) -> Monitor:
+        name = from_parameter(parameter)
+        if name not in self._monitors and name not in self._discover():
+            raise LookupError(f"this page knows no island named {texts.literal(name, 200)}")
+        return self._monitors[name]
+
+
+def _sheet(request: objects.Request, key: str | None, dead_after: int) -> Sheet:
+    if request.kind == "actors":
+        if key is None:
+            return actors.group_sheet(request, dead_after)
+        return actors.actor_sheet(request, key)
+    if key is not None:
+        return objects.entry_sheet(request, key)
+    return objects.SHEETS.get(request.kind, lambda _: request.sheet({}))(request)
+
+
+def _heading(name: str, known: Knowledge) -> dict[str, Any]:
+    health, reason = _health(known)
+    return {
+        "id": texts.to_parameter(name),
+        "name": texts.plain(name),
+        "health": health,
+        "reason": texts.plain(reason),
+        "summary": "" if known.status is None or health == "ended" else _summary(known.status),
+    }
+
+
+def _health(known: Knowledge) -> tuple[str, str]:
+    """The island's own word for its health, or one for why it gives none; and the reason."""
+    error, status = known.error, known.status
+    if isinstance(error, paxos_ray.IslandShutDown | paxos_ray.UnknownIsland):
+        return "ended", "The island is not running. If it is launched again, it appears here."
+    if isinstance(error, paxos_ray.SecretNeeded | paxos_ray.WrongSecret):
+        return "locked", (
+            "This server lacks the island's secret. Start it with the secret in "
+            "`PAXOS_RAY_SECRET`, or as `paxos-ray --secret-file FILE ui`."
+        )
+    if isinstance(error, paxos_ray.TimedOut):
+        return "unknown", (
+            "The island's coordinator does not answer. If it is lost, a deputy serves the clients "
+            "until Ray has restarted it."
+        )
+    if error is not None:
+        return "unknown", f"The island cannot be asked: {error}"
+    if status is None:
+        return "waiting", "The island has not answered yet."
+    return status.health, status.health_reason
+
+
+def _summary(status: IslandStatus) -> str:
+    voters = sum(citizen.seat != "constituent" for citizen in status.citizens)
+    parts = [count(voters, "voter")]
+    if readers := len(status.citizens) - voters:
+        parts.append(count(readers, "read replica"))
+    if status.actors:
+        parts.append(count(sum(group.actors for group in status.actors), "durable actor"))
+    parts.append("in memory" if status.storage is None else "stored on disks")
+    return " · ".join(parts)
+
+
+def _overview(name: str, known: Knowledge, most_events: int | None) -> dict[str, Any]:
+    heading, status = _heading(name, known), known.status
+    # The clock of the coordinator's node may be ahead of this one.
+    now = max([time.time(), *(each.time for each in (*known.samples[-1:], *known.events[-1:]))])
+    incidents = story.incidents_in(known.events)
+    marks = {
+        event.id: {"number": incident.number, "severity": incident.cause.severity}
+        for incident in incidents
+        for event in incident.events
+    }
+    overview = {
+        **heading,
+        "now": now,
+        "seen_at": known.seen_at,
+        "is_current": known.error is None,
+        "incidents": [
+            {
+                **marks[incident.cause.id],
+                "time": incident.events[0].time,
+                "title": texts.plain(incident.title),
+                "member": incident.member,
+                "outcome": texts.plain(incident.outcome),
+            }
+            for incident in incidents
+            if now - incident.events[-1].time < story.RECENT_S
+        ],
+        "events": [
+            {
+                "id": event.id,
+                "time": event.time,
+                "severity": event.severity,
+                "text": texts.plain(event.text),
+                "incident": marks.get(event.id),
+            }
+            for event in known.events[-(most_events or 0) :]
+        ],
+        "events_problem": known.events_problem,
+        "samples": [sample._asdict() for sample in known.samples],
+        "samples_problem": known.samples_problem,
+    }
+    if status is None:
+        return overview
+    return {
+        **overview,
+        "safety": _safety(heading["health"], status, known, now)._asdict(),
+        "nodes": [asdict(node) for node in nodes_of(status, known.events, incidents, now)],
+        "alarms": [] if known.error else [texts.plain(line) for line in status.alarms],
+        "underway": [] if known.error else [texts.plain(line) for line in status.underway],
+    }
+
+
+def _safety(health: str, status: IslandStatus, known: Knowledge, now: float) -> story.Safety:
+    if health == "ended":
+        return story.safety_after_shutdown(status)
+    if known.error is not None:
+        text = "This page cannot ask the island now. The coordinator itself holds no data."
+        return story.Safety("unknown", "Not known", text)
+    if known.events_problem is not None:
+        return story.Safety("unknown", "Not known", "This island keeps no events to tell it by.")
+    return story.safety_of(status, known.events, now)

@@ -1,0 +1,103 @@
+"""Keeps the latest knowledge of one island, so that the page is quick and useful whatever has
+happened to the island."""
+
+from __future__ import annotations
+
+import threading
+import time
+from collections.abc import Callable
+from dataclasses import dataclass, replace
+from typing import TYPE_CHECKING
+
+import paxos_ray
+from paxos_ray.cli.ui.objects import ObjectList
+from paxos_ray.cli.ui.story import RECENT_S
+from paxos_ray.durable.viewer import Viewer
+from paxos_ray.island.samples import Sample, recent_samples
+
+if TYPE_CHECKING:
+    from paxos_ray import Island, IslandEvent, IslandStatus
+
+POLL_INTERVAL_S = 0.5
+"""The island is asked at most this often, however many browsers show it."""
+
+PATIENCE_S = 0.5
+"""How long a request waits for news, before it is answered with what is known."""
+
+_TIMEOUT_S = 4.0
+
+
+@dataclass(frozen=True)
+class Knowledge:
+    """What an island has told last, at the time `seen_at`. If the last attempt has failed, `error`
+    says why. `events_problem` and `samples_problem` say why an island has none of these."""
+
+    status: IslandStatus | None = None
+    seen_at: float | None = None
+    events: tuple[IslandEvent, ...] = ()
+    samples: tuple[Sample, ...] = ()
+    error: Exception | None = None
+    events_problem: str | None = None
+    samples_problem: str | None = None
+
+
+class Monitor:
+    """Asks the island that `attach` returns, in a thread, and only while a page asks for it."""
+
+    def __init__(self, attach: Callable[[], Island]) -> None:
+        self._attach = attach
+        self._attached: tuple[Island, ObjectList] | None = None
+        self._knowledge = Knowledge()
+        self._lock = threading.Lock()
+        self._poll: threading.Thread | None = None
+        self._polled_at = -POLL_INTERVAL_S
+
+    def objects(self) -> ObjectList:
+        """The island's objects. Raises the errors of `attach`."""
+        return self._connect()[1]
+
+    def refresh(self) -> None:
+        """Begin to ask the island, unless that is under way or was just done."""
+        with self._lock:
+            is_due = time.monotonic() - self._polled_at >= POLL_INTERVAL_S
+            if is_due and not (self._poll and self._poll.is_alive()):
+                self._polled_at = time.monotonic()
+                self._poll = threading.Thread(target=self._ask, name="monitor", daemon=True)
+                self._poll.start()
+
+    def knowledge(self) -> Knowledge:
+        """What is known, once the last `refresh` has ended or has taken `PATIENCE_S`."""
+        if self._poll is not None:
+            self._poll.join(max(0.0, self._polled_at + PATIENCE_S - time.monotonic()))
+        return self._knowledge
+
+    def _connect(self) -> tuple[Island, ObjectList]:
+        attached = self._attached
+        if attached is None:
+            island = self._attach()
+            attached = self._attached = island, ObjectList(Viewer(island))
+        return attached
+
+    def _ask(self) -> None:
+        try:
+            self._knowledge = self._learn(self._connect()[0])
+        except Exception as error:  # noqa: BLE001 - the page shows it, whatever it is
+            if isinstance(error, paxos_ray.IslandShutDown | paxos_ray.NotAdmitted):
+                self._attached = None  # another island may take the name
+            self._knowledge = replace(self._knowledge, error=error)
+
+    def _learn(self, island: Island) -> Knowledge:
+        status = island.status(timeout_s=_TIMEOUT_S)
+        known = Knowledge(status, time.time())
+        try:
+            known = replace(known, events=island.events(timeout_s=_TIMEOUT_S))
+        except paxos_ray.UpgradeNeeded as error:
+            known = replace(known, events_problem=f"No events: {error}.")
+        samples = self._knowledge.samples  # kept here, as a restarted coordinator has lost them
+        try:
+            since = samples[-1].time if samples else 0.0
+            samples += recent_samples(island, since=since, timeout_s=_TIMEOUT_S)
+        except paxos_ray.UpgradeNeeded as error:
+            return replace(known, samples_problem=f"No charts: {error}.")
+        kept = tuple(sample for sample in samples if samples[-1].time - sample.time <= RECENT_S)
+        return replace(known, samples=kept)

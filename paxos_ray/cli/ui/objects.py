@@ -1,0 +1,330 @@
+"""The list of an island's objects, and the sheets of all but durable actors."""
+
+from __future__ import annotations
+
+import time
+from collections import Counter
+from collections.abc import Callable, Iterable, Sequence
+from dataclasses import asdict
+from typing import Any, NamedTuple
+
+from paxos_ray.cli.ui import texts
+from paxos_ray.cli.ui.sheets import (
+    MAX_PARAMETER_LENGTH,
+    PAGE_ROWS,
+    Cell,
+    Sheet,
+    Table,
+    code,
+    first_rows,
+    link,
+)
+from paxos_ray.cli.ui.texts import count
+from paxos_ray.durable.viewer import Viewer
+
+_PAGE_BYTES = 256 << 10
+_VALUE_LENGTH = 100_000  # characters, of a value that has a sheet of its own
+
+_LISTED_PER_S = 2_000
+"""A list of objects is reused for a second for each this many, since a citizen has to stop its
+other work to make one."""
+
+_KIND_NAMES = {"actors": "durable actors", "object": "own class"}
+
+
+def _number(value: int) -> str:
+    return f"{value:,}" if abs(value) < 1 << 128 else texts.literal(value, 60)
+
+
+def _actors_summary(summary: dict[str, Any]) -> str:
+    dead = f", {count(summary['dead'], 'dead message')}" if summary["dead"] else ""
+    return f"{count(summary['actors'], 'actor')} of {texts.plain(summary['class'])}{dead}"
+
+
+_SUMMARIES: dict[str, tuple[str, Callable[[Any], str]]] = {
+    "actors": ("actors.summary", _actors_summary),
+    "barrier": ("barrier.waiting", lambda parties: f"{len(parties):,} waiting"),
+    "counter": ("value", _number),
+    "election": ("election.leader", lambda leader: "has a leader" if leader else "no leader"),
+    "list": ("list.size", lambda size: count(size, "value")),
+    "lock": ("lock.holder", lambda holder: "held" if holder else "free"),
+    "map": ("map.count", lambda size: count(size, "key")),
+    "queue": ("queue.size", lambda size: count(size, "job")),
+    "semaphore": ("semaphore.available", lambda free: f"{_number(free)} free"),
+    "sequence": ("sequence.next", lambda number: f"next: {_number(number)}"),
+    "set": ("set.size", lambda size: count(size, "value")),
+}
+"""For each kind, a query, and the function that puts its answer into a few words."""
+
+
+class ObjectList:
+    """Searches the objects of an island."""
+
+    def __init__(self, viewer: Viewer) -> None:
+        self.viewer = viewer
+        self._objects: list[tuple[str, str, str]] = []
+        self._valid_until = 0.0
+
+    def page(self, search: str, kind: str, start: str) -> dict[str, Any]:
+        """The objects of a `kind` (empty: of any) with `search` in their names, from the name
+        `start` on; and how many of each kind have `search` in their names."""
+        if time.monotonic() >= self._valid_until:
+            self._objects = self.viewer.objects()
+            self._valid_until = time.monotonic() + len(self._objects) / _LISTED_PER_S
+        wanted = search.casefold()
+        found = [row for row in self._objects if wanted in row[0].casefold()]
+        kinds = sorted(Counter(row[1] for row in found).items())
+        rest = [row for row in found if kind in ("", row[1]) and row[0] >= start]
+        rows = rest[:PAGE_ROWS]
+        table = Table(
+            "Objects",
+            ["Name", "Kind", "Content"],
+            [
+                [link(name, object=name), _KIND_NAMES.get(its_kind, its_kind), summary]
+                for (name, its_kind, _), summary in zip(rows, self._summaries(rows), strict=True)
+            ],
+            "No object matches." if self._objects else "This island has no objects yet.",
+            search="Search by name",
+            cursor="from",
+            next=_cursor(rest[PAGE_ROWS][0] if len(rest) > PAGE_ROWS else None),
+        )
+        return {
+            "kinds": [(each, _KIND_NAMES.get(each, each), number) for each, number in kinds],
+            "table": asdict(table),
+        }
+
+    def _summaries(self, rows: list[tuple[str, str, str]]) -> Iterable[str]:
+        queries = [(name, _SUMMARIES[kind][0], ()) for name, kind, _ in rows if kind in _SUMMARIES]
+        try:
+            answers = iter(self.viewer.read_all(queries))
+        except Exception:
+            self._valid_until = 0.0  # one of them may have been retired
+            raise
+        return [
+            _SUMMARIES[kind][1](next(answers)) if kind in _SUMMARIES else texts.plain(class_name)
+            for _, kind, class_name in rows
+        ]
+
+
+def _cursor(key: str | None) -> str | None:
+    """The parameter for a page that begins with this key; with a very long one, a little before."""
+    return None if key is None else texts.to_parameter(key[:MAX_PARAMETER_LENGTH])
+
+
+class Request(NamedTuple):
+    """The object to show. Its keys begin with `search`, and its page at the cursor `start`."""
+
+    viewer: Viewer
+    name: str
+    kind: str
+    search: str = ""
+    start: str = ""
+
+    def read(self, *queries: str | tuple[Any, ...]) -> list[Any]:
+        """The answers to queries of the object: each a method, or a method with its arguments."""
+        calls = [(query,) if isinstance(query, str) else query for query in queries]
+        return self.viewer.read_all(
+            (self.name, f"{self.kind}.{method}", tuple(arguments)) for method, *arguments in calls
+        )
+
+    def sheet(self, facts: dict[str, str], *tables: Table) -> Sheet:
+        """The object's sheet with this content."""
+        kind = _KIND_NAMES.get(self.kind, self.kind)
+        return Sheet(texts.plain(self.name), kind, facts, list(tables))
+
+
+def entry_sheet(request: Request, key: str) -> Sheet:
+    """The sheet of one key of a map."""
+    (entry,) = request.read(("entry", key))
+    if entry is None:
+        raise LookupError(f"the map has no key {texts.literal(key, 200)}")
+    value, version, _, expires, owner = entry
+    ends = "after its time to live" if expires is not None else "never"
+    facts = {
+        "Version": f"{version:,}",
+        "Expires": f"with session {_session(owner)}" if owner else ends,
+    }
+    cell = {"code": texts.literal(value, _VALUE_LENGTH), "whole": True}
+    return Sheet(texts.plain(key), "key of a map", facts, [Table("Value", [], [[cell]], "")])
+
+
+def _map(request: Request) -> Sheet:
+    prefix = request.search
+    (entries, following), size, matches, revision = request.read(
+        ("page", prefix, request.start or None, _PAGE_BYTES), "count", ("count", prefix), "revision"
+    )
+    rows: list[list[Cell]] = [
+        [link(key, object=request.name, key=key), code(value), f"{version:,}"]
+        for key, value, version in entries[:PAGE_ROWS]
+    ]
+    keys = Table(
+        "Keys",
+        ["Key", "Value", "Version"],
+        rows,
+        "No key begins with this." if prefix else "The map is empty.",
+        note=f"{count(matches, 'key')} with this prefix." if prefix and matches else "",
+        search="Keys that begin with",
+        cursor="from",
+        next=_cursor(entries[PAGE_ROWS][0] if len(entries) > PAGE_ROWS else following),
+    )
+    return request.sheet({"Keys": f"{size:,}", "Changes": f"{revision:,}"}, keys)
+
+
+def _queue(request: Request) -> Sheet:
+    most = PAGE_ROWS + 1
+    size, ready, taken, limit, items, deliveries, dead = request.read(
+        "size", "ready", "taken", "limit", ("peek", most), ("deliveries", most), ("dead", most)
+    )
+    facts = {
+        "Waiting": f"{ready:,}",
+        "Delayed": f"{max(0, size - ready - taken):,}",
+        "In progress": f"{taken:,}",
+        "Dead": _how_many(dead),
+        "Limit": "none" if limit is None else _number(limit),
+    }
+    taken_items = request.read(*(("item", id) for _, id, _, _ in deliveries))
+    return request.sheet(
+        facts,
+        first_rows(
+            "Waiting jobs",
+            ["Id", "Value", "Priority", "Attempts"],
+            [[str(id), code(value), _number(rank), str(tries)] for id, value, rank, tries in items],
+            "No job waits.",
+        ),
+        first_rows(
+            "Jobs in progress",
+            ["Id", "Value", "Attempts", "Session"],
+            [
+                [str(id), code(item[0]), str(item[2]), _session(session)]
+                for (_, id, _, session), item in zip(deliveries, taken_items, strict=True)
+                if item  # else it was done between the two reads
+            ],
+            "No job is taken.",
+        ),
+        first_rows(
+            "Dead jobs",
+            ["Id", "Value", "Attempts", "Reason"],
+            [[str(id), code(value), str(tries), code(why)] for id, value, _, tries, why in dead],
+            "No job is dead.",
+            "`paxos-ray queue dead` lists all.",
+        ),
+    )
+
+
+def _lock(request: Request) -> Sheet:
+    holders, waiters = request.read("holders", ("waiters", PAGE_ROWS + 1))
+    state = "free" if not holders else "shared" if holders[0][2] else "held"
+    rows = [_grant(token, label, session, expires) for token, label, _, expires, session in holders]
+    return request.sheet(
+        {"State": state, "Waiting": _how_many(waiters)},
+        first_rows("Holder", ["Token", *_GRANT_COLUMNS], rows, "Nobody holds the lock."),
+        _wait_queue("Waiting for the lock", waiters),
+    )
+
+
+def _semaphore(request: Request) -> Sheet:
+    limit, free, holders, waiters = request.read(
+        "limit", "available", "holders", ("waiters", PAGE_ROWS + 1)
+    )
+    rows = [
+        [*_grant(token, label, session, expires), _number(permits)]
+        for token, label, permits, expires, session in holders
+    ]
+    return request.sheet(
+        {"Permits": _number(limit), "Free": _number(free), "Waiting": _how_many(waiters)},
+        first_rows("Holders", ["Token", *_GRANT_COLUMNS, "Permits"], rows, "Nobody has a permit."),
+        _wait_queue("Waiting for permits", waiters),
+    )
+
+
+def _election(request: Request) -> Sheet:
+    leader, candidates = request.read("leader", ("candidates", PAGE_ROWS + 1))
+    rows = [_grant(leader[0], leader[1], leader[3], leader[2])] if leader else []
+    return request.sheet(
+        {"Candidates": _how_many(candidates)},
+        first_rows("Elected", ["Term", *_GRANT_COLUMNS], rows, "Nobody is elected."),
+        _wait_queue("Candidates", candidates),
+    )
+
+
+def _barrier(request: Request) -> Sheet:
+    parties, opened, held, waiting = request.read("parties", "opened", "held", "waiting")
+    facts = {"Parties needed": _number(parties), "Waiting": f"{len(waiting):,}"}
+    facts |= {"Times opened": f"{opened:,}", "Gate": "closed" if held else "open"}
+    return request.sheet(facts, _wait_queue("Waiting parties", waiting))
+
+
+def _list(request: Request) -> Sheet:
+    start = int(request.start or 0)
+    size, values = request.read("size", ("items", start, start + PAGE_ROWS))
+    rows = [[f"{index:,}", code(value)] for index, value in enumerate(values, start)]
+    following = str(start + PAGE_ROWS) if start + PAGE_ROWS < size else None
+    table = Table("Values", ["Index", "Value"], rows, "No values.", cursor="from", next=following)
+    return request.sheet({"Values": f"{size:,}"}, table)
+
+
+def _set(request: Request) -> Sheet:
+    page = "page", PAGE_ROWS, int(request.start or 0), _PAGE_BYTES
+    size, (values, cursor) = request.read("size", page)
+    rows, following = [[code(value)] for value in values], None if cursor is None else str(cursor)
+    table = Table("Values", [], rows, "No values.", cursor="from", next=following)
+    return request.sheet({"Values": f"{size:,}"}, table)
+
+
+def _counter(request: Request) -> Sheet:
+    return request.sheet({"Value": _number(request.viewer.read(request.name, "value"))})
+
+
+def _sequence(request: Request) -> Sheet:
+    return request.sheet({"Next number": _number(*request.read("next"))})
+
+
+def _deployed(request: Request) -> Sheet:
+    about = request.viewer.describe(request.name)
+    rows: list[list[Cell]] = [
+        [{"code": texts.plain(method)}, "reads" if reads else "writes"]
+        for method, reads in sorted(about["methods"].items())
+    ]
+    note = "The state is not shown, because only the class's own code can read it."
+    facts = {"Class": texts.plain(about["class"]), "Fingerprint": about["fingerprint"][:8]}
+    return request.sheet(facts, Table("Methods", ["Method", "Effect"], rows, "None.", note))
+
+
+SHEETS: dict[str, Callable[[Request], Sheet]] = {
+    "barrier": _barrier,
+    "counter": _counter,
+    "election": _election,
+    "list": _list,
+    "lock": _lock,
+    "map": _map,
+    "object": _deployed,
+    "queue": _queue,
+    "semaphore": _semaphore,
+    "sequence": _sequence,
+    "set": _set,
+}
+"""The function that makes the sheet, for each kind."""
+
+_GRANT_COLUMNS = ["Label", "Session", "Held until"]
+
+
+def _grant(number: int, label: Any, session: Sequence[int], expires: int | None) -> list[Cell]:
+    until = "its session ends" if expires is None else "its lease ends"
+    return [str(number), _label(label), _session(session), until]
+
+
+def _wait_queue(title: str, waiters: list[tuple[Any, ...]]) -> Table:
+    rows = [[str(ticket), _label(label), _session(rest[-1])] for ticket, label, *rest in waiters]
+    return first_rows(title, ["Ticket", "Label", "Session"], rows, "Nobody waits.")
+
+
+def _how_many(rows: list[Any]) -> str:
+    return f"over {PAGE_ROWS}" if len(rows) > PAGE_ROWS else str(len(rows))
+
+
+def _label(label: Any) -> Cell:
+    return "" if label is None else code(label)
+
+
+def _session(session: Sequence[int]) -> str:
+    return "/".join(map(str, session))

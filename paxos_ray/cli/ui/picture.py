@@ -1,0 +1,97 @@
+"""The content of the picture: the nodes with their replicas and hosts, also those recently lost."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING
+
+from paxos_ray.cli.ui import texts
+from paxos_ray.cli.ui.story import RECENT_S, Incident
+
+if TYPE_CHECKING:
+    from paxos_ray import IslandEvent, IslandStatus
+
+_MAX_DEPARTED = 8
+
+_STATES = {"died": "died", "host_died": "died", "removed": "removed", "left": "left"}
+"""The state in which each kind of event leaves a member."""
+
+
+@dataclass
+class Member:
+    """A citizen or a host. Its `state` is `serving`, `starting`, `joining` or `silent`; or `died`,
+    `removed` or `left`, and then `since` is the time of that. Only a citizen has a `seat`, and is
+    `behind` by some entries. Only a host has a `group`."""
+
+    id: str
+    node_id: str | None
+    is_host: bool
+    state: str
+    pid: int | None = None
+    seat: str | None = None
+    behind: int = 0
+    group: str | None = None
+    group_id: str | None = None
+    since: float | None = None
+    replaces: str | None = None
+    replaced_by: str | None = None
+
+
+@dataclass
+class Node:
+    """A node. The one with the id "" has the members whose node is not known."""
+
+    id: str
+    alive: bool
+    address: str = ""
+    zone: str = ""
+    draining: bool = False
+    coordinator: bool = False
+    members: list[Member] = field(default_factory=list)
+
+
+def nodes_of(
+    status: IslandStatus, events: Sequence[IslandEvent], incidents: list[Incident], now: float
+) -> list[Node]:
+    """The nodes that have a member or the coordinator, by address."""
+    members = {member.id: member for member in _present(status)}
+    recent = [event for event in events if now - event.time < RECENT_S]
+    latest = {event.subject: event for event in recent if event.kind in (*_STATES, "returned")}
+    for event in [event for event in latest.values() if event.kind in _STATES][-_MAX_DEPARTED:]:
+        is_host = event.kind == "host_died"
+        gone = members.setdefault(event.subject, Member(event.subject, event.node_id, is_host, ""))
+        if is_host or gone.state in ("", "silent"):  # a stored citizen may have come back
+            gone.state, gone.since, gone.seat = _STATES[event.kind], event.time, None
+    for incident in incidents:
+        failed = members.get(incident.member or "")
+        if failed is not None and failed.since is not None and incident.was_of_leader:
+            failed.seat = "leader"
+    for event in recent:
+        new, old = members.get(event.subject), members.get(event.replaces or "")
+        if new is not None and old is not None:
+            new.replaces, old.replaced_by = old.id, new.id
+            old.group, old.group_id = new.group, new.group_id
+
+    nodes = {
+        node.id: Node(node.id, node.alive, node.address, node.zone, node.draining, node.coordinator)
+        for node in status.nodes
+    }
+    for member in members.values():
+        id = member.node_id or ""
+        nodes.setdefault(id, Node(id, alive=not id)).members.append(member)
+    used = (node for node in nodes.values() if node.members or node.coordinator)
+    return sorted(used, key=lambda node: (not node.address, node.address, node.id))
+
+
+def _present(status: IslandStatus) -> Iterator[Member]:
+    top = None if status.leader is None else status.leader.top
+    for each in status.citizens:
+        state = "silent" if not each.alive else "serving" if each.acclimated else "joining"
+        behind = 0 if each.applied is None else each.applied.entries_to(top)
+        yield Member(each.id, each.node_id, False, state, each.pid, each.seat, behind)
+    for group in status.actors:
+        name, id = texts.plain(group.name, 60), texts.to_parameter(group.name)
+        for host in group.hosts:
+            state = "starting" if host.pid is None else "serving"
+            yield Member(host.id, host.node_id, True, state, host.pid, group=name, group_id=id)

@@ -1,0 +1,53 @@
+// The view of all islands of the cluster.
+
+import { ask } from "../api.js";
+import { html } from "../dom.js";
+import { sparkline } from "./chart.js";
+import { ago, number } from "./format.js";
+import { href, replaceRoute } from "./route.js";
+import { healthBadge, prose } from "./symbols.js";
+
+export const islandsView = {
+  async load(route) {
+    const islands = await ask("islands");
+    if (islands.length === 1 && !route.view) replaceRoute({ island: islands[0].id });
+    return { islands };
+  },
+
+  draw({ islands }) {
+    if (islands.length > 0) return html("ul", { class: "islands" }, islands.map(card));
+    return html(
+      "div",
+      { class: "card empty" },
+      html("h2", {}, "This cluster has no island yet"),
+      html("p", {}, "Start one with ", html("code", {}, "paxos-ray launch shop"), "."),
+    );
+  },
+};
+
+function card(island) {
+  const { id, name, health, reason, summary, samples, incidents, now } = island;
+  const [last, incident] = [samples.at(-1), incidents.at(-1)];
+  return html(
+    "li",
+    { class: "card", "data-key": id },
+    html(
+      "header",
+      {},
+      html("h2", {}, html("a", { href: href({ island: id }) }, html("bdi", {}, name))),
+      healthBadge(health),
+    ),
+    html("p", {}, prose(reason)),
+    html("p", { class: "muted" }, summary),
+    last && [
+      sparkline(samples, "writes_per_s"),
+      html(
+        "p",
+        { class: "muted" },
+        `${number(last.writes_per_s)} writes and ${number(last.reads_per_s)} reads per second`,
+      ),
+    ],
+    incident &&
+      html("footer", {}, html("strong", {}, `${ago(incident.time, now)}: `), incident.title),
+  );
+}

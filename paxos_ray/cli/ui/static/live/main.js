@@ -1,0 +1,136 @@
+// The live page: loads the data of the view in the URL once a second, and draws it.
+//
+// A view has `load(route)`, which asks the server, and `draw(data, route, redraw)`.
+
+import { Disconnected } from "../api.js";
+import { html, update } from "../dom.js";
+import { eventsView } from "./events.js";
+import { clock } from "./format.js";
+import { islandsView } from "./islands.js";
+import { objectsView, sheetView } from "./objects.js";
+import { overview } from "./overview.js";
+import { currentRoute, href } from "./route.js";
+import { healthBadge, notice } from "./symbols.js";
+
+const REFRESH_INTERVAL_MS = 1000;
+const TABS = { "": "Overview", objects: "Objects", events: "Events" };
+
+const main = document.getElementById("main");
+const state = { route: {}, data: null, error: null, loadedAt: null, paused: false };
+let lastRequest = 0;
+let timer = 0;
+
+function viewOf({ island, view, object }) {
+  if (!island) return islandsView;
+  if (view === "events") return eventsView;
+  if (view === "objects") return object === undefined ? objectsView : sheetView;
+  return view === "messages" ? sheetView : overview;
+}
+
+/** Routes of one place differ only in their searches, pages and filters. */
+function placeOf({ island, view, object, key }) {
+  return JSON.stringify([island, view, object, key]);
+}
+
+async function refresh() {
+  clearTimeout(timer);
+  lastRequest += 1;
+  const [request, route] = [lastRequest, state.route];
+  const outcome = await viewOf(route)
+    .load(route)
+    .then(
+      (data) => ({ data, error: null, loadedAt: Date.now() / 1000 }),
+      (error) => ({ error }),
+    );
+  if (request !== lastRequest) return;
+  Object.assign(state, outcome);
+  if (!state.paused && !document.hidden) timer = setTimeout(refresh, REFRESH_INTERVAL_MS);
+  draw();
+}
+
+function navigate(event) {
+  const route = currentRoute();
+  const moved = placeOf(route) !== placeOf(state.route);
+  Object.assign(state, { route }, moved && { data: null, error: null });
+  draw();
+  if (moved && event) {
+    scrollTo(0, 0);
+    if (document.activeElement === document.body) main.querySelector("h1").focus();
+  }
+  refresh();
+}
+
+function togglePause() {
+  state.paused = !state.paused;
+  clearTimeout(timer);
+  draw();
+  if (!state.paused) refresh();
+}
+
+function draw() {
+  const { route, data, error } = state;
+  const island = data?.island;
+  const title = island?.name ?? route.island ?? "Islands";
+  document.title = [title, island?.health, "paxos_ray"].filter(Boolean).join(" · ");
+  update(document.getElementById("bar"), bar());
+  update(
+    main,
+    html(
+      "div",
+      { class: "heading", "data-key": "heading" },
+      html("h1", { tabindex: -1 }, html("bdi", {}, title)),
+      island && viewOf(route) !== overview && healthBadge(island.health),
+      island && html("p", { class: "muted" }, island.summary),
+      route.island && tabs(route),
+    ),
+    html("div", { role: "alert", "data-key": "problem" }, error && problem(error, data)),
+    html(
+      "div",
+      { class: "view", "data-key": placeOf(route), "aria-busy": String(!data && !error) },
+      data ? viewOf(route).draw(data, route, draw) : !error && html("p", {}, "Loading…"),
+    ),
+  );
+  // After "back", a field must show the search of the URL, and not the text that was typed last.
+  for (const field of main.querySelectorAll("input:not(:focus)")) field.value = route.search ?? "";
+}
+
+function bar() {
+  const { error, loadedAt, paused } = state;
+  const [tone, word] = paused ? ["neutral", "Paused"] : error ? ["bad", "Stale"] : ["good", "Live"];
+  const all = href({ view: "islands" });
+  return [
+    html("a", { class: "brand", href: all }, "paxos_ray"),
+    html("a", { href: all }, "All islands"),
+    html(
+      "span",
+      { class: `freshness ${tone}` },
+      word,
+      loadedAt && html("time", {}, clock(loadedAt)),
+    ),
+    html("button", { type: "button", onclick: togglePause }, paused ? "Resume" : "Pause"),
+  ];
+}
+
+function tabs({ island, view: shown = "" }) {
+  const links = Object.entries(TABS).map(([view, label]) => {
+    const isShown = view === (shown === "messages" ? "objects" : shown);
+    return html("a", { href: href({ island, view }), "aria-current": isShown && "page" }, label);
+  });
+  return html("nav", { class: "tabs", "aria-label": "Views of the island" }, links);
+}
+
+function problem(error, data) {
+  const lead = error instanceof Disconnected ? "No connection: " : "This cannot be read now: ";
+  const rest = data ? ` The page shows the state of ${clock(state.loadedAt)}.` : "";
+  return notice("bad", html("strong", {}, lead), error.message.replace(/\.?$/, "."), rest);
+}
+
+addEventListener("hashchange", navigate);
+document.addEventListener("visibilitychange", () => state.paused || document.hidden || refresh());
+addEventListener("keydown", (event) => {
+  const field = main.querySelector("input:not(:focus)");
+  if (event.key !== "/" || !field || event.ctrlKey || event.metaKey) return;
+  event.preventDefault();
+  field.focus();
+});
+navigate();

@@ -1,0 +1,126 @@
+// The list of objects, and the sheet of one. The server decides on their facts and tables.
+
+import { ask } from "../api.js";
+import { html } from "../dom.js";
+import { number } from "./format.js";
+import { href, replaceRoute } from "./route.js";
+import { prose } from "./symbols.js";
+
+const FOLDED_LENGTH = 140;
+const QUOTED = /('(?:[^'\\]|\\.)*'|"(?:[^"\\]|\\.)*")/;
+const RIGHT_TO_LEFT = /[\u0590-\u08ff\ufb1d-\ufdff\ufe70-\ufeff]/;
+const TYPING_DELAY_MS = 150;
+
+let typing = 0;
+
+export const objectsView = {
+  load({ island, search = "", kind = "", from = "" }) {
+    return ask("objects", { island, search, kind, start: from });
+  },
+
+  draw({ kinds, table: objects, messages }, route) {
+    const total = kinds.reduce((sum, [, , size]) => sum + size, 0);
+    const links = [["", "all", total], ...kinds].map(([kind, label, size]) => {
+      const link = href({ ...route, kind, from: "" });
+      const current = kind === (route.kind ?? "") && "true";
+      const attributes = { href: link, "aria-current": current, "data-key": kind };
+      return html("a", attributes, label, html("span", { class: "muted" }, ` ${number(size)}`));
+    });
+    const link = href({ island: route.island, view: "messages" });
+    return [
+      table(objects, route, html("nav", { class: "choices", "aria-label": "Kinds" }, links)),
+      messages && html("p", {}, html("a", { href: link }, "Messages to objects"), `: ${messages}`),
+    ];
+  },
+};
+
+export const sheetView = {
+  load({ island, object = "", key, search = "", from = "", dead = 0 }) {
+    return ask("sheet", { island, object, search, start: from, dead, ...(key && { key }) });
+  },
+
+  draw({ sheet: { title, kind, facts, tables }, parent }, route) {
+    const list = { island: route.island, view: "objects" };
+    const up = (label, link) => [html("a", { href: href(link) }, html("bdi", {}, label)), " / "];
+    return [
+      html(
+        "nav",
+        { class: "trail", "aria-label": "Path" },
+        up("Objects", list),
+        parent && up(parent, { ...list, object: route.object }),
+        html("h2", {}, html("bdi", {}, title)),
+        kind && html("span", { class: "badge accent" }, kind),
+      ),
+      html(
+        "dl",
+        { class: "card facts" },
+        Object.entries(facts).map(([label, value]) =>
+          html("div", {}, html("dt", {}, label), html("dd", {}, value)),
+        ),
+      ),
+      tables.map((each) => table(each, route)),
+    ];
+  },
+};
+
+/** A field that sets the parameter `search` while the user types. */
+export function searchField(label, route) {
+  const oninput = ({ target }) => {
+    const shown = location.hash;
+    clearTimeout(typing);
+    typing = setTimeout(() => {
+      if (location.hash === shown) replaceRoute({ ...route, search: target.value, from: "" });
+    }, TYPING_DELAY_MS);
+  };
+  const attributes = { type: "search", placeholder: label, "aria-label": label, dir: "auto" };
+  return html("input", { ...attributes, value: route.search, spellcheck: "false", oninput });
+}
+
+function table({ title, columns, rows, empty, note, search, cursor, next }, route, filters) {
+  const head = columns.map((column) => html("th", { scope: "col" }, column));
+  const body = rows.map((row) =>
+    html(
+      "tr",
+      { "data-key": JSON.stringify(row[0]) },
+      row.map((each, index) => html("td", { "data-label": columns[index] }, cell(each, route))),
+    ),
+  );
+  const onclick = ({ target }) => target.closest("section").scrollIntoView();
+  const page = (label, start) =>
+    html("a", { href: href({ ...route, [cursor]: start }), "data-key": label, onclick }, label);
+  const pages = [route[cursor] && page("First page", ""), next && page("Next page", next)];
+  return html(
+    "section",
+    { class: "card", "data-key": title },
+    html("header", {}, html("h2", {}, title), search ? searchField(search, route) : null),
+    filters,
+    note ? html("p", { class: "muted note" }, prose(note)) : null,
+    rows.length > 0
+      ? html("table", {}, html("thead", {}, html("tr", {}, head)), html("tbody", {}, body))
+      : html("p", { class: "muted" }, empty),
+    pages.some(Boolean) && html("nav", { class: "pages", "aria-label": `Pages: ${title}` }, pages),
+  );
+}
+
+function cell(content, { island }) {
+  if (typeof content === "string") return html("bdi", {}, content);
+  const { text, link, code, summary, whole } = content;
+  if (link) {
+    const target = href({ island, view: "objects", ...link });
+    return html("a", { href: target }, html("bdi", {}, text));
+  }
+  if (whole || (code.length <= FOLDED_LENGTH && !summary)) return html("code", {}, inOrder(code));
+  const beginning = [...(summary ?? code)].slice(0, FOLDED_LENGTH).join("");
+  return html(
+    "details",
+    {},
+    html("summary", {}, html("code", {}, inOrder(beginning), !summary && "…")),
+    html("pre", {}, inOrder(code)),
+  );
+}
+
+/** Isolates each right-to-left string in a value. Otherwise the items of a list change places. */
+function inOrder(code) {
+  if (!RIGHT_TO_LEFT.test(code)) return code;
+  return code.split(QUOTED).map((part, index) => (index % 2 ? html("bdi", {}, part) : part));
+}

@@ -1,0 +1,128 @@
+// The picture of the nodes, with the replicas and the hosts of durable actors on each.
+
+import { html } from "../dom.js";
+import { clock, number } from "./format.js";
+import { href } from "./route.js";
+import { icon, incidentNumber } from "./symbols.js";
+
+const NOTABLE_LAG = 100; // entries; under load, every replica is a few behind
+
+const SEATS = {
+  leader: { word: "Leader", shape: "crown", tone: "accent" },
+  majority: { word: "Voter", civic: "majority", shape: "vote", tone: "good" },
+  minority: { word: "Voter", civic: "minority", shape: "vote", tone: "good" },
+  constituent: { word: "Read replica", civic: "constituent", shape: "eye", tone: "good" },
+};
+
+/** The states that a member can have apart from "serving". */
+const STATES = {
+  starting: { word: "Starting", tone: "neutral" },
+  joining: { word: "Catching up", tone: "neutral" },
+  silent: { word: "Does not answer", tone: "warning", shape: "question" },
+  died: { word: "Died", tone: "bad", shape: "cross", gone: true },
+  removed: { word: "Removed", tone: "bad", shape: "cross", gone: true },
+  left: { word: "Left", tone: "neutral", shape: "off", gone: true },
+};
+
+export function picture({
+  id,
+  nodes,
+  incidents,
+  underway,
+  seen_at: seenAt,
+  is_current: isCurrent,
+}) {
+  const remark = isCurrent
+    ? "Each replica (citizen) has all the data. Writes go on while most voters are alive."
+    : `As last seen, at ${clock(seenAt)}.`;
+  return html(
+    "section",
+    { class: isCurrent ? "card picture" : "card picture outdated" },
+    html("header", {}, html("h2", {}, "Nodes and replicas"), html("p", { class: "muted" }, remark)),
+    html(
+      "div",
+      { class: "nodes" },
+      nodes.map((each) => node(each, id, incidents)),
+    ),
+    underway.map((change) => html("p", { class: "muted underway" }, `Under way: ${change}`)),
+  );
+}
+
+function node(
+  { id, address, zone, alive, draining, coordinator, members: all },
+  island,
+  incidents,
+) {
+  const members = all.map((member) => ({
+    ...member,
+    incident: incidents.findLast((each) => each.member === member.id),
+    movedTo: all.some(({ id }) => id === member.replaced_by) ? null : member.replaced_by,
+  }));
+  const replicas = members.filter((member) => !member.is_host);
+  const hosts = members.filter((member) => member.is_host);
+  const badge = (tone, text) => html("span", { class: `badge ${tone}` }, text);
+  return html(
+    "div",
+    { class: alive ? "node" : "node gone", "data-key": id },
+    html(
+      "header",
+      {},
+      icon("node"),
+      html("h3", {}, id ? `Node ${address || id.slice(0, 8)}` : "No node yet"),
+      zone && html("bdi", { class: "muted" }, zone),
+      !alive && badge("bad", "lost"),
+      draining && badge("warning", "about to be removed"),
+      coordinator && html("span", { class: "muted" }, "runs the coordinator"),
+    ),
+    replicas.length > 0 && row("Replicas", replicas, replica),
+    hosts.length > 0 && row("Hosts of durable actors", hosts, (each) => host(each, island)),
+  );
+}
+
+/** A list in which a member that is gone stands before its replacement, with an arrow between. */
+function row(label, all, draw) {
+  const successorOf = (member) => all.find(({ id }) => id === member.replaced_by);
+  const chain = (member) => {
+    const successor = successorOf(member);
+    return [draw(member), successor && [icon("arrow"), chain(successor)]];
+  };
+  const firsts = all.filter((member) => !all.some((other) => successorOf(other) === member));
+  const items = firsts.map((member) => html("li", { "data-key": member.id }, chain(member)));
+  return html("ul", { class: "members", "aria-label": label }, items);
+}
+
+function replica(member) {
+  const { state, behind } = member;
+  const seat = SEATS[member.seat] ?? { word: "Replica" };
+  const role = [
+    STATES[state]?.gone && member.seat ? "Former leader" : seat.word,
+    seat.civic && html("span", { class: "muted" }, ` (${seat.civic})`),
+  ];
+  const duty = member.seat === "leader" ? "Orders all writes" : "Keeps a full copy";
+  return tile(member, seat, role, behind > NOTABLE_LAG ? `${number(behind)} entries behind` : duty);
+}
+
+function host(member, island) {
+  const { group, group_id: object } = member;
+  const link = href({ island, view: "objects", object });
+  const role = group ? ["Host of ", html("a", { href: link }, html("bdi", {}, group))] : "Host";
+  return tile(member, { shape: "host", tone: "good" }, role, "Runs durable actors");
+}
+
+/** `look` and `remark` are those of a member that serves. */
+function tile({ id, state, since, pid, replaces, movedTo, incident }, look, role, remark) {
+  const { tone, shape, gone } = { ...look, ...STATES[state] };
+  const status = STATES[state]
+    ? html("p", { class: "state" }, STATES[state].word, since && ` at ${clock(since)}`)
+    : html("p", { class: "muted" }, replaces ? `Replaces ${replaces}` : remark);
+  const successor = movedTo && html("p", { class: "muted" }, `Replaced by ${movedTo}`);
+  const isNew = replaces && !gone && html("span", { class: "badge accent" }, "new");
+  return html(
+    "div",
+    { class: `member ${tone} ${gone ? "gone" : ""}`, title: pid && `Process ${pid}` },
+    html("span", { class: "glyph" }, icon(shape)),
+    html("div", {}, html("strong", {}, id), html("p", {}, role), status, successor),
+    isNew,
+    incident && state in STATES && incidentNumber(incident),
+  );
+}

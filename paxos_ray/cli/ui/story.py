@@ -1,0 +1,172 @@
+"""Sums up an island's events for somebody who knows no Paxos: what failed, what came of it, and
+whether anything was lost."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING, Literal, NamedTuple
+
+if TYPE_CHECKING:
+    from paxos_ray import IslandEvent, IslandStatus
+
+RECENT_S = 600.0
+"""How long incidents and lost members stay on the overview: as long as its charts reach back."""
+
+_FAILOVER_S = 60.0  # an election or a pause belongs to a failure that is at most this old
+
+_FAILURES = frozenset({"silent", "died", "removed"})
+_STATES = frozenset({"degraded", "down"})  # their causes have events of their own
+_ENDINGS = frozenset({"returned", "alarm_ended", "quorum_regained", "coordinator"})
+_LOSSES = frozenset({"restored", "data_loss", "divergence", "values_lost"})
+_RISKS = frozenset({"elected", "quorum_regained", "resumed", "recovered"})
+_NOTHING_LOST = "No acknowledged write was lost."
+"""Events of the kinds in `_RISKS` say this, unless the island cannot guarantee it."""
+
+_TOPICS = {
+    "quorum_lost": "#quorum",
+    "quorum_regained": "#quorum",
+    "deputy": "#coordinator",
+    "coordinator": "#coordinator",
+}
+
+_OUTCOMES = {
+    "elected": "The others elected a new leader.",
+    "joined": "A new replica filled the gap.",
+    "host_started": "A new host took its place, and the actors kept their states.",
+    "returned": "It answers again.",
+    "restarted": "It was restarted from its disk.",
+    "removed": "It was removed.",
+    "alarm_ended": "That is over.",
+}
+
+
+@dataclass
+class Incident:
+    """A failure, and the events that have followed from it. Incidents are numbered from 1."""
+
+    number: int
+    events: list[IslandEvent] = field(default_factory=list)
+
+    @property
+    def cause(self) -> IslandEvent:
+        """The event that describes it best: a death, if silence has turned out to be one."""
+        return next((event for event in self.events if event.kind == "died"), self.events[0])
+
+    @property
+    def title(self) -> str:
+        """The cause in a short sentence. That of a member has neither its id nor its address."""
+        title = _first_clause(self.cause.text.removeprefix("Alarm: "), "[.:] ")
+        if self.member is None:
+            return title
+        role, _, rest = re.sub(r" on \S+(?= )", "", title).partition(f" {self.member}")
+        role = "The leader" if self.was_of_leader else role.replace("The", "A", 1)
+        return role + rest.replace(" is lost.", " died.")  # "lost" is for data here
+
+    @property
+    def member(self) -> str | None:
+        """The id of the citizen or host that has failed, if one has."""
+        return self.cause.subject if self.cause.kind in (*_FAILURES, "host_died") else None
+
+    @property
+    def outcome(self) -> str:
+        """What has followed, in short sentences."""
+        later = (event for event in self.events[1:] if event.kind not in ("silent", "died"))
+        return " ".join(
+            _OUTCOMES.get(event.kind) or _first_clause(event.text, "[.:,] ") for event in later
+        )
+
+    @property
+    def was_of_leader(self) -> bool:
+        """Whether the leader has failed."""
+        return self.events[0].text.startswith("The leader ")
+
+
+def incidents_in(events: Sequence[IslandEvent]) -> list[Incident]:
+    """The incidents among these events, the oldest first."""
+    incidents: list[Incident] = []
+    ongoing: dict[str, Incident] = {}
+    for event in events:
+        topic = _TOPICS.get(event.kind) or event.replaces or event.subject or event.id
+        incident = ongoing.get(topic)
+        if event.kind in ("elected", "pause"):
+            incident = _failure_before(event, incidents)
+        elif event.severity == "info":
+            if event.kind not in (*_OUTCOMES, *_ENDINGS):
+                continue
+        elif incident is None and event.kind not in _STATES:
+            incident = ongoing[topic] = Incident(len(incidents) + 1)
+            incidents.append(incident)
+        if incident is not None:
+            incident.events.append(event)
+        if event.kind in _ENDINGS:
+            ongoing.pop(topic, None)
+    return incidents
+
+
+def _failure_before(event: IslandEvent, incidents: list[Incident]) -> Incident | None:
+    """The incident that has caused an election or a pause."""
+    for incident in reversed(incidents):
+        first = incident.events[0]
+        is_cause = first.kind in _FAILURES or first.kind in _TOPICS
+        if event.kind == "elected":
+            is_cause = incident.was_of_leader
+        if is_cause and event.time - incident.events[-1].time < _FAILOVER_S:
+            return incident
+    return None
+
+
+def _first_clause(text: str, separator: str) -> str:
+    clause = re.split(separator, text, maxsplit=1)[0].removesuffix(".")
+    return re.sub("^(a|the) ", lambda article: article[0].capitalize(), clause) + "."
+
+
+class Safety(NamedTuple):
+    """The answer to the question whether anything was lost: in a few words, and in full."""
+
+    verdict: Literal["safe", "exposed", "unknown", "lost"]
+    title: str
+    text: str
+
+
+def safety_of(status: IslandStatus, events: Sequence[IslandEvent], now: float) -> Safety:
+    """Whether an island that answers has lost acknowledged writes. It says no only where the
+    protocol guarantees that."""
+    losses = [event for event in events if event.kind in _LOSSES]
+    if losses and now - losses[-1].time < RECENT_S:
+        return Safety("lost", "Data may be lost", losses[-1].text)
+    if status.divergences:
+        text = "Replicas have disagreed, because a method is not deterministic."
+        return Safety("lost", "Data may be lost", text)
+    voters = [citizen for citizen in status.citizens if citizen.seat != "constituent"]
+    alive = sum(voter.alive for voter in voters)
+    if 2 * alive <= len(voters):
+        text = (
+            "Nothing is lost if enough voters come back. If they do not, `paxos-ray recover` says "
+            "what the others have."
+        )
+        return Safety("exposed", "Not known yet", text)
+    if losses:
+        return Safety("unknown", "Not recently", f"Earlier: {losses[-1].text}")
+    for event in reversed(events):
+        is_recent = now - event.time < RECENT_S
+        if is_recent and event.kind in _RISKS and _NOTHING_LOST not in event.text:
+            return Safety("unknown", "Not known", f"A loss cannot be ruled out. {event.text}")
+    if len(voters) < 3:
+        text = "With fewer than three voters, a single death can lose data."
+        return Safety("exposed", "Not so far", text)
+    text = (
+        "Every acknowledged write is still there: it counts only once most voters have it, and "
+        f"{alive} of {len(voters)} are alive."
+    )
+    return Safety("safe", "Nothing was lost", text)
+
+
+def safety_after_shutdown(status: IslandStatus) -> Safety:
+    """Where the data of an island is that has been shut down."""
+    if status.storage is not None:
+        text = f"It is stored in {status.storage}, and continues when it is launched again."
+        return Safety("safe", "Its data is kept", text)
+    text = "It was not stored on disks. Only its backups and its archive remain, if it has any."
+    return Safety("unknown", "Its data is gone", text)

@@ -1,0 +1,103 @@
+"""Turns users' names and values into text for the page. No value reaches a script as JSON, where
+large integers would be rounded, and bytes or NaN could not be written."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Iterator, Mapping
+from typing import Any
+
+import paxos_ray
+from paxos_ray.cli.exact import LARGE_BITS
+
+CELL_LENGTH = 2_000
+"""The most characters in a cell of a table."""
+
+_MAX_DEPTH = 20
+_BRACKETS = {list: "[]", tuple: "()", set: "{}", frozenset: ("frozenset({", "})"), dict: "{}"}
+
+_HIDDEN = re.compile("[\0-\x1f\x7f-\x9f\u202a-\u202e\u2066-\u2069\ud800-\udfff]")
+"""Control characters, those that reorder text, and lone surrogates."""
+
+
+def plain(text: str, length: int = CELL_LENGTH) -> str:
+    """A name or a key, with escapes for characters that could not be seen."""
+    return _HIDDEN.sub(lambda match: ascii(match[0])[1:-1], _joined([text], length))
+
+
+def lines(text: str, length: int) -> str:
+    """Like `plain`, but it keeps line breaks, and the end of a long text: for tracebacks."""
+    kept = text if len(text) <= length else f"…{text[-length:]}"
+    return "\n".join(plain(line, len(line)) for line in kept.strip().split("\n"))
+
+
+def literal(value: Any, length: int = CELL_LENGTH) -> str:
+    """About `repr(value)`, but cut off after `length` characters, and for any integer."""
+    return plain(_joined(_pieces(value, length, _MAX_DEPTH), length), length + 1)
+
+
+def call(method: str, args: Iterable[Any] | None, kwargs: Mapping[str, Any]) -> str:
+    """A call, such as `add('rope', count=2)`. `args` is None if they are not known."""
+    inner = ["…"] if args is None else _arguments(args, kwargs, CELL_LENGTH, _MAX_DEPTH)
+    return plain(f"{method}({_joined(inner, CELL_LENGTH)})")
+
+
+def count(number: int, noun: str) -> str:
+    """Such as `1 key` or `1,200 keys`."""
+    return f"{number:,} {noun}{'' if number == 1 else 's'}"
+
+
+def to_parameter(text: str) -> str:
+    """A form of any text that a URL can hold, as it has no lone surrogates."""
+    return re.sub("[%\ud800-\udfff]", lambda match: f"%{ord(match[0]):04x}", text)
+
+
+def from_parameter(parameter: str) -> str:
+    """The inverse of `to_parameter`."""
+    return re.sub("%([0-9a-f]{4})", lambda match: chr(int(match[1], 16)), parameter)
+
+
+def _joined(pieces: Iterable[str], length: int) -> str:
+    text = ""
+    for piece in pieces:
+        text += piece[: length + 1]
+        if len(text) > length:
+            return f"{text[:length]}…"
+    return text
+
+
+def _pieces(value: Any, length: int, depth: int) -> Iterator[str]:
+    kind = type(value)
+    if not depth:
+        yield "…"
+    elif kind in (str, bytes):
+        yield repr(value[:length])
+    elif kind is int and value.bit_length() > LARGE_BITS:
+        yield hex(value)
+    elif kind in _BRACKETS and value:
+        yield _BRACKETS[kind][0]
+        for index, item in enumerate(value):
+            yield ", " if index else ""
+            yield from _pieces(item, length, depth - 1)
+            if kind is dict:
+                yield ": "
+                yield from _pieces(value[item], length, depth - 1)
+        yield ",)" if kind is tuple and len(value) == 1 else _BRACKETS[kind][1]
+    elif isinstance(value, paxos_ray.StoredObject):
+        yield f"{value.class_name}("
+        yield from _arguments(value.values, value.fields, length, depth - 1)
+        yield ")"
+    else:
+        try:
+            yield repr(value)
+        except (ValueError, RecursionError):  # as for a deque with a huge integer
+            yield f"{kind.__name__}(…)"
+
+
+def _arguments(
+    args: Iterable[Any], kwargs: Mapping[str, Any], length: int, depth: int
+) -> Iterator[str]:
+    labelled = [*(("", value) for value in args), *((f"{k}=", v) for k, v in kwargs.items())]
+    for index, (label, value) in enumerate(labelled):
+        yield f", {label}" if index else label
+        yield from _pieces(value, length, depth)

@@ -1,0 +1,115 @@
+"""Reads the objects and durable actors of an island for the live page."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from contextlib import suppress
+from itertools import chain, islice
+from typing import Any, NamedTuple
+
+from paxos_ray.durable.inspection import ActorInspection, inspection_of, load_without_code
+from paxos_ray.durable.status import ActorsStatus, status_of
+from paxos_ray.handles.island_objects import IslandObjects
+from paxos_ray.machines.operations import REGISTRY, Operation, runs_code, without_key
+from paxos_ray.machines.standard.actor_keys import SLOTS, ActorKey, decode_key, encode_key
+from paxos_ray.machines.standard.map import prefix_end
+from paxos_ray.retry import Deadline
+
+TIMEOUT_S = 5.0
+
+
+class StoredMessage(NamedTuple):
+    """A waiting or dead message. `target` is the key of its actor, or the name of its object.
+    `args` is None if the arguments cannot be read. Only a dead one has an `id` and an `error`."""
+
+    target: ActorKey
+    method: str
+    args: tuple[Any, ...] | None
+    kwargs: dict[str, Any]
+    attempts: int
+    id: int = 0
+    error: str = ""
+
+
+class Viewer:
+    """Unlike handles, a viewer sends only eventual reads, so it needs neither a majority nor a
+    session, and cannot change anything. It never loads a user's class. Its methods raise `TimedOut`
+    after `TIMEOUT_S`, and the errors of the queries."""
+
+    def __init__(self, island: IslandObjects) -> None:
+        self._client = island._client  # noqa: SLF001 - it stands beside the handles
+
+    def read(self, name: str, method: str, *arguments: Any) -> Any:
+        """The answer to a query of a standard object, such as `"map.count"`."""
+        return self.read_all([(name, method, arguments)])[0]
+
+    def read_all(self, queries: Iterable[Operation]) -> list[Any]:
+        """The answers to queries that are sent together."""
+        deadline = Deadline(TIMEOUT_S)
+        responses = [self._client.read(query, TIMEOUT_S, "eventual") for query in queries]
+        return [response.result(deadline.left_s()) for response in responses]
+
+    def objects(self) -> list[tuple[str, str, str]]:
+        """Name, kind and class of all objects, by name. Only the kind `"object"` has a class."""
+        return list(self.read(REGISTRY, "objects"))
+
+    def describe(self, name: str) -> dict[str, Any]:
+        """The `kind` of an object, and the `class` and `methods` of a deployed one."""
+        return dict(self.read(REGISTRY, "describe", name))
+
+    def status(self, group: str) -> ActorsStatus:
+        """See `Actors.status`."""
+        return status_of(group, self.read(group, "actors.summary"))
+
+    def keys(self, group: str, prefix: str, start: ActorKey | None, most: int) -> list[ActorKey]:
+        """The first `most` keys from `start` on. With a prefix, only texts that begin with it."""
+        low, high = (encode_key(prefix), prefix_end(encode_key(prefix))) if prefix else ("", None)
+        low = low if start is None else max(low, encode_key(start))
+        return list(map(decode_key, self.read(group, "actors.keys", low, high, most)))
+
+    def exists(self, group: str, key: ActorKey) -> bool:
+        """Whether the actor exists."""
+        return self.keys(group, "", key, 1) == [key]
+
+    def inspect(self, group: str, key: ActorKey) -> ActorInspection:
+        """See `Actors.inspect`. It is empty if the island has nothing of this actor."""
+        found = self.read(group, "actors.inspect", encode_key(key))
+        return inspection_of(key, found, self._deployment(group))
+
+    def waiting(self, group: str, most: int) -> list[StoredMessage]:
+        """Up to `most` of the messages that wait for the group's hosts, slot by slot."""
+        answers = self.read(group, "actors.fetch", [("mail", slot, 0) for slot in range(SLOTS)])
+        rows = (row for row in chain.from_iterable(found for found, _ in answers) if row[2])
+        deployment = self._deployment(group)
+        return [
+            StoredMessage(decode_key(key), method, *_arguments(payload, deployment), attempts)
+            for _, key, method, _, _, _, attempts, _, payload in islice(rows, most)
+        ]
+
+    def dead(self, group: str | None, after: int, most: int) -> list[StoredMessage]:
+        """See `Messages.dead`. Without a group, the messages to objects."""
+        deployment = None if group is None else self._deployment(group)
+        store = (REGISTRY, "messages.dead") if group is None else (group, "actors.dead")
+        messages = []
+        for id, target, method, attempts, error, content in self.read(*store, most, after):
+            if group is not None:
+                target, call = decode_key(target), _arguments(content[1], deployment)
+            elif runs_code(operation := without_key(content)):
+                call = _arguments(operation[2][0], None)
+            else:
+                call = operation[2], {}
+            method = method.rpartition(".")[2]
+            messages.append(StoredMessage(target, method, *call, attempts, id, error))
+        return messages
+
+    def _deployment(self, group: str) -> dict[str, Any]:
+        return dict(self.read(group, "actors.deployment", ["class", "layouts"]))
+
+
+def _arguments(
+    payload: bytes, deployment: Mapping[str, Any] | None
+) -> tuple[tuple[Any, ...] | None, dict[str, Any]]:
+    with suppress(Exception):  # one odd pickle must not hide the other messages
+        args, kwargs = load_without_code(payload, deployment)
+        return args, kwargs
+    return None, {}

@@ -1,0 +1,150 @@
+"""The live page in Chromium, on islands in this process whose status is made up."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from threading import Event
+from typing import Any
+
+import pytest
+from selenium.webdriver import ActionChains, Keys
+
+import paxos_ray
+from paxos_ray import testing
+from paxos_ray.cli.ui import monitor
+from paxos_ray.cli.ui.live import live_endpoints
+from paxos_ray.cli.ui.server import PageServer
+from tests.cli.ui import made_up
+from tests.cli.ui.browsing import LIMIT_S, ask, set_screen, text_of, until
+
+MARKUP = "<img src=x onerror=alert(1)>"
+
+
+@pytest.fixture
+def shop(monkeypatch: pytest.MonkeyPatch) -> Iterator[Any]:
+    samples = [
+        monitor.Sample(made_up.NOW - 60 + second, 100.0 + second, 5.0, 0.001, 0.004, 1)
+        for second in range(60)
+    ]
+    monkeypatch.setattr(monitor, "POLL_INTERVAL_S", 0.0)
+    monkeypatch.setattr(monitor, "recent_samples", lambda _, since, **__: (*samples,) * (not since))
+    with testing.island("shop") as island:
+        events = made_up.failover()
+        vars(island).update(status=lambda **_: made_up.status(), events=lambda **_: events)
+        yield island
+
+
+@pytest.fixture
+def server(shop: Any) -> Iterator[PageServer]:
+    def attach(name: str) -> Any:
+        if name == "vault":
+            raise paxos_ray.WrongSecret("no")
+        return shop
+
+    endpoints = live_endpoints(lambda: ["shop", "vault"], attach)
+    with PageServer("index.html", endpoints).in_background() as server:
+        yield server
+
+
+def overview(server: PageServer, health: str) -> Any:
+    """The overview of the shop, once it has this health."""
+    for _ in range(int(LIMIT_S)):
+        if (reply := ask(server, "island", island="shop"))["health"] == health:
+            return reply
+    pytest.fail(reply["reason"])
+
+
+@pytest.mark.parametrize(
+    ("error", "health", "answer"),
+    [
+        (paxos_ray.TimedOut("late"), "unknown", "Not known"),
+        (paxos_ray.IslandShutDown("over"), "ended", "Its data is gone"),
+    ],
+)
+def test_the_last_state_stays_when_the_island_no_longer_answers(
+    shop: Any, server: PageServer, error: Exception, health: str, answer: str
+) -> None:
+    def fail(**_: Any) -> None:
+        raise error
+
+    before, status = overview(server, "healthy"), shop.status
+    shop.status = fail
+    after = overview(server, health)
+    assert (after["is_current"], after["safety"]["title"]) == (False, answer)
+    assert all(after[part] == before[part] != [] for part in ("nodes", "events", "samples"))
+    shop.status = status
+    assert overview(server, "healthy")["is_current"]
+
+
+def test_an_island_that_hangs_does_not_hold_up_the_page(shop: Any, server: PageServer) -> None:
+    released = Event()
+    shop.status = lambda **_: released.wait()
+    assert ask(server, "islands")[0]["health"] == "waiting"
+    released.set()
+
+
+def test_an_older_coordinator_has_no_events(shop: Any, server: PageServer) -> None:
+    def fail(**_: Any) -> None:
+        raise paxos_ray.UpgradeNeeded("renew it")
+
+    shop.events = fail
+    reply = overview(server, "healthy")
+    assert "renew it" in reply["events_problem"] and reply["safety"]["verdict"] == "unknown"
+
+
+def press(browser: Any, *keys: str) -> None:
+    ActionChains(browser).send_keys(*keys).perform()
+
+
+def follow(browser: Any, link: str) -> None:
+    """Press Tab until a link has the focus, and then Enter."""
+    until(browser, lambda: link in text_of(browser, "a"))
+    for _ in range(40):
+        press(browser, Keys.TAB)
+        if browser.execute_script("return document.activeElement.textContent") == link:
+            return press(browser, Keys.ENTER)
+    pytest.fail(f"the keyboard does not reach {link}")
+
+
+@pytest.mark.slow
+def test_a_user_finds_a_key_by_keyboard(shop: Any, server: PageServer, browser: Any) -> None:
+    def sees(text: str) -> None:
+        until(browser, lambda: text in text_of(browser))
+
+    stock, odd_key = shop.map(MARKUP), "odd \u202e\ud800%d800&#"
+    stock.put(odd_key, [MARKUP, b"\xff", float("nan"), 10**30 + 1, "שלום", "long" * 500])
+    for number in range(60):
+        stock.put(f"rope {number:02}", number)
+    set_screen(browser, 400, 800)
+    browser.get(server.url)
+    sees("This server lacks the island's secret.")
+    follow(browser, "shop")
+    sees("The leader died.")
+    browser.find_element("css selector", ".charts").send_keys(Keys.HOME, Keys.RIGHT * 5)
+    until(
+        browser, lambda: "per second" in text_of(browser) and "at " in text_of(browser, ".activity")
+    )
+    follow(browser, "Objects")
+    follow(browser, MARKUP)
+    sees("Next page")
+
+    press(browser, "/", "rope 5")
+    sees("10 keys with this prefix.")
+    browser.execute_script("document.querySelector('td a').isMarked = true; scrollTo(0, 120)")
+    stock.put("rope 50", "changed")
+    sees("'changed'")
+    assert browser.execute_script(
+        "return [document.querySelector('td a').isMarked, scrollY, document.activeElement.value]"
+    ) == [True, 120, "rope 5"]
+    browser.refresh()
+    sees("10 keys with this prefix.")
+
+    press(browser, "/", Keys.END, Keys.BACKSPACE * 6, "odd")
+    follow(browser, "odd \\u202e\\ud800%d800&#")
+    sees(f"['{MARKUP}', b'\\xff', nan, 1000000000000000000000000000001, 'שלום', '{'long' * 500}']")
+    assert not browser.find_elements("css selector", "img")
+    assert browser.execute_script("return document.documentElement.scrollWidth") <= 400
+
+    server.token = "of another server"
+    sees("No connection")
+    sees("longlong")

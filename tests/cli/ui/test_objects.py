@@ -1,0 +1,191 @@
+"""The endpoints for objects and durable actors, on an island in this process."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any
+from uuid import UUID
+
+import pytest
+
+import paxos_ray
+from paxos_ray import testing
+from paxos_ray.cli.ui.live import live_endpoints
+from paxos_ray.cli.ui.objects import SHEETS
+from paxos_ray.cli.ui.sheets import PAGE_ROWS
+from paxos_ray.machines.standard.kinds import KINDS
+
+
+class Parcel:
+    """Fails if it is unpickled while `is_watched` is set."""
+
+    is_watched = False
+
+    def __init__(self, weight: int) -> None:
+        self.weight = weight
+
+    def __setstate__(self, state: dict[str, Any]) -> None:
+        assert not Parcel.is_watched
+        vars(self).update(state)
+
+
+class Cart:
+    def add(self, parcel: Parcel) -> None:
+        self.parcel = parcel
+        paxos_ray.context().after(60_000, self.refuse, parcel, name="later")
+
+    def refuse(self, parcel: Parcel) -> None:
+        raise ValueError("too heavy")
+
+
+@paxos_ray.replicated
+class Till:
+    def ring(self, amount: int) -> None:
+        raise ValueError("closed")
+
+
+class Page:
+    """Asks the endpoints, and puts tables into a short form."""
+
+    def __init__(self, island: testing.LocalIsland) -> None:
+        self.client = island.another_client()
+        self._endpoints = live_endpoints(lambda: ["shop"], lambda _: self.client)
+
+    def objects(self, search: str = "", kind: str = "", start: str = "") -> Any:
+        return self._endpoints["objects"]("shop", search, kind, start)
+
+    def sheet(self, name: str, **parameters: str) -> Any:
+        sheet = self._endpoints["sheet"]("shop", name, **parameters)["sheet"]
+        return {**sheet["facts"], **{table["title"]: table for table in sheet["tables"]}}
+
+    def rows(self, name: str, title: str, **parameters: str) -> list[list[str]]:
+        return rows_of(self.sheet(name, **parameters)[title])
+
+    def all_pages(self, name: str, title: str, **parameters: str) -> list[str]:
+        """The first column of all pages."""
+        table = self.sheet(name, **parameters)[title]
+        column = [row[0] for row in rows_of(table)]
+        if table["next"] is None:
+            return column
+        cursor = {"from": "start", "dead": "dead"}[table["cursor"]]
+        return column + self.all_pages(name, title, **{**parameters, cursor: table["next"]})
+
+
+def rows_of(table: Any) -> list[list[str]]:
+    def text(cell: Any) -> str:
+        return (
+            cell if type(cell) is str else cell.get("summary") or cell.get("text") or cell["code"]
+        )
+
+    return [list(map(text, row)) for row in table["rows"]]
+
+
+@pytest.fixture
+def shop() -> Iterator[testing.LocalIsland]:
+    with testing.island("shop") as island:
+        yield island
+
+
+@pytest.fixture
+def page(shop: testing.LocalIsland) -> Page:
+    return Page(shop)
+
+
+def test_every_kind_is_listed_and_opened_without_a_majority_or_a_session(
+    shop: Any, page: Page
+) -> None:
+    assert {*SHEETS, "actors"} == {*KINDS, "object"}
+    for kind in KINDS.keys() - {"actors"}:
+        shop._client.write(("", "create", (kind, kind))).result()
+    shop.actors("actors", Cart)
+    shop.deploy("object", Till)
+    with shop.without_quorum():
+        names = [name for name, _, _ in rows_of(page.objects()["table"])]
+        assert names == sorted([*SHEETS, "actors"])
+        assert all(page.sheet(name) for name in names)
+    assert page.client._client.session is None
+
+
+def test_looking_at_what_does_not_exist_creates_nothing(shop: Any, page: Page) -> None:
+    carts = shop.actors("carts", Cart)
+    with pytest.raises(paxos_ray.UnknownObject):
+        page.sheet("stock")
+    with pytest.raises(LookupError, match="no actor with the key 'ann'"):
+        page.sheet("carts", key="text:ann")
+    assert shop.objects() == {"carts": "actors"} and len(carts) == 0
+
+
+def test_objects_are_searched_by_name_and_kind(shop: Any, page: Page) -> None:
+    for number in range(PAGE_ROWS + 1):
+        shop.counter(f"Sold {number:02}").increment(1_000 + number)
+    shop.map("unsold").put("rope", 1)
+    shop.map("stock").put("rope", 1)
+    found = page.objects("sold", "counter")
+    assert found["kinds"] == [("counter", "counter", PAGE_ROWS + 1), ("map", "map", 1)]
+    rest = page.objects("sold", "counter", found["table"]["next"])["table"]
+    assert (rows_of(rest), rest["next"]) == ([["Sold 50", "counter", "1,050"]], None)
+
+
+def test_pages_have_each_key_and_value_once(shop: Any, page: Page) -> None:
+    keys = [f"k{number:03}" for number in range(2 * PAGE_ROWS + 1)]
+    carts = shop.actors("carts", Cart, attempts=1)
+    for key in ["a", *keys, "z"]:
+        shop.map("map").put(key, 0)
+        carts[key].add(Parcel(1))
+    for key in keys:
+        shop.list("list").append(key)
+        shop.set("set").add(key)
+        carts[key].refuse.send(Parcel(1))
+    shop.advance(0)
+    assert page.all_pages("map", "Keys", search="k") == keys
+    assert page.all_pages("carts", "Actors", search="k") == keys
+    assert page.all_pages("set", "Values") == list(map(repr, keys))
+    assert page.all_pages("list", "Values") == list(map(str, range(len(keys))))
+    assert page.all_pages("carts", "Dead messages") == [str(id + 1) for id in range(len(keys))]
+
+
+def test_a_queue_shows_its_waiting_taken_and_dead_jobs(shop: Any, page: Page) -> None:
+    jobs = shop.queue("jobs", attempts=1)
+    jobs.put_many(["bad", "slow", b"next"])
+    jobs.bury(jobs.take().delivery, "no ink")
+    jobs.take()
+    assert page.rows("jobs", "Waiting jobs") == [["3", "b'next'", "0", "0"]]
+    assert page.rows("jobs", "Jobs in progress")[0][:2] == ["2", "'slow'"]
+    assert page.rows("jobs", "Dead jobs") == [["1", "'bad'", "1", "'no ink'"]]
+
+
+def test_a_lock_shows_its_holder_and_those_that_wait(shop: Any, page: Page) -> None:
+    for label in ("ann", "bob"):
+        shop.another_client()._client.write(("door", "lock.acquire", (None, True, label))).result()
+    assert page.sheet("door")["State"] == "held"
+    assert page.rows("door", "Holder")[0][:2] == ["1", "'ann'"]
+    assert page.rows("door", "Waiting for the lock")[0][:2] == ["2", "'bob'"]
+
+
+def test_actors_and_their_messages_are_shown_without_running_their_code(
+    shop: Any, page: Page, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    carts = shop.actors("carts", Cart, attempts=2)
+    for key in (7, "7", UUID(int=7)):
+        carts[key].add(Parcel(3))
+    carts[7].refuse.send(Parcel(4))
+    shop.advance(1_000)
+    carts["7"].refuse.send(parcel=Parcel(5))
+    shop.advance(0)
+    monkeypatch.setattr(Parcel, "is_watched", True)
+    assert page.rows("carts", "Actors", search="7") == [["7", "integer"], ["7", "text"]]
+    assert page.rows("carts", "Dead messages") == [
+        ["1", "7", "refuse(Parcel(weight=4))", "2", "ValueError: too heavy"]
+    ]
+    waiting = ["refuse(parcel=Parcel(weight=5))", "1"]
+    assert page.rows("carts", "Waiting messages") == [["7", *waiting]]
+    assert page.rows("carts", "Waiting messages", key="text:7") == [waiting]
+    key = page.sheet("carts")["Actors"]["rows"][-1][0]["link"]["key"]
+    assert page.rows("carts", "State", key=key) == [["parcel", "Parcel(weight=3)"]]
+    assert page.rows("carts", "Timers", key=key)[0][:2] == ["refuse", "later"]
+
+
+def test_dead_messages_to_objects_are_shown(shop: Any, page: Page) -> None:
+    shop.deploy("till", Till).ring.send(5)
+    shop.advance(3_600_000)
+    assert page.rows("", "Dead messages")[0][1:3] == ["till", "ring(5)"]

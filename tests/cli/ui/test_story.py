@@ -1,0 +1,85 @@
+"""How the live page sums up events: incidents, lost members, and whether data was lost."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from paxos_ray.cli.ui.picture import nodes_of
+from paxos_ray.cli.ui.story import RECENT_S, incidents_in, safety_of
+from tests.cli.ui.made_up import NOW, event, failover, status
+
+
+def told(events: list[Any]) -> list[str]:
+    return [f"{each.title} {each.outcome}".strip() for each in incidents_in(events)]
+
+
+def test_overlapping_failures_are_told_apart() -> None:
+    events = failover()
+    events.insert(
+        1, event("host_died", "The host h1 of 'carts' on ::1 is lost: it ended. More.", "h1")
+    )
+    events.insert(2, event("degraded"))
+    events.append(event("host_started", subject="h3", replaces="h1"))
+    assert told(events) == [
+        "The leader died. The others elected a new leader. Writes paused for 41 ms. "
+        "A new replica filled the gap.",
+        "A host of 'carts' died. A new host took its place, and the actors kept their states.",
+    ]
+
+
+def test_a_failure_after_a_return_is_another_incident() -> None:
+    silent = event("silent", "The voter b on 10.0.0.2 stopped answering: timeout.", "b")
+    title = "A voter stopped answering."
+    assert told([silent, event("returned", subject="b"), silent]) == [
+        f"{title} It answers again.",
+        title,
+    ]
+
+
+def test_planned_changes_and_unknown_kinds_are_incidents_only_if_they_are_warnings() -> None:
+    planned = [event(kind, subject="d") for kind in ("scaling", "joined", "left", "new kind")]
+    assert told([*planned, event("pause")]) == []
+    assert told([event("new kind", "Something odd. More.", severity="error")]) == ["Something odd."]
+
+
+@pytest.mark.parametrize(
+    ("state", "events", "title"),
+    [
+        (status(), failover(), "Nothing was lost"),
+        (status(silent="a"), [], "Nothing was lost"),
+        (status(silent="ab"), [], "Not known yet"),
+        (status(a="leader", b="constituent", c="constituent"), [], "Not so far"),
+        (status(a="leader", b="constituent", c="constituent", silent="a"), [], "Not known yet"),
+        (status(), [event("data_loss"), *failover()], "Data may be lost"),
+        (status(), [event("values_lost")], "Data may be lost"),
+        (status(), [event("restored", time=NOW - RECENT_S)], "Not recently"),
+        (status(), [event("resumed", "They were not synced.")], "Not known"),
+        (status(), [event("quorum_regained")], "Not known"),
+        (status(), [event("recovered", "No acknowledged write was lost.")], "Nothing was lost"),
+    ],
+)
+def test_no_loss_is_claimed_only_where_it_is_certain(state: Any, events: Any, title: str) -> None:
+    assert safety_of(state, events, NOW).title == title
+
+
+def members(state: Any, events: list[Any], now: float = NOW) -> dict[str, Any]:
+    nodes = nodes_of(state, events, incidents_in(events), now)
+    return {member.id: member for node in nodes for member in node.members}
+
+
+def test_a_dead_leader_and_its_replacement_stay_for_some_minutes() -> None:
+    found = members(status(), failover())
+    assert (found["x"].state, found["x"].seat, found["x"].replaced_by) == ("died", "leader", "c")
+    assert found["c"].replaces == "x"
+    later = members(status(), failover(), NOW + RECENT_S)
+    assert "x" not in later and later["c"].replaces is None
+
+
+def test_a_citizen_that_came_back_from_its_file_is_not_dead() -> None:
+    died = event("died", subject="b")
+    assert members(status(silent="b"), [died])["b"].state == "died"
+    assert members(status(), [died])["b"].state == "serving"
+    back = [died, event("returned", subject="b")]
+    assert members(status(silent="b"), back)["b"].state == "silent"
