@@ -4,8 +4,10 @@ exact."""
 from __future__ import annotations
 
 import secrets
-from contextlib import AbstractContextManager, ExitStack
+from collections.abc import Iterator
+from contextlib import AbstractContextManager, ExitStack, contextmanager, suppress
 from pathlib import Path
+from threading import Event
 from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
@@ -29,6 +31,7 @@ from paxos_ray.cli.output.render import (
     say,
     table,
 )
+from paxos_ray.cli.ui.server import PageServer
 
 if TYPE_CHECKING:
     from rich.table import Table
@@ -37,6 +40,7 @@ if TYPE_CHECKING:
 
 _CHUNK_WORDS = 2_500
 _TOP = 10
+_WATCHED_S = 40.0  # so that one can follow it in the charts
 
 
 def demo(
@@ -61,6 +65,14 @@ def demo(
             "it, and says so if it had to guess.",
         ),
     ] = None,
+    ui: Annotated[
+        bool,
+        typer.Option(
+            "--ui",
+            help="Show the demo in a browser. It begins when the page is open, is slowed down to "
+            "take 40 s, and keeps its island until Ctrl-C.",
+        ),
+    ] = False,
     as_json: Json = False,
 ) -> None:
     """Count words exactly while the leader is killed and the island grows and shrinks.
@@ -84,14 +96,33 @@ def demo(
     with connection as ray_cluster, ExitStack() as stack:
         island = paxos_ray.launch(name, CITIZENS, record=record, secret=key, progress=shown)
         stack.callback(island.shutdown)
-        progress = stack.enter_context(Progress.counting(shown=shown))
-        findings = WordCount(island, text_chunks, max(2, int(2 * ray_cluster.cpus)), progress).run()
-    if as_json:
-        print_json(findings_json(findings))
-    else:
-        show(findings)
+        if ui:
+            stack.enter_context(_page_of(name))
+        tasks, min_duration_s = max(2, int(2 * ray_cluster.cpus)), _WATCHED_S if ui else 0.0
+        with Progress.counting(shown=shown) as progress:
+            findings = WordCount(island, text_chunks, tasks, progress, min_duration_s).run()
+        if as_json:
+            print_json(findings_json(findings))
+        else:
+            show(findings)
+        if ui:
+            with suppress(KeyboardInterrupt):
+                say("The page stays until Ctrl-C.")
+                Event().wait()
     if not findings.exact:
         raise typer.Exit(Exit.WRONG)
+
+
+@contextmanager
+def _page_of(name: str) -> Iterator[None]:
+    """A context that serves the live page of an island. It begins when a browser has opened it."""
+    from paxos_ray.cli.ui.live import live_endpoints  # imported here, because it imports Ray
+
+    with PageServer("index.html", live_endpoints(lambda: [name])).in_background() as server:
+        say(server.url)
+        say("Open this address in a browser on this machine. Then the demo begins.")
+        server.opened.wait()
+        yield
 
 
 def _read(files: list[Path], encoding: str | None) -> list[str]:

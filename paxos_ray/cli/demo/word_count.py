@@ -100,14 +100,21 @@ class DemoFindings:
 
 class WordCount:
     """One run on an island of five citizens. Up to `tasks` Ray tasks count `chunks` of text at the
-    same time. `progress` gets a bar with the words that were counted, and the present step."""
+    same time. `progress` gets a bar with the words that were counted, and the present step. The
+    chunks are spread over at least `min_duration_s`."""
 
     def __init__(
-        self, island: Island, chunks: Sequence[str], tasks: int, progress: Progress
+        self,
+        island: Island,
+        chunks: Sequence[str],
+        tasks: int,
+        progress: Progress,
+        min_duration_s: float = 0.0,
     ) -> None:
         self._island = island
         self._chunks = chunks
         self._max_tasks = tasks
+        self._chunk_interval_s = min_duration_s / len(chunks)
         self._acknowledged: list[float] = []  # when each increment of the probe returned
         self._began = self._killed_at = 0.0
         self.findings = DemoFindings(Counter(word for chunk in chunks for word in words(chunk)))
@@ -162,7 +169,7 @@ class WordCount:
             if events and under_way is None and started >= limit:
                 under_way = background.submit(events.pop(0)[1])
                 continue
-            while started < limit and len(tasks) < self._max_tasks:
+            while started < limit and len(tasks) < self._max_tasks and self._is_due(started):
                 tasks.append(paxos_ray.start(count_words, self._island, self._chunks[started]))
                 started += 1
             done = [task for task in tasks if task.ready()]
@@ -173,6 +180,9 @@ class WordCount:
                 time.sleep(_POLL_INTERVAL_S)
         if under_way is not None:
             under_way.result()
+
+    def _is_due(self, chunk: int) -> bool:
+        return time.monotonic() - self._began >= chunk * self._chunk_interval_s
 
     def _kill_leader(self) -> None:
         from paxos_ray.chaos import kill  # imported here, because it imports Ray
