@@ -8,7 +8,7 @@ from __future__ import annotations
 from bisect import bisect_right
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator
-from statistics import median
+from statistics import median, median_low
 from typing import NamedTuple
 
 NEIGHBOURS = 9
@@ -22,6 +22,7 @@ class Exchange(NamedTuple):
     sender_ms: float
     recipient: int
     recipient_ms: float
+    round_trip_ms: float
 
 
 class Clock:
@@ -54,10 +55,17 @@ class Clock:
 def clock_groups(count: int, exchanges: Iterable[Exchange]) -> Iterator[dict[int, Clock]]:
     """The clocks of `count` records, in groups that exchanges connect. The common time of a group
     is that of its record with the most exchanges; the times of two groups cannot be compared."""
+    by_pair: dict[tuple[int, int], list[Exchange]] = defaultdict(list)
+    for exchange in exchanges:
+        by_pair[exchange.sender, exchange.recipient].append(exchange)
     between: dict[tuple[int, int], list[tuple[float, float]]] = defaultdict(list)
-    for sender, sender_ms, recipient, recipient_ms in exchanges:
-        between[sender, recipient].append((sender_ms, recipient_ms))
-        between[recipient, sender].append((recipient_ms, sender_ms))
+    for (sender, recipient), own in by_pair.items():
+        # A slow exchange may have waited on either way, so it says little about the clocks.
+        slowest_ms = 1 + 2 * median_low(exchange.round_trip_ms for exchange in own)
+        for exchange in own:
+            if exchange.round_trip_ms <= slowest_ms:
+                between[sender, recipient].append((exchange.sender_ms, exchange.recipient_ms))
+                between[recipient, sender].append((exchange.recipient_ms, exchange.sender_ms))
     busy = Counter(one for (one, _), times in between.items() for _ in times)
     left = sorted(range(count), key=lambda number: -busy[number])
     while left:

@@ -45,6 +45,7 @@ class Message:
     answer: str = ""
     answered: float | None = None
     cookie: str = ""  # the incarnation id that the sender expects of the recipient
+    is_resent: bool = False  # then the answer may be that of an earlier attempt
 
 
 @dataclass(slots=True)
@@ -113,6 +114,7 @@ class Diagram:
                     "events": track.events,
                     "states": track.states,
                     "cookie": track.cookie,
+                    "ping": track.ping_ms,
                     "timeout": track.timeout_ms,
                     "reports": track.reports,
                 }
@@ -271,7 +273,7 @@ class _TrackReader:
         for to, request in pulse["requests"].items():
             kind, request_fields = _only(request)
             message = Message(self._number, at, line, kind, to, _summary(kind, request_fields))
-            message.cookie = str(request_fields["cookie"])
+            message.cookie, message.is_resent = str(request_fields["cookie"]), to in result
             self.messages.append((_key(kind, request_fields), message))
             result[to] = message
 
@@ -339,7 +341,7 @@ def _summary(kind: str, request: Any) -> str:
 def _align(result: Diagram, requests: list[_Request]) -> None:
     """Give all tracks and messages a common time, which begins at 0, and each message its
     arrival."""
-    exchanges = (exchange for request in requests for exchange in _exchanges(request))
+    exchanges = (exchange for request in requests for exchange in _exchanges(result, request))
     groups = list(clock_groups(len(result.tracks), exchanges))
     clocks = {number: clock for group in groups for number, clock in group.items()}
     shifts = _shifts(result, groups, clocks)
@@ -366,7 +368,7 @@ def _align(result: Diagram, requests: list[_Request]) -> None:
                 sent.received = min(max(sent.sent, at), sent.answered or inf)
 
 
-def _exchanges(request: _Request) -> Iterator[Exchange]:
+def _exchanges(result: Diagram, request: _Request) -> Iterator[Exchange]:
     """The answered messages whose arrival can be told without a common time. If some of the equal
     requests were lost or doubled, those are only the first and the last."""
     messages, arrivals = request
@@ -374,9 +376,11 @@ def _exchanges(request: _Request) -> Iterator[Exchange]:
     if len(messages) != len(arrivals):
         pairs = zip(messages[:1] + messages[-1:], arrivals[:1] + arrivals[-1:], strict=False)
     for message, arrival in pairs:
-        if message.answered is not None:
-            middle = (message.sent + message.answered) / 2
-            yield Exchange(message.sender, middle, arrival.recipient, arrival.at)
+        if message.answered is not None and not message.is_resent:
+            round_trip = message.answered - message.sent
+            if round_trip < result.tracks[message.sender].timeout_ms:
+                middle = message.sent + round_trip / 2
+                yield Exchange(message.sender, middle, arrival.recipient, arrival.at, round_trip)
 
 
 def _departure(messages: list[Message], at: float) -> Message | None:
@@ -408,15 +412,19 @@ def _shifts(
         tops = [tracks[n].states[0][4:6] for n in group if tracks[n].states]
         return min(tops, default=(inf,)), min(tracks[n].restarts for n in group)
 
+    def earlier_processes(track: Track) -> list[int]:
+        citizen = track.id, track.cookie
+        own = (n for n, other in enumerate(tracks) if (other.id, other.cookie) == citizen)
+        return [n for n in own if tracks[n].restarts < track.restarts]
+
+    def is_next(group: dict[int, Clock]) -> bool:
+        before = (earlier for n in group for earlier in earlier_processes(tracks[n]))
+        return all(n in shifts or n in group for n in before)
+
     def earliest(track: Track) -> float:
         """The common time at which the track begins, at the earliest."""
         request = first_requests.get((track.id, track.cookie))
-        before = [
-            n
-            for n in shifts
-            if (tracks[n].id, tracks[n].cookie) == (track.id, track.cookie)
-            and tracks[n].restarts < track.restarts
-        ]
+        before = [n for n in earlier_processes(track) if n in shifts]
         if not before and request is not None and request.sender in shifts:
             return clocks[request.sender](request.sent) + shifts[request.sender]
         tops = [tracks[n].states[-1][4:6] for n in shifts if tracks[n].states]
@@ -425,7 +433,10 @@ def _shifts(
         ends = (clocks[n](tracks[n].ends) + shifts[n] + track.ping_ms for n in before)
         return max(ends, default=0.0)
 
-    for group in sorted(groups, key=age):
+    waiting = sorted(groups, key=age)
+    while waiting:
+        group = next(filter(is_next, waiting), waiting[0])
+        waiting.remove(group)
         shift = max(earliest(tracks[n]) - clock(tracks[n].begins) for n, clock in group.items())
         shifts |= dict.fromkeys(group, shift)
     return shifts

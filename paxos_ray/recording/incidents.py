@@ -6,7 +6,7 @@ to be killed. And all records end at some time, so an end counts only if the isl
 
 from __future__ import annotations
 
-from bisect import bisect_left
+from bisect import bisect_left, bisect_right
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
@@ -44,14 +44,14 @@ def incidents(diagram: Diagram) -> list[Incident]:
     run = _Run(diagram)
     changes = list(_leader_changes(run))
     silences = [s for s in _silences(run) if not any(_explains(change, s) for change in changes)]
-    found = [*_starts(run), *changes, *silences, *_memberships(run)]
+    found = [*_starts(run), *_memberships(run), *changes, *silences]
     return sorted(found, key=lambda incident: incident.begins)
 
 
 def _explains(change: Incident, silence: Incident) -> bool:
     """Whether the change of leader tells of this silence already."""
     overlaps = change.begins <= silence.ends and silence.begins <= change.ends
-    return overlaps and change.kind == "election" and change.citizen == silence.citizen
+    return overlaps and change.kind != "handover" and change.citizen == silence.citizen
 
 
 class _Step(NamedTuple):
@@ -201,7 +201,8 @@ def _leader_change(run: _Run, old: _Term, new: _Term) -> Incident:
         text = f"{what if new.track.restarts else 'The records have a gap'}; {successor} leads."
         detail = f"The records do not show how much time passed. {log}".strip()
         severity: Literal["warning", "error"] = "error" if is_lost else "warning"
-        return Incident(old.ends, new.begins, "election", severity, leader, text, detail)
+        begins = min(old.ends, new.begins)
+        return Incident(begins, new.begins, "restart", severity, leader, text, detail)
     if old.resignation is None and not run.has_stopped(old.track, inf):
         text, at = f"The leader {leader} was replaced; {successor} leads.", new.begins
         detail = f"The record of {leader} is incomplete."
@@ -271,7 +272,9 @@ def _rounds(run: _Run, term: _Term) -> Iterator[list[Message]]:
     """The pulses that the leader sent in its term, the last one first."""
     sent = run.sent[term.number]
     line = term.resignation.line if term.resignation is not None else None
-    own = (m for m in reversed(sent) if m.sent >= term.begins and (line is None or m.line < line))
+    first = bisect_left(sent, term.begins, key=lambda message: message.sent)
+    end = bisect_right(sent, term.ends, key=lambda message: message.sent)
+    own = (message for message in reversed(sent[first:end]) if line is None or message.line < line)
     return (list(messages) for _, messages in groupby(own, lambda message: message.line))
 
 
@@ -303,6 +306,8 @@ def _log_after(run: _Run, old: _Term, new: _Term) -> tuple[str, bool]:
     after = governments[min(later)].after if later else None
     if after is None:
         return "", False
+    if after < old.top and new.track.id == old.track.id and new.track.restarts:
+        return "", False  # a leader that votes alone commits before its disk has the entries
     if after < old.top:
         lost = f"it had reached {old.top}, but goes on after {after}"
         return f"Committed entries of the log were lost: {lost}.", True
@@ -353,18 +358,19 @@ def _last_silence(
     detail = "Its record ends here: its process ended, or no message reached it any more."
     if track.ends > begins + track.ping_ms:
         detail = "Its record shows that it was still running."
-    return Incident(begins, max(ends, report or ends), "silence", "warning", id, text, detail)
+    begins, ends = min(begins, track.ends), max(ends, report or ends)
+    return Incident(begins, ends, "silence", "warning", id, text, detail)
 
 
 def _starts(run: _Run) -> Iterator[Incident]:
     for track in run.tracks:
         at, id = track.begins, track.id
-        calls = [call for _, _, call in track.events[:1]]
+        call = _Step(track, *track.states[0][:2]).call if track.states else None
         if track.restarts:
             text = f"The replica {id} restarted from its disk."
             yield Incident(at, at, "restart", "info", id, text)
-        elif calls in (["bootstrap"], ["refound"]):
-            how = "founded" if calls == ["bootstrap"] else "recovered"
+        elif call in ("bootstrap", "refound"):
+            how = "founded" if call == "bootstrap" else "recovered"
             yield Incident(at, at, "founding", "info", id, f"The island was {how} by {id}.")
 
 
@@ -379,13 +385,15 @@ def _memberships(run: _Run) -> Iterator[Incident]:
         came = [id for id in new.citizens if id not in old.citizens]
         promoted = [id for id in new.voters if id not in old.voters]
         demoted = [id for id in old.voters if id not in new.voters and id in new.citizens]
-        parts = [
-            *(f"{id} was removed" for id in left),
-            *(f"{id} joined as a read replica" for id in came),
-            *(f"{id} became a read replica" for id in demoted),
-        ]
+        parts = [f"{id} was removed" for id in left]
+        parts += (f"{id} joined as a read replica" for id in came)
         if promoted:
-            parts.append(f"{_list(promoted)} became {'voters' if promoted[1:] else 'a voter'}")
+            place = f" in place of {_list(demoted)}" if demoted else ""
+            parts.append(
+                f"{_list(promoted)} became {'voters' if promoted[1:] else 'a voter'}{place}"
+            )
+        else:
+            parts += (f"{id} became a read replica" for id in demoted)
         if parts:
             at, id = run.formed[number], [*left, *came, *demoted, *promoted][0]
             yield Incident(at, at, "membership", "info", id, f"{'; '.join(parts)}.")

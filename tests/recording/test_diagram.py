@@ -22,6 +22,11 @@ def test_clocks_are_aligned_although_equal_heartbeats_were_lost(tmp_path: Path) 
     assert lost and lost == [message for message in drawing.messages if message.answered is None]
 
 
+def test_a_slow_answer_does_not_move_a_clock(tmp_path: Path) -> None:
+    slow = "found a; join b ahead=5000; embark a b; deliver a~0 b; wait 900; answer a~0; carry a~0"
+    assert [track.begins for track in diagram(records(record(tmp_path, slow))).tracks] == [0, 0]
+
+
 def test_a_citizen_that_nobody_reached_does_not_stretch_the_time(tmp_path: Path) -> None:
     joins = "join b ahead=3856000; join c ahead=9000000; cut a | b"
     drawing = diagram(records(record(tmp_path, f"found a; wait 200; {joins}; embark a b; run 500")))

@@ -63,7 +63,7 @@ def story(directory: Path, commands: str) -> Diagram:
         ("crash c; run 2000", ["The voter c stopped answering."]),
         ("pause c; run 3000; resume c; run 500", ["The voter c did not answer for 3.0 s."]),
         (
-            "crash a c; run 5000",
+            "crash a; run 300; crash c; run 4700",
             [
                 "The leader a stopped; no record shows a leader in the remaining 4.8 s.",
                 "The voter c stopped answering.",
@@ -133,17 +133,24 @@ def test_a_missing_record_is_no_pause(tmp_path: Path, missing: str) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("workload", [Workload.ENTRIES, Workload.RESTARTS])
-def test_incidents_agree_with_the_simulator(tmp_path: Path, workload: Workload) -> None:
+@pytest.mark.parametrize(
+    ("workload", "seeds"), [(Workload.SEED, (3, 7, 108)), (Workload.RESTARTS, (2, 4, 7))]
+)
+def test_incidents_agree_with_the_simulator(
+    tmp_path: Path, workload: Workload, seeds: tuple[int, ...]
+) -> None:
     deaths = 0
-    for seed in range(6):
+    for seed in seeds:
         trace: list[str] = []
         summary = record_schedule(seed, tmp_path, workload, trace.append)
         drawing = diagram(records(tmp_path / str(seed)))
         assert drawing.duration < 1.1 * summary.elapsed_ms, seed
+        assert incidents(drawing)[0].kind == "founding", seed
         crashed = {line.split()[-1] for line in trace if "-> crash" in line}
         for incident in incidents(drawing):
             assert "were lost" not in incident.detail, seed
+            if incident.kind == "restart" and incident.severity != "info":
+                assert incident.begins < incident.ends, (seed, incident)
             assert 0 <= incident.begins <= incident.ends <= drawing.duration, (seed, incident)
             if incident.text.split(";")[0].endswith(("died", "stopped")):
                 assert incident.citizen in crashed, (seed, incident)

@@ -42,7 +42,7 @@ from paxos_ray.simulation import (
 
 _WIDTH = 600  # the number of characters shown of a long line
 _LEAD = 200  # how many of them come before the difference
-_MAX_INCIDENT_BYTES = 64 << 20  # of records; unlike a replay, a diagram is all in memory
+_MAX_INCIDENT_BYTES = 32 << 20  # of records; unlike a replay, a diagram is all in memory
 
 
 @dataclass(frozen=True, slots=True)
