@@ -13,7 +13,7 @@ export function visibleArrows(run, view, frame) {
   const most = frame.width / PIXELS_PER_MESSAGE;
   const isLegible = (message) =>
     frame.pixelsPerMs(message.at) > 0.02 || !frame.isFolded(message.at);
-  // Elections and losses are sampled by themselves, so that they stay visible among many writes.
+  // Elections and lost writes are sampled by themselves, so that they stay visible among many writes.
   return [run.routine, run.notable]
     .flatMap((messages) => sample(messages, from - run.longestMs, to, most).filter(isLegible))
     .map((message) => arrowOf(message, frame));
@@ -53,7 +53,8 @@ export function drawArrows(arrows, styleOf) {
   };
   const hasRoom = arrows.length < 150;
   for (const { message, tail, tip, back } of arrows) {
-    const colour = message.isLost ? "failed" : colourOf(message.kind);
+    const lost = message.isRoutine ? "failed faint" : "failed";
+    const colour = message.isLost ? lost : colourOf(message.kind);
     const style = `${colour} ${styleOf(message)}`;
     const [x, y] = tip;
     add(style, tail, tip);

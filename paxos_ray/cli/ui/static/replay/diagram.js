@@ -81,7 +81,9 @@ export class Diagram {
       svg(
         "g",
         {},
-        drawArrows(this.#arrows, ({ at }) => (at > view.cursor ? "later" : "")),
+        drawArrows(this.#arrows, ({ at }) =>
+          at > view.cursor && !view.showsOutcome ? "later" : "",
+        ),
       ),
       svg(
         "g",
@@ -198,7 +200,7 @@ function drawPauses(frame) {
     const text = { class: "note", x: left + width / 2, y: 36, "text-anchor": "middle" };
     const hasText =
       incident.pause_ms !== null &&
-      width > 100 &&
+      width > 125 &&
       !frame.isFolded((incident.begins + incident.ends) / 2);
     return svg(
       "g",

@@ -70,14 +70,15 @@ export class Run {
     if (!track) return { words: "not started" };
     const state = itemAt(track.states, at);
     const position = state && `${state.government}/${state.entry}`;
-    if (at > track.ends && track.fails) {
-      return { words: state?.role === "leads" ? "stopped" : "silent", colour: "failed", position };
-    }
     const seats = this.governments[itemAt(this.leading, at)?.government];
     const isListed = seats?.citizens[track.id] === track.cookie;
     if (state && seats && !isListed && at > track.ends) return { words: "removed" };
+    if (at > track.ends && track.fails) {
+      return { words: state?.role === "leads" ? "stopped" : "silent", colour: "failed", position };
+    }
     // All records end at slightly different times, when the island is shut down.
-    if (at > track.ends && (track.ends < this.duration - track.timeout || at > this.duration)) {
+    const slackMs = state?.role === "leads" ? 2 * track.ping : track.timeout;
+    if (at > track.ends && (track.ends < this.duration - slackMs || at > this.duration)) {
       return { words: "record has ended", position };
     }
     if (!state) return { words: "waits to join" };
@@ -113,7 +114,7 @@ function readTrack(track, number, incidents) {
 
 /** One lane for each id, with all processes that had it, in the order in which they joined. */
 function lanesOf(tracks) {
-  const joined = (track) => track.states[0]?.at ?? Number.MAX_VALUE;
+  const joined = (track) => (track.states.length ? track.begins : Number.MAX_VALUE);
   const ordered = tracks.toSorted((one, other) => joined(one) - joined(other));
   return [...Map.groupBy(ordered, (track) => track.id)].map(([id, own]) => ({
     id,
@@ -141,6 +142,6 @@ function readMessage(fields, tracks) {
     answered,
     isLost,
     isRefused,
-    isRoutine: !isLost && !isRefused && (kind === "Write" || kind === "Synchronize"),
+    isRoutine: !isRefused && (kind === "Synchronize" || (kind === "Write" && !isLost)),
   };
 }

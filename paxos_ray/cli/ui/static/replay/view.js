@@ -44,6 +44,11 @@ export class View {
     return [this.scale.time(this.start), this.scale.time(this.start + this.span)];
   }
 
+  /** Whether the cursor is at the end of the run, or where the chosen incident has put it. */
+  get showsOutcome() {
+    return !this.step && [this.duration, this.incident?.ends].includes(this.cursor);
+  }
+
   show(start, span) {
     const margin = this.scale.length * MARGIN;
     this.span = this.#limit(span, start + span / 2);
@@ -116,7 +121,7 @@ export class View {
   togglePlaying() {
     this.isPlaying = !this.isPlaying;
     this.#playedAt = performance.now();
-    if (this.isPlaying && [this.duration, this.incident?.ends].includes(this.cursor)) {
+    if (this.isPlaying && (this.showsOutcome || this.cursor === this.duration)) {
       this.cursor = Math.max(0, this.times[0]);
     }
     this.changed();
