@@ -3,26 +3,34 @@
 from __future__ import annotations
 
 import time
+from collections.abc import Callable
 from contextlib import nullcontext
 from typing import TYPE_CHECKING, Annotated
 
 import typer
+from rich.cells import cell_len
 from rich.console import Group
 from rich.live import Live
+from rich.table import Table
 from rich.text import Text
 
 from paxos_ray.cli import cluster, secret
 from paxos_ray.cli.options import Address, IslandName, number
-from paxos_ray.cli.output.render import cell, out, print_table, table
+from paxos_ray.cli.output.events import STYLES
+from paxos_ray.cli.output.render import cell, on_one_line, out
 from paxos_ray.cli.output.status_table import COLUMNS, cells_of, notes
 from paxos_ray.cli.signals import until_pipe_closes
 
 if TYPE_CHECKING:
-    from rich.table import Table
-
     from paxos_ray import CitizenStatus, IslandStatus
 
 _STATUS_TIMEOUT_S = 10.0
+
+_NUMBERS = ("behind", "reads/s", "log bytes")
+_DISPENSABLE = ("log bytes", "applied", "process", "node")
+"""The columns that a narrow terminal leaves out, in this order."""
+
+_GAP = 2  # characters between columns
 
 
 def top(
@@ -33,7 +41,7 @@ def top(
     count: Annotated[int | None, number("Exit after this many refreshes.")] = None,
     address: Address = None,
 ) -> None:
-    """Show a live view of an island: its leader, its write and read rates, and each citizen's lag.
+    """Show a live view of an island: its health, its leader, its rates, and each citizen's lag.
 
     The command runs until Ctrl-C. If the output is not a terminal, each refresh is printed below
     the previous one.
@@ -47,12 +55,9 @@ def top(
                 status = island.status(timeout_s=_STATUS_TIMEOUT_S)
                 sample = StatusSample(status, time.monotonic(), last)
                 if screen is None:
-                    sample.show()
+                    out.print(sample.view(), "")
                 else:
-                    screen.update(
-                        Group(Text(sample.title, "bold"), sample.citizens(), *sample.notes())
-                    )
-                    screen.refresh()
+                    screen.update(sample.view(), refresh=True)
                 last, count = sample, None if count is None else count - 1
                 if count != 0:
                     time.sleep(max(0.0, began + interval - time.monotonic()))
@@ -70,56 +75,84 @@ class StatusSample:
         )
         self._elapsed_s = 0.0 if last is None else at - last.at
 
+    def view(self) -> Group:
+        """The health, the rates, a row for each citizen, and the notes."""
+        status = self.status
+        health = f"{status.health}: {on_one_line(status.health_reason)}"
+        return Group(
+            Text(health, f"bold {STYLES[status.health]}"),
+            Text(self.title, "bold"),
+            Text(self.activity()),
+            self.citizens(),
+            *(Text(on_one_line(note)) for note in notes(status)),
+        )
+
     @property
     def title(self) -> str:
-        """The island in one line."""
+        """The island and its leader."""
         status, leader = self.status, self.status.leader
         if leader is None or status.government is None:
             return f"{status.name}: there is no leader"
-        reads = sum(self._reads(citizen) or 0 for citizen in status.citizens)
-        parts = [
-            f"{status.name}: {leader.id} leads government {status.government.position}",
-            f"{self._entries(leader):,.0f} entries/s",
-            f"{reads:,.0f} reads/s",
-            f"{leader.sessions or 0:,} sessions",
-        ]
+        return f"{status.name}: {leader.id} leads government {status.government.position}"
+
+    def activity(self) -> str:
+        """The rates and the sessions, as far as they are known. The first sample has no rates."""
+        status, leader = self.status, self.status.leader
+        if leader is None:
+            return ""
+        parts = []
+        if (writes := self._rate(leader, lambda citizen: citizen.writes)) is not None:
+            parts.append(f"{writes:,.0f} writes/s")
+        reads = [rate for each in status.citizens if (rate := self._rate(each, _reads)) is not None]
+        if reads:
+            parts.append(f"{sum(reads):,.0f} reads/s")
+        if leader.sessions is not None:
+            parts.append(f"{leader.sessions:,} session{'s' * (leader.sessions != 1)}")
         return ", ".join(parts)
 
     def citizens(self) -> Table:
-        """A row for each citizen."""
-        rows = table(*COLUMNS, "behind", "reads/s", "log bytes", right=(5, 6, 7))
+        """A row for each citizen, with as many columns as fit on the terminal."""
+        rows = [self._cells(citizen) for citizen in self.status.citizens]
+        widths = {
+            column: max([len(column), *(cell_len(row[column]) for row in rows)])
+            for column in (*COLUMNS, *_NUMBERS)
+        }
+        for column in _DISPENSABLE:
+            if sum(widths.values()) + _GAP * (len(widths) - 1) > out.width:
+                del widths[column]
+        table = Table(box=None, padding=(0, _GAP // 2), pad_edge=False)
+        for column in widths:
+            table.add_column(column, justify="right" if column in _NUMBERS else "left")
+        for citizen, row in zip(self.status.citizens, rows, strict=True):
+            table.add_row(
+                *(cell(row[column]) for column in widths), style="" if citizen.alive else "red"
+            )
+        return table
+
+    def _cells(self, citizen: CitizenStatus) -> dict[str, str]:
         leader = self.status.leader
-        for citizen in self.status.citizens:
-            top = None if leader is None else leader.top
-            applied = citizen.applied
-            row = [
-                *cells_of(citizen, self.status),
-                "" if applied is None else f"{applied.entries_to(top):,}",
-                f"{self._reads(citizen) or 0:,.0f}",
-                f"{citizen.log_weight or 0:,}",
-            ]
-            style = "" if citizen.alive else "red"
-            rows.add_row(*(cell(text, style) for text in row))
-        return rows
+        top = None if leader is None else leader.top
+        behind = None if citizen.applied is None or top is None else citizen.applied.entries_to(top)
+        numbers = (behind, self._rate(citizen, _reads), citizen.log_weight)
+        texts = ("" if number is None else f"{number:,.0f}" for number in numbers)
+        return dict(
+            zip((*COLUMNS, *_NUMBERS), (*cells_of(citizen, self.status), *texts), strict=True)
+        )
 
-    def notes(self) -> list[Text]:
-        """The notes below the table, one line each."""
-        return [Text(note) for note in notes(self.status)]
-
-    def show(self) -> None:
-        """Print the title, the table and the notes."""
-        print_table(self.title, self.citizens(), [*notes(self.status), ""])
-
-    def _entries(self, leader: CitizenStatus) -> float:
-        """The entries committed per second since the previous sample."""
-        before = self._before.get(leader.id)
-        if before is None or before.top is None or self._elapsed_s <= 0:
-            return 0.0
-        return before.top.entries_to(leader.top) / self._elapsed_s
-
-    def _reads(self, citizen: CitizenStatus) -> float | None:
-        """The reads per second that a citizen has answered locally since the previous sample."""
+    def _rate(
+        self, citizen: CitizenStatus, count: Callable[[CitizenStatus], int | None]
+    ) -> float | None:
+        """By how much a count of this citizen has grown per second since the previous sample. None
+        if that is not known."""
         before = self._before.get(citizen.id)
-        if before is None or before.reads is None or citizen.reads is None or self._elapsed_s <= 0:
+        if before is None or before.pid != citizen.pid or self._elapsed_s <= 0:
             return None
-        return max(0, citizen.reads - before.reads) / self._elapsed_s
+        first, last = count(before), count(citizen)
+        if first is None or last is None or last < first:
+            return None
+        return (last - first) / self._elapsed_s
+
+
+def _reads(citizen: CitizenStatus) -> int | None:
+    """The reads of all consistencies that a citizen has answered."""
+    return None if citizen.reads is None else citizen.reads + (citizen.linearizable_reads or 0)
