@@ -21,7 +21,7 @@ from paxos_ray.transport.lookup import holds_name
 from paxos_ray.transport.peer import Peer
 from paxos_ray.transport.ray_calls import call_ray, named
 from paxos_ray.transport.worker_process import in_worker
-from paxos_ray.wire.errors import Superseded, TimedOut
+from paxos_ray.wire.errors import Superseded, TimedOut, UpgradeNeeded
 from paxos_ray.wire.reports import Progress, confirmed_progress
 from paxos_ray.wire.settings import DEPUTY, DEPUTY_IDLE_TIMEOUT_S, TargetSize
 
@@ -89,6 +89,21 @@ class Control:
         `news`, and after half a second at the latest."""
         limit_s = deadline.left_s(at_most=_LONG_POLL_S)
         progress: Progress = self.ask("progress", deadline, news, limit_s)
+        return progress
+
+    def progress_with(self, subject: str, deadline: Deadline, *arguments: Any) -> Progress:
+        """The progress at once, with the `subject` that these further arguments ask for. Raises
+        `UpgradeNeeded` if the coordinator does not know them, and the errors of `ask`."""
+        try:
+            progress: Progress = self.ask("progress", deadline, -1, 0.0, *arguments)
+        except CallFailed as error:
+            if "positional argument" not in str(error):
+                raise
+            name = self.client.island
+            raise UpgradeNeeded(
+                f"the coordinator of island {name!r} runs a release that keeps no {subject}: run "
+                f"`paxos-ray renew {name}`"
+            ) from None
         return progress
 
     def _confirm(self, progress: Progress, deadline: Deadline) -> Progress:

@@ -2,13 +2,10 @@
 
 from __future__ import annotations
 
-import time
-
-from paxos_ray.client.interfaces import CallFailed
 from paxos_ray.island.island import Island
-from paxos_ray.wire.errors import UpgradeNeeded
+from paxos_ray.retry import Deadline
 from paxos_ray.wire.fields import from_fields
-from paxos_ray.wire.reports import Progress, Sample
+from paxos_ray.wire.reports import Sample
 
 __all__ = ["Sample", "recent_samples"]
 
@@ -21,13 +18,6 @@ def recent_samples(
 
     The latest sample can be five seconds old, or one if this is called every second. Raises
     `TimedOut`, `IslandShutDown`, and `UpgradeNeeded` if the coordinator keeps no samples."""
-    try:
-        progress: Progress = island.ask("progress", time.monotonic() + timeout_s, -1, 0.0, since)
-    except CallFailed as error:
-        if "positional argument" not in str(error):
-            raise
-        raise UpgradeNeeded(
-            f"the coordinator of island {island.name!r} runs a release that keeps no samples: "
-            f"run `paxos-ray renew {island.name}`"
-        ) from None
+    control = island._control  # noqa: SLF001 - a method of `Island` would be public
+    progress = control.progress_with("samples", Deadline(timeout_s), since)
     return tuple(from_fields(Sample, fields) for fields in progress.samples)

@@ -10,8 +10,7 @@ from typing import TYPE_CHECKING
 from paxos_ray.client.interfaces import CallFailed
 from paxos_ray.island.control import Control
 from paxos_ray.retry import Deadline
-from paxos_ray.wire.errors import PaxosError, UpgradeNeeded
-from paxos_ray.wire.reports import Progress
+from paxos_ray.wire.errors import PaxosError
 from paxos_ray.wire.story import START, IslandEvent, Rows, Story, from_rows, to_rows
 
 if TYPE_CHECKING:
@@ -24,17 +23,7 @@ TIMEOUT_S = 2.0
 def read_story(control: Control, deadline: Deadline, new: Rows = ()) -> tuple[IslandEvent, ...]:
     """The story that the coordinator has, with the `new` events added. Raises `UpgradeNeeded`, and
     the errors of `Control.ask`."""
-    try:
-        progress: Progress = control.ask("progress", deadline, -1, 0.0, None, new)
-    except CallFailed as error:
-        if "positional argument" not in str(error):
-            raise
-        name = control.client.island
-        raise UpgradeNeeded(
-            f"the coordinator of island {name!r} runs a release that keeps no events: run "
-            f"`paxos-ray renew {name}`"
-        ) from None
-    return from_rows(progress.events)
+    return from_rows(control.progress_with("events", deadline, None, new).events)
 
 
 def tell_coordinator(control: Control, event: IslandEvent) -> None:

@@ -17,6 +17,8 @@ pytestmark = [pytest.mark.slow, pytest.mark.ray]
 DAY = "stock.put('day', __import__('datetime').date(2026, 1, 2))"
 """A call with a value that needs feature level 2."""
 
+SAMPLES = "__import__('importlib').import_module('paxos_ray.island.samples').recent_samples(island)"
+
 HANDLES = {
     "island": "island",
     "sold": "island.counter('sold')",
@@ -112,6 +114,8 @@ def test_an_island_is_upgraded_while_it_is_used(
     assert is_too_early(new), "its coordinator is of the old release"
     with pytest.raises(Failed, match="keeps no events"):
         new.ask("island.events()")
+    with pytest.raises(Failed, match="keeps no samples"):
+        new.ask(SAMPLES)
     old.ask("str(since := island.status().citizens[0].applied)")
 
     new.ask("os.kill(island.status().coordinator.pid, 9)")
@@ -138,6 +142,7 @@ def test_an_island_is_upgraded_while_it_is_used(
     assert new.ask("island.actors('echoes', Echo, hosts=1)['a'].echo('hello')") == "hello"
     assert old.ask("len(island.status().citizens)") == 3
     assert "coordinator" in new.ask("[event.kind for event in island.events()]")
+    until(lambda: new.ask(f"any(sample.writes_per_s for sample in {SAMPLES})"))
 
     counted = [value for client in programs for value in client.ask("counting.stop()")]
     assert sorted(counted) == list(range(1, new.ask("sold.value()") + 1)), "each once, none lost"

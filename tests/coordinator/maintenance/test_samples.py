@@ -8,8 +8,7 @@ from typing import Any
 
 import pytest
 
-from paxos_ray import NoQuorum, Position, UpgradeNeeded, launch
-from paxos_ray.client.interfaces import CallFailed
+from paxos_ray import NoQuorum, Position, launch
 from paxos_ray.coordinator.maintenance import polling
 from paxos_ray.coordinator.maintenance.samples import (
     QUANTILE_WRITES,
@@ -142,15 +141,6 @@ def test_surveys_are_frequent_only_while_samples_are_wanted(
 
     asyncio.run(run())
     assert len(reports) == surveys
-
-
-def test_a_coordinator_without_samples_needs_an_upgrade() -> None:
-    def ask(*_: Any) -> None:
-        raise CallFailed("TypeError: progress() takes from 1 to 3 positional arguments")
-
-    island: Any = SimpleNamespace(name="shop", ask=ask)
-    with pytest.raises(UpgradeNeeded, match="paxos-ray renew shop"):
-        recent_samples(island)
 
 
 @pytest.mark.slow
