@@ -288,7 +288,7 @@ def scale(
         print_table(f"{name}: durable actors", actors_table([status]))
 
 
-for _command in (ls, keys):
-    registration.add(app, _command)
+registration.add(app, ls)
+registration.add(app, keys)
 for _command in (inspect, call, send, delete, scale):
     registration.add(app, _command, cls=TakesNumbers)
