@@ -51,7 +51,7 @@ def test_the_story_survives_the_leader_the_coordinator_and_a_host(name: str) -> 
 
 
 @pytest.mark.slow
-@pytest.mark.filterwarnings("ignore::paxos_ray.FewCitizens")
+@pytest.mark.filterwarnings("ignore::paxos_ray.FewCitizens", "ignore::paxos_ray.SharedDisk")
 def test_a_stored_island_keeps_its_story(name: str, tmp_path: Path) -> None:
     launch(name, 1, storage=tmp_path).shutdown()
     events = launch(name, 1, storage=tmp_path).events()
