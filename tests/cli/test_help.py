@@ -9,7 +9,18 @@ import pytest
 
 import paxos_ray
 
-ON_RAY = ["demo", "launch", "scale", "autoscale", "renew", "status", "shutdown", "log", "recover"]
+ON_RAY = [
+    "demo",
+    "launch",
+    "scale",
+    "autoscale",
+    "renew",
+    "status",
+    "events",
+    "shutdown",
+    "log",
+    "recover",
+]
 ON_RAY += ["top", "ui"]
 ON_RAY += ["backup", "restore", "chaos", "counter", "counter increment", "counter value"]
 ON_RAY += ["objects", "call", "lock", "map", "map get", "map put", "map delete", "map ls"]

@@ -5,7 +5,7 @@ from __future__ import annotations
 from datetime import datetime
 from typing import TYPE_CHECKING
 
-from paxos_ray.cli.output.render import on_one_line, print_line
+from paxos_ray.cli.output.render import print_prose
 
 if TYPE_CHECKING:
     from paxos_ray import IslandEvent
@@ -23,4 +23,4 @@ STYLES = {
 def show_event(event: IslandEvent) -> None:
     """Print a line with the local time and the text."""
     when = datetime.fromtimestamp(event.time).astimezone().strftime("%Y-%m-%d %H:%M:%S.%f")[:-3]
-    print_line(f"{when}  {on_one_line(event.text)}", STYLES.get(event.severity, ""))
+    print_prose(f"{when}  {event.text}", STYLES.get(event.severity, ""))

@@ -100,6 +100,11 @@ def print_line(line: str, style: str = "", console: Console = out) -> None:
     console.print(line, style=style, markup=False, highlight=False, soft_wrap=True)
 
 
+def print_prose(text: str, style: str = "") -> None:
+    """Print sentences as one line, which on a terminal is wrapped between words."""
+    out.print(cell(on_one_line(text), style))
+
+
 def table(*columns: str, right: Collection[int] = ()) -> Table:
     """An empty table that wraps long cells instead of cutting them. `right` has the numbers of the
     columns that are aligned to the right."""

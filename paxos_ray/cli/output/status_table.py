@@ -12,8 +12,7 @@ from paxos_ray.cli.output.render import (
     cell,
     fields_json,
     government_json,
-    on_one_line,
-    print_line,
+    print_prose,
     print_table,
     table,
 )
@@ -82,8 +81,7 @@ def _hosts(group: ActorsStatus) -> str:
 
 def show_status(status: IslandStatus) -> None:
     """Print the health, a table with a row for each citizen, notes, and the last events."""
-    health = f"{status.health}: {on_one_line(status.health_reason)}"
-    print_line(health, f"bold {STYLES[status.health]}")
+    print_prose(f"{status.health}: {status.health_reason}", f"bold {STYLES[status.health]}")
     position = "none yet" if status.government is None else status.government.position
     title = f"{status.name}: {status.population} citizens (target), government {position}"
     print_table(title, _citizens(status), notes(status))
