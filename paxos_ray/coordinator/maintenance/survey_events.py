@@ -153,13 +153,16 @@ class SurveyEvents:
         now, (health, reason) = self._clock(), health_of(self._island, report)
         if health != self._health[0]:
             self._health = health, now
-        recorded, later = _last_health(self._events.story.events)
+        wall_time = time.time()  # another node's clock may be ahead
+        recorded, later = _last_health(
+            [e for e in self._events.story.events if e.time <= wall_time]
+        )
         causes = [event for event in later if event.severity != "info" or event.kind in _CHANGES]
         if health == "healthy":
             if (recorded == health and not causes) or self._alarms:
                 return
             is_due = report.progress.shaped and all(
-                e.severity == "info" or abs(time.time() - e.time) > CALM_S for e in causes
+                e.severity == "info" or wall_time - e.time > CALM_S for e in causes
             )
         elif recorded == health:
             return

@@ -102,6 +102,11 @@ def test_an_incident_ends_with_health_even_if_no_survey_has_seen_it() -> None:
     assert Scene(healthy, died).show(report(), 3) == ["healthy"]
 
 
+@pytest.mark.parametrize("kind", ["renewal", "degraded"])
+def test_an_event_from_a_clock_that_is_ahead_does_not_repeat_health(kind: str) -> None:
+    assert Scene(IslandEvent(time.time() + 600, kind, "info", "")).show(report(), 5) == ["healthy"]
+
+
 def test_growing_is_no_event_of_health_unless_it_takes_long() -> None:
     scene = Scene(IslandEvent(time.time(), "scaling", "info", ""))
     assert scene.show(report(wanted=5), 30) == []
