@@ -68,6 +68,7 @@ class HostSupervisor:
         self._changed = asyncio.Event()
         self._tasks: dict[str, asyncio.Task[None]] = {}  # by the id of their host
         self._homes: dict[str, tuple[str, str]] = {}  # the group and the node of each host
+        self._joined: set[str] = set()
         self._backoffs: dict[tuple[str, int], Backoff] = defaultdict(lambda: Backoff(0.25, 30.0))
 
     def wake(self) -> None:
@@ -99,12 +100,13 @@ class HostSupervisor:
 
     def _follow(self, groups: dict[str, Any]) -> None:
         """Have one task for each host of these groups, and end the other hosts."""
-        wanted = {}
+        wanted, self._joined = {}, set()
         for name, group in groups.items():
             for id, version, node, _, _ in group["hosts"]:
                 wanted[id] = name, id, version, bool(node)
                 if node:
                     self._homes[id] = name, node
+                    self._joined.add(id)
         for id in [id for id in self._tasks if id not in wanted]:
             self._tasks.pop(id).cancel()
             self._homes.pop(id, None)
@@ -143,10 +145,11 @@ class HostSupervisor:
         try:
             limit_s = INTRODUCTION_TIMEOUT_S if has_joined else NO_ROOM_S
             while not (await asyncio.wait([introducing], timeout=limit_s))[0]:
-                if has_joined:  # it has frozen while there was no coordinator
+                if has_joined:  # it has frozen since
                     self._events.on_lost(name, id, _SILENT)
                     return None
                 await self._ask((name, "actors.make_room", (id,)))
+                has_joined = id in self._joined
             introduction: HostIntroduction = introducing.result()
             if introduction.error is not None:
                 backoff.next_s()
