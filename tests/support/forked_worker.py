@@ -92,7 +92,8 @@ def serve(descriptor: int) -> None:
 
 
 def preload() -> None:
-    """Import what all workers import."""
+    """Import what all workers import, and prepare what all coordinators prepare."""
+    import contextlib
     import runpy
     from unittest.mock import Mock
 
@@ -101,10 +102,19 @@ def preload() -> None:
     # The package `tests` cannot be imported on all nodes.
     runpy.run_path(os.path.join(os.path.dirname(__file__), "lean_node.py"))["skip_disassembly"]()
     serialization_addons.apply(Mock())  # each worker does so, which imports more
+    import_all("ray._common.usage")
     if WITH_PACKAGE:
         import pytest  # noqa: F401
 
         import_all("paxos_ray")
+        with contextlib.suppress(ImportError):  # the package may come with a runtime environment
+            from paxos_ray.citizen.actor import CitizenActor
+            from paxos_ray.citizen.endpoints import CONCURRENCY_GROUPS
+            from paxos_ray.coordinator.deputy import DeputyActor
+            from paxos_ray.transport.ray_calls import as_remote
+
+            as_remote(CitizenActor, CONCURRENCY_GROUPS)  # it keeps the results
+            as_remote(DeputyActor)
 
 
 def import_all(name: str) -> None:

@@ -19,21 +19,27 @@ POLL_INTERVAL_S = 0.15
 """The pause between two requests for the status, which cost all processes of the island time."""
 
 
+def _pause(began: float, least_s: float) -> bool:
+    """Pause before the next check of a wait, and longer if it has been long: checks take the
+    processor from the work that is waited for. Returns False if the time is up."""
+    waited_s = time.monotonic() - began
+    time.sleep(least_s + min(waited_s / 20, 0.3))
+    return waited_s < SOON_S
+
+
 def until(condition: Callable[[], Any]) -> Any:
     """Call `condition` until its result is truthy, and return that result."""
-    deadline = time.monotonic() + SOON_S
+    began = time.monotonic()
     while not (answer := condition()):
-        assert time.monotonic() < deadline
-        time.sleep(0.02)
+        assert _pause(began, 0.02)
     return answer
 
 
 def await_status(island: Island, condition: Callable[[IslandStatus], Any]) -> IslandStatus:
     """Wait for a status for which `condition` is true, and return it."""
-    deadline = time.monotonic() + SOON_S
+    began = time.monotonic()
     while not condition(status := island.status(timeout_s=SOON_S)):
-        assert time.monotonic() < deadline, status
-        time.sleep(POLL_INTERVAL_S)
+        assert _pause(began, POLL_INTERVAL_S), status
     return status
 
 
