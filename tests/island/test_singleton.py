@@ -15,6 +15,7 @@ import ray
 
 from paxos_ray import InvalidArgument, Island, NestedObjectRef, launch
 from paxos_ray.transport.ray_calls import find_named
+from tests.released.installed import unpacked
 from tests.support.soon import SOON_S, until
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("cluster")]
@@ -166,7 +167,8 @@ def test_arguments_outlive_the_program_that_gave_them(island: Island, cluster: s
 def test_a_singleton_of_release_0_4_restarts(island: Island, cluster: str) -> None:
     """Its pickled class refers to functions of the package by their names."""
     (wheel,) = (Path(__file__).parents[1] / "released" / "0.4.0").glob("*.whl")
-    program = f"import sys; sys.path.insert(0, {str(wheel)!r})" + PROGRAM % '[("old", "z")]'
+    program = f"import sys; sys.path.insert(0, {str(unpacked(wheel))!r})"
+    program += PROGRAM % '[("old", "z")]'
     program += "assert paxos_ray.__version__ == '0.4.0'"
     subprocess.run([sys.executable, "-c", program, cluster], check=True, timeout=SOON_S)
     assert restarted(island.singleton("old", Scheduler))[0] == "z"

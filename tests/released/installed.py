@@ -8,7 +8,6 @@ processes keep the release that they have loaded, and new ones load the new rele
 from __future__ import annotations
 
 import atexit
-import compileall
 import json
 import os
 import select
@@ -43,9 +42,7 @@ class Packages:
 
     def __init__(self, folder: Path, wheel: Path) -> None:
         self.old, self.new, self.site = (folder / name for name in ("old", "new", "site"))
-        with zipfile.ZipFile(wheel) as packed:
-            packed.extractall(self.old)
-        compileall.compile_dir(self.old, quiet=2)  # once, instead of in each process
+        self.old.symlink_to(unpacked(wheel))
         self.new.mkdir()
         (self.new / "paxos_ray").symlink_to(Path(paxos_ray.__file__).parent)
         self.site.symlink_to(self.old)

@@ -6,6 +6,7 @@ program cannot load that, its calls fail. So the pickle must not name a method t
 from __future__ import annotations
 
 import os
+import pickle
 import subprocess
 import sys
 from pathlib import Path
@@ -28,21 +29,19 @@ WHEELS = [
 LOAD = """
 import pickle, sys, paxos_ray
 assert paxos_ray.__file__.startswith(sys.argv[1])
-pickle.load(sys.stdin.buffer)
+for sent in pickle.load(sys.stdin.buffer):
+    pickle.loads(sent)
 """
 
 
-@pytest.mark.parametrize(
-    "actor",
-    [(CitizenActor, CONCURRENCY_GROUPS), (CoordinatorActor,)],
-    ids=["citizen", "coordinator"],
-)
 @pytest.mark.parametrize("path", WHEELS, ids=lambda path: path.parent.name)
-def test_the_earlier_release_loads_the_class(actor, path: Path) -> None:
+def test_the_earlier_release_loads_the_classes(path: Path) -> None:
     release = unpacked(path)
+    actors = as_remote(CitizenActor, CONCURRENCY_GROUPS), as_remote(CoordinatorActor)
+    pickles = [cloudpickle.dumps(each.__ray_metadata__.modified_class) for each in actors]
     loaded = subprocess.run(
         [sys.executable, "-c", LOAD, str(release)],
-        input=cloudpickle.dumps(as_remote(*actor).__ray_metadata__.modified_class),
+        input=pickle.dumps(pickles),
         env={**os.environ, "PYTHONPATH": str(release)},
         cwd=release,
         capture_output=True,

@@ -20,13 +20,14 @@ WHEELS = sorted(Path(__file__).parent.glob("*/*.whl"))
 ACTORS = ("coordinator:CoordinatorActor", "deputy:DeputyActor", "doors:CitizenActor")
 
 PICKLE = """
-import sys
+import pickle, sys
 from importlib import import_module
 import ray
 from ray import cloudpickle
-module, name = sys.argv[1].split(":")
-actor = ray.remote(getattr(import_module("paxos_ray.actors." + module), name))
-sys.stdout.buffer.write(cloudpickle.dumps(actor.__ray_metadata__.modified_class))
+def pickled(module, name):
+    actor = ray.remote(getattr(import_module("paxos_ray.actors." + module), name))
+    return cloudpickle.dumps(actor.__ray_metadata__.modified_class)
+pickle.dump([pickled(*each.split(":")) for each in sys.argv[1:]], sys.stdout.buffer)
 """
 
 
@@ -34,11 +35,9 @@ sys.stdout.buffer.write(cloudpickle.dumps(actor.__ray_metadata__.modified_class)
 def test_pickled_actor_classes_of_earlier_releases_can_be_loaded(wheel: Path) -> None:
     release = unpacked(wheel)
     environment = {**os.environ, "PYTHONPATH": str(release)}
-    for actor in ACTORS:
-        command = [sys.executable, "-c", PICKLE, actor]
-        sent = subprocess.run(
-            command, cwd=release, env=environment, capture_output=True, check=True
-        ).stdout
+    command = [sys.executable, "-c", PICKLE, *ACTORS]
+    pickles = pickle.loads(subprocess.check_output(command, cwd=release, env=environment))
+    for actor, sent in zip(ACTORS, pickles, strict=True):
         name = actor.split(":")[1]
         if wheel.parent.name in ("0.1.0", "0.2.0"):
             assert b"paxos_ray.actors" in sent

@@ -16,7 +16,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.ray]
 
 FILL = (
     "stock.transaction([], [('put', str(key), [key], None, key % 9 == 0) for key in range(4000)])",
-    "[jobs.put(number, number % 3) for number in range(700)]",
+    "[each.result(LIMIT_S) for each in [jobs.offer.remote(n, n % 3) for n in range(700)]]",
     "jobs.take()",
     "till.acquire()",
     "inventory.take('rope', 2)",
