@@ -29,6 +29,7 @@ def run(example: str, *arguments: object, starts_ray: bool = False) -> str:
     python = [sys.executable, "-c", WITH_LEAN_RAY] if starts_ray else [sys.executable]
     address = ray.get_runtime_context().gcs_address
     environment = {**os.environ, "RAY_ADDRESS": address, "PYTHONPATH": str(ROOT)}
+    environment["WORKER_ORIGINS"] = "1"  # a Ray of its own has few workers
     done = subprocess.run(
         [*python, str(ROOT / "examples" / example), *map(str, arguments)],
         env=environment,

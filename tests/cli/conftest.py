@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable
+from functools import cache
 from typing import NamedTuple
 
 import pytest
+import typer.main
 
 from paxos_ray.cli import main
 
@@ -22,6 +24,10 @@ class RunResult(NamedTuple):
 # A Ray thread in this process prints messages about workers that earlier tests have killed. They
 # can arrive at any time, so they are removed from the captured output.
 FROM_RAY = re.compile(r"^\x1b\[\d+m\(raylet[^)]*\)\x1b\[0m .*\n", re.MULTILINE)
+
+
+# Typer builds all commands anew for each run, which takes a tenth of a second.
+typer.main.get_command = cache(typer.main.get_command)
 
 
 @pytest.fixture

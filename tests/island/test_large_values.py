@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import shutil
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
@@ -56,8 +57,8 @@ def test_lost_values_are_named_and_block_nothing(
     monkeypatch.setattr("paxos_ray.handles.large_map.PATIENCE_S", 0.0)
     models, file = island.large_map("new/models"), tmp_path / "first"
     keys = [f"v{number:03}" for number in range(101)]  # more than a citizen reports at once
-    for key in keys:
-        models.put(key, key)
+    with ThreadPoolExecutor(20) as threads:
+        list(threads.map(models.put, keys, keys))
     island.backup(file)
     island.shutdown()
     shutil.rmtree(tmp_path / "first.values")

@@ -39,10 +39,11 @@ def test_storage_archive_backup_locks_and_large_objects_work(tmp_path: Path) -> 
         system.write("from paxos_ray.without_linux import hide_linux\n")
         system.write("hide_linux(sys.modules[__name__])\n")
     program = shutil.copy(SUPPORT / "shipped_program.py", tmp_path)
+    python = python_without_the_package(tmp_path / "venv")
     done = subprocess.run(
-        [python_without_the_package(tmp_path / "venv"), program, package.parent, tmp_path],
+        [python, program, package.parent, tmp_path, SUPPORT / "lean_node.py"],
         cwd=tmp_path,
-        env={**os.environ, "PYTHONPATH": ""},
+        env={**os.environ, "PYTHONPATH": "", "WORKER_ORIGINS": "1"},
         capture_output=True,
         text=True,
     )

@@ -147,5 +147,5 @@ def test_an_island_whose_coordinator_hangs_can_be_shut_down(name: str) -> None:
     for pid in (coordinator, *pids):
         assert pid is not None
         os.kill(pid, signal.SIGSTOP)
-    attach(name).shutdown()
+    attach(name).shutdown(timeout_s=5)  # it waits that long for an answer
     assert name not in paxos_ray.islands()

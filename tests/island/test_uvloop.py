@@ -55,7 +55,7 @@ def test_an_island_on_uvloop() -> None:
     """The coordinator is killed and restarted midway."""
     ran = subprocess.run(
         [sys.executable, "-c", PROGRAM],
-        env={**os.environ, "RAY_USE_UVLOOP": "1"},
+        env={**os.environ, "RAY_USE_UVLOOP": "1", "WORKER_ORIGINS": "1"},
         cwd=Path(__file__).parents[2],
         capture_output=True,
         text=True,

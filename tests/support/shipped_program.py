@@ -1,9 +1,10 @@
 """A program that ships the package to a Ray of its own by `py_modules`, and prints what it finds.
 
-Its arguments are the directory that holds the package, and one for files.
+Its arguments are the directory that holds the package, one for files, and `lean_node.py`.
 """
 
 import json
+import runpy
 import sys
 import time
 from contextlib import suppress
@@ -46,7 +47,8 @@ def children_of(pid: int) -> list[str]:
 
 def main() -> dict[str, object]:
     environment = {"py_modules": [str(CODE / "paxos_ray")], "excludes": ["__pycache__"]}
-    ray.init("local", num_cpus=1, include_dashboard=False, runtime_env=environment)
+    with runpy.run_path(sys.argv[3])["lean_init"]():
+        ray.init("local", num_cpus=1, include_dashboard=False, runtime_env=environment)
     places = {"storage": FILES / "storage", "archive": FILES / "archive"}
     island = paxos_ray.launch("shop", 1, session_ms=3_600_000, timeout_s=LIMIT_S, **places)
     imported = ray.get(take_lock.remote())

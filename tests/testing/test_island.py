@@ -199,7 +199,8 @@ class Clocks:
         paxos_ray.context().after(0, "ring", "now")
 
     def again(self, what: str) -> None:
-        self.ring(what)
+        if (what, paxos_ray.context().stamp) not in self.rung:  # each call saves the whole state
+            self.ring(what)
         paxos_ray.context().after(0, "again", what)
 
     def ring(self, what: str) -> None:

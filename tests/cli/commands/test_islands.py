@@ -222,9 +222,17 @@ def test_a_small_demo(program_at: Any, tmp_path: Path, monkeypatch: pytest.Monke
     assert replayed > {printed["killed"], *printed["digests"]}
 
 
+WITH_LEAN_RAY = """
+from paxos_ray.cli import main
+from tests.support.lean_node import lean_init
+with lean_init():
+    main()
+"""
+
+
 def test_launch_without_a_cluster_runs_until_it_is_interrupted(name: str) -> None:
-    environment = {**os.environ, "PYTHONPATH": str(Path(paxos_ray.__file__).parents[1])}
-    command = [sys.executable, "-m", "paxos_ray.cli", "launch", name, "--citizens", "1", "--json"]
+    environment = {**os.environ, "WORKER_ORIGINS": "1"}
+    command = [sys.executable, "-c", WITH_LEAN_RAY, "launch", name, "--citizens", "1", "--json"]
     command += ["--address", "local"]  # else it would use the cluster of the tests
     with subprocess.Popen(
         command, env=environment, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True

@@ -112,6 +112,9 @@ def test_a_trace_has_one_line_for_each_event() -> None:
 
 
 @pytest.mark.slow
-def test_the_number_of_processes_does_not_change_the_results() -> None:
-    alone: list[Summary] = list(run_schedules(range(45)))
-    assert list(run_schedules(range(45), jobs=2)) == alone
+def test_the_number_of_processes_does_not_change_the_results(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr("paxos_ray.simulation.swarm.QUEUED_PER_PROCESS", 2)  # so that some wait
+    alone: list[Summary] = list(run_schedules(range(8)))
+    assert list(run_schedules(range(8), jobs=2)) == alone

@@ -82,5 +82,5 @@ def test_a_throttled_island_passes_all_checks_and_comes_to_rest(kind: type[Sched
 @pytest.mark.parametrize("limit", ["queue_bytes", "log_bytes"])
 def test_a_limit_that_is_not_kept_is_detected(limit: str, monkeypatch: pytest.MonkeyPatch) -> None:
     plant(monkeypatch, Leader, "enqueue", f"state.limits.{limit}", "10**9")
-    failures = {Schedule(seed, make=Throttled, plan=tight(seed)).run().failure for seed in SEEDS}
+    failures = (Schedule(seed, make=Throttled, plan=tight(seed)).run().failure for seed in SEEDS)
     assert "AssertionError in the core or the simulation" in failures

@@ -181,4 +181,4 @@ def test_a_history_alone_shows_a_lost_increment(monkeypatch: pytest.MonkeyPatch)
         "paxos_ray.simulation.workloads.counter_schedule.find_violations", lambda *_: []
     )
     monkeypatch.setattr(CounterSchedule, "_compare", lambda *_: None)
-    assert "linearizable" in {run_customers(seed).failure for seed in range(20)}
+    assert "linearizable" in (run_customers(seed).failure for seed in range(20))

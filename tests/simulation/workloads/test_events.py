@@ -42,7 +42,7 @@ def test_other_events_are_found(monkeypatch: pytest.MonkeyPatch) -> None:
             publish(self, event, key)
 
     monkeypatch.setattr(Context, "publish", at_times)
-    assert "same events" in {run_objects(seed).failure for seed in range(6)}
+    assert "same events" in (run_objects(seed).failure for seed in range(6))
 
 
 def test_a_ring_that_forgets_where_it_begins_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -52,4 +52,4 @@ def test_a_ring_that_forgets_where_it_begins_is_found(monkeypatch: pytest.Monkey
 
     restart = EventRing.restart
     monkeypatch.setattr(EventRing, "restart", forgetful)
-    assert "same events" in {run_objects(seed).failure for seed in range(6)}
+    assert "same events" in (run_objects(seed).failure for seed in range(6))
