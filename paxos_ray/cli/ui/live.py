@@ -125,7 +125,9 @@ def _sheet(request: objects.Request, key: str | None, dead_after: int) -> Sheet:
         return actors.actor_sheet(request, key)
     if key is not None:
         return objects.entry_sheet(request, key)
-    return objects.SHEETS.get(request.kind, lambda _: request.sheet({}))(request)
+    if request.kind not in objects.SHEETS:  # it is of a later release
+        return request.sheet({})
+    return objects.SHEETS[request.kind](request)
 
 
 def _heading(name: str, known: Knowledge) -> dict[str, Any]:
@@ -175,7 +177,7 @@ def _summary(status: IslandStatus) -> str:
 def _overview(name: str, known: Knowledge, most_events: int | None) -> dict[str, Any]:
     heading, status = _heading(name, known), known.status
     # The clock of the coordinator's node may be ahead of this one.
-    now = max([time.time(), *(each.time for each in (*known.samples[-1:], *known.events[-1:]))])
+    now = max([time.time(), *(s.time for s in known.samples), *(e.time for e in known.events)])
     incidents = story.incidents_in(known.events)
     marks = {
         event.id: {"number": incident.number, "severity": incident.cause.severity}

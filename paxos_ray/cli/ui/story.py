@@ -73,9 +73,9 @@ class Incident:
     def outcome(self) -> str:
         """What has followed, in short sentences."""
         later = (event for event in self.events[1:] if event.kind not in ("silent", "died"))
-        return " ".join(
-            _OUTCOMES.get(event.kind) or _first_clause(event.text, "[.:,] ") for event in later
-        )
+        steps = [_OUTCOMES.get(each.kind) or _first_clause(each.text, "[.:,] ") for each in later]
+        explanation = self.cause.text.partition(". ")[2] if self.member is None else ""
+        return " ".join([explanation, *steps]).strip()
 
     @property
     def was_of_leader(self) -> bool:

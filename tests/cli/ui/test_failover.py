@@ -69,7 +69,7 @@ def test_the_page_tells_how_a_leader_and_a_host_died(
     name: str, browser: Any, request: pytest.FixtureRequest
 ) -> None:
     rewrite = request.config.getoption("--rewrite")
-    calm_s = 18.0 if rewrite else 0.0  # so that the charts have some history
+    calm_s = 15.0 if rewrite else 0.0  # so that the charts have some history
 
     def sees(pattern: str, selector: str) -> None:
         until(browser, lambda: re.search(pattern, text_of(browser, selector), re.DOTALL))
@@ -87,13 +87,15 @@ def test_the_page_tells_how_a_leader_and_a_host_died(
         leader, host = before.citizens[0], before.actors[0].hosts[0]
         os.kill(leader.pid, signal.SIGKILL)
         sees(
-            rf"The leader died\. {leader.id}.*elected a new leader.*Writes paused for \d.*"
+            rf"The leader died\.\s+{leader.id}.*elected a new leader.*Writes paused for \d.*"
             "A new replica filled the gap",
             ".story",
         )
         time.sleep(calm_s)
         os.kill(host.pid, signal.SIGKILL)
-        sees(rf"A host of the actors 'carts' died\. {host.id}.*A new host took its place", ".story")
+        sees(
+            rf"A host of the actors 'carts' died\.\s+{host.id}.*A new host took its place", ".story"
+        )
         sees("Healthy.*Nothing was lost", ".answers")
         time.sleep(calm_s)
         if rewrite:

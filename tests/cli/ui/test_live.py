@@ -122,7 +122,8 @@ def test_a_user_finds_a_key_by_keyboard(shop: Any, server: PageServer, browser: 
     sees("The leader died.")
     browser.find_element("css selector", ".charts").send_keys(Keys.HOME, Keys.RIGHT * 5)
     until(
-        browser, lambda: "per second" in text_of(browser) and "at " in text_of(browser, ".activity")
+        browser,
+        lambda: "per second" in text_of(browser) and "Values at " in text_of(browser, ".activity"),
     )
     follow(browser, "Objects")
     follow(browser, MARKUP)

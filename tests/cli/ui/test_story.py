@@ -41,7 +41,7 @@ def test_a_failure_after_a_return_is_another_incident() -> None:
 def test_planned_changes_and_unknown_kinds_are_incidents_only_if_they_are_warnings() -> None:
     planned = [event(kind, subject="d") for kind in ("scaling", "joined", "left", "new kind")]
     assert told([*planned, event("pause")]) == []
-    assert told([event("new kind", "Something odd. More.", severity="error")]) == ["Something odd."]
+    assert told([event("new kind", "Odd: very. More.", severity="error")]) == ["Odd. More."]
 
 
 @pytest.mark.parametrize(

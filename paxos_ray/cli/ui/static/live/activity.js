@@ -69,7 +69,11 @@ export function activity(island, route, redraw) {
       "header",
       {},
       html("h2", {}, "Activity"),
-      html("p", { class: "muted" }, cursor ? `at ${clock(cursor.time)}` : "now"),
+      html(
+        "p",
+        { class: "muted" },
+        cursor ? `Values at ${clock(cursor.time)}` : "Numbered lines mark what happened.",
+      ),
       spans(route),
     ),
     island.samples_problem

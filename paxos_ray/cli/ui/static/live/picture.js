@@ -114,7 +114,11 @@ function tile({ id, state, since, pid, replaces, movedTo, incident }, look, role
   const { tone, shape, gone } = { ...look, ...STATES[state] };
   const status = STATES[state]
     ? html("p", { class: "state" }, STATES[state].word, since && ` at ${clock(since)}`)
-    : html("p", { class: "muted" }, replaces ? `Replaces ${replaces}` : remark);
+    : html(
+        "p",
+        { class: "muted" },
+        replaces ? ["Replaces ", html("span", { class: "id" }, replaces)] : remark,
+      );
   const successor = movedTo && html("p", { class: "muted" }, `Replaced by ${movedTo}`);
   const isNew = replaces && !gone && html("span", { class: "badge accent" }, "new");
   return html(
