@@ -62,7 +62,7 @@ class Incident:
             return title
         role, _, rest = re.sub(r" on \S+(?= )", "", title).partition(f" {self.member}")
         role = "The leader" if self.was_of_leader else role.replace("The", "A", 1)
-        return role + rest.replace(" is lost.", " died.")  # "lost" is for data here
+        return role + rest.replace(" is gone.", " died.")
 
     @property
     def member(self) -> str | None:

@@ -18,7 +18,7 @@ def told(events: list[Any]) -> list[str]:
 def test_overlapping_failures_are_told_apart() -> None:
     events = failover()
     events.insert(
-        1, event("host_died", "The host h1 of 'carts' on ::1 is lost: it ended. More.", "h1")
+        1, event("host_died", "The host h1 of 'carts' on ::1 is gone: it ended. More.", "h1")
     )
     events.insert(2, event("degraded"))
     events.append(event("host_started", subject="h3", replaces="h1"))
