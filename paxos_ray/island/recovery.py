@@ -247,7 +247,8 @@ def _recovered(plan: Prospect, story: list[IslandEvent]) -> IslandEvent:
     """The event of a recovery. `story` has the events before it."""
     text = f"The island was recovered from {counted(len(plan.survivors), 'surviving replica')}."
     if plan.losses:
-        text += f" Acknowledged writes may be lost: {'; '.join(plan.losses)}."
+        text += " Acknowledged writes may be lost, if no survivor had them."
+        text += f" At risk: {'; '.join(plan.losses)}."
         return event_now("data_loss", "error", text)
     if len(plan.government.parliament) >= 3 and not any(event.kind in DAMAGE for event in story):
         text += " " + NOTHING_LOST

@@ -153,6 +153,9 @@ def notes(status: IslandStatus) -> Iterator[str]:
 def _placement(status: IslandStatus) -> str:
     """Where the coordinator runs, and whether the loss of a node would stop writes."""
     coordinator_nodes = [node.address for node in status.nodes if node.coordinator]
+    place = f"coordinator on {', '.join(coordinator_nodes) or 'a lost node'}"
     vital = [node.address for node in status.nodes if node.vital]
+    if not vital and any(not each.alive and each.seat != "constituent" for each in status.citizens):
+        return place  # `vital` counts on all voters
     loss = f"of {' or '.join(vital)} would stop" if vital else "of any one node would not stop"
-    return f"coordinator on {', '.join(coordinator_nodes) or 'a lost node'}; the loss {loss} writes"
+    return f"{place}; the loss {loss} writes"

@@ -95,6 +95,7 @@ class SurveyEvents:
         """Record the changes since the previous report."""
         if self.ready.is_set():
             self._check_processes(report)
+            self._check_nodes(report)
             self._check_alarms(report)
             self._check_health(report)
 
@@ -104,7 +105,7 @@ class SurveyEvents:
         new = f"on {ray.util.get_node_ip_address()}"
         node = str(ray.get_runtime_context().get_node_id())
         if beginnings and beginnings[-1].subject != _LEAVING:
-            text = f"The coordinator was lost, and Ray has started another {new}."
+            text = f"The coordinator stopped answering, and Ray has started another {new}."
             text += " It only passes messages on, and holds no data."
             self._events.record("coordinator", "warning", text, node_id=node)
         else:
@@ -120,13 +121,22 @@ class SurveyEvents:
                 self._pids[id] = citizen.pid
                 text = f"The process of {id} had ended. A new one has resumed from its file."
                 record("restarted", "info", text, citizen=id, node_id=node, subject=id)
-            self._addresses[node] = citizen.address
         if government is not None:
             self._pids = {id: pid for id, pid in self._pids.items() if id in government.citizens}
+
+    def _check_nodes(self, report: IslandReport) -> None:
+        government, story = report.progress.government, self._events.story.events
+        self._addresses |= {citizen.node: citizen.address for citizen in report.citizen_reports}
+        if government is not None:  # the dead may never have reported to this coordinator
+            untold = {event.node_id for event in story if event.kind == "died"}
+            untold -= {event.node_id for event in story if event.kind == "node_lost"}
+            for place in (citizen.properties for citizen in government.citizens.values()):
+                if "address" in place and place.get("node", "") in untold:
+                    self._addresses[place["node"]] = place["address"]
         living = {node.id for node in report.nodes} | {c.node for c in report.citizen_reports}
         for node in [node for node in self._addresses if node not in living and report.nodes]:
             text = f"The node {self._addresses.pop(node)} has left the Ray cluster."
-            record("node_lost", "warning", text, node_id=node, id=f"node_lost {node}")
+            self._events.record("node_lost", "warning", text, node_id=node, id=f"node_lost {node}")
 
     def _check_alarms(self, report: IslandReport) -> None:
         now, alarms = self._clock(), alarms_in(self._island, report)

@@ -165,7 +165,7 @@ class Narrator:
         if pause_s is None:
             if is_partial:
                 return
-            text = "No write was waiting, so none was delayed."
+            text = f"No write was waiting at the {relay}."
         elif is_partial:
             text = (
                 f"Writes paused for at least {duration(pause_s)}: that was the longest wait at the "

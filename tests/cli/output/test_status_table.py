@@ -147,3 +147,9 @@ def test_json_leaves_nothing_out() -> None:
     assert set(CitizenStatus.__dataclass_fields__) <= set(output["citizens"][0])
     assert set(NodeStatus.__dataclass_fields__) <= set(output["nodes"][0])
     assert set(CoordinatorStatus.__dataclass_fields__) <= set(output["coordinator"])
+
+
+def test_no_node_is_called_dispensable_while_a_voter_does_not_answer() -> None:
+    status = replace(HEALTHY, nodes=tuple(replace(node, vital=False) for node in NODES))
+    assert "coordinator on 10.0.0.0" in shown(status) and "would not stop" not in shown(status)
+    assert "would not stop" in shown(replace(status, citizens=(LEADER,)))

@@ -120,6 +120,16 @@ def test_restarted_citizens_and_lost_nodes() -> None:
     assert "10.0.0.2" in scene.log.story.events[-1].text
 
 
+def test_a_new_coordinator_tells_of_the_node_that_took_its_predecessor_along() -> None:
+    seated = GOVERNMENT.model_copy(deep=True)
+    seated.citizens["c"].properties.update(node="other", address="10.0.0.2")
+    given = replace(report("ab"), progress=replace(report("ab").progress, government=seated))
+    assert Scene().show(given, 2) == []  # it may be resuming from its file, on another cluster
+    scene = Scene(IslandEvent(time.time(), "died", "warning", "", "c", "other"))
+    assert scene.show(given, 2) == ["node_lost"]
+    assert "10.0.0.2" in scene.log.story.events[-1].text
+
+
 def test_the_life_of_a_group_of_actors() -> None:
     log = EventLog("shop", Settings(), {})
     router: Any = SimpleNamespace(events=log, government=GOVERNMENT)

@@ -88,7 +88,7 @@ def test_an_idle_island_has_no_pause(writes_later: bool) -> None:
             scene.write()
             scene.answer()
         pause = (await scene.told())["pause"]
-        assert (pause.pause_s, pause.text) == (None, "No write was waiting, so none was delayed.")
+        assert (pause.pause_s, pause.text) == (None, "No write was waiting at the coordinator.")
 
     play(test)
 
