@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any
 import paxos_ray
 from paxos_ray.cli import secret
 from paxos_ray.cli.ui import actors, objects, story, texts
-from paxos_ray.cli.ui.monitor import Knowledge, Monitor
+from paxos_ray.cli.ui.monitor import Knowledge, Late, Monitor
 from paxos_ray.cli.ui.picture import nodes_of
 from paxos_ray.cli.ui.server import Endpoints
 from paxos_ray.cli.ui.sheets import Sheet
@@ -151,6 +151,8 @@ def _health(known: Knowledge) -> tuple[str, str]:
             "This server lacks the island's secret. Start it with the secret in "
             "`PAXOS_RAY_SECRET`, or as `paxos-ray --secret-file FILE ui`."
         )
+    if isinstance(error, Late):
+        return "unknown", "The island is slow to answer. One of its processes may have failed."
     if isinstance(error, paxos_ray.TimedOut):
         return "unknown", (
             "The island's coordinator does not answer. If it is lost, a deputy serves the clients "

@@ -24,7 +24,14 @@ POLL_INTERVAL_S = 0.5
 PATIENCE_S = 0.5
 """How long a request waits for news, before it is answered with what is known."""
 
+LATE_S = 1.0
+"""A healthy island answers sooner. After this time, its last answer no longer counts."""
+
 _TIMEOUT_S = 4.0
+
+
+class Late(Exception):
+    """An island that was healthy keeps the page waiting."""
 
 
 @dataclass(frozen=True)
@@ -67,9 +74,14 @@ class Monitor:
 
     def knowledge(self) -> Knowledge:
         """What is known, once the last `refresh` has ended or has taken `PATIENCE_S`."""
-        if self._poll is not None:
-            self._poll.join(max(0.0, self._polled_at + PATIENCE_S - time.monotonic()))
-        return self._knowledge
+        poll, polled_at = self._poll, self._polled_at
+        if poll is None:
+            return self._knowledge
+        poll.join(max(0.0, polled_at + PATIENCE_S - time.monotonic()))
+        is_late, known = poll.is_alive() and time.monotonic() - polled_at > LATE_S, self._knowledge
+        if is_late and known.error is None and known.status and known.status.health == "healthy":
+            return replace(known, error=Late())
+        return known
 
     def _connect(self) -> tuple[Island, ObjectList]:
         attached = self._attached

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
@@ -54,7 +55,7 @@ class Node:
 def nodes_of(
     status: IslandStatus, events: Sequence[IslandEvent], incidents: list[Incident], now: float
 ) -> list[Node]:
-    """The nodes that have a member or the coordinator, by address."""
+    """The nodes that have a member or the coordinator, by address; those that are gone last."""
     members = {member.id: member for member in _present(status)}
     recent = [event for event in events if now - event.time < RECENT_S]
     latest = {event.subject: event for event in recent if event.kind in (*_STATES, "returned")}
@@ -79,9 +80,21 @@ def nodes_of(
     }
     for member in members.values():
         id = member.node_id or ""
-        nodes.setdefault(id, Node(id, alive=not id)).members.append(member)
+        node = nodes.setdefault(id, Node(id, alive=not id))
+        node.members.append(member)
+        node.address = node.address or _address_of(id, recent)
+        if member.is_host and member.state == "serving" and not node.alive:
+            member.state = "silent"  # without a majority, its death cannot be recorded
     used = (node for node in nodes.values() if node.members or node.coordinator)
-    return sorted(used, key=lambda node: (not node.address, node.address, node.id))
+    return sorted(used, key=lambda node: (not node.alive, not node.id, node.address, node.id))
+
+
+def _address_of(node_id: str, events: Sequence[IslandEvent]) -> str:
+    """The address of a node that has left the cluster. Only the texts of events still have it."""
+    for event in events:
+        if event.node_id == node_id and (found := re.search(r" on ([\d.]+|\S+:\S+) ", event.text)):
+            return found[1]
+    return ""
 
 
 def _present(status: IslandStatus) -> Iterator[Member]:

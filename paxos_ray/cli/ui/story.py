@@ -34,11 +34,12 @@ _TOPICS = {
 _OUTCOMES = {
     "elected": "The others elected a new leader.",
     "joined": "A new replica filled the gap.",
-    "host_started": "A new host took its place, and the actors kept their states.",
+    "host_started": "A new host took its place, and continues from the stored states.",
     "returned": "It answers again.",
     "restarted": "It was restarted from its disk.",
     "removed": "It was removed.",
     "alarm_ended": "That is over.",
+    "healthy": "That is over.",
 }
 
 
@@ -88,6 +89,9 @@ def incidents_in(events: Sequence[IslandEvent]) -> list[Incident]:
     incidents: list[Incident] = []
     ongoing: dict[str, Incident] = {}
     for event in events:
+        if event.kind == "healthy":  # the only ending after a recovery, or a client's false alarm
+            for topic in ongoing.keys() & _TOPICS.values():
+                ongoing.pop(topic).events.append(event)
         topic = _TOPICS.get(event.kind) or event.replaces or event.subject or event.id
         incident = ongoing.get(topic)
         if event.kind in ("elected", "pause"):
@@ -135,7 +139,7 @@ def safety_of(status: IslandStatus, events: Sequence[IslandEvent], now: float) -
     protocol guarantees that."""
     losses = [event for event in events if event.kind in _LOSSES]
     if losses and now - losses[-1].time < RECENT_S:
-        return Safety("lost", "Data may be lost", losses[-1].text)
+        return Safety("lost", "Data may be lost", losses[-1].text.partition(" At risk: ")[0])
     if status.divergences:
         text = "Replicas have disagreed, because a method is not deterministic."
         return Safety("lost", "Data may be lost", text)

@@ -83,6 +83,21 @@ def test_an_island_that_hangs_does_not_hold_up_the_page(shop: Any, server: PageS
     released.set()
 
 
+def test_an_island_that_has_stopped_answering_is_no_longer_called_healthy(
+    shop: Any, server: PageServer, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    overview(server, "healthy")
+    monkeypatch.setattr(monitor, "LATE_S", 0.0)
+    released = Event()
+    shop.status = lambda **_: released.wait()
+    try:
+        ask(server, "island", island="shop")  # an earlier poll may still have been under way
+        reply = ask(server, "island", island="shop")
+    finally:
+        released.set()
+    assert (reply["health"], reply["safety"]["title"]) == ("unknown", "Not known")
+
+
 def test_an_older_coordinator_has_no_events(shop: Any, server: PageServer) -> None:
     def fail(**_: Any) -> None:
         raise paxos_ray.UpgradeNeeded("renew it")

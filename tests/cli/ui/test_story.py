@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -25,7 +26,7 @@ def test_overlapping_failures_are_told_apart() -> None:
     assert told(events) == [
         "The leader died. The others elected a new leader. Writes paused for 41 ms. "
         "A new replica filled the gap.",
-        "A host of 'carts' died. A new host took its place, and the actors kept their states.",
+        "A host of 'carts' died. A new host took its place, and continues from the stored states.",
     ]
 
 
@@ -36,6 +37,12 @@ def test_a_failure_after_a_return_is_another_incident() -> None:
         f"{title} It answers again.",
         title,
     ]
+
+
+@pytest.mark.parametrize("kind", ["deputy", "quorum_lost"])
+def test_health_ends_an_incident_that_has_no_other_ending(kind: str) -> None:
+    trouble = event(kind, "Trouble.", severity="warning")
+    assert told([trouble, event("healthy"), trouble]) == ["Trouble. That is over.", "Trouble."]
 
 
 def test_planned_changes_and_unknown_kinds_are_incidents_only_if_they_are_warnings() -> None:
@@ -64,6 +71,12 @@ def test_no_loss_is_claimed_only_where_it_is_certain(state: Any, events: Any, ti
     assert safety_of(state, events, NOW).title == title
 
 
+def test_actors_are_not_said_to_keep_their_states_when_data_may_be_lost() -> None:
+    died = event("host_died", "The host h1 is gone: it ended.", "h1")
+    started = event("host_started", subject="h2", replaces="h1")
+    assert "kept" not in told([event("data_loss", severity="error"), died, started])[-1]
+
+
 def members(state: Any, events: list[Any], now: float = NOW) -> dict[str, Any]:
     nodes = nodes_of(state, events, incidents_in(events), now)
     return {member.id: member for node in nodes for member in node.members}
@@ -83,3 +96,12 @@ def test_a_citizen_that_came_back_from_its_file_is_not_dead() -> None:
     assert members(status(), [died])["b"].state == "serving"
     back = [died, event("returned", subject="b")]
     assert members(status(silent="b"), back)["b"].state == "silent"
+
+
+def test_a_node_that_is_gone_keeps_its_address_and_has_no_serving_host() -> None:
+    state, host = status(), SimpleNamespace(id="h1", node_id="x", pid=1)
+    state.actors = [SimpleNamespace(name="carts", hosts=[host])]
+    events = [event("died", "The voter x on 10.0.0.9 died: Ray said so.", "x")]
+    gone = nodes_of(state, events, [], NOW)[-1]
+    assert (gone.alive, gone.address) == (False, "10.0.0.9")
+    assert members(state, events)["h1"].state == "silent"
