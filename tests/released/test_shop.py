@@ -73,8 +73,9 @@ def test_the_log_replays_to_the_same_state_and_its_timers_fire(
     file = CitizenFile(path)
     pieces, entries = list(file.pieces()), file.read().entries
     file.close()
-    for module in (b"machines.context", b"machines.errors", b"machines.exceptions"):
-        assert module in b"".join(pieces), "the checkpoint refers to this module by name"
+    if release.name < "0.6":  # later ones pickle exceptions by their public names
+        for module in (b"machines.context", b"machines.errors", b"machines.exceptions"):
+            assert module in b"".join(pieces), "the checkpoint refers to this module by name"
 
     reader, replica = PieceReader(iter(pieces)), Replica()
     replica.restore(reader.next())
