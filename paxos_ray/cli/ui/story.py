@@ -24,6 +24,9 @@ _RISKS = frozenset({"elected", "quorum_regained", "resumed", "recovered"})
 _NOTHING_LOST = "No acknowledged write was lost."
 """Events of the kinds in `_RISKS` say this, unless the island cannot guarantee it."""
 
+_NO_PAST = "It knows of no earlier events."
+"""The first event says this after an upgrade from a release that kept none."""
+
 _TOPICS = {
     "quorum_lost": "#quorum",
     "quorum_regained": "#quorum",
@@ -160,6 +163,9 @@ def safety_of(status: IslandStatus, events: Sequence[IslandEvent], now: float) -
     if len(voters) < 3:
         text = "With fewer than three voters, a single death can lose data."
         return Safety("exposed", "Not so far", text)
+    if any(event.kind == "coordinator" and _NO_PAST in event.text for event in events):
+        text = "Nothing was lost since the first event. What happened before that is not recorded."
+        return Safety("safe", "No loss on record", text)
     text = (
         "Every acknowledged write is still there: it counts only once most voters have it, and "
         f"{alive} of {len(voters)} are alive."

@@ -64,6 +64,7 @@ def test_planned_changes_and_unknown_kinds_are_incidents_only_if_they_are_warnin
         (status(), [event("restored", time=NOW - RECENT_S)], "Not recently"),
         (status(), [event("resumed", "They were not synced.")], "Not known"),
         (status(), [event("quorum_regained")], "Not known"),
+        (status(), [event("coordinator", "It knows of no earlier events.")], "No loss on record"),
         (status(), [event("recovered", "No acknowledged write was lost.")], "Nothing was lost"),
     ],
 )
