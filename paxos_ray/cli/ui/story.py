@@ -41,6 +41,7 @@ _OUTCOMES = {
     "returned": "It answers again.",
     "restarted": "It was restarted from its disk.",
     "removed": "It was removed.",
+    "coordinator": "Ray started another coordinator.",
     "alarm_ended": "That is over.",
     "healthy": "That is over.",
 }

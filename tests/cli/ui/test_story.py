@@ -45,6 +45,11 @@ def test_health_ends_an_incident_that_has_no_other_ending(kind: str) -> None:
     assert told([trouble, event("healthy"), trouble]) == ["Trouble. That is over.", "Trouble."]
 
 
+def test_the_loss_of_the_coordinator_ends_with_its_restart() -> None:
+    events = [event(kind, severity="warning") for kind in ("deputy", "coordinator")]
+    assert told(events) == ["Text. Ray started another coordinator."]
+
+
 def test_planned_changes_and_unknown_kinds_are_incidents_only_if_they_are_warnings() -> None:
     planned = [event(kind, subject="d") for kind in ("scaling", "joined", "left", "new kind")]
     assert told([*planned, event("pause")]) == []
