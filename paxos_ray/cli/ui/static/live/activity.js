@@ -20,7 +20,12 @@ const CHARTS = [
     format: duration,
     floor: 0.01,
   },
-  { title: "Lag of the slowest replica", series: { lag: "entries" }, format: number, floor: 10 },
+  {
+    title: "Lag of the slowest replica, in entries",
+    series: { lag: "behind" },
+    format: number,
+    floor: 10,
+  },
 ];
 
 let cursorTime = null;
