@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Iterator
 from threading import Event
 from typing import Any
@@ -22,6 +23,7 @@ MARKUP = "<img src=x onerror=alert(1)>"
 
 @pytest.fixture
 def shop(monkeypatch: pytest.MonkeyPatch) -> Iterator[Any]:
+    monkeypatch.setattr(made_up, "NOW", time.time())  # it may have been imported long ago
     samples = [
         monitor.Sample(made_up.NOW - 60 + second, 100.0 + second, 5.0, 0.001, 0.004, 1)
         for second in range(60)
