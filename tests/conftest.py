@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import gc
 import os
+import random
 import signal
 import uuid
 from collections.abc import Generator, Iterator
@@ -54,6 +55,9 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption(
         "--rewrite", action="store_true", help="renew the outcomes in tests/scenarios/*.txt"
     )
+    parser.addoption(
+        "--shuffle", type=int, metavar="SEED", help="run the test files in a random order"
+    )
 
 
 def names_files(config: pytest.Config) -> bool:
@@ -95,8 +99,8 @@ def pytest_collection() -> Generator[None, object, object]:
 
 
 @pytest.hookimpl(tryfirst=True)  # before `-m` selects tests by their marks
-def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Mark the tests that use Ray, and choose which tests share a process.
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
+    """Mark the tests that use Ray, and choose their order and which of them share a process.
 
     The tests of one file stay together, and so do all tests that need network namespaces."""
     for item in items:
@@ -104,7 +108,13 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
             item.add_marker(pytest.mark.ray)
         group = item.path.parent if item.path.parent.name == "cluster" else item.path
         item.add_marker(pytest.mark.xdist_group(str(group.relative_to(ROOT))))
-    items.sort(key=lambda item: START_ORDER.get(item.path.parent.name, len(START_ORDER)))
+    if (seed := config.getoption("shuffle")) is None:
+        items.sort(key=lambda item: START_ORDER.get(item.path.parent.name, len(START_ORDER)))
+    else:
+        paths = sorted({item.path for item in items})
+        random.Random(seed).shuffle(paths)
+        positions = {path: position for position, path in enumerate(paths)}
+        items.sort(key=lambda item: positions[item.path])
 
 
 @pytest.hookimpl(wrapper=True, tryfirst=True)  # around the terminal's summary
