@@ -8,14 +8,30 @@ island = launch("shop", citizens=3)
 visits = island.counter("visits")
 visits.increment.remote(1).result()
 visits.value()
+
+PYTEST_DONT_REWRITE
 """
 
 from __future__ import annotations
 
+import sys
 from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
-from paxos_ray import released_names  # noqa: F401 - lets pickles of earlier releases load
+
+def _stop_assertion_rewriting() -> None:
+    """Keep pytest from rewriting this package's modules, which is slow.
+
+    It marks every package that has a plug-in, even under `-p no:paxos_ray`, and has no public way
+    to undo that. The word in the docstring above only covers this file."""
+    for hook in sys.meta_path:
+        if type(hook).__name__ == "AssertionRewritingHook":
+            getattr(hook, "_must_rewrite", set()).discard(__name__)
+
+
+_stop_assertion_rewriting()
+
+from paxos_ray import released_names  # noqa: E402, F401 - lets pickles of earlier releases load
 
 if TYPE_CHECKING:  # the names that `_WHERE` lists, for type checkers
     from paxos_ray.client.flow_control import Backlog as Backlog

@@ -7,8 +7,15 @@ from typing import TYPE_CHECKING
 
 import pytest
 
+from paxos_ray import _stop_assertion_rewriting
+
 if TYPE_CHECKING:
     from paxos_ray.testing.local.island import LocalIsland
+
+
+def pytest_load_initial_conftests() -> None:
+    """Stop the rewriting for a program that has imported the package before `pytest.main()`."""
+    _stop_assertion_rewriting()
 
 
 @pytest.fixture
