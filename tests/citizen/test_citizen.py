@@ -39,6 +39,7 @@ from paxos_ray.wire.messages import READ, WRITE, EventRequest, LogExtract, Relay
 from paxos_ray.wire.reports import Identity, InitialState
 from paxos_ray.wire.settings import Limits, Settings, TargetSize
 from tests.support.clocks import time_with
+from tests.support.soon import attempts, until
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("cluster")]
 
@@ -258,8 +259,7 @@ def fetched(donor: CitizenEndpoints, number: int) -> Any:
 
 def await_loaded(newcomer: CitizenEndpoints) -> None:
     """Wait until the newcomer has installed its snapshot, or has given up."""
-    while newcomer.loading().doing:
-        pass
+    until(lambda: not newcomer.loading().doing)
 
 
 def test_a_leader_provides_several_snapshots_at_once() -> None:
@@ -384,8 +384,7 @@ def test_a_citizen_continues_while_it_computes_a_digest(
     with ThreadPoolExecutor() as threads:
         try:
             reporting = threads.submit(leader.portray, True)
-            while not begun.exists():
-                time.sleep(0.01)
+            until(begun.exists)
             turn(threads.submit(leader.turn, OWNER, 0).result(SOON_S))
             assert leader.portray(False).digest is None
         finally:
@@ -422,10 +421,10 @@ def test_a_recovery_from_a_shared_snapshot_is_complete() -> None:
     donor = citizen("donor", founder=True)
 
     def snapshot() -> list[Any]:
-        number, until = donor.freeze(True), time.monotonic() + SOON_S
-        while not isinstance(references := donor.fetch(number), list):
-            assert time.monotonic() < until
-            time.sleep(0.01)
+        number = donor.freeze(True)
+        for _ in attempts():
+            if isinstance(references := donor.fetch(number), list):
+                break
         return references
 
     turn(donor.turn(OWNER, 0, seal([RelayedCall(1, WRITE, encode_open(10**6))])))

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import gc
-import time
 from collections.abc import Iterator
 from typing import Any
 
@@ -17,6 +16,7 @@ from paxos_ray.citizen.gc_tuning import (
     start_release_thread,
 )
 from paxos_ray.machines.paging.paged_map import PAGE, Pages
+from tests.support.soon import until
 
 SOON_S = 60.0
 
@@ -54,9 +54,7 @@ def test_a_collection_of_young_objects_freezes_nothing(monkeypatch: pytest.Monke
 def test_released_pages_are_freed() -> None:
     pages = Pages((key, key) for key in range(3 * PAGE))
     start_release_thread()(pages)
-    deadline = time.monotonic() + SOON_S
-    while len(pages):
-        assert time.monotonic() < deadline
+    until(lambda: not len(pages))
 
 
 @pytest.mark.slow

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import threading
-import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future
 from types import SimpleNamespace
@@ -28,6 +27,7 @@ from paxos_ray.wire.errors import IslandShutDown, WrongVersion
 from paxos_ray.wire.messages import ClientAnswer, SessionOpened
 from paxos_ray.wire.signing import NO_SECRET
 from tests.support.collector import comes_in_between
+from tests.support.soon import until
 
 SOON_S = 30.0
 CALL: Any = ("sold", "increment", (1,))
@@ -136,13 +136,6 @@ def client(coordinator: Coordinator) -> Iterator[Client]:
     client.close(IslandShutDown("the test has ended"))
 
 
-def soon(condition: Callable[[], Any]) -> None:
-    deadline = time.monotonic() + SOON_S
-    while not condition():
-        assert time.monotonic() < deadline
-        time.sleep(0.01)
-
-
 @pytest.mark.parametrize("kind", ["write", "read"])
 def test_after_ctrl_c_during_a_call_others_are_still_answered(kind: str) -> None:
     """Ctrl-C can interrupt the main thread at any moment. (Not before a lock is released, as the
@@ -191,7 +184,7 @@ def test_no_error_ends_the_thread_that_repeats_calls(
         raise ZeroDivisionError
 
     monkeypatch.setattr(client._retries, "retry_overdue", fails)
-    soon(lambda: len(rounds) > 2)
+    until(lambda: len(rounds) > 2)
     monkeypatch.undo()
 
 
@@ -218,7 +211,7 @@ def test_a_call_is_repeated_after_an_unreadable_answer(
     coordinator.answers.update(open=opens)
     coordinator.answers[method] = lambda _: answers.pop(0)
     assert getattr(client, method)(CALL).result(SOON_S) == 7
-    soon(lambda: client.flow_control.backlog[:2] == (0, 0))
+    until(lambda: client.flow_control.backlog[:2] == (0, 0))
 
 
 @pytest.mark.parametrize("method", ["write", "read"])
@@ -239,7 +232,7 @@ def test_a_call_is_repeated_if_its_answer_ends_the_receiving_thread(
     for _ in range(2):
         assert getattr(client, method)(CALL).result(SOON_S) == 7
     assert not exits
-    soon(lambda: client.flow_control.backlog[:2] == (0, 0))
+    until(lambda: client.flow_control.backlog[:2] == (0, 0))
 
 
 def test_closing_a_client_answers_each_pending_call_once(
@@ -335,7 +328,7 @@ def test_the_garbage_collector_may_make_a_call_at_any_moment(method: str, other:
         response.result(SOON_S)
     assert len(asked) == line - 1 > 10
     assert coordinator.applied == [*range(1, len(coordinator.applied) + 1)]
-    soon(lambda: client.flow_control.backlog[:2] == (0, 0))
+    until(lambda: client.flow_control.backlog[:2] == (0, 0))
     client.close(IslandShutDown("the test has ended"))
 
 

@@ -15,6 +15,7 @@ from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanE
 
 from paxos_ray import NoQuorum, WrongKind, testing
 from paxos_ray.client import tracing
+from tests.support.soon import until
 
 LIMIT_S = 30.0
 
@@ -42,9 +43,8 @@ def named(exporter: InMemorySpanExporter, name: str) -> list[ReadableSpan]:
 
 def ended(exporter: InMemorySpanExporter, name: str, number: int = 1) -> list[ReadableSpan]:
     """The spans with this name, once there are as many. A caller may go on an instant earlier."""
-    deadline = time.monotonic() + LIMIT_S
-    while len(spans := named(exporter, name)) < number and time.monotonic() < deadline:
-        time.sleep(0.001)
+    until(lambda: len(named(exporter, name)) >= number)
+    spans = named(exporter, name)
     assert len(spans) == number
     return spans
 

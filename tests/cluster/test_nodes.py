@@ -6,8 +6,6 @@ import os
 import signal
 import subprocess
 import sys
-import time
-from collections.abc import Callable
 from pathlib import Path
 
 import pytest
@@ -16,17 +14,11 @@ from tests.cluster import network as networks
 from tests.cluster import work
 from tests.cluster.network import address
 from tests.cluster.nodes import NETWORK, ROOT, Cluster, living_addresses
+from tests.support.soon import until
 
 pytestmark = pytest.mark.slow
 
 SOON_S = 60.0
-
-
-def wait_until(condition: Callable[[], bool]) -> None:
-    deadline = time.monotonic() + SOON_S
-    while not condition():
-        assert time.monotonic() < deadline
-        time.sleep(0.02)
 
 
 def state(pid: int) -> str:
@@ -104,13 +96,13 @@ def test_only_the_leftovers_of_a_killed_owner_are_removed(nodes: Cluster) -> Non
         assert owner.stdout is not None
         identity = owner.stdout.readline().decode().strip()
         network = networks.Network(identity)
-        wait_until(lambda: len(network.pids(1)) == 1)
+        until(lambda: len(network.pids(1)) == 1)
         (left,) = network.pids(1)
-        wait_until(lambda: state(left) == "S")
+        until(lambda: state(left) == "S")
         os.kill(owner.pid, signal.SIGKILL)
-    wait_until(lambda: not Path("/tmp", identity).exists())
+    until(lambda: not Path("/tmp", identity).exists())
     assert identity not in [each.identity for each in networks.networks()]
-    wait_until(lambda: state(left) in ("", "Z"))  # its new parent may not reap it
+    until(lambda: state(left) in ("", "Z"))  # its new parent may not reap it
     assert nodes.network.identity in [each.identity for each in networks.networks()]
     assert nodes.client(0).call(living_addresses) == sorted(map(address, nodes.hosts))
 

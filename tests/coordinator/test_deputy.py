@@ -15,6 +15,7 @@ from paxos_ray.coordinator.relaying.router import Router
 from paxos_ray.wire.codec import seal
 from paxos_ray.wire.settings import Settings
 from tests.coordinator.relaying.test_router import Silent
+from tests.support.soon import until_async
 from tests.transport.test_probes import port
 
 
@@ -107,8 +108,7 @@ def test_a_deputy_on_the_coordinators_node_is_replaced_if_there_is_another_node(
         nodes: Any = SimpleNamespace(here="here", relay_node=lambda _: next(iter(others), None))
         informing = asyncio.ensure_future(inform(router, deputy, nodes))
         await informed.wait()
-        while ended and not killed:  # noqa: ASYNC110 - it is killed in a thread
-            await asyncio.sleep(0.001)
+        await until_async(lambda: killed or not ended)
         router.changed.notify()
         await all_that_is_ready()
         assert informing.done() is ended

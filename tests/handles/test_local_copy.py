@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import threading
-import time
 from collections.abc import Iterator
 
 import pytest
@@ -105,13 +104,11 @@ def test_a_copy_ends_with_its_island(shop: testing.LocalIsland) -> None:
 
 
 def test_threads_end_with_their_copies(shop: testing.LocalIsland) -> None:
-    before = threading.active_count()
+    before = set(threading.enumerate())
     copy = shop.map("stock").local_copy()
+    (thread,) = (each for each in set(threading.enumerate()) - before if "copy" in each.name)
     del copy
-    deadline = time.monotonic() + SOON_S
-    while threading.active_count() > before + 1:  # the event loop of the clients stays
-        assert time.monotonic() < deadline
-        time.sleep(0.01)
+    until(lambda: not thread.is_alive())
 
 
 def test_there_must_be_a_map(shop: testing.LocalIsland) -> None:

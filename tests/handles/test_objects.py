@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import signal
-import time
 import uuid
 from collections.abc import Iterator
 from typing import Any
@@ -16,7 +15,7 @@ import paxos_ray
 from paxos_ray import Island, IslandStatus, launch
 from paxos_ray.handles.objects import Handle
 from tests.machines.users import Careful, Diary, Inventory, Item, OutOfStock
-from tests.support.soon import SOON_S, await_status, is_whole
+from tests.support.soon import SOON_S, await_status, is_whole, until
 
 pytestmark = [
     pytest.mark.usefixtures("cluster"),
@@ -219,10 +218,7 @@ def test_log_time_passes_by_itself_when_something_is_due(island: Island, name: s
     _, now, *_ = diary.read(timeout_s=SOON_S)[0]
     top = island.settled(timeout_s=SOON_S).citizens[0].top
     diary.set_alarm(now + 1_500, timeout_s=SOON_S)
-    deadline = time.monotonic() + SOON_S
-    while not [note for note in diary.read(timeout_s=SOON_S) if note[2] == "tick"]:
-        assert time.monotonic() < deadline
-        time.sleep(0.05)
+    until(lambda: any(note[2] == "tick" for note in diary.read(timeout_s=SOON_S)))
     after = island.settled(timeout_s=SOON_S).citizens[0].top
     assert top is not None
     assert after is not None

@@ -8,7 +8,6 @@ import os
 import pickle
 import signal
 import threading
-import time
 import uuid
 from collections.abc import Iterator
 from datetime import UTC, datetime
@@ -324,10 +323,7 @@ def test_a_discarded_watch_is_closed(island: Island, ticker: Any) -> None:
     assert buffer in reader._buffers
     del watch
     assert buffer.closed
-    deadline = time.monotonic() + SOON_S
-    while buffer in reader._buffers:
-        assert time.monotonic() < deadline
-        time.sleep(0.01)
+    until(lambda: buffer not in reader._buffers)
 
 
 def test_a_watch_respects_its_timeouts(island: Island, ticker: Any) -> None:

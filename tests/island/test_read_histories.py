@@ -14,7 +14,7 @@ import ray
 
 from paxos_ray import Island, attach, launch
 from paxos_ray.simulation import HistoryRecorder, Operation, check_sessions
-from tests.support.soon import PAUSE_S, SOON_S
+from tests.support.soon import PAUSE_S, SOON_S, until
 
 pytestmark = pytest.mark.slow
 
@@ -73,10 +73,7 @@ class Load:
     def progress(self, calls: int) -> None:
         """Wait until `calls` further calls are answered."""
         goal = len(self.recorder.operations()) + calls
-        deadline = time.monotonic() + SOON_S
-        while len(self.recorder.operations()) < goal and not self._failures:
-            assert time.monotonic() < deadline, "no progress"
-            time.sleep(0.02)
+        until(lambda: len(self.recorder.operations()) >= goal or self._failures)
 
     def end(self) -> list[Operation]:
         self._stop.set()

@@ -14,7 +14,7 @@ import pytest
 
 import paxos_ray
 from paxos_ray import InvalidArgument, Island, NoQuorum, launch
-from tests.support.soon import SOON_S, await_status, is_whole
+from tests.support.soon import SOON_S, attempts, await_status, is_whole
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("cluster")]
 
@@ -70,9 +70,9 @@ def test_all_citizens_answer_including_new_ones(
             notes.add(timeout_s=SOON_S)
             status = island.settled(timeout_s=SOON_S)
             pids = {citizen.pid for citizen in status.citizens}
-            deadline = time.monotonic() + SOON_S
-            while (answered := who_answer(notes, consistency)) != pids:
-                assert time.monotonic() < deadline, (answered, pids)
+            for _ in attempts():
+                if who_answer(notes, consistency) == pids:
+                    break
     finally:
         island.scale(3)
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 import signal
 import threading
-import time
 import uuid
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -46,10 +45,8 @@ class Load:
 
     def progress(self, increments: int = 40) -> None:
         """Wait until `increments` further increments are acknowledged."""
-        goal, deadline = self.acknowledged + increments, time.monotonic() + SOON_S
-        while self.acknowledged < goal and self.failure is None:
-            assert time.monotonic() < deadline, "no progress"
-            time.sleep(0.005)
+        goal = self.acknowledged + increments
+        until(lambda: self.acknowledged >= goal or self.failure is not None)
         assert self.failure is None, self.failure
 
     @contextmanager

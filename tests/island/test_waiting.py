@@ -8,7 +8,7 @@ import os
 import signal
 import threading
 import uuid
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
@@ -17,7 +17,7 @@ import ray
 
 import paxos_ray
 from paxos_ray import Island, NotHeld, TimedOut, launch
-from tests.support.soon import SOON_S, await_status, is_whole, until
+from tests.support.soon import SOON_S, await_status, is_whole, until, until_async
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("cluster")]
 
@@ -38,12 +38,6 @@ def name() -> str:
 def threads() -> Iterator[ThreadPoolExecutor]:
     with ThreadPoolExecutor(16) as pool:
         yield pool
-
-
-async def until_async(condition: Callable[[], Awaitable[Any]]) -> None:
-    async with asyncio.timeout(SOON_S):
-        while not await condition():  # noqa: ASYNC110 - it waits for the island
-            await asyncio.sleep(0.02)
 
 
 def fail(*_: object) -> None:

@@ -20,6 +20,7 @@ from paxos_ray.lines.handshake import Handshake, new_key
 from paxos_ray.lines.line import Line, connect
 from paxos_ray.lines.server import LineServer, Respond
 from paxos_ray.wire.reports import LineAddress
+from tests.support.soon import until_async
 
 SOON_S = 30.0
 HERE = "127.0.0.1"
@@ -242,8 +243,7 @@ def test_there_is_a_limit_of_lines(monkeypatch: pytest.MonkeyPatch) -> None:
             await connect(address, SOON_S)
         lines[0].close()
         await lines[0].closed
-        while len(process.server.lines) == 2:  # noqa: ASYNC110 - there is no event for this
-            await asyncio.sleep(0.001)
+        await until_async(lambda: len(process.server.lines) != 2)
         await connect(address, SOON_S)
 
     served(scenario)

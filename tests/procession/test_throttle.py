@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import threading
-from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -23,18 +21,9 @@ from paxos_ray.procession import (
     Throttle,
     TimedOut,
 )
+from tests.support.soon import until
 
 SOON_S = 60
-
-
-def until(condition: Callable[[], bool]) -> None:
-    """Let other threads run until the condition holds."""
-    pause = threading.Event()
-    for _ in range(60_000):
-        if condition():
-            return
-        pause.wait(0.001)
-    raise AssertionError("the condition never held")
 
 
 # -- heft ------------------------------------------------------------------------------------

@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import threading
-import time
-from collections.abc import Callable
 from typing import Any
 
 import pytest
@@ -16,6 +14,7 @@ from paxos_ray.machines.replica.event_buffer import AHEAD, GONE, HELD, FoundEven
 from paxos_ray.serving import event_feed
 from paxos_ray.serving.event_feed import EventFeed
 from paxos_ray.wire.messages import EventRequest
+from tests.support.soon import until
 
 SOON_S = 30.0
 
@@ -53,13 +52,6 @@ class Waiting:
     @property
     def waits(self) -> bool:
         return self.found is None and not self._feed._waiters[self._who].woken.is_set()
-
-
-def until(condition: Callable[[], bool]) -> None:
-    deadline = time.monotonic() + SOON_S
-    while not condition():
-        assert time.monotonic() < deadline
-        time.sleep(0.001)
 
 
 @pytest.fixture

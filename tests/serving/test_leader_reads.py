@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import threading
-import time
 from typing import Any
 
 import pytest
@@ -17,8 +16,8 @@ from paxos_ray.serving.leader_reads import LeaderReads, ReplicaAccess
 from paxos_ray.wire import messages
 from paxos_ray.wire.codec import seal, unseal
 from paxos_ray.wire.messages import READ, CallResult, ClientAnswer, RelayedCall
+from tests.support.soon import until
 
-SOON_S = 30.0
 SESSION = Position(1, 1)
 ALL: Any = ("m", "map.range", ())
 COUNT: Any = ("m", "map.count", ())
@@ -48,10 +47,7 @@ class Leader:
             return self.answers.read(RelayedCall(number, READ, seal(list(queries))), "owner")
 
     def later(self) -> CallResult:
-        deadline = time.monotonic() + SOON_S
-        while not self.results.get("owner"):
-            assert time.monotonic() < deadline
-            time.sleep(0.001)
+        until(lambda: self.results.get("owner"))
         return self.results["owner"].pop(0)
 
 

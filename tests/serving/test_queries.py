@@ -17,6 +17,7 @@ from paxos_ray.serving.queries import QUERY_THREADS, ReplicaQueries
 from paxos_ray.wire.codec import seal, unseal
 from paxos_ray.wire.messages import QueryAnswer, ReplicaRoster, roster_of
 from tests.core.harness import government
+from tests.support.soon import until
 
 SOON_S = 30.0
 VALUE: Any = ("sold", "value", ())
@@ -98,8 +99,7 @@ def test_one_thread_stays_free_for_queries_that_need_not_wait() -> None:
     ]
     for thread in looks:
         thread.start()
-    while sum(thread.is_alive() for thread in looks) >= QUERY_THREADS:
-        looks[0].join(0.01)
+    until(lambda: sum(thread.is_alive() for thread in looks) < QUERY_THREADS)
     assert values(citizen.look()) == [1]
     citizen.increment()
     for thread in looks:

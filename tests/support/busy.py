@@ -3,15 +3,13 @@
 from __future__ import annotations
 
 import threading
-import time
 from collections import deque
 from collections.abc import Callable
 from concurrent.futures import Future
 from typing import Any
 
 from paxos_ray.client.response import Response
-
-SOON_S = 30.0
+from tests.support.soon import until
 
 
 class Busy(deque[Any]):
@@ -37,6 +35,4 @@ class Busy(deque[Any]):
         if self.armed:
             self.armed, before = False, len(self)
             threading.Thread(target=lambda: self.late.set_result(self._comes())).start()
-            deadline = time.monotonic() + SOON_S
-            while len(self) == before:
-                assert time.monotonic() < deadline
+            until(lambda: len(self) != before)

@@ -7,12 +7,11 @@ import signal
 import socket
 import subprocess
 import sys
-import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from tests.support.soon import SOON_S
+from tests.support.soon import attempts
 
 
 def requests_to(folder: Path) -> list[tuple[str, str]]:
@@ -31,14 +30,11 @@ def s3_server(folder: Path) -> Iterator[dict[str, str]]:
     with (folder / "server").open("w") as log:
         server = subprocess.Popen(command, stdout=log, stderr=log)
     try:
-        deadline = time.monotonic() + SOON_S
-        while True:
+        for _ in attempts():
             with socket.socket() as probe:
                 if probe.connect_ex(("127.0.0.1", port)) == 0:
                     break
             assert server.poll() is None, (folder / "server").read_text()
-            assert time.monotonic() < deadline
-            time.sleep(0.05)
         yield {
             "AWS_ACCESS_KEY_ID": "nobody",
             "AWS_SECRET_ACCESS_KEY": "nothing",

@@ -1,9 +1,12 @@
-"""Helpers that wait for a condition, for tests on a real Ray."""
+"""Helpers that wait for a condition."""
 
 from __future__ import annotations
 
+import asyncio
+import inspect
+import itertools
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import Any
 
 from paxos_ray import Island, IslandStatus
@@ -19,27 +22,50 @@ POLL_INTERVAL_S = 0.15
 """The pause between two requests for the status, which cost all processes of the island time."""
 
 
-def _pause(began: float, least_s: float) -> bool:
-    """Pause before the next check of a wait, and longer if it has been long: checks take the
-    processor from the work that is waited for. Returns False if the time is up."""
-    waited_s = time.monotonic() - began
-    time.sleep(least_s + min(waited_s / 20, 0.3))
-    return waited_s < SOON_S
+def _pause_s(waited_s: float, usual_s: float, describe: Callable[[], object]) -> float:
+    """The pause before the next check of a wait. It grows, since checks take the processor from the
+    work that is waited for. Fails with the result of `describe` if the time is up."""
+    assert waited_s < SOON_S, describe()
+    return min(0.001 + waited_s, usual_s) + min(waited_s / 20, 0.3)
 
 
-def until(condition: Callable[[], Any]) -> Any:
-    """Call `condition` until its result is truthy, and return that result."""
+def _in_vain() -> str:
+    return f"waited for {SOON_S:g} s in vain"
+
+
+def attempts(describe: Callable[[], object] = _in_vain, pause_s: float = 0.02) -> Iterator[int]:
+    """Count from 0, with pauses, for a loop that ends with `break` or `return`. Fails with the
+    result of `describe` if the time is up."""
     began = time.monotonic()
-    while not (answer := condition()):
-        assert _pause(began, 0.02)
+    for attempt in itertools.count():
+        yield attempt
+        time.sleep(_pause_s(time.monotonic() - began, pause_s, describe))
+
+
+def until(condition: Callable[[], Any], describe: Callable[[], object] = _in_vain) -> Any:
+    """Call `condition` until its result is truthy, and return that result."""
+    for _ in attempts(describe):
+        if answer := condition():
+            break
     return answer
+
+
+async def until_async(condition: Callable[[], Any]) -> Any:
+    """Async version of `until`, by the event loop's clock. `condition` may return an awaitable."""
+    clock = asyncio.get_running_loop().time
+    began = clock()
+    while True:
+        answer = condition()
+        if answer := await answer if inspect.isawaitable(answer) else answer:
+            return answer
+        await asyncio.sleep(_pause_s(clock() - began, 0.005, _in_vain))
 
 
 def await_status(island: Island, condition: Callable[[IslandStatus], Any]) -> IslandStatus:
     """Wait for a status for which `condition` is true, and return it."""
-    began = time.monotonic()
-    while not condition(status := island.status(timeout_s=SOON_S)):
-        assert _pause(began, POLL_INTERVAL_S), status
+    for _ in attempts(lambda: status, POLL_INTERVAL_S):
+        if condition(status := island.status(timeout_s=SOON_S)):
+            break
     return status
 
 

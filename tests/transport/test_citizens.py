@@ -19,6 +19,7 @@ from paxos_ray.transport.rpc import pack_answer
 from paxos_ray.wire.reports import LineAddress
 from paxos_ray.wire.signing import NO_SECRET
 from tests.coordinator.membership.test_joining import INTRODUCTION
+from tests.support.soon import until_async
 
 SOON_S = 30.0
 
@@ -117,8 +118,7 @@ def test_a_citizen_that_has_no_lines_for_clients_is_called_by_ray(
 def test_a_method_that_a_citizen_does_not_serve_by_lines_is_called_by_ray() -> None:
     async def scenario(scene: Scene) -> None:
         await scene.ask()
-        while scene.citizen.line is None:  # noqa: ASYNC110 - there is no event for this
-            await asyncio.sleep(0.001)
+        await until_async(lambda: scene.citizen.line is not None)
         assert await scene.ask() == "Ray"
 
     play(scenario, Scene("look"))
@@ -129,8 +129,7 @@ def test_calls_of_a_line_that_is_cut_are_made_again_by_ray() -> None:
         await scene.asks_until("a line")
         scene.held = []
         waiting = [scene.ask() for _ in range(3)]
-        while len(scene.held) < 3:  # noqa: ASYNC110 - there is no event for this
-            await asyncio.sleep(0.001)
+        await until_async(lambda: len(scene.held) >= 3)
         for line in list(scene.server.lines):
             line.close()
         assert await asyncio.gather(*waiting) == ["Ray"] * 3
@@ -159,8 +158,7 @@ def test_a_call_may_take_long_while_echoes_come(monkeypatch: pytest.MonkeyPatch)
         kept: list[Respond] = []
         scene.server.methods[b"look"] = lambda _, answer: kept.append(answer)
         waiting, echoes = scene.ask(), scene.echoes
-        while scene.echoes < echoes + 5:  # noqa: ASYNC110 - there is no event for this
-            await asyncio.sleep(0.001)
+        await until_async(lambda: scene.echoes >= echoes + 5)
         kept[0](pack_answer(NO_SECRET, "look", "at last"), None)
         assert await waiting == "at last"
 
@@ -188,8 +186,7 @@ def test_a_line_that_is_not_used_is_closed(monkeypatch: pytest.MonkeyPatch) -> N
 
     async def scenario(scene: Scene) -> None:
         await scene.asks_until("a line")
-        while scene.server.lines:  # noqa: ASYNC110 - there is no event for this
-            await asyncio.sleep(0.001)
+        await until_async(lambda: not scene.server.lines)
         await scene.asks_until("a line")
 
     play(scenario, Scene())
@@ -200,8 +197,7 @@ def test_lines_are_closed_and_citizens_forgotten() -> None:
         await scene.asks_until("a line")
         assert scene.citizens.get("a", scene.actor, NO_SECRET) is scene.citizen
         scene.citizens.close()
-        while scene.server.lines:  # noqa: ASYNC110 - there is no event for this
-            await asyncio.sleep(0.001)
+        await until_async(lambda: not scene.server.lines)
         assert await scene.ask() == "Ray"
         del scene.citizen
         gc.collect()

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
 from types import SimpleNamespace
 from typing import Any
 
@@ -19,6 +18,7 @@ from paxos_ray.transport.peer import Peer
 from paxos_ray.transport.relay_lines import RelayLines
 from paxos_ray.wire.reports import DeputyReport, LineAddress
 from paxos_ray.wire.signing import NO_SECRET
+from tests.support.soon import until_async
 
 SOON_S = 30.0
 
@@ -63,8 +63,7 @@ def test_a_line_is_closed_if_it_is_silent_or_leads_to_another_process(to: str, f
         assert line.closed.done() == (fault != "none")
         assert relay.asked == ["progress" if to == "coordinator" else "known"]
         server.close()
-        while server.lines or not line.closed.done():  # noqa: ASYNC110 - there is no event for this
-            await asyncio.sleep(0.001)
+        await until_async(lambda: line.closed.done() and not server.lines)
 
     asyncio.run(scenario())
 
@@ -88,12 +87,6 @@ class ServingRelay(Peer):
         return DeputyReport((), self.address)
 
 
-async def until(condition: Callable[[], object]) -> None:
-    async with asyncio.timeout(SOON_S):
-        while not condition():  # noqa: ASYNC110 - there is no event for this
-            await asyncio.sleep(0.001)
-
-
 def test_lines_follow_the_relays_and_a_lost_coordinator_is_reported(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -105,29 +98,29 @@ def test_lines_follow_the_relays_and_a_lost_coordinator_is_reported(
         failover: Any = SimpleNamespace(coordinator=first, relay=first, deputy=None)
         lines = RelayLines(lambda: failover, lambda: True)
         keeping = asyncio.create_task(lines.keep(lambda: losses.append(None)))
-        await until(lambda: first.line)
+        await until_async(lambda: first.line)
         failover.deputy = deputy
-        await until(lambda: deputy.line)
+        await until_async(lambda: deputy.line)
 
         cut = {first.line, deputy.line}
         for line in (*first.server.lines, *deputy.server.lines):
             line.close()
-        await until(lambda: {first.line, deputy.line}.isdisjoint({None, *cut}))
+        await until_async(lambda: {first.line, deputy.line}.isdisjoint({None, *cut}))
         assert not losses, "only the lines were lost"
 
         first.server.close()
-        await until(lambda: losses)
+        await until_async(lambda: losses)
         await first.start()  # Ray has restarted it, on another port
-        await until(lambda: first.line and first.line.address == first.address)
+        await until_async(lambda: first.line and first.line.address == first.address)
 
         first.ended = True
         first.server.close()
-        await until(lambda: len(losses) == 2)
+        await until_async(lambda: len(losses) == 2)
         failover.coordinator = successor
-        await until(lambda: successor.line)
+        await until_async(lambda: successor.line)
 
         keeping.cancel()
-        await until(lambda: not successor.server.lines and not deputy.server.lines)
+        await until_async(lambda: not successor.server.lines and not deputy.server.lines)
         assert (successor.line, deputy.line) == (None, None)
         successor.server.close()
         deputy.server.close()

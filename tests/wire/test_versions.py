@@ -9,7 +9,6 @@ import os
 import pickle
 import re
 import signal
-import time
 import uuid
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
@@ -48,6 +47,7 @@ from paxos_ray.wire.signing import NO_SECRET
 from paxos_ray.wire.tags import TAGS, class_of
 from tests.support import fake_cluster
 from tests.support.fake_cluster import FakeCluster, until, write
+from tests.support.soon import attempts
 
 SOON_S = 60.0
 MORE = "a field more"
@@ -339,9 +339,10 @@ def launched(name: str, version: int) -> tuple[Any, str]:
 @pytest.mark.usefixtures("cluster")
 def test_a_citizen_one_version_ahead_can_join_and_lead(name: str) -> None:
     island, id = launched(name, VERSION + 1)
-    counter, count, deadline = island.counter("count"), 1, time.monotonic() + 2 * SOON_S
-    while (government := island.government(SOON_S)).leader != id:
-        assert time.monotonic() < deadline
+    counter, count = island.counter("count"), 1
+    for _ in attempts():
+        if (government := island.government(SOON_S)).leader == id:
+            break
         status = island.status(timeout_s=SOON_S)
         ready = id in government.parliament and status.shaped
         if ready and status.leader is not None and status.leader.id != id:
@@ -359,9 +360,9 @@ def test_a_citizen_one_version_ahead_can_join_and_lead(name: str) -> None:
 @pytest.mark.usefixtures("cluster")
 def test_a_citizen_two_versions_ahead_is_reported_and_not_added(name: str) -> None:
     island, id = launched(name, VERSION + 2)
-    deadline = time.monotonic() + SOON_S
-    while not (lines := [line for line in island.status().underway if id in line]):
-        assert time.monotonic() < deadline
+    for _ in attempts():
+        if lines := [line for line in island.status().underway if id in line]:
+            break
         island.counter("count").increment(1, timeout_s=SOON_S)
     assert f"version {VERSION + 2}" in lines[0] and f"version {VERSION}" in lines[0]
     assert id not in island.government(SOON_S).citizens

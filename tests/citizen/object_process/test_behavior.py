@@ -8,7 +8,6 @@ import signal
 import subprocess
 import sys
 import threading
-import time
 import weakref
 from collections.abc import Iterator
 from pathlib import Path
@@ -44,6 +43,7 @@ from tests.machines.conftest import ScriptedLog
 from tests.machines.programs import FIRST, SECOND, program
 from tests.machines.shared import WRONG, Keeper
 from tests.machines.users import Cellar, Descent, Diary, Inventory, Reminders
+from tests.support.soon import attempts, until
 
 LIMIT_S = 120.0
 
@@ -329,18 +329,14 @@ def watcher_of(process: subprocess.Popen[str]) -> int:
 def at_rest(watcher: int) -> list[int]:
     """Return the object's three processes, once there are no copies that make a checkpoint, and no
     older savepoints."""
-    deadline = time.monotonic() + LIMIT_S
-    while len(found := family(watcher)) != 3:
-        assert time.monotonic() < deadline, found
-        time.sleep(0.02)
+    for _ in attempts(lambda: family(watcher)):
+        if len(found := family(watcher)) == 3:
+            break
     return found
 
 
 def await_none(watcher: int) -> None:
-    deadline = time.monotonic() + LIMIT_S
-    while family(watcher):
-        assert time.monotonic() < deadline, family(watcher)
-        time.sleep(0.02)
+    until(lambda: not family(watcher), lambda: family(watcher))
 
 
 @pytest.mark.slow
@@ -415,14 +411,12 @@ def test_an_object_that_grows_is_moved_while_it_is_called(level: int) -> None:
     shop.replica.deployed("large").checkpoints.large = True
     with lock:
         shop.call("fill", 2_000)
-    deadline, calls = time.monotonic() + LIMIT_S, 0
-    while shop.replica.deployed("x").process is None:
-        assert time.monotonic() < deadline
+    for calls in attempts():
+        if shop.replica.deployed("x").process is not None:
+            break
         with lock:
             shop.send(*(("x", "tag", (pack((("a", f"{calls} {n}"), {})),)) for n in range(9)))
             shop.send(("x", "reserve", (pack((("a", 9), {})),)))
-        calls += 1
-        time.sleep(0.01)
     with lock:
         shop.call("add", "a")
         position = shop.replica.applied
@@ -430,9 +424,7 @@ def test_an_object_that_grows_is_moved_while_it_is_called(level: int) -> None:
         whole = maintenance.digest(shop.replica)
         expected = shop.log.replay(other).digests()
         snapshot = shop.replica.snapshot()
-    while (audited := maintenance.audited(position, position)) is None:
-        assert time.monotonic() < deadline
-        time.sleep(0.01)
+    audited = until(lambda: maintenance.audited(position, position))
     assert audited.parts == expected
     assert (digests := whole.result(LIMIT_S)) and digests.parts == expected
     plain, loaded = Replica(), new_replica()

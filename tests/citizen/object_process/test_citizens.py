@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Sequence
 from typing import Any
 
@@ -20,10 +19,9 @@ from tests.machines.classes.test_deployed_object import deployment
 from tests.machines.users import Inventory
 from tests.support import fake_cluster
 from tests.support.fake_cluster import FakeCluster
+from tests.support.soon import attempts
 
 pytestmark = pytest.mark.slow
-
-LIMIT_S = 120.0
 
 
 class Client:
@@ -60,16 +58,14 @@ def test_an_island_keeps_working_while_its_object_moves_to_separate_processes(
         client = Client(router)
         await client.send([deployment(Inventory, "a", each=1)])
         await client.send([call("fill", 5_000)])
-        deadline, calls = time.monotonic() + LIMIT_S, 0
-        while not all(
-            "x" in replica.objects() and replica.deployed("x").process  # one may be late
-            for replica in replicas(stage)
-        ):
-            assert time.monotonic() < deadline
+        for _ in attempts():  # processes start in real time, not in simulated time
+            if all(
+                "x" in replica.objects() and replica.deployed("x").process  # one may be late
+                for replica in replicas(stage)
+            ):
+                break
             replies = await client.send([call("add", "a"), call("reserve", "a", 10**6)])
             assert [reply.status for reply in replies] == [RESULT, RAISED]
-            calls += 1
-            time.sleep(0.01)  # noqa: ASYNC251 - processes start in real time, not in simulated time
         await stage.arrive(router, "d")
         replies = await client.send([call("reserve", "a", 10**6)] * 5 + [call("add", "a")])
         assert [reply.status for reply in replies] == [RAISED] * 5 + [RESULT]

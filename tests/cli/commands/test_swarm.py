@@ -6,7 +6,6 @@ import errno
 import json
 import os
 import signal
-import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ProcessPoolExecutor
 from contextlib import closing
@@ -229,9 +228,7 @@ def test_a_dead_worker_does_not_count_as_a_failed_seed(
 
     def killed(seed: int, **options: Any) -> Any:
         if seed == 5:
-            deadline = time.monotonic() + 60
-            while not marker.exists() and time.monotonic() < deadline:
-                time.sleep(0.01)
+            until(marker.exists)
             os.kill(os.getpid(), signal.SIGKILL)
         return run(seed, **options)
 

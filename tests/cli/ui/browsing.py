@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import time
 import urllib.request
 from collections.abc import Callable
 from io import BytesIO
@@ -12,6 +11,7 @@ from typing import Any
 from urllib.parse import urlencode
 
 from paxos_ray.cli.ui.server import PageServer
+from tests.support import soon
 
 LIMIT_S = 60.0
 
@@ -47,7 +47,4 @@ def text_of(browser: Any, selector: str = "body") -> str:
 
 def until(browser: Any, predicate: Callable[[], object]) -> None:
     """Wait until the predicate holds. The failure shows the page's text."""
-    deadline = time.monotonic() + LIMIT_S
-    while not predicate():
-        assert time.monotonic() < deadline, text_of(browser)
-        time.sleep(0.1)
+    soon.until(predicate, lambda: text_of(browser))

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import threading
-import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future
 from types import SimpleNamespace
@@ -28,6 +27,7 @@ from paxos_ray.wire.errors import InvalidArgument
 from paxos_ray.wire.messages import ClientAnswer, QueryRequest, ReplicaRoster
 from tests.support.busy import Busy
 from tests.support.collector import comes_in_between
+from tests.support.soon import attempts
 
 SOON_S = 30.0
 QUERY: Any = ("sold", "value", ())
@@ -412,17 +412,15 @@ def test_answers_contain_changes_of_the_roster(world: World) -> None:
     assert call.look.known == 1
     call.answers(0, at(1), roster=ReplicaRoster(2, ("c", "d", "a")))
     read.result(SOON_S)
-    deadline = time.monotonic() + SOON_S
-    asked: set[str] = set()
-    while asked != {"a", "c", "d"}:
-        assert time.monotonic() < deadline, asked
+    for _ in attempts():
         responses = [world.read() for _ in range(3)]
         calls = [world.asked() for _ in range(3)]
-        asked = {call.id for call in calls}
         for call in calls:
             call.answers(0, at(1))
         for response in responses:
             response.result(SOON_S)
+        if {call.id for call in calls} == {"a", "c", "d"}:
+            break
     assert calls[0].look.known == 2
     assert world.learned == 1, "the coordinator is asked once"
 

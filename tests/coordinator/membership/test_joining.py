@@ -20,6 +20,7 @@ from paxos_ray.wire.signing import NO_SECRET
 from tests.coordinator.membership.test_membership import AWAY, FakeKill
 from tests.coordinator.relaying.test_router import Silent
 from tests.core.harness import government
+from tests.support.soon import until_async
 
 INTRODUCTION = Introduction(
     Identity("b", "rome", "b's", False), 1, "here", 0, False, Settings(), TargetSize(1, 3)
@@ -50,9 +51,7 @@ def test_a_founder_that_cannot_be_launched_is_reported(monkeypatch: pytest.Monke
 
         monkeypatch.setattr(joining_module, "launch", launch)
         joining.found()
-        async with asyncio.timeout(60):
-            while joining.pending:  # noqa: ASYNC110
-                await asyncio.sleep(0.001)
+        await until_async(lambda: not joining.pending)
         assert "founder could not be launched: " in joining.errors[0]
         assert looked_for == ["founder"], "Ray may have taken it"
         router.close()
@@ -80,9 +79,7 @@ def test_founding_an_island_twice_launches_one_founder(monkeypatch: pytest.Monke
         router.schedule = lambda member, *_: scheduled.append(member.id)  # type: ignore
         joining.found()
         joining.found()
-        async with asyncio.timeout(60):
-            while joining.pending:  # noqa: ASYNC110
-                await asyncio.sleep(0.001)
+        await until_async(lambda: not joining.pending)
         assert launched == list(router.members) == ["founder"]
         assert scheduled == ["founder"], "a turn"
         router.close()
@@ -130,8 +127,7 @@ def test_a_new_citizen_that_dies_is_no_longer_waited_for(monkeypatch: pytest.Mon
             await asked.wait()
             assert joining.pending == {"b": "waits to be added to the government"}
             router.failure_handler.on_death(member)
-            while joining.pending:  # noqa: ASYNC110
-                await asyncio.sleep(0.001)
+            await until_async(lambda: not joining.pending)
         router.close()
 
     async def introduce(*_: object) -> bytes:
@@ -175,9 +171,7 @@ def test_a_new_citizen_is_waited_for_while_it_may_still_install_the_snapshot(
         router.members["b"] = member = Member("b", handle, introduction=introduction)
         member.snapshot_bytes = 7_000_000
         joining.watch_install(member)
-        async with asyncio.timeout(60):
-            while joining.pending:  # noqa: ASYNC110
-                await asyncio.sleep(0.001)
+        await until_async(lambda: not joining.pending)
         waits = "waits for a snapshot of the state: 7 MB"
         assert seen == ["installs the state", waits, "installs the state: 40%"]
         assert joining.errors == ["b could not install the state: OSError"]
@@ -198,8 +192,7 @@ def test_a_slow_launch_is_reported_and_waited_for(monkeypatch: pytest.MonkeyPatc
         joining = joining_of(router)
 
         async def introduce(*_: object) -> bytes:
-            while not joining.errors:  # noqa: ASYNC110
-                await asyncio.sleep(0.001)
+            await until_async(lambda: joining.errors)
             return pack_answer(NO_SECRET, "introduce", INTRODUCTION)
 
         handle = Silent()

@@ -17,6 +17,7 @@ from paxos_ray.retry import spawn
 from paxos_ray.wire.reports import Introduction
 from tests.coordinator.membership.test_joining import INTRODUCTION
 from tests.coordinator.relaying.test_router import Silent
+from tests.support.soon import until_async
 
 SOON_S = 30.0
 
@@ -45,12 +46,7 @@ class Scene:
     async def begin(self) -> None:
         address = await self.citizen.listen("127.0.0.1")
         self.introduce(self.member, INTRODUCTION._replace(line=address))
-        await self.until(lambda: self.member.citizen.line is not None)
-
-    async def until(self, condition: Callable[[], bool]) -> None:
-        async with asyncio.timeout(SOON_S):
-            while not condition():  # noqa: ASYNC110 - there is no event for this
-                await asyncio.sleep(0.001)
+        await until_async(lambda: self.member.citizen.line is not None)
 
 
 @pytest.fixture(autouse=True)
@@ -88,7 +84,7 @@ def test_a_line_that_was_cut_is_opened_again_and_nobody_is_suspected() -> None:
         line = scene.member.citizen.line
         for each in list(scene.citizen.lines):
             each.close()
-        await scene.until(lambda: scene.member.citizen.line not in (line, None))
+        await until_async(lambda: scene.member.citizen.line not in (line, None))
         assert scene.suspected == []
 
     run(scenario)
@@ -97,7 +93,7 @@ def test_a_line_that_was_cut_is_opened_again_and_nobody_is_suspected() -> None:
 def test_a_citizen_whose_port_refuses_another_line_is_suspected() -> None:
     async def scenario(scene: Scene) -> None:
         scene.citizen.close()
-        await scene.until(lambda: bool(scene.suspected))
+        await until_async(lambda: bool(scene.suspected))
         assert scene.member.citizen.line is None, "its calls go by Ray"
         assert scene.suspected == ["b"]
 

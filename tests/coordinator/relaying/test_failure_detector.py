@@ -14,6 +14,7 @@ from ray.exceptions import ActorDiedError, ActorUnavailableError
 from paxos_ray.coordinator.relaying import failure_detector as detector_module
 from paxos_ray.coordinator.relaying.failure_detector import FailureDetector
 from paxos_ray.coordinator.relaying.members import LOST, Member, PendingAnswer
+from tests.support.soon import until_async
 
 SOON_S = 60.0
 
@@ -82,14 +83,12 @@ class Setup:
     def probed(self, id: str = "c0") -> int:
         return int(self.members[id].handle.probe.asked)
 
-    async def play(self, until: Callable[[], bool]) -> None:
-        """Run the failure detector until `until()` is true. Meanwhile a call to the first citizen
-        is unanswered."""
+    async def play(self, condition: Callable[[], bool]) -> None:
+        """Run the failure detector until `condition()` is true. Meanwhile a call to the first
+        citizen is unanswered."""
         looking = asyncio.create_task(self.watch.run())
         call = expected(self.first)
-        async with asyncio.timeout(SOON_S):
-            while not until():  # noqa: ASYNC110 - there is no event for this
-                await asyncio.sleep(0.005)
+        await until_async(condition)
         call.drop()
         self.watch.close()
         await looking
@@ -219,9 +218,7 @@ def test_a_citizen_is_probed_once_for_all_checks(monkeypatch: pytest.MonkeyPatch
         for member in setup.members.values():
             expected(member)
         looking = asyncio.create_task(setup.watch.run())
-        async with asyncio.timeout(SOON_S):
-            while not all(map(setup.probed, setup.members)):  # noqa: ASYNC110
-                await asyncio.sleep(0.005)
+        await until_async(lambda: all(map(setup.probed, setup.members)))
         setup.watch.close()
         assert max(map(setup.probed, setup.members)) == 1
         for check in asyncio.all_tasks() - {looking, asyncio.current_task()}:

@@ -28,6 +28,7 @@ from paxos_ray.wire.codec import seal
 from paxos_ray.wire.messages import READ, CallResult, TurnResult
 from paxos_ray.wire.settings import Settings
 from tests.core.harness import government
+from tests.support.soon import until_async
 
 
 @pytest.fixture(autouse=True)
@@ -187,9 +188,7 @@ def test_an_unreachable_citizen_counts_as_hung_until_it_answers(
             router.failure_handler.suspect(member, probe)
         else:
             router.failure_handler.on_timeout(member, error_of(probed()))
-        async with asyncio.timeout(60):
-            while member.hung_at is not None:  # noqa: ASYNC110 - there is no event for this
-                await asyncio.sleep(0.005)
+        await until_async(lambda: member.hung_at is None)
         assert answers == []
         assert not member.dead
         router.close()
@@ -206,9 +205,7 @@ def test_a_suspected_citizen_that_is_dead_is_recognised_as_dead() -> None:
             raise ActorDiedError
 
         router.failure_handler.suspect(member, asyncio.ensure_future(error_of(probed())))
-        async with asyncio.timeout(60):
-            while member.hung_at is not None:  # noqa: ASYNC110
-                await asyncio.sleep(0.005)
+        await until_async(lambda: member.hung_at is None)
         assert member.dead
         router.close()
 
@@ -332,8 +329,7 @@ def test_a_round_takes_the_place_of_the_turn_that_was_scheduled(meanwhile: bool)
         router._start_round(member, None)
         if meanwhile:
             router.schedule(member, 0.0, sooner=True)
-        while member.due is not None:  # noqa: ASYNC110 - there is no event for this
-            await asyncio.sleep(0.001)
+        await until_async(lambda: member.due is None)
         assert member.busy and member.turn_pending == meanwhile
         router.close()
 
