@@ -114,7 +114,7 @@ class Archiver:
         self._state_bytes = 0  # of that state
         self._up_to_date_at = time.monotonic()
         self._on_duty_since = self._up_to_date_at
-        self._checked_at = self._pruned_at = 0.0
+        self._checked_at = self._pruned_at = -math.inf
         self._problems: dict[str, str] = {}  # by task: "log", "state" or "old"
 
     def start(self) -> None:
@@ -203,7 +203,9 @@ class Archiver:
         if close or not continues or now >= due_at:
             self._write_pending(now, close or not continues)
         if not continues:
-            if not last:
+            with self._lock:  # a snapshot can have ended the duty since the step began
+                may_begin = close or self._is_on_duty()
+            if may_begin and not last:
                 self._begin_span(now)
             return
         self._values.catch_up(_VALUES_PER_STEP_S)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from datetime import timedelta
 from pathlib import Path
 from typing import Any
@@ -23,7 +23,8 @@ from paxos_ray.serving.log_tail import LogTail
 from paxos_ray.storage.archive import spans
 from paxos_ray.storage.archive_search import find_restore_point, read_log_after
 from tests.storage.test_archive import check, writer
-from tests.support.soon import until
+from tests.support.clocks import time_with
+from tests.support.soon import SOON_S, attempts, until
 
 SHORT = 20_000
 """A citizen with so short a tail has a gap after a thousand entries."""
@@ -78,41 +79,43 @@ def restored(url: str) -> Position:
 @pytest.fixture(autouse=True)
 def _quick(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(archiver, "INTERVAL_S", 0.01)
-    monkeypatch.setattr(archiver, "GAP_GRACE_S", 0.05)
-    monkeypatch.setattr(archiver, "_MAX_RETRY_DELAY_S", 0.2)
+    monkeypatch.setattr(archiver, "GAP_GRACE_S", 0.0)
+    monkeypatch.setattr(archiver, "_MAX_RETRY_DELAY_S", 0.05)
 
 
 @pytest.fixture
-def running(tmp_path: Path) -> Citizen:
+def running(tmp_path: Path) -> Iterator[Citizen]:
     archiving = Citizen(str(tmp_path), SHORT)
     archiving.archiver.start()
     archiving.write(5)
     until(archiving.is_even)
-    return archiving
+    yield archiving
+    archiving.duty = False  # its thread cannot be ended
 
 
 def test_after_a_gap_the_state_is_written_until_that_succeeds(
     running: Citizen, tmp_path: Path
 ) -> None:
     write_state, tried = running.writer.write_state, []
+    has_room = threading.Event()
 
     def fails(*arguments: Any) -> None:
         tried.append(arguments)
         if len(tried) < 4:
-            time.sleep(0.05)
             raise StorageError(tmp_path, "no room")
+        has_room.wait(SOON_S)
         write_state(*arguments)
 
     running.writer.write_state = fails  # type: ignore[method-assign]
-    time.sleep(0.1)
     running.write(1000)
     until(lambda: running.report()["archive_problem"])
     assert restored(str(tmp_path)) == (1, 5)
-    while len(tried) < 4:
-        report = running.report()
-        assert report["archive_lag_s"] > 0 or len(tried) == 4
+    for _ in attempts():
+        assert running.report()["archive_lag_s"] > 0
         running.write(1)
-        time.sleep(0.01)
+        if len(tried) == 4:
+            break
+    has_room.set()
     until(running.is_even)
     assert restored(str(tmp_path)) == running.state.applied
     assert running.report()["archive_problem"] is None
@@ -122,18 +125,27 @@ def test_after_a_gap_the_state_is_written_until_that_succeeds(
 def test_the_leader_finishes_beside_a_state_that_is_under_way(
     running: Citizen, tmp_path: Path
 ) -> None:
-    go_on = threading.Event()
-    running.writer.write_state = lambda *_: go_on.wait(60)  # type: ignore[method-assign]
+    begun, go_on = threading.Event(), threading.Event()
+
+    def write_state(*_: Any) -> None:
+        begun.set()
+        go_on.wait(SOON_S)
+
+    running.writer.write_state = write_state  # type: ignore[method-assign]
     leader = Citizen(str(tmp_path), duty=False)
     leader.write(5)
-    time.sleep(0.1)
     for citizen in (running, leader):
         citizen.write(1000)
+    assert begun.wait(SOON_S)
     assert leader.archiver.finish() == leader.state.applied == restored(str(tmp_path))
     go_on.set()
 
 
-def test_files_that_cannot_be_deleted_do_not_stop_it(tmp_path: Path) -> None:
+def test_files_that_cannot_be_deleted_do_not_stop_it(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    booted_at = time.monotonic()  # this clock begins when the machine starts
+    monkeypatch.setattr(archiver, "time", time_with(monotonic=lambda: time.monotonic() - booted_at))
     archiving = Citizen(str(tmp_path))
 
     def prune(_: timedelta) -> None:
@@ -143,19 +155,32 @@ def test_files_that_cannot_be_deleted_do_not_stop_it(tmp_path: Path) -> None:
     archiving.archiver.start()
     archiving.write(5)
     until(archiving.is_even)
-    assert "forbidden" in archiving.report()["archive_problem"]
+    assert "forbidden" in until(lambda: archiving.report()["archive_problem"])
     archiving.write(5)
     assert archiving.archiver.finish() == (1, 10) == restored(str(tmp_path))
+    archiving.duty = False
 
 
-def test_a_citizen_that_comes_back_does_not_begin_anew(running: Citizen, tmp_path: Path) -> None:
+@pytest.mark.parametrize("amid_a_step", [False, True])
+def test_a_citizen_that_comes_back_does_not_begin_anew(
+    running: Citizen, tmp_path: Path, amid_a_step: bool
+) -> None:
     """It was paused, and has the state by a snapshot now. Another one is on duty."""
     other = Citizen(str(tmp_path), duty=False)
     other.write(1005)
-    with running.lock:
+
+    def is_on_duty() -> bool:
+        if not running.duty:
+            return False
         other.archiver.finish()
         running.state.applied, running.duty = other.state.applied, False
         running.log.tail.restart(running.state.applied)
-    time.sleep(0.2)
+        return amid_a_step
+
+    states: list[Any] = []
+    running.state.snapshot = lambda: states.append(running.state.applied)
+    running.archiver._is_on_duty = is_on_duty
+    until(lambda: running.archiver._top is None)  # it has gone off duty
+    assert not states
     (span,) = spans(str(tmp_path))
     assert span.last == other.state.applied
