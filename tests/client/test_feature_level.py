@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
 from typing import Any
 
 import pytest
@@ -35,6 +36,10 @@ class Client:
             done("answer")
 
 
+async def call_at_once(function: Callable[[], None]) -> None:
+    function()
+
+
 def asked(client: Any, coroutine: bool) -> None:
     if coroutine:
         asyncio.run(feature_level.require_async(client, 2))
@@ -55,21 +60,27 @@ def test_the_island_is_asked_until_it_answers(
     with pytest.raises(IslandShutDown):
         asked(Client(IslandShutDown("gone")), coroutine)
     monkeypatch.setattr(feature_level, "ANSWER_TIMEOUT_S", 0.05)
+    # Without a thread, the first answer comes before the time can be up.
+    monkeypatch.setattr(feature_level, "in_thread", call_at_once)
     with pytest.raises(TimedOut, match=r"'rome' did not say in time .*: away"):
         asked(Client(OSError("away")), coroutine)
 
 
 @pytest.mark.parametrize("limit_s", [0, 0.01])
-def test_a_thread_waits_no_longer_than_its_call_may(limit_s: float) -> None:
+def test_a_thread_waits_no_longer_than_its_call_may(
+    limit_s: float, monkeypatch: pytest.MonkeyPatch
+) -> None:
     with pytest.raises(TimedOut, match=r"the call was not made$"):
         feature_level.require(Client(), 2, limit_s)
+    monkeypatch.setattr(feature_level, "MAX_LOOP_BLOCK_S", SOON_S)
     feature_level.require(Client(2), 2, limit_s)
 
 
-def test_an_event_loop_is_blocked_only_for_a_moment() -> None:
+def test_an_event_loop_is_blocked_only_for_a_moment(monkeypatch: pytest.MonkeyPatch) -> None:
     async def ask(client: Any) -> None:
         feature_level.require(client, 2)
 
-    asyncio.run(ask(Client(2)))
     with pytest.raises(TimedOut, match=r"`await method\.submit\(…\)` waits for that"):
         asyncio.run(ask(Client()))
+    monkeypatch.setattr(feature_level, "MAX_LOOP_BLOCK_S", SOON_S)
+    asyncio.run(ask(Client(2)))

@@ -14,6 +14,7 @@ from paxos_ray import InvalidArgument, NoQuorum, TimedOut
 from paxos_ray.client.response import Response
 from paxos_ray.testing import twice
 from tests.machines.users import Inventory
+from tests.support.soon import until
 
 SOON_S = 30.0
 
@@ -22,6 +23,11 @@ Wait = Callable[..., tuple[list[Any], list[Any]]]
 
 def some(number: int) -> list[Response[int]]:
     return [Response() for _ in range(number)]
+
+
+def once_awaited(response: Response[Any], action: Callable[[], object]) -> None:
+    """Call `action` in another thread, as soon as the response is waited for."""
+    threading.Thread(target=lambda: until(lambda: response.is_awaited) and action()).start()
 
 
 def in_a_coroutine(*args: Any, **kwargs: Any) -> Any:
@@ -73,7 +79,7 @@ def test_waiting_ends_when_enough_responses_have_arrived(wait: Wait) -> None:
         responses[4].set_result(4)
         responses[1].set_error(ValueError("one"))
 
-    threading.Timer(0.05, come).start()
+    once_awaited(responses[-1], come)
     there, others = wait(responses, num_returns=2)
     assert there == [responses[1], responses[4]]
     assert others == [responses[0], responses[2], responses[3]]
@@ -89,12 +95,12 @@ def test_the_lack_of_a_majority_is_raised_if_no_other_response_can_arrive(wait: 
         here.interrupt(NoQuorum("two are missing"))
         there.set_result(2)
 
-    threading.Timer(0.05, lack).start()
+    once_awaited(elsewhere, lack)
     assert wait(responses)[0] == [there], "another island may answer"
-    threading.Timer(0.05, lambda: here.interrupt(NoQuorum("two are missing"))).start()
+    once_awaited(elsewhere, lambda: here.interrupt(NoQuorum("two are missing")))
     with pytest.raises(NoQuorum, match="two are missing"):
         wait(responses, num_returns=3)
-    threading.Timer(0.05, lambda: [each.set_result(1) for each in (here, elsewhere)]).start()
+    once_awaited(elsewhere, lambda: [each.set_result(1) for each in (here, elsewhere)])
     assert wait(responses, num_returns=3) == (responses, [])
 
 
@@ -106,7 +112,7 @@ def test_all_results_in_the_order_given(gather: Callable[..., Any]) -> None:
         for number in reversed(range(100)):
             responses[number].set_result(number)
 
-    threading.Timer(0.05, come).start()
+    once_awaited(responses[-1], come)
     assert gather(*responses) == list(range(100))
     assert gather() == []
 
@@ -114,13 +120,13 @@ def test_all_results_in_the_order_given(gather: Callable[..., Any]) -> None:
 @both_gathers
 def test_the_first_error_is_raised_at_once(gather: Callable[..., Any]) -> None:
     first, second, third = responses = some(3)
-    threading.Timer(0.05, second.set_error, [ValueError("two")]).start()
+    once_awaited(third, lambda: second.set_error(ValueError("two")))
     with pytest.raises(ValueError, match="two"):
         gather(*responses)
     assert not first._callbacks
     with pytest.raises(ValueError, match="two"):
         gather(first, paxos_ray.gather(second, third))
-    threading.Timer(0.05, lambda: [each.set_result(1) for each in (first, third)]).start()
+    once_awaited(third, lambda: [each.set_result(1) for each in (first, third)])
     one, error, other = gather(*responses, return_exceptions=True)
     assert (one, str(error), other) == (1, "two", 1)
 

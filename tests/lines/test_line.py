@@ -206,10 +206,9 @@ class Harm:
 def test_strangers_get_nothing_and_disturb_nobody(
     sent: bytes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(servers, "HANDSHAKE_TIMEOUT_S", 0.2)
-
     async def scenario(process: Process, address: LineAddress) -> None:
         line = await connect(address, SOON_S)
+        monkeypatch.setattr(servers, "HANDSHAKE_TIMEOUT_S", 0.2)
         stranger = asyncio.ensure_future(answered(address, sent))
         while not stranger.done():
             assert await called(line, "echo", b"a call") == b"a call"

@@ -17,6 +17,7 @@ from paxos_ray.lines import server as servers
 from paxos_ray.lines import tls
 from paxos_ray.lines.line import connect
 from paxos_ray.lines.server import LineServer
+from tests.support.soon import until_async
 
 FILES = Path(__file__).parent / "certificates"
 HERE, SOON_S = "127.0.0.1", 30.0
@@ -73,7 +74,8 @@ class Strangers:
         self.server.close()
         for writer in self._writers:
             writer.transport.abort()
-        await asyncio.sleep(0.05)  # uvloop cannot be closed during a handshake
+        # uvloop cannot be closed during a handshake.
+        await until_async(lambda: len(asyncio.all_tasks()) == 1)
 
     async def open(self, sent: bytes = b"", **options: Any) -> asyncio.StreamReader:
         reader, writer = await asyncio.open_connection(*self.address[:2], **options)

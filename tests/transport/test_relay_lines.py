@@ -24,14 +24,17 @@ SOON_S = 30.0
 
 
 class Relay(Peer):
-    """A relay that reports by Ray that it accepts lines at `address`."""
+    """A relay that reports by Ray that it accepts lines at `address`. If it `echoes`, the
+    echo comes before the report."""
 
     def __init__(self, id: str) -> None:
         super().__init__(SimpleNamespace(_actor_id=id.encode()), NO_SECRET)
         self.address: LineAddress | None = None
         self.asked: list[str] = []
+        self.echoes = True
 
     async def _by_ray(self, method: str, arguments: tuple[Any, ...]) -> DeputyReport:
+        await until_async(lambda: not (self.echoes and self.line and self.line.busy))
         self.asked.append(method)
         return DeputyReport((), self.address)
 
@@ -58,8 +61,12 @@ def test_a_line_is_closed_if_it_is_silent_or_leads_to_another_process(to: str, f
         link.failover.choose_relay = lambda *_: False  # type: ignore[method-assign]
         relay.line = line = await connect(await server.listen("127.0.0.1"), SOON_S)
         relay.address = line.address if fault != "elsewhere" else ("127.0.0.1", 1, b"another")
+        relay.echoes = fault != "silent"
         link.fail_over(relay_lines.CHECK_AFTER_S, lost=False)
-        await asyncio.wait((line.closed,), timeout=0.5 if fault == "none" else SOON_S)
+        await until_async(lambda: relay.asked)
+        # The timers of an event loop run in order, however late they are.
+        limit_s = 2 * relay_lines.ECHO_GRACE_S if fault == "none" else SOON_S
+        await asyncio.wait((line.closed,), timeout=limit_s)
         assert line.closed.done() == (fault != "none")
         assert relay.asked == ["progress" if to == "coordinator" else "known"]
         server.close()

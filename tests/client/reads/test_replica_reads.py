@@ -33,6 +33,13 @@ SOON_S = 30.0
 QUERY: Any = ("sold", "value", ())
 
 
+@pytest.fixture(autouse=True)
+def _unhurried(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The test answers the calls, and may be slow to. Only tests of time limits have short ones."""
+    monkeypatch.setattr(replica_reads, "CALL_TIMEOUT_S", 10 * SOON_S)
+    monkeypatch.setattr(replica_reads, "NO_QUORUM_AFTER_S", 10 * SOON_S)
+
+
 def settle() -> None:
     """Wait until the event loop has done what it was woken for."""
     asyncio.run_coroutine_threadsafe(asyncio.sleep(0), shared_loop()).result(SOON_S)
@@ -371,13 +378,13 @@ def test_a_silent_citizen_is_noticed_while_other_reads_pause(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(replica_reads, "_ROUND_BACKOFF", Backoff(1_000.0, 1_000.0))
-    monkeypatch.setattr(replica_reads, "CALL_TIMEOUT_S", 0.05)
     world = World("a", "b").begin()
     world.read()
     for _ in range(2):
         world.asked().has_none(at(0))
     settle()
     assert world.reads._queues["eventual"].retries, "it waits for its next round"
+    monkeypatch.setattr(replica_reads, "CALL_TIMEOUT_S", 0.05)
     read = world.read("session")
     silent, other = world.asked(), world.asked()
     assert silent.id != other.id

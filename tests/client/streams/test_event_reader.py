@@ -208,7 +208,9 @@ def test_a_watch_without_a_position_begins_at_the_end_of_the_log() -> None:
     client = Client(coordinator(), a=citizen)
     client.link.known.clear()
     buffer, notified = watched(client, None)
-    assert not notified.wait(0.05)
+    # The event loop has looked at the new buffer when it has run a later coroutine.
+    asyncio.run_coroutine_threadsafe(asyncio.sleep(0), shared_loop()).result(SOON_S)
+    assert not notified.is_set() and len(client.located) == 2
     client.link.known.set()
     assert notified.wait(SOON_S)
     assert buffer.position == BEGAN

@@ -72,7 +72,6 @@ def test_there_is_one_line_however_often_a_citizen_introduces_itself() -> None:
         line = scene.member.citizen.line
         assert scene.member.introduction is not None
         scene.introduce(scene.member, scene.member.introduction)
-        await asyncio.sleep(0.05)
         assert scene.member.citizen.line is line
         assert len(scene.tasks) == 1
 

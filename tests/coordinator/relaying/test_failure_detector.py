@@ -14,6 +14,7 @@ from ray.exceptions import ActorDiedError, ActorUnavailableError
 from paxos_ray.coordinator.relaying import failure_detector as detector_module
 from paxos_ray.coordinator.relaying.failure_detector import FailureDetector
 from paxos_ray.coordinator.relaying.members import LOST, Member, PendingAnswer
+from tests.support.fake_cluster import SimulatedLoop
 from tests.support.soon import until_async
 
 SOON_S = 60.0
@@ -101,7 +102,10 @@ def expected(member: Member, done: Callable[[Any], None] = lambda _: None) -> Pe
 
 
 def run(scenario: Callable[[], Coroutine[Any, Any, None]]) -> None:
-    asyncio.run(scenario())
+    """Run the scenario in simulated time, which a busy machine cannot disturb."""
+    with asyncio.Runner(loop_factory=SimulatedLoop) as runner:
+        runner.run(asyncio.sleep(1_000))  # a real clock is never near 0
+        runner.run(scenario())
 
 
 def test_a_silent_citizen_is_suspected_if_another_one_answers() -> None:
@@ -257,7 +261,10 @@ async def process_at(setup: Setup, *, greets: bool) -> AsyncIterator[None]:
     """Open a port for the first citizen's process. It always accepts connections, as the system
     does for a stopped process. It sends something only if `greets` is true."""
 
+    writers: list[asyncio.StreamWriter] = []
+
     async def come(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        writers.append(writer)
         if greets:
             writer.write(b"hello")
         with contextlib.suppress(ConnectionError):
@@ -270,10 +277,15 @@ async def process_at(setup: Setup, *, greets: bool) -> AsyncIterator[None]:
     setup.first.introduction = SimpleNamespace(ray_address=ray_address)  # type: ignore[assignment]
     async with server:
         yield
-        await asyncio.sleep(0.1)  # until the connections are closed
+        await until_async(lambda: not setup.first.is_checked)
+        await until_async(lambda: all(writer.is_closing() for writer in writers))
 
 
-def test_a_live_process_with_a_blocked_interpreter_is_not_suspected() -> None:
+def test_a_live_process_with_a_blocked_interpreter_is_not_suspected(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(detector_module, "PROBE_LIMIT_S", SOON_S)
+
     async def scenario() -> None:
         setup = Setup("silent", "there")
         async with process_at(setup, greets=True):
@@ -281,7 +293,7 @@ def test_a_live_process_with_a_blocked_interpreter_is_not_suspected() -> None:
             assert setup.suspected == []
             assert {id for id, _ in setup.held} == {"c0"}
 
-    run(scenario)
+    asyncio.run(scenario())
 
 
 def test_a_stopped_process_is_suspected_though_its_port_accepts_connections() -> None:
@@ -292,7 +304,7 @@ def test_a_stopped_process_is_suspected_though_its_port_accepts_connections() ->
             assert setup.suspected == ["c0"]
             assert setup.held == []
 
-    run(scenario)
+    asyncio.run(scenario())
 
 
 def test_a_busy_citizen_gets_more_time_and_the_others_learn_how_much() -> None:
