@@ -225,5 +225,6 @@ def keep_names(module: str) -> None:
 def _rename(named: type | FunctionType, module: str, name: str) -> None:
     named.__module__, named.__qualname__ = module, name
     for method in vars(named).values():  # the pickle of an actor's class names each method
-        if isinstance(method, FunctionType):
+        # A library may put one function into the classes of all its users, as `dataclasses` does.
+        if isinstance(method, FunctionType) and str(method.__module__).startswith(f"{PACKAGE}."):
             method.__module__, method.__qualname__ = module, f"{name}.{method.__name__}"

@@ -78,6 +78,10 @@ def deploy(
         current, summary = _read(client, name)
         version, changes = current.pop("version", 0), False
         id = current.pop("id", None) or secrets.token_hex(4)
+        if current and code["fingerprint"] != current["fingerprint"]:
+            stored = [current["fingerprint"], *reversed(current["former"])]
+            with AtHome(client):
+                code["fingerprint"] = deployment.stored_fingerprint(stored, cls, *arguments)
         if not downgrade and deployment.is_outdated(current, code):
             log.warning(
                 "the actors %r have newer code than this program's %s, and keep it. To go back to "

@@ -21,7 +21,8 @@ import inspect
 import logging
 import pickle
 import random
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Mapping, Sequence
+from functools import partial
 from io import BytesIO
 from types import FunctionType
 from typing import Any, Final
@@ -35,7 +36,7 @@ from paxos_ray.machines.classes.decorators import is_query
 from paxos_ray.machines.classes.deployed_class import PYTHON, companions_of
 from paxos_ray.machines.errors import InvalidArguments, InvalidClass, TooLarge, format_error
 from paxos_ray.machines.pickling.by_value import Key, key_of, pack, pack_class, pack_function
-from paxos_ray.machines.pickling.fingerprint import CodeReader
+from paxos_ray.machines.pickling.fingerprint import CodeReader, fingerprints
 from paxos_ray.machines.pickling.layouts import layout_of, layouts_in
 from paxos_ray.machines.pickling.structural_digest import examine_class
 from paxos_ray.machines.pickling.user_modules import including_package_of
@@ -142,6 +143,17 @@ def describe_ray_options(options: Mapping[str, Any]) -> dict[str, Any]:
         raise InvalidArgument(f"ray_options cannot contain {', '.join(unknown)}, only {allowed}")
     digest = digest_of(sorted(options.items())) if options else ""
     return {"ray_options": pack(dict(options)), "ray_digest": digest}
+
+
+def stored_fingerprint(
+    stored: Sequence[str], cls: type, args: Sequence[Any], kwargs: Mapping[str, Any]
+) -> str:
+    """The first of the `stored` fingerprints that some release has given this code; if there is
+    none, its present one."""
+    reader = partial(_ActorCodeReader, cyclic=True, deep=True)
+    with including_package_of(cls):
+        own = list(fingerprints((cls, tuple(args), dict(kwargs)), reader))
+    return next((fingerprint for fingerprint in stored if fingerprint in own), own[0])
 
 
 def is_outdated(current: Mapping[str, Any], code: Mapping[str, Any]) -> bool:

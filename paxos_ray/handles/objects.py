@@ -23,6 +23,7 @@ from paxos_ray.machines.classes.decorators import (
     unknown_method,
 )
 from paxos_ray.machines.classes.deployed_class import (
+    are_aliases,
     fingerprints_of,
     pack_arguments,
     pack_for_deployment,
@@ -281,6 +282,9 @@ def upgrade(
     name = check_name(name)
     successor = successor_of(cls, migrate)
     current_fingerprint = _describe(client, name)["fingerprint"]
+    if are_aliases(cls, successor.fingerprint, current_fingerprint):
+        # A leader of release 0.7 or earlier would take the class for another one.
+        successor = successor._replace(fingerprint=current_fingerprint)
     feature_level.require(client, Feature.UPGRADES)
     comparison = _compare(client, name, successor.fingerprint, successor.packed)
     if comparison == "same":

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from contextlib import nullcontext, suppress
 from functools import cached_property
 from io import BytesIO
@@ -42,7 +42,7 @@ from paxos_ray.machines.pickling.by_value import (
     pack_class,
     was_sent,
 )
-from paxos_ray.machines.pickling.fingerprint import fingerprint
+from paxos_ray.machines.pickling.fingerprint import fingerprint, fingerprints
 from paxos_ray.machines.pickling.result_size import result_size
 from paxos_ray.machines.pickling.structural_digest import examine_class
 from paxos_ray.machines.pickling.user_modules import including_package_of, is_user_module
@@ -192,12 +192,20 @@ def pack_for_deployment(cls: type) -> tuple[str, bytes]:
         raise InvalidClass(why) from error
 
 
-def fingerprints_of(cls: type) -> tuple[str, str]:
-    """The fingerprint of the class, and the one that it has if it is sent with the code of its
+def fingerprints_of(cls: type) -> Iterator[str]:
+    """The `fingerprints` of the class, and those that it has if it is sent with the code of its
     package. They differ only for installed classes."""
+    yield from fingerprints(cls)
     with including_package_of(cls):
-        with_package = fingerprint(cls)
-    return fingerprint(cls), with_package
+        with_package = list(fingerprints(cls))
+    yield from with_package
+
+
+def are_aliases(cls: type, one: str, other: str) -> bool:
+    """Whether both are `fingerprints` of the class, if it is sent in the same way."""
+    with including_package_of(cls):
+        with_package = set(fingerprints(cls))
+    return {one, other} <= (with_package if one in with_package else set(fingerprints(cls)))
 
 
 def companions_of(cls: type) -> tuple[tuple[str, str, bytes], ...]:

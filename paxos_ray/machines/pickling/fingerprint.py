@@ -8,10 +8,10 @@ a class is used. These are left out here. A class without any of them has the di
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from enum import Flag
-from types import CodeType
+from types import CodeType, FunctionType
 from typing import Any
 
 from paxos_ray.machines.pickling.structural_digest import (
@@ -34,6 +34,21 @@ _PYDANTIC_DERIVED = frozenset(
 _ADDRESS = re.compile(r":\d{6,}")
 """The `id` of a class, in the name by which a pydantic schema refers to it."""
 
+_SHARED_FUNCTIONS = ("_dataclass_getstate", "_dataclass_setstate", "_replace")
+"""The functions that `dataclasses` puts into classes: the first two into frozen ones with slots,
+and the last into all, from Python 3.13 on."""
+
+_FORMER_OWNERS = (
+    "paxos_ray.actors.coordinator.Survey",
+    "paxos_ray.actors.post.Change",
+    "paxos_ray.actors.prospect.Survivor",
+    "paxos_ray.actors.settings.Wish",
+    "paxos_ray.actors.status.NodeStatus",
+    "paxos_ray.machines.journal.LogOperation",
+)
+"""Releases 0.3 to 0.7 renamed those functions after the one of these classes that a process had
+imported last. Their fingerprints have that name, and so have the copies in their pickles."""
+
 
 def fingerprint(cls: type) -> str:
     """The digest, in hex, of a class: the code of its methods and of all of the user's own code
@@ -42,8 +57,31 @@ def fingerprint(cls: type) -> str:
     return examine_class(cls, CodeReader(cyclic=True, deep=True))[0]
 
 
+def fingerprints(value: Any, new_reader: Callable[[], CodeReader] | None = None) -> Iterator[str]:
+    """The fingerprint, and then the others that earlier releases may have stored for this code."""
+    for owner in ("dataclasses", *_FORMER_OWNERS):
+        reader = new_reader() if new_reader else CodeReader(cyclic=True, deep=True)
+        reader.owner = owner
+        yield examine_class(value, reader)[0]
+        if not reader.has_used_owner:
+            return
+
+
 class CodeReader(StructureReader):
     """Reads a class for its fingerprint."""
+
+    owner = "dataclasses"
+    """The `_SHARED_FUNCTIONS` count as members of this module or class."""
+
+    has_used_owner = False
+
+    def _function_name(self, function: FunctionType) -> str:
+        full_name = super()._function_name(function)
+        owner, _, name = full_name.rpartition(".")
+        if name not in _SHARED_FUNCTIONS or owner not in ("dataclasses", *_FORMER_OWNERS):
+            return full_name
+        self.has_used_owner = True
+        return f"{self.owner}.{name}"
 
     def _members(self, members: Iterable[Any]) -> Iterable[Any]:
         # Objects are numbered as they are read, so the order must not depend on their hashes.

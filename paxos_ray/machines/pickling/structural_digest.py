@@ -186,6 +186,10 @@ class StructureReader:
         """The attributes of a class that are read."""
         return vars(cls)
 
+    def _function_name(self, function: FunctionType) -> str:
+        """The name by which an installed function counts."""
+        return digest_name(function)
+
     def _object(self, value: Any) -> bytes:
         kind = type(value)
         reduce = copyreg.dispatch_table.get(kind)
@@ -249,7 +253,7 @@ class StructureReader:
 
     def _function(self, function: FunctionType) -> bytes:
         if not is_user_module(function.__module__):
-            return b"f" + _text(digest_name(function))
+            return b"f" + _text(self._function_name(function))
         namespace = function.__globals__
         names = [name for name in global_names(function.__code__) if name in namespace]
         parts = [
