@@ -5,12 +5,13 @@ from __future__ import annotations
 import asyncio
 import gc
 import math
-import time
+import threading
 import weakref
 
 import pytest
 
 from paxos_ray.retry import Backoff, Deadline, spawn
+from tests.support.clocks import time_with
 
 
 def test_a_delay_doubles_up_to_its_maximum_until_an_attempt_succeeds() -> None:
@@ -26,7 +27,7 @@ def test_a_delay_does_not_overflow_in_a_long_outage() -> None:
 
 def test_a_deadline_counts_down(monkeypatch: pytest.MonkeyPatch) -> None:
     now = 100.0
-    monkeypatch.setattr(time, "monotonic", lambda: now)
+    monkeypatch.setattr("paxos_ray.retry.time", time_with(monotonic=lambda: now))
     deadline = Deadline(5.0)
     now = 102.0
     assert (deadline.expired, deadline.left_s(), deadline.timeout_s()) == (False, 3.0, 3.0)
@@ -56,8 +57,11 @@ def test_a_task_is_kept_alive_until_it_is_done(caplog: pytest.LogCaptureFixture)
         gc.collect()
         assert reference() is None
 
+    gc.collect()  # tasks that earlier tests have left are logged when they are collected
+    caplog.clear()
     asyncio.run(main())
-    assert not caplog.records, "a cancellation is no error"
+    logged = [record for record in caplog.records if record.thread == threading.get_ident()]
+    assert not logged, "a cancellation is no error"
 
 
 def test_the_error_of_a_task_is_logged(caplog: pytest.LogCaptureFixture) -> None:

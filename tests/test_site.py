@@ -103,7 +103,7 @@ def test_a_link_out_of_the_documentation_becomes_text(
     page = SimpleNamespace(file=SimpleNamespace(src_uri="operations.md"))
     config = {"docs_dir": str(ROOT / "docs")}
     assert load("links").on_page_markdown(markdown, page=page, config=config, files=()) == shown
-    assert len(caplog.records) == warnings
+    assert sum(record.name == "mkdocs.hooks.links" for record in caplog.records) == warnings
 
 
 def programs(page: str) -> list[str]:

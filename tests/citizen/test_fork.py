@@ -7,6 +7,7 @@ import os
 import threading
 import time
 import warnings
+from pathlib import Path
 
 import pytest
 
@@ -62,12 +63,18 @@ def test_a_process_with_threads_is_copied_without_a_warning() -> None:
     assert [str(each.message) for each in warned] == []
 
 
+def files_of_forks() -> set[tuple[Path, str]]:
+    """The open pipes and nameless files. Ray may open and close connections at any time."""
+    files = ((link, os.path.realpath(link)) for link in Path("/proc/self/fd").iterdir())
+    return {(link, file) for link, file in files if "pipe:" in file or file.endswith("(deleted)")}
+
+
 def test_a_failed_start_leaves_no_files_behind(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("os.fork", no_process)
-    before = os.listdir("/proc/self/fd")
+    before = files_of_forks()
     with pytest.raises(OSError, match="process"):
         start_in_fork(lambda: b"")
-    assert os.listdir("/proc/self/fd") == before
+    assert files_of_forks() <= before
 
 
 @pytest.mark.parametrize("lacking", ["process", "thread"])

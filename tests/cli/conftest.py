@@ -31,8 +31,13 @@ typer.main.get_command = cache(typer.main.get_command)
 
 
 @pytest.fixture
-def program(capsys: pytest.CaptureFixture[str]) -> Callable[..., RunResult]:
+def program(
+    capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> Callable[..., RunResult]:
     """A function that runs `paxos-ray` with the given arguments."""
+    # A run sets these for the rest of its process.
+    monkeypatch.setattr("paxos_ray.cli.cluster.last_used", None)
+    monkeypatch.setattr("paxos_ray.cli.secret._candidates", [])
 
     def run(*arguments: object) -> RunResult:
         with pytest.raises(SystemExit) as exit:

@@ -260,6 +260,8 @@ def test_nothing_follows_a_line_that_failed(
     write = os.write
 
     def full(descriptor: int, content: bytes) -> int:
+        if descriptor != file._descriptor:  # threads of earlier tests may write, too
+            return write(descriptor, content)
         if len(content) < 4:
             raise OSError("no space left")
         return write(descriptor, content[:-3])
