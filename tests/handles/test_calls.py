@@ -217,7 +217,8 @@ def test_waiting_for_the_value_of_an_argument_has_a_timeout(island: Island, name
         with pytest.raises(paxos_ray.TimedOut, match=r"await method\.submit"):
             desk.keep.remote(value)
         submitted = asyncio.create_task(desk.keep.submit(value))
-        await asyncio.sleep(0.01)
+        await asyncio.sleep(0)  # the task begins to wait
+        assert not submitted.done()
         gate.let_go.remote()
         return await (await submitted)
 

@@ -50,8 +50,8 @@ def use(island: Island) -> None:
     assert counter.increment(1, timeout_s=SOON_S) == 4
     assert counter.value(timeout_s=SOON_S) == 4
     assert shelf.get("a", timeout_s=SOON_S) == b"b"
-    for consistency in ("session", "eventual"):
-        assert counter.value.options(consistency=consistency)(timeout_s=SOON_S) in (3, 4)
+    assert counter.value.options(consistency="session")(timeout_s=SOON_S) == 4
+    until(lambda: counter.value.options(consistency="eventual")(timeout_s=SOON_S) == 4)
 
 
 def test_without_lines_all_calls_go_by_ray(name: str) -> None:

@@ -17,7 +17,7 @@ import ray
 
 import paxos_ray
 from paxos_ray import Island, NotHeld, TimedOut, launch
-from tests.support.soon import SOON_S, await_status, is_whole, until, until_async
+from tests.support.soon import SOON_S, await_status, is_whole, until, until_async, waiting_watches
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("cluster")]
 
@@ -341,7 +341,7 @@ def test_a_gate(island: Island, name: str, threads: ThreadPoolExecutor) -> None:
 
     async def both() -> None:
         asked = asyncio.create_task(barrier.pass_gate_async(timeout_s=SOON_S))
-        await asyncio.sleep(0.05)
+        await until_async(lambda: waiting_watches(island) == 3)
         assert not asked.done()
         assert not any(each.done() for each in passing)
         await barrier.lift.remote()

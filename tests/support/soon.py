@@ -69,6 +69,11 @@ def await_status(island: Island, condition: Callable[[IslandStatus], Any]) -> Is
     return status
 
 
+def waiting_watches(island: Any) -> int:
+    """The number of calls of this client that wait for an event."""
+    return sum(bool(buffer.notifier._callbacks) for buffer in island._client.events._buffers)
+
+
 def is_whole(status: IslandStatus) -> bool:
     """Whether the island has the shape that was asked for, and all its citizens are alive."""
     return status.shaped and all(citizen.alive for citizen in status.citizens)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import threading
-import time
 from collections.abc import Callable
 from typing import Any
 
@@ -251,9 +250,10 @@ def local_answers(island: Any) -> None:
         with tags.size.local_copy() as size:
             tags.add("red")
             size.wait_for(lambda n: n == 2, LIMIT_S)
-        for _ in range(10):
-            assert there.value
-            time.sleep(0.02)
+        assert there.value
+        tags.add(wanted)
+        tags.remove(["new"])
+        there.wait_for(lambda is_there: not is_there, LIMIT_S)
 
 
 def large_values(island: Any) -> None:

@@ -7,7 +7,6 @@ import pickle
 import subprocess
 import sys
 import threading
-import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any
@@ -25,7 +24,7 @@ from paxos_ray import (
 )
 from paxos_ray.client.event_loop import shared_loop
 from tests.machines.users import Reminders
-from tests.support.soon import until
+from tests.support.soon import until, waiting_watches
 from tests.testing.both import LIMIT_S, PROGRAMS
 
 
@@ -71,8 +70,7 @@ def test_a_caller_learns_that_its_session_has_ended(island: testing.LocalIsland)
 
     thread = threading.Thread(target=call)
     thread.start()
-    until(lambda: island.queue("jobs").size())
-    time.sleep(0.05)  # it waits for an event by now
+    until(lambda: waiting_watches(island) == 1)
     island.end_session()
     thread.join(LIMIT_S)
     assert len(failed) == 1
