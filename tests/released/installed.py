@@ -8,6 +8,7 @@ processes keep the release that they have loaded, and new ones load the new rele
 from __future__ import annotations
 
 import atexit
+import contextlib
 import json
 import os
 import select
@@ -16,6 +17,7 @@ import subprocess
 import sys
 import tempfile
 import zipfile
+from collections.abc import Iterator
 from functools import cache
 from pathlib import Path
 from typing import Any
@@ -25,6 +27,11 @@ import paxos_ray
 CLIENT = Path(__file__).with_name("client.py")
 LIMIT_S = 150
 ENDS_S = 20
+
+NEWEST_WHEEL = max(
+    Path(__file__).parent.glob("*/*.whl"),
+    key=lambda wheel: [int(number) for number in wheel.parent.name.split(".")],
+)
 
 
 @cache
@@ -111,6 +118,23 @@ class Program:
         except subprocess.TimeoutExpired:  # after a failure, it may still wait for a response
             self._process.kill()
             self._process.wait()
+
+
+@contextlib.contextmanager
+def old_and_new(packages: Packages) -> Iterator[tuple[Program, Program]]:
+    """A client with the old release and one with the new release, on a Ray cluster with the release
+    in `packages.site`."""
+    with contextlib.ExitStack() as stack:
+        node = Program(packages.site, "local")
+        stack.callback(node.end)
+        address = node.ask("address")
+        token = node.ask("{name: text for name, text in os.environ.items() if 'RAY_AUTH' in name}")
+        old, new = (Program(each, address, **token) for each in (packages.old, packages.new))
+        stack.callback(new.end)
+        stack.callback(old.end)
+        assert old.ask("paxos_ray.__file__").startswith(str(packages.old))
+        assert new.ask("paxos_ray.__file__").startswith(str(packages.new))
+        yield old, new
 
 
 DEPUTY = "ray.get_actor('deputy', 'paxos_ray/shop')"

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.released.installed import DEPUTY, Failed, Packages, Program, has_deputy
+from tests.released.installed import DEPUTY, Failed, Packages, Program, has_deputy, old_and_new
 from tests.support.soon import until
 
 pytestmark = [pytest.mark.slow, pytest.mark.ray]
@@ -62,15 +62,8 @@ def packages(tmp_path: Path) -> Packages:
 
 @pytest.fixture
 def programs(packages: Packages) -> Iterator[tuple[Program, Program]]:
-    """A client with the old release and one with the new release, on a Ray cluster with the old
-    release."""
-    node = Program(packages.site, "local")
-    address = node.ask("address")
-    token = node.ask("{name: text for name, text in os.environ.items() if 'RAY_AUTH' in name}")
-    old, new = (Program(each, address, **token) for each in (packages.old, packages.new))
-    yield old, new
-    for program in (old, new, node):
-        program.end()
+    with old_and_new(packages) as clients:
+        yield clients
 
 
 def is_too_early(client: Program) -> bool:
@@ -88,8 +81,6 @@ def test_an_island_is_upgraded_while_it_is_used(
     packages: Packages, programs: tuple[Program, Program]
 ) -> None:
     old, new = programs
-    assert old.ask("paxos_ray.__file__").startswith(str(packages.old))
-    assert new.ask("paxos_ray.__file__").startswith(str(packages.new))
 
     # Launch an island with the old release. Run tasks, too: Ray keeps their processes, which have
     # loaded the old release.
