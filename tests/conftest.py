@@ -9,6 +9,7 @@ import gc
 import os
 import random
 import signal
+import sys
 import uuid
 from collections.abc import Generator, Iterator
 from pathlib import Path
@@ -17,6 +18,7 @@ import pytest
 from hypothesis import HealthCheck, Phase, settings
 
 from paxos_ray.machines.pickling import user_modules
+from tests.support.bytecode import compile_share
 from tests.support.installed import SITE, Installed
 from tests.support.lean_ray import lean_ray
 
@@ -35,6 +37,11 @@ RAY_FIXTURES = {"cluster", "lasting"}
 
 # Programs that the tests start buffer their output, as they do for users.
 os.environ.pop("PYTHONUNBUFFERED", None)
+
+# Many images for containers forbid bytecode files. The tests start hundreds of processes, and each
+# would compile the package again.
+os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
+sys.dont_write_bytecode = False
 
 # No deadlines: the machine may be busy.
 settings.register_profile("unhurried", deadline=None, suppress_health_check=[HealthCheck.too_slow])
@@ -86,11 +93,14 @@ def pytest_configure(config: pytest.Config) -> None:
 
 
 @pytest.hookimpl(wrapper=True)
-def pytest_collection() -> Generator[None, object, object]:
+def pytest_collection(session: pytest.Session) -> Generator[None, object, object]:
     """Keep the garbage collector away from the modules and tests that are collected. They stay in
     use, and each full collection would search them all again."""
     gc.disable()
     try:
+        if worker := getattr(session.config, "workerinput", None):
+            number = int(worker["workerid"].removeprefix("gw"))
+            compile_share(session.config, number, worker["workercount"])
         return (yield)
     finally:
         gc.collect()
@@ -102,12 +112,22 @@ def pytest_collection() -> Generator[None, object, object]:
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     """Mark the tests that use Ray, and choose their order and which of them share a process.
 
-    The tests of one file stay together, and so do all tests that need network namespaces."""
+    The tests of one file stay together, and so do all tests that need network namespaces. The
+    quick tests start Ray in only one process, since few of them need it."""
     for item in items:
         if RAY_FIXTURES.intersection(getattr(item, "fixturenames", ())):
             item.add_marker(pytest.mark.ray)
-        group = item.path.parent if item.path.parent.name == "cluster" else item.path
-        item.add_marker(pytest.mark.xdist_group(str(group.relative_to(ROOT))))
+    on_one_ray = {
+        item.path
+        for item in items
+        if config.option.markexpr == QUICK
+        and item.get_closest_marker("ray")
+        and not item.get_closest_marker("slow")
+    }
+    for item in items:
+        path = item.path.parent if item.path.parent.name == "cluster" else item.path
+        group = "ray" if item.path in on_one_ray else str(path.relative_to(ROOT))
+        item.add_marker(pytest.mark.xdist_group(group))
     if (seed := config.getoption("shuffle")) is None:
         items.sort(key=lambda item: START_ORDER.get(item.path.parent.name, len(START_ORDER)))
     else:
