@@ -6,9 +6,7 @@ from __future__ import annotations
 import asyncio
 import re
 import threading
-import time
 from collections.abc import Callable
-from concurrent.futures import wait as wait_for
 from types import SimpleNamespace
 from typing import Any
 
@@ -28,8 +26,10 @@ from paxos_ray.handles.queue import Queue
 from paxos_ray.handles.steps import answer_to, next_change, send, wait
 from paxos_ray.handles.watch import Watchable
 from paxos_ray.machines import LEVEL, InvalidArguments, QueueFull
+from paxos_ray.retry import Deadline
 from paxos_ray.transport import object_refs
 from paxos_ray.wire.errors import EventsGone, IslandShutDown, NoQuorum
+from tests.support.soon import until
 
 SOON_S = 30.0
 
@@ -230,16 +230,21 @@ def test_after_a_long_wait_a_grant_is_verified(
     assert not island.script
 
 
-def test_a_request_is_not_repeated_after_its_timeout(watched: Any) -> None:
+def test_a_request_is_not_repeated_after_its_timeout(
+    watched: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    deadline = Deadline(None)
+    monkeypatch.setattr("paxos_ray.handles.steps.Deadline", lambda _: deadline)
+
     class Late(Scripted):
         def next(self, timeout_s: float | None = None) -> Change | None:
-            time.sleep(timeout_s or 0)
+            deadline.at = 0.0
             raise LATE
 
     watched(Late())
     island = Island(("acquire", (False, 7)), ("state", ("waiting", 0)), ("cancel", ENDED))
     with pytest.raises(TimedOut, match="the request was withdrawn"):
-        lock(island).acquire(timeout_s=0.01)
+        lock(island).acquire(timeout_s=SOON_S)
     assert not island.script
 
 
@@ -269,10 +274,10 @@ def test_after_a_timeout_the_answer_to_cancel_decides(
     more = [("state", ("granted", 0))] if outcome == "granted" else []
     island = Island(("acquire", (False, 7)), ("state", ("waiting", 0)), ("cancel", outcome), *more)
     if expected == 7:
-        assert lock(island).acquire(timeout_s=1) == 7
+        assert lock(island).acquire(timeout_s=SOON_S) == 7
     else:
         with pytest.raises(expected):
-            lock(island).acquire(timeout_s=1)
+            lock(island).acquire(timeout_s=SOON_S)
     assert not island.script
 
 
@@ -286,7 +291,7 @@ def test_an_item_that_is_delivered_at_the_timeout_is_taken(watched: Any) -> None
         ("state", ("taken", item)),
     )
     queue = Queue(island, "x")  # type: ignore[arg-type]
-    assert queue.take(timeout_s=1) == (7, *item)
+    assert queue.take(timeout_s=SOON_S) == (7, *item)
     watched(Scripted((7, ("taken", 7, item))))
     island.script = [("claim", (False, 7, None)), ("state", ("waiting", 0)), ("confirm", "taken")]
     assert queue.take() == (7, *item)
@@ -383,12 +388,12 @@ def test_a_lock_is_released_even_if_calls_are_refused_at_first() -> None:
 
 
 def test_withdrawals_end_when_the_island_is_shut_down() -> None:
+    of_earlier_tests = set(background.running_tasks)
     island = Island(("acquire", (True, 7)), ("release", IslandShutDown("gone")))
     with pytest.raises(Overloaded), lock(island).held():
         island.refusals = 2
     assert island.done.wait(SOON_S)
-    wait_for(background.running_tasks, SOON_S)
-    assert not background.running_tasks
+    until(lambda: background.running_tasks <= of_earlier_tests)
 
 
 def test_a_refused_request_is_not_withdrawn() -> None:
@@ -506,7 +511,7 @@ def test_an_observer_that_is_too_slow_continues_with_the_present_leader(
     first, second = watches
     leader = ("leader", (9, "b", None, (1, 1)))
     island = Island(("leader", (5, "a", None, (1, 1))), leader, leader)
-    observation = Election(island, "x").observe(timeout_s=1)  # type: ignore[arg-type]
+    observation = Election(island, "x").observe(timeout_s=SOON_S)  # type: ignore[arg-type]
     assert [next(observation), next(observation), next(observation)] == [
         (5, "a"),
         (5, "z"),

@@ -19,10 +19,11 @@ def test_many_requests_are_withdrawn_at_once(monkeypatch: pytest.MonkeyPatch) ->
     monkeypatch.setattr("paxos_ray.client.live_iterator.ANSWER_S", 0.0)
     script: list[tuple[str, Any]] = [("acquire", None)] * COUNT
     island = Island(*script, *[("release", ())] * COUNT)
+    of_earlier_tests = set(running_tasks)
     for _ in range(COUNT):
         with pytest.raises(TimedOut):
             lock(island).acquire(timeout_s=0)
-    withdrawals = list(running_tasks)
+    withdrawals = running_tasks - of_earlier_tests
     assert len(withdrawals) == COUNT
     for number, response in enumerate(list(island.responses)):
         response.set_result((True, number))
