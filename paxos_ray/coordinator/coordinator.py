@@ -213,6 +213,7 @@ class Coordinator:
             underway=(*membership.describe(), *self._values.describe()),
             news=news,
             line=self._line,
+            founder_error=membership.joining.founder_error,
         )
 
     async def holders(

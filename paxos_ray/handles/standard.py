@@ -39,6 +39,7 @@ from paxos_ray.machines.operations import qualified
 from paxos_ray.machines.standard.method_spec import MethodSpec
 from paxos_ray.machines.values.argument_kinds import V
 from paxos_ray.machines.values.checks import Duration
+from paxos_ray.machines.values.convert import is_about_model
 
 if TYPE_CHECKING:
     from paxos_ray.handles.local_answer import LocalAnswer
@@ -50,9 +51,6 @@ R = TypeVar("R")
 _TIMEOUT_PARAMETER = inspect.Parameter(
     "timeout_s", inspect.Parameter.KEYWORD_ONLY, default=None, annotation="Duration | None"
 )
-
-# The endings of the errors for values that a handle with `of` can store, see `values.convert`.
-_TYPED_VALUE_ADVICE = ("dataclasses.asdict()", ".model_dump()", "its .value")
 
 
 class StandardObject(Watchable):
@@ -276,7 +274,7 @@ class StandardCall(Method[R], Generic[P, R]):
                 raise
             references = self._client.link.references
             place = references.place(args, kwargs)
-            if place is None and method.has_values and str(error).endswith(_TYPED_VALUE_ADVICE):
+            if place is None and method.has_values and is_about_model(error):
                 raise InvalidArguments(
                     f"{error}, or give the handle its type: "
                     f"island.{self._method.partition('.')[0]}({self._object!r}, of=…)"

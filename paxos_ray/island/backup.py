@@ -56,9 +56,11 @@ def write_backup(
                 if deadline.expired:
                     reason = error if isinstance(error, TimedOut) else type(error).__name__
                     raise TimedOut(f"island {name!r} does not send its state ({reason})") from None
-    text = f"A backup of {backup.size:,} bytes was written to {redact_url(url)}."
-    text += f" It lacks {counted(len(lost), 'lost large value')}." if lost else ""
-    tell_coordinator(Control(client), event_now("backup", "warning" if lost else "info", text))
+    title = f"A backup of {backup.size:,} bytes was written to {redact_url(url)}."
+    detail = f"It lacks {counted(len(lost), 'lost large value')}." if lost else ""
+    text = f"{title} {detail}".rstrip()
+    event = event_now("backup", "warning" if lost else "info", text, title=title, detail=detail)
+    tell_coordinator(Control(client), event)
     if lost:
         text = f"the backup {redact_url(url)} lacks large values that island {name!r} has lost"
         warn_of_missing(text, lost, stacklevel=3)

@@ -21,6 +21,7 @@ from paxos_ray.transport.lookup import holds_name
 from paxos_ray.transport.peer import Peer
 from paxos_ray.transport.ray_calls import call_ray, named
 from paxos_ray.transport.worker_process import in_worker
+from paxos_ray.wire import legacy_texts
 from paxos_ray.wire.errors import Superseded, TimedOut, UpgradeNeeded
 from paxos_ray.wire.reports import Progress, confirmed_progress
 from paxos_ray.wire.settings import DEPUTY, DEPUTY_IDLE_TIMEOUT_S, TargetSize
@@ -97,7 +98,7 @@ class Control:
         try:
             progress: Progress = self.ask("progress", deadline, -1, 0.0, *arguments)
         except CallFailed as error:
-            if "positional argument" not in str(error):
+            if not legacy_texts.is_about_unknown_arguments(error):
                 raise
             name = self.client.island
             raise UpgradeNeeded(

@@ -40,6 +40,7 @@ from paxos_ray.storage.inventory import RestartPlan
 from paxos_ray.transport.ray_calls import names
 from paxos_ray.transport.registry import client as get_client
 from paxos_ray.transport.registry import connect
+from paxos_ray.wire import legacy_texts
 from paxos_ray.wire.errors import (
     IslandShutDown,
     NameTaken,
@@ -226,20 +227,20 @@ class Launcher:
 def _restored(source: str, moment: datetime | Position | None) -> IslandEvent:
     """The first event of a restored island."""
     as_of = "" if moment is None else f", as of {moment}"
-    text = (
-        f"The island was restored from {redact_url(source)}{as_of}. Any later writes are not in it."
-    )
-    return event_now("restored", "warning", text)
+    title = f"The island was restored from {redact_url(source)}{as_of}."
+    detail = "Any later writes are not in it."
+    return event_now("restored", "warning", f"{title} {detail}", title=title, detail=detail)
 
 
 def _check_founder(progress: Progress) -> None:
     """Raise the `StorageError` with which the first citizen has failed to start, if it has. The
     coordinator does not try again after such an error."""
-    for line in progress.underway if progress.government is None else ():
-        if line.startswith(f"{FOUNDER} could not be started: "):
-            reason = line.partition("; each citizen needs")[0]
-            if isinstance(error := start_error(FOUNDER, reason), StorageError):
-                raise error
+    reason = progress.founder_error
+    if reason is None:
+        reason = legacy_texts.founder_error(FOUNDER, progress.underway)
+    if reason and progress.government is None:
+        if isinstance(error := start_error(FOUNDER, reason), StorageError):
+            raise error
 
 
 def _name_taken(name: str, reason: str) -> NameTaken:

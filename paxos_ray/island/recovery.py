@@ -64,7 +64,7 @@ from paxos_ray.wire.errors import (
 from paxos_ray.wire.reports import Holdings, Identity, InitialState
 from paxos_ray.wire.settings import COORDINATOR, DEPUTY, RECOVERY, Settings, TargetSize, namespace
 from paxos_ray.wire.signing import Credentials, credentials_of, root_of
-from paxos_ray.wire.story import DAMAGE, NOTHING_LOST, IslandEvent, counted, event_now
+from paxos_ray.wire.story import DAMAGE, IslandEvent, counted, event_now
 
 START_TIMEOUT_S = 120.0
 """The minimum time that `prospect` waits for the processes of a stored island to start."""
@@ -245,14 +245,13 @@ def _relaunch(
 
 def _recovered(plan: Prospect, story: list[IslandEvent]) -> IslandEvent:
     """The event of a recovery. `story` has the events before it."""
-    text = f"The island was recovered from {counted(len(plan.survivors), 'surviving replica')}."
+    title = f"The island was recovered from {counted(len(plan.survivors), 'surviving replica')}."
     if plan.losses:
-        text += " Acknowledged writes may be lost, if no survivor had them."
-        text += f" At risk: {'; '.join(plan.losses)}."
-        return event_now("data_loss", "error", text)
-    if len(plan.government.parliament) >= 3 and not any(event.kind in DAMAGE for event in story):
-        text += " " + NOTHING_LOST
-    return event_now("recovered", "warning", text)
+        detail = "Acknowledged writes may be lost, if no survivor had them."
+        text = f"{title} {detail} At risk: {'; '.join(plan.losses)}."
+        return event_now("data_loss", "error", text, title=title, detail=detail)
+    is_safe = len(plan.government.parliament) >= 3 and not any(e.kind in DAMAGE for e in story)
+    return event_now("recovered", "warning", title, nothing_lost=is_safe)
 
 
 # -- which citizens are left ------------------------------------------------------------------

@@ -44,7 +44,7 @@ from paxos_ray.wire.errors import (
 )
 from paxos_ray.wire.settings import CITIZEN, Settings, TargetSize
 from paxos_ray.wire.signing import Credentials
-from paxos_ray.wire.story import DAMAGE, NOTHING_LOST, counted, event_now
+from paxos_ray.wire.story import DAMAGE, counted, event_now
 
 log = logging.getLogger("paxos_ray")
 
@@ -182,13 +182,12 @@ def started(
 def _record_restart(members: Sequence[Member], plan: RestartPlan) -> None:
     """Add the restart to the story of these citizens, which have started from their files."""
     text = f"The island was started again from the files of {counted(len(members), 'replica')}."
-    options = latest_options(plan)
+    options, is_safe = latest_options(plan), False
     if options is None or not options[0].storage_sync:
         text += " They were not synced, so a power failure may have lost the last writes."
     elif len(plan.government.parliament) >= 3:
-        if not any(event.kind in DAMAGE for event in tell_citizens(members, ())):
-            text += " " + NOTHING_LOST
-    tell_citizens(members, [event_now("resumed", "info", text)])
+        is_safe = not any(event.kind in DAMAGE for event in tell_citizens(members, ()))
+    tell_citizens(members, [event_now("resumed", "info", text, nothing_lost=is_safe)])
 
 
 def _await_start(

@@ -12,11 +12,11 @@ from pathlib import Path
 from types import NoneType
 from typing import get_args
 
-from paxos_ray.wire.story import MAX_EVENTS, IslandEvent, Severity
+from paxos_ray.wire.story import MAX_EVENTS, IslandEvent, Severity, completed
 
 log = logging.getLogger("paxos_ray")
 
-VERSION = 1
+VERSION = 2
 
 MAX_LINES = 2 * MAX_EVENTS
 """A longer file is written anew."""
@@ -24,11 +24,17 @@ MAX_LINES = 2 * MAX_EVENTS
 _HEADER = json.dumps({"format": "paxos_ray events", "version": VERSION}).encode()
 _MAX_BYTES = 16 << 20  # no more is read
 _MAX_SECONDS = 2.0**37  # later times have no date
-_TYPES: dict[str, tuple[type, ...]] = {
+_TYPES_IN_1: dict[str, tuple[type, ...]] = {
     "time": (float,),
     "pause_s": (float, NoneType),
     **dict.fromkeys(("kind", "severity", "text", "subject", "id"), (str,)),
     **dict.fromkeys(("citizen", "node_id", "replaces"), (str, NoneType)),
+}
+_TYPES = {
+    **_TYPES_IN_1,
+    **dict.fromkeys(("title", "detail"), (str,)),
+    **dict.fromkeys(("role", "address"), (str, NoneType)),
+    **dict.fromkeys(("nothing_lost", "lacks_past"), (bool,)),
 }
 
 
@@ -78,11 +84,12 @@ def _parse(line: bytes) -> IslandEvent | None:
     """The event in a line; None if it is damaged."""
     try:
         stored = json.loads(line)
-        fields = {name: stored[name] for name in _TYPES}
+        is_version_1 = "title" not in stored
+        fields = {name: stored[name] for name in (_TYPES_IN_1 if is_version_1 else _TYPES)}
     except (ValueError, LookupError, TypeError, RecursionError):
         return None
-    if any(type(fields[name]) not in types for name, types in _TYPES.items()):
+    if any(type(value) not in _TYPES[name] for name, value in fields.items()):
         return None
-    event = IslandEvent(**fields)
+    event = completed(IslandEvent(**fields)) if is_version_1 else IslandEvent(**fields)
     has_times = all(0 <= seconds < _MAX_SECONDS for seconds in (event.time, event.pause_s or 0))
     return event if has_times and event.severity in get_args(Severity) else None

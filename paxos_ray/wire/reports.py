@@ -200,7 +200,8 @@ class Progress:
     `underway` says in words which citizens are being added or removed, and what that waits for.
     `news` numbers the changes: pass it to wait for the next one. `line` is where the coordinator
     accepts lines. `samples` has the fields of each `Sample`, and `events` the story, if they were
-    asked for.
+    asked for. `founder_error` is the error with which a new island's first citizen has failed to
+    start, else empty; releases up to 0.7 leave it None.
     """
 
     republic: str
@@ -214,6 +215,7 @@ class Progress:
     line: LineAddress | None = None
     samples: tuple[tuple[Any, ...], ...] = ()
     events: Rows = ()
+    founder_error: str | None = None
 
 
 @dataclass(frozen=True, slots=True)

@@ -9,10 +9,11 @@ import time
 import uuid
 from collections import Counter
 from collections.abc import Iterable
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from operator import attrgetter
 from typing import Any, Literal
 
+from paxos_ray.wire import legacy_texts
 from paxos_ray.wire.fields import from_fields
 
 MAX_EVENTS = 500
@@ -46,6 +47,14 @@ class IslandEvent:
     - `subject`: the citizen, host, group of durable actors or alarm concerned; else empty.
     - `replaces`: the lost citizen or host whose place a new one has taken.
     - `id`: unique in the island.
+    - `title`, `detail`: a headline for a long `text`, and the sentences to show below it. Both may
+      be empty.
+    - `role`: of a citizen that is `silent` or has `died`: `leader`, `former leader`, `voter` or
+      `read replica`.
+    - `address`: that of the node of the citizen or host concerned, if it is known.
+    - `nothing_lost`: whether the protocol guarantees that this failover, restart or recovery has
+      lost no acknowledged write. False does not mean that one was lost.
+    - `lacks_past`: whether a new `coordinator` has found no record of the island's beginning.
     """
 
     time: float
@@ -58,13 +67,23 @@ class IslandEvent:
     subject: str = ""
     replaces: str | None = None
     id: str = field(default_factory=lambda: uuid.uuid4().hex)
+    title: str = ""
+    detail: str = ""
+    role: str | None = None
+    address: str | None = None
+    nothing_lost: bool = False
+    lacks_past: bool = False
 
 
 _fields = attrgetter(*IslandEvent.__match_args__)
 
+_FIELDS_IN_0_7 = 10
+
 
 def event_now(kind: str, severity: Severity, text: str, **fields: Any) -> IslandEvent:
-    """An event that happens now."""
+    """An event that happens now. If `nothing_lost`, a last sentence of its text says so."""
+    if fields.get("nothing_lost"):
+        text += " " + NOTHING_LOST
     return IslandEvent(time.time(), kind, severity, text, **fields)
 
 
@@ -75,7 +94,17 @@ def to_rows(events: Iterable[IslandEvent]) -> Rows:
 
 def from_rows(rows: Rows) -> tuple[IslandEvent, ...]:
     """The events in a message."""
-    return tuple(from_fields(IslandEvent, row) for row in rows)
+    return tuple(map(_from_row, rows))
+
+
+def _from_row(row: tuple[Any, ...]) -> IslandEvent:
+    event = from_fields(IslandEvent, row)
+    return event if len(row) > _FIELDS_IN_0_7 else completed(event)
+
+
+def completed(event: IslandEvent) -> IslandEvent:
+    """An event from release 0.7 or earlier, with the fields that were added since."""
+    return replace(event, **legacy_texts.event_fields(event.kind, event.text))
 
 
 class Story:

@@ -51,7 +51,7 @@ def test_the_file_stays_bounded(citizen: Path) -> None:
 @pytest.mark.parametrize(
     ("old", "new"),
     [
-        (b'"second"}', b'"sec'),
+        (b'"second",', b'"sec\n'),
         (b"2.5", b"NaN"),
         (b"2.5", b"1e300"),
         (b"2.5", b'"2.5"'),

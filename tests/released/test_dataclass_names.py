@@ -81,7 +81,7 @@ def test_no_function_of_another_package_is_renamed() -> None:
 
 @pytest.mark.slow
 def test_each_fingerprint_that_an_earlier_release_gives_is_known() -> None:
-    (wheel,) = Path(__file__).with_name("0.6.0").glob("*.whl")
+    (wheel,) = Path(__file__).with_name("0.7.0").glob("*.whl")
     source = f"""{PROGRAM.format(extra=0)}
 import importlib
 from paxos_ray.machines.pickling.fingerprint import fingerprint

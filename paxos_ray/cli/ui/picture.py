@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
@@ -90,11 +89,8 @@ def nodes_of(
 
 
 def _address_of(node_id: str, events: Sequence[IslandEvent]) -> str:
-    """The address of a node that has left the cluster. Only the texts of events still have it."""
-    for event in events:
-        if event.node_id == node_id and (found := re.search(r" on ([\d.]+|\S+:\S+) ", event.text)):
-            return found[1]
-    return ""
+    """The address of a node that has left the cluster. Only events still have it."""
+    return next((each.address for each in events if each.node_id == node_id and each.address), "")
 
 
 def _present(status: IslandStatus) -> Iterator[Member]:

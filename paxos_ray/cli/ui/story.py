@@ -3,7 +3,6 @@ whether anything was lost."""
 
 from __future__ import annotations
 
-import re
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Literal, NamedTuple
@@ -16,16 +15,16 @@ RECENT_S = 600.0
 
 _FAILOVER_S = 60.0  # an election or a pause belongs to a failure that is at most this old
 
-_FAILURES = frozenset({"silent", "died", "removed"})
+_FAILURES = {
+    "silent": "stopped answering",
+    "died": "died",
+    "removed": "was removed, because it did not answer",
+}
 _STATES = frozenset({"degraded", "down"})  # their causes have events of their own
 _ENDINGS = frozenset({"returned", "alarm_ended", "quorum_regained", "coordinator"})
 _LOSSES = frozenset({"restored", "data_loss", "divergence", "values_lost"})
 _RISKS = frozenset({"elected", "quorum_regained", "resumed", "recovered"})
-_NOTHING_LOST = "No acknowledged write was lost."
-"""Events of the kinds in `_RISKS` say this, unless the island cannot guarantee it."""
-
-_NO_PAST = "It knows of no earlier events."
-"""The first event says this after an upgrade from a release that kept none."""
+"""Events of these kinds may have lost writes, unless they have `nothing_lost`."""
 
 _TOPICS = {
     "quorum_lost": "#quorum",
@@ -41,6 +40,7 @@ _OUTCOMES = {
     "returned": "It answers again.",
     "restarted": "It was restarted from its disk.",
     "removed": "It was removed.",
+    "quorum_regained": "A majority of the voters is back.",
     "coordinator": "Ray started another coordinator.",
     "alarm_ended": "That is over.",
     "healthy": "That is over.",
@@ -62,12 +62,11 @@ class Incident:
     @property
     def title(self) -> str:
         """The cause in a short sentence. That of a member has neither its id nor its address."""
-        title = _first_clause(self.cause.text.removeprefix("Alarm: "), "[.:] ")
-        if self.member is None:
-            return title
-        role, _, rest = re.sub(r" on \S+(?= )", "", title).partition(f" {self.member}")
-        role = "The leader" if self.was_of_leader else role.replace("The", "A", 1)
-        return role + rest.replace(" is gone.", " died.")
+        cause = self.cause
+        if cause.kind not in _FAILURES:
+            return _title_of(cause)
+        member = "The leader" if self.was_of_leader else f"A {cause.role or 'replica'}"
+        return f"{member} {_FAILURES[cause.kind]}."
 
     @property
     def member(self) -> str | None:
@@ -78,14 +77,14 @@ class Incident:
     def outcome(self) -> str:
         """What has followed, in short sentences."""
         later = (event for event in self.events[1:] if event.kind not in ("silent", "died"))
-        steps = [_OUTCOMES.get(each.kind) or _first_clause(each.text, "[.:,] ") for each in later]
-        explanation = self.cause.text.partition(". ")[2] if self.member is None else ""
+        steps = [_OUTCOMES.get(each.kind) or _title_of(each) for each in later]
+        explanation = self.cause.detail if self.member is None else ""
         return " ".join([explanation, *steps]).strip()
 
     @property
     def was_of_leader(self) -> bool:
         """Whether the leader has failed."""
-        return self.events[0].text.startswith("The leader ")
+        return self.events[0].role == "leader"
 
 
 def incidents_in(events: Sequence[IslandEvent]) -> list[Incident]:
@@ -125,9 +124,8 @@ def _failure_before(event: IslandEvent, incidents: list[Incident]) -> Incident |
     return None
 
 
-def _first_clause(text: str, separator: str) -> str:
-    clause = re.split(separator, text, maxsplit=1)[0].removesuffix(".")
-    return re.sub("^(a|the) ", lambda article: article[0].capitalize(), clause) + "."
+def _title_of(event: IslandEvent) -> str:
+    return event.title or event.text
 
 
 class Safety(NamedTuple):
@@ -143,7 +141,9 @@ def safety_of(status: IslandStatus, events: Sequence[IslandEvent], now: float) -
     protocol guarantees that."""
     losses = [event for event in events if event.kind in _LOSSES]
     if losses and now - losses[-1].time < RECENT_S:
-        return Safety("lost", "Data may be lost", losses[-1].text.partition(" At risk: ")[0])
+        last = losses[-1]  # the text of a `data_loss` goes on with a long list
+        text = f"{last.title} {last.detail}" if last.kind == "data_loss" else last.text
+        return Safety("lost", "Data may be lost", text)
     if status.divergences:
         text = "Replicas have disagreed, because a method is not deterministic."
         return Safety("lost", "Data may be lost", text)
@@ -159,12 +159,12 @@ def safety_of(status: IslandStatus, events: Sequence[IslandEvent], now: float) -
         return Safety("unknown", "Not recently", f"Earlier: {losses[-1].text}")
     for event in reversed(events):
         is_recent = now - event.time < RECENT_S
-        if is_recent and event.kind in _RISKS and _NOTHING_LOST not in event.text:
+        if is_recent and event.kind in _RISKS and not event.nothing_lost:
             return Safety("unknown", "Not known", f"A loss cannot be ruled out. {event.text}")
     if len(voters) < 3:
         text = "With fewer than three voters, a single death can lose data."
         return Safety("exposed", "Not so far", text)
-    if any(event.kind == "coordinator" and _NO_PAST in event.text for event in events):
+    if any(event.lacks_past for event in events):
         text = "Nothing was lost since the first event. What happened before that is not recorded."
         return Safety("safe", "No loss on record", text)
     text = (

@@ -49,9 +49,18 @@ class HostEvents:
             f"The host {id} of the actors {name!r}{self._place(node)} is gone: {how}. Its actors "
             "continue from their stored states on another host."
         )
-        if was_watched and government is not None:
-            text += self._router.events.assurance(len(government.parliament))
-        self._record("host_died", "warning", text, node_id=node, subject=id, id=f"host_died {id}")
+        voters = len(government.parliament) if government is not None else 0
+        self._record(
+            "host_died",
+            "warning",
+            text,
+            node_id=node,
+            subject=id,
+            id=f"host_died {id}",
+            title=f"A host of the actors {name!r} died.",
+            address=self._address(node),
+            nothing_lost=was_watched and self._router.events.rules_out_loss(voters),
+        )
 
     def _compare(self, before: ActorsStatus | None, group: ActorsStatus) -> None:
         name, hosts = group.name, counted(group.wanted_hosts, "host")
@@ -80,6 +89,7 @@ class HostEvents:
                 text = f"The new host {host.id} of the {actors} runs{self._place(host.node_id)}"
                 text += "." if lost is None else f", and replaces {lost}."
                 fields = {"node_id": host.node_id, "subject": host.id, "replaces": lost}
+                fields["address"] = self._address(host.node_id)
                 self._record("host_started", "info", text, id=f"host_started {host.id}", **fields)
         has_lost_host = any(host.id in self._lost[name] for host in group.hosts)
         if group.settled and name in self._changing and not has_lost_host:
@@ -93,5 +103,9 @@ class HostEvents:
         self._changing.add(name)
         self._record(kind, "info", text, subject=name)
 
+    def _address(self, node_id: str | None) -> str | None:
+        return next((node.address for node in self._nodes.all if node.id == node_id), None)
+
     def _place(self, node_id: str | None) -> str:
-        return next((f" on {node.address}" for node in self._nodes.all if node.id == node_id), "")
+        address = self._address(node_id)
+        return f" on {address}" if address else ""

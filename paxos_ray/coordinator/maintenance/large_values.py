@@ -153,7 +153,8 @@ class LargeValueRepair:
     def _report_lost(self) -> None:
         new = {value: keys for value, keys in self._lost.items() if value not in self._reported}
         if new and time.monotonic() >= self._report_at:
-            self._router.events.record("values_lost", "error", _format_lost(new, _MAX_NAMED) + ".")
+            title, text = "Large values are lost.", _format_lost(new, _MAX_NAMED) + "."
+            self._router.events.record("values_lost", "error", text, title=title, detail=text)
             new = {}
         self._reported = {value: keys for value, keys in self._lost.items() if value not in new}
 

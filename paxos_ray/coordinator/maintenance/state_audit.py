@@ -106,7 +106,8 @@ class StateAudit:
         divergences = compare(position, parts, leader)
         for divergence in divergences:
             text = sentence(str(divergence)) + " Acknowledged data may be lost."
-            router.events.record("divergence", "error", text, subject=divergence.object)
+            fields = {"subject": divergence.object, "title": "Replicas disagree.", "detail": text}
+            router.events.record("divergence", "error", text, **fields)
             self.divergences[:] = [*self.divergences, divergence][-_MAX_DIVERGENCES:]
         await self._repair([member for member in members if member.id in by_citizen], divergences)
         return max((digests.took_s for digests in by_citizen.values()), default=0.0)

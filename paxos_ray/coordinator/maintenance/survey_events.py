@@ -6,6 +6,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Callable
+from functools import partial
 
 import ray
 
@@ -102,16 +103,17 @@ class SurveyEvents:
     def _record_restart(self) -> None:
         story = self._events.story.events
         beginnings = [event for event in story if event.kind in _BEGINNINGS]
-        new = f"on {ray.util.get_node_ip_address()}"
+        address = ray.util.get_node_ip_address()
         node = str(ray.get_runtime_context().get_node_id())
+        record = partial(self._events.record, "coordinator", node_id=node, address=address)
         if beginnings and beginnings[-1].subject != _LEAVING:
-            text = f"The coordinator stopped answering, and Ray has started another {new}."
-            text += " It only passes messages on, and holds no data."
-            self._events.record("coordinator", "warning", text, node_id=node)
+            title = f"The coordinator stopped answering, and Ray has started another on {address}."
+            detail = "It only passes messages on, and holds no data."
+            record("warning", f"{title} {detail}", title=title, detail=detail)
         else:
-            text = f"A new coordinator runs {new}, with paxos_ray {__version__}."
+            text = f"A new coordinator runs on {address}, with paxos_ray {__version__}."
             text += "" if beginnings else " It knows of no earlier events."
-            self._events.record("coordinator", "info", text, node_id=node)
+            record("info", text, lacks_past=not beginnings)
 
     def _check_processes(self, report: IslandReport) -> None:
         government, record = report.progress.government, self._events.record
@@ -148,7 +150,12 @@ class SurveyEvents:
                 self._alarms[name] = now
             elif now - self._new_alarms[name] >= ALARM_AFTER_S:
                 self._alarms[name] = now
-                self._events.record("alarm", "warning", sentence(f"Alarm: {line}"), subject=name)
+                fields = {
+                    "subject": name,
+                    "title": f"Alarm about {name}.",
+                    "detail": sentence(line),
+                }
+                self._events.record("alarm", "warning", sentence(f"Alarm: {line}"), **fields)
             else:
                 self._hurry()
         for name, seen_at in list(self._alarms.items()):

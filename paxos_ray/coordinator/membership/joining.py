@@ -51,6 +51,7 @@ class Joining:
     def __init__(self, router: Router, target: Callable[[], TargetSize], nodes: Nodes) -> None:
         self.pending: dict[str, str] = {}  # id -> its progress
         self.errors: list[str] = []  # the latest errors
+        self.founder_error = ""  # why the first citizen of a new island has not started
         self.paused_until = 0.0  # no citizen is launched before this time
         self._router = router
         self._target = target
@@ -96,7 +97,8 @@ class Joining:
         """Note an error, which begins with a citizen's id. None is launched for a moment."""
         # It is repeated with each attempt, so the story keeps one for each minute.
         id, text = f"join_failed {time.time() // 60:.0f}", sentence(f"The replica {message}")
-        self._router.events.record("join_failed", "warning", text, id=id)
+        title = "A replica cannot join or leave."
+        self._router.events.record("join_failed", "warning", text, id=id, title=title, detail=text)
         self.errors[:] = [*self.errors, message][-3:]
         self.paused_until = asyncio.get_running_loop().time() + _PAUSE_AFTER_ERROR_S
 
@@ -222,6 +224,8 @@ class Joining:
             call.cancel()
         except (RayError, NotAdmitted) as error:
             why = refusal(error) or error_line(error, -1)
+            if id == FOUNDER:
+                self.founder_error = str(why)
             self.note_error(f"{id} could not be started: {why}{self._advice()}")
         await self._router.stop(member)
         return None

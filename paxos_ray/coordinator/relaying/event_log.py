@@ -18,7 +18,6 @@ from paxos_ray.wire.errors import PaxosError
 from paxos_ray.wire.settings import Settings
 from paxos_ray.wire.story import (
     MAX_EVENTS,
-    NOTHING_LOST,
     START,
     IslandEvent,
     Mark,
@@ -89,23 +88,21 @@ class EventLog:
 
     def _publish(self, event: IslandEvent) -> None:
         log.log(_LEVELS[event.severity], "island %s: %s", self._island, event.text)
-        if len(event.text) > MAX_TEXT_LENGTH:
-            event = replace(event, text=event.text[:MAX_TEXT_LENGTH] + "…")
-        self.merge([event])
+        text, title, detail = map(_shortened, (event.text, event.title, event.detail))
+        self.merge([replace(event, text=text, title=title, detail=detail)])
 
     def merge(self, events: Iterable[IslandEvent]) -> None:
         """Add events that another process has recorded."""
         if self.story.merge(events):
             self.changed.notify()
 
-    def assurance(self, voters: int) -> str:
-        """A space and the sentence that a failure among this many voters has lost nothing; empty
-        where that is not guaranteed."""
+    def rules_out_loss(self, voters: int) -> bool:
+        """Whether it is guaranteed that a failure among this many voters has lost nothing."""
         introductions = filter(None, (member.introduction for member in self._members.values()))
         has_damage = self.story.has_damage or any(each.has_damage for each in introductions)
         # A voter that restarts from a file that was not synced may have forgotten its votes.
         may_forget = self._settings.storage is not None and not self._settings.storage_sync
-        return "" if voters < 3 or has_damage or may_forget else " " + NOTHING_LOST
+        return voters >= 3 and not has_damage and not may_forget
 
     async def run(self) -> None:
         """Until `close`: send new events to all citizens, and ask them in turns for theirs."""
@@ -156,3 +153,7 @@ class EventLog:
         has_restarted = contact.received != START and contact.received[0] != received[0]
         contact.sent, contact.received = START if has_restarted else mark, received
         self.merge(from_rows(news))
+
+
+def _shortened(text: str) -> str:
+    return text if len(text) <= MAX_TEXT_LENGTH else text[:MAX_TEXT_LENGTH] + "…"

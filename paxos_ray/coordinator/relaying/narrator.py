@@ -127,10 +127,10 @@ class Narrator:
         citizen = government.citizens[id]
         if loss.is_dead:
             text = f"The {role} {id}{_place(citizen)} died: {loss.how}."
-            self._record("died", "warning", text, citizen, self._settings.launch)
+            self._record("died", "warning", text, citizen, self._settings.launch, role=role)
         else:
             text = f"The {role} {id}{_place(citizen)} stopped answering: {loss.how}."
-            self._record("silent", "warning", text, citizen)
+            self._record("silent", "warning", text, citizen, role=role)
         self._check_voters(government)
 
     def _check_voters(self, government: Government) -> None:
@@ -140,18 +140,20 @@ class Narrator:
         has_quorum, since = 2 * missing < len(voters), self._no_quorum_since
         if not has_quorum and since is None:
             self._no_quorum_since, self._has_lacked_quorum = self._clock(), True
-            text = "The only voter does not answer. Writes wait until it is back."
+            title, detail = "The only voter does not answer.", "Writes wait until it is back."
+            text = f"{title} {detail}"
             if len(voters) > 1:
+                title, detail = "There is no majority.", "Writes wait until enough voters are back."
                 text = (
                     f"There is no majority: {missing} of the {len(voters)} voters do not answer. "
                     "Writes wait until enough of them are back."
                 )
-            self._events.record("quorum_lost", "error", text)
+            self._events.record("quorum_lost", "error", text, title=title, detail=detail)
         elif has_quorum and since is not None:
             self._no_quorum_since = None
             text = f"A majority of the voters is back, after {duration(self._clock() - since)}."
-            text += self._events.assurance(len(voters))
-            self._events.record("quorum_regained", "info", text)
+            is_safe = self._events.rules_out_loss(len(voters))
+            self._events.record("quorum_regained", "info", text, nothing_lost=is_safe)
         if self._losses.keys().isdisjoint(government.majority):
             self._pauses.end()
         else:  # all of these must accept each write
@@ -165,26 +167,31 @@ class Narrator:
         if pause_s is None:
             if is_partial:
                 return
-            text = f"No write was waiting at the {relay}."
+            clause, rest = f"No write was waiting at the {relay}", ""
         elif is_partial:
-            text = (
-                f"Writes paused for at least {duration(pause_s)}: that was the longest wait at the "
-                f"{relay}, without the time until clients reached it."
+            clause = f"Writes paused for at least {duration(pause_s)}"
+            rest = (
+                f": that was the longest wait at the {relay}, without the time until clients "
+                "reached it"
             )
         else:
-            text = f"Writes paused for {duration(pause_s)}, the longest wait at the {relay}."
-        self._events.record("pause", "info", text, pause_s=pause_s)
+            clause = f"Writes paused for {duration(pause_s)}"
+            rest = f", the longest wait at the {relay}"
+        self._events.record(
+            "pause", "info", f"{clause}{rest}.", title=f"{clause}.", pause_s=pause_s
+        )
 
     def _record_leader(self, before: Government, government: Government) -> None:
         new, old = government.leader, before.leader
         if old in self._losses:
             kind, text = "elected", f"The voters elected {new} as leader, in place of {old}."
-            text += self._events.assurance(len(before.parliament))
         else:
             why = f", {self.handover[1]}" if self.handover[0] == new else ""
             kind, text = "handover", f"The replica {new} took over as leader from {old}{why}."
         self.handover = "", ""
-        self._record(kind, "info", text, government.citizens[new], government.number)
+        is_safe = kind == "elected" and self._events.rules_out_loss(len(before.parliament))
+        citizen = government.citizens[new]
+        self._record(kind, "info", text, citizen, government.number, nothing_lost=is_safe)
 
     def _record_departures(self, before: Government, government: Government) -> None:
         for id, citizen in before.citizens.items():
@@ -239,6 +246,7 @@ class Narrator:
         """Record an event of a citizen. The story keeps one of each kind for each `key`."""
         if key is not None:
             fields["id"] = f"{kind} {citizen.id} {key}".strip()
+        fields["address"] = citizen.properties.get("address")
         id, node = citizen.id, citizen.properties.get("node")
         self._events.record(kind, severity, text, citizen=id, node_id=node, subject=id, **fields)
 

@@ -41,6 +41,7 @@ from paxos_ray.wire.messages import Bundle, TurnResult
 from paxos_ray.wire.reports import Introduction
 from paxos_ray.wire.settings import Settings
 from paxos_ray.wire.signing import NO_SECRET, Credentials
+from paxos_ray.wire.story import sentence
 
 log = logging.getLogger("paxos_ray")
 
@@ -343,8 +344,11 @@ class Router:
         """Hold writes back while too few voters have disk space, see `lack_of_room`."""
         why = lack_of_room(self.government, self.members)
         if why != self.queue.held:
-            text = f"The disks are full: {why}." if why else "Writes no longer wait for disk space."
-            self.events.record("disk", "error" if why else "info", text)
+            if why:
+                title, text = "The disks are full.", f"The disks are full: {why}."
+                self.events.record("disk", "error", text, title=title, detail=sentence(why))
+            else:
+                self.events.record("disk", "info", "Writes no longer wait for disk space.")
             self.queue.held = why
 
     def _must_send(self, member: Member) -> bool:

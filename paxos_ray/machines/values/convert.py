@@ -65,6 +65,17 @@ def converted(value: Any, name: str, depth: int = MAX_DEPTH) -> tuple[Any, bool]
     return plain, size[3]
 
 
+def is_about_model(error: BaseException | None) -> bool:
+    """Whether an error comes from converting a dataclass, an enum or a pydantic model.
+
+    `InvalidArguments` has no field for that: a method may keep the error in the replicated state,
+    which must be the same in all releases."""
+    while isinstance(error, InvalidArguments):
+        error = error.__context__
+    kind = type(error.value if isinstance(error, _Unconvertible) else None)
+    return issubclass(kind, Enum) or dataclasses.is_dataclass(kind) or hasattr(kind, "model_dump")
+
+
 def copy_for_event(value: Any, name: str, extended: bool) -> Any:
     """A copy of a value that an object publishes; errors call it `name`.
 
@@ -112,11 +123,11 @@ class _OverLimit(Exception):
 
 class _Unconvertible(Exception):
     """The part at `place` cannot be converted. With a `role`, it is a key or member of that
-    part."""
+    part. `value` is the part, if its type is the reason."""
 
-    def __init__(self, reason: str) -> None:
+    def __init__(self, reason: str, value: Any = None) -> None:
         super().__init__(reason)
-        self.reason, self.place, self.role = reason, "", ""
+        self.reason, self.value, self.place, self.role = reason, value, "", ""
 
 
 class _Conversion:
@@ -181,7 +192,7 @@ def _extended_value(value: Any) -> Any:
         kind = type(value)
         module = "" if kind.__module__ == "builtins" else f"{kind.__module__}."
         problem = f"is of type {module}{kind.__qualname__}, which cannot be stored"
-        raise _Unconvertible(f"{problem}; {_advice_for(value)}")
+        raise _Unconvertible(f"{problem}; {_advice_for(value)}", value)
     return result
 
 

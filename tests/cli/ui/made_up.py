@@ -7,6 +7,7 @@ from types import SimpleNamespace
 from typing import Any
 
 from paxos_ray import CitizenStatus, IslandEvent, NodeStatus
+from paxos_ray.wire.story import completed
 
 NOW = time.time()
 
@@ -37,10 +38,10 @@ def status(*, silent: str = "", **seats: Any) -> Any:
 
 
 def event(kind: str, text: str = "Text.", subject: str = "", **fields: Any) -> IslandEvent:
-    """An event of a few seconds ago, with the usual severity of its kind."""
+    """An event of release 0.7 from a few seconds ago, with the usual severity of its kind."""
     is_trouble = kind in ("silent", "died", "removed", "host_died", "alarm", "degraded")
     fields = {"time": NOW - 5, "severity": "warning" if is_trouble else "info", **fields}
-    return IslandEvent(kind=kind, text=text, subject=subject, node_id=subject, **fields)
+    return completed(IslandEvent(kind=kind, text=text, subject=subject, node_id=subject, **fields))
 
 
 def failover(**fields: Any) -> list[IslandEvent]:

@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from paxos_ray import IslandEvent
 from paxos_ray.cli.ui.picture import nodes_of
 from paxos_ray.cli.ui.story import RECENT_S, incidents_in, safety_of
 from tests.cli.ui.made_up import NOW, event, failover, status
@@ -111,3 +112,30 @@ def test_a_node_that_is_gone_keeps_its_address_and_has_no_serving_host() -> None
     gone = nodes_of(state, events, [], NOW)[-1]
     assert (gone.alive, gone.address) == (False, "10.0.0.9")
     assert members(state, events)["h1"].state == "silent"
+
+
+def test_the_wording_of_events_decides_nothing() -> None:
+    def new(kind: str, severity: Any, **fields: Any) -> IslandEvent:
+        return IslandEvent(
+            NOW, kind, severity, "The leader: No acknowledged write was lost.", **fields
+        )
+
+    events = [
+        new("died", "warning", subject="y", role="read replica"),
+        new("died", "warning", subject="x", role="leader", node_id="x", address="::9"),
+        new("elected", "info"),
+        new("pause", "info", title="Writes paused."),
+        new("alarm", "warning", title="Full.", detail="Make room."),
+    ]
+    assert told(events) == [
+        "A read replica died.",
+        "The leader died. The others elected a new leader. Writes paused.",
+        "Full. Make room.",
+    ]
+    assert "::9" in [node.address for node in nodes_of(status(), events, [], NOW)]
+    assert safety_of(status(), events, NOW).verdict == "unknown"
+    certain = [
+        new("elected", "info", nothing_lost=True),
+        new("coordinator", "info", lacks_past=True),
+    ]
+    assert safety_of(status(), certain, NOW).title == "No loss on record"

@@ -1,0 +1,43 @@
+"""Reads from sentences the facts for which releases up to 0.7 had no fields. No other module
+decides by the words of a sentence of this package.
+
+Those releases read the sentences of new events in the same way, and drop the new fields of events
+that they pass on. So the phrases here must stay in the texts while they can share an island."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable
+from typing import Any
+
+_MEMBER = re.compile(r"The (leader|former leader|voter|read replica) ")
+_ADDRESS = re.compile(r" on ([\d.]+|\S+:\S+)[ ,]")
+_HOST = re.compile(r"The host \S+(.*?)(?: on \S+)? is (?:gone|lost):")
+
+
+def event_fields(kind: str, text: str) -> dict[str, Any]:
+    """The fields of an `IslandEvent` that follow its `id`."""
+    member = _MEMBER.match(text) if kind in ("silent", "died") else None
+    address, host = _ADDRESS.search(text), _HOST.match(text)
+    clause = re.split("[.:,] " if kind == "pause" else "[.:] ", text.removeprefix("Alarm: "))[0]
+    title = re.sub("^(a|the) ", lambda article: article[0].capitalize(), clause.removesuffix("."))
+    return {
+        "title": f"A host{host[1]} died." if host else f"{title}.",
+        "detail": text.partition(". ")[2].partition(" At risk: ")[0],
+        "role": member and member[1],
+        "address": address and address[1],
+        "nothing_lost": "No acknowledged write was lost." in text,
+        "lacks_past": "It knows of no earlier events." in text,
+    }
+
+
+def founder_error(founder: str, underway: Iterable[str]) -> str:
+    """`Progress.founder_error`, from the lines in `Progress.underway`."""
+    beginning = f"{founder} could not be started: "
+    line = next((line for line in underway if line.startswith(beginning)), "")
+    return line.removeprefix(beginning).partition("; each citizen needs")[0]
+
+
+def is_about_unknown_arguments(error: Exception) -> bool:
+    """Whether a call has failed because it has more arguments than an earlier release takes."""
+    return "positional argument" in str(error)
