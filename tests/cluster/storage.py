@@ -8,13 +8,12 @@ from __future__ import annotations
 
 import shutil
 import subprocess
-import time
 from pathlib import Path
 
 from tests.cluster.network import HUB, Network, gateway
+from tests.support.soon import until
 
 PORT = 6390
-_START_S = 30.0
 _NOTE = "redis"
 
 
@@ -25,7 +24,7 @@ def installed() -> bool:
 
 def start(network: Network, directory: Path, host: int) -> subprocess.Popen[bytes] | None:
     """Start a Redis server for that host to use, if it is installed. Returns once the server
-    answers. It ends with the network. Raises `TimeoutError`."""
+    answers. It ends with the network."""
     if not installed():
         return None
     at = gateway(host)
@@ -40,11 +39,10 @@ def start(network: Network, directory: Path, host: int) -> subprocess.Popen[byte
             start_new_session=True,
         )
     ping = [*network.inside(HUB), "redis-cli", "-h", at, "-p", str(PORT), "ping"]
-    deadline = time.monotonic() + _START_S
-    while subprocess.run(ping, capture_output=True, check=False).stdout.strip() != b"PONG":
-        if time.monotonic() > deadline:
-            raise TimeoutError((directory / "redis.log").read_text())
-        time.sleep(0.05)
+    until(
+        lambda: subprocess.run(ping, capture_output=True, check=False).stdout.strip() == b"PONG",
+        (directory / "redis.log").read_text,
+    )
     (directory / _NOTE).write_text(f"{at}:{PORT}")
     return started
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import socket
-import time
 import uuid
 from collections.abc import Callable
 from contextlib import ExitStack
@@ -15,7 +14,8 @@ import ray
 import paxos_ray
 from paxos_ray import IslandStatus, StoredIsland
 from tests.island.test_survival import Load
-from tests.support.soon import POLL_INTERVAL_S, SOON_S, until
+from tests.support import soon
+from tests.support.soon import SOON_S, is_whole, until
 
 _sockets: dict[int, socket.socket] = {}
 
@@ -86,16 +86,10 @@ def await_status(
 ) -> IslandStatus:
     """Wait until the island has its target shape, all citizens answer, and `condition(status,
     *arguments)` is true. Returns that status."""
-    island = paxos_ray.attach(name)
-    deadline = time.monotonic() + SOON_S
-    while True:
-        seen = island.status(timeout_s=SOON_S)
-        if seen.shaped and all(citizen.alive for citizen in seen.citizens):
-            if condition is None or condition(seen, *arguments):
-                return seen
-        if time.monotonic() > deadline:
-            raise TimeoutError(str(seen))
-        time.sleep(POLL_INTERVAL_S)
+    return soon.await_status(
+        paxos_ray.attach(name),
+        lambda seen: is_whole(seen) and (condition is None or condition(seen, *arguments)),
+    )
 
 
 def without(seen: IslandStatus, id: str) -> bool:
@@ -133,15 +127,15 @@ def coordinator_host(seen: IslandStatus) -> int:
 
 def await_deputy(name: str) -> None:
     """Wait until this process knows a deputy that knows all citizens."""
-    island, deadline = paxos_ray.attach(name), time.monotonic() + SOON_S
+    island = paxos_ray.attach(name)
     ids = set(island.government().citizens)
     link: Any = island._client.link
-    while (deputy := link.failover.deputy) is None or ids - set(
-        deputy.known.remote().get(SOON_S).citizens
-    ):
-        if time.monotonic() > deadline:
-            raise TimeoutError("no deputy")
-        time.sleep(0.05)
+
+    def knows_all() -> bool:
+        deputy = link.failover.deputy
+        return deputy is not None and ids <= set(deputy.known.remote().get(SOON_S).citizens)
+
+    until(knows_all)
 
 
 # -- load in the background -----------------------------------------------------------------------

@@ -6,7 +6,6 @@ import os
 import signal
 import subprocess
 import sys
-import time
 import uuid
 from collections.abc import Iterator
 from pathlib import Path
@@ -15,6 +14,7 @@ import pytest
 import ray
 
 from paxos_ray import Island, Lock, attach, launch
+from tests.support.soon import until
 
 pytestmark = pytest.mark.slow
 
@@ -150,7 +150,7 @@ print(*pids)
 
 
 @pytest.mark.usefixtures("cluster")
-def test_a_lock_held_by_a_task_is_released_when_it_returns(island: Island) -> None:
+def test_a_lock_held_by_a_task_is_released_when_it_returns(island: Island, tmp_path: Path) -> None:
     """Its worker process continues with other tasks. While something refers to a handle, what was
     acquired with it stays held."""
 
@@ -161,6 +161,16 @@ def test_a_lock_held_by_a_task_is_released_when_it_returns(island: Island) -> No
     @ray.remote(num_cpus=0)
     def keep(lock: Lock) -> int:
         sys.modules["kept"] = lock  # type: ignore[assignment]
+        client, end_with_task = lock.client, lock.client._end_with_task
+
+        def check() -> None:
+            has_returned = client.link.is_idle()
+            end_with_task()
+            if has_returned and client.session is not None:
+                del client._end_with_task
+                (tmp_path / "spared").touch()
+
+        client._end_with_task = check  # type: ignore[method-assign]
         return lock.acquire(timeout_s=SOON_S)
 
     class Actor:
@@ -173,7 +183,7 @@ def test_a_lock_held_by_a_task_is_released_when_it_returns(island: Island) -> No
     ray.get(leave.remote(left), timeout=SOON_S)
     left.acquire(timeout_s=SOON_S)
     ray.get(keep.remote(kept), timeout=SOON_S)
-    time.sleep(1.0)  # several times as long as the release above took
+    until((tmp_path / "spared").exists)
     assert kept.holder() is not None
     assert held.holder() is not None
 
