@@ -70,8 +70,8 @@ def _why_degraded(
         return f"It has lost {counted(report.lost_values, 'large value')}."
     if len(ready) < wanted:
         return f"It has {len(ready)} of the {wanted} replicas that it should have."
-    for name, summary in report.stores.items():
-        if name and (group := status_of(name, summary)).running_hosts < group.wanted_hosts:
+    for name, summary in report.groups.items():
+        if (group := status_of(name, summary)).running_hosts < group.wanted_hosts:
             wanted_hosts = counted(group.wanted_hosts, "host")
             return f"The actors {name!r} have {group.running_hosts} of their {wanted_hosts}."
     return None

@@ -14,7 +14,9 @@ from paxos_ray.durable.protocol import DELETE
 from paxos_ray.durable.status import ActorsStatus, status_of
 from paxos_ray.handles.messages import Messages
 from paxos_ray.machines.errors import InvalidClass
+from paxos_ray.machines.standard.actor_answers import Inspection, Summary, start_error_in
 from paxos_ray.machines.standard.actor_keys import SLOTS, ActorKey, decode_key, encode_key
+from paxos_ray.machines.standard.actor_rows import DeadMail
 from paxos_ray.machines.standard.map import prefix_end
 from paxos_ray.machines.values.checks import Duration, integer, native, seconds
 from paxos_ray.retry import Deadline
@@ -95,7 +97,7 @@ class Actors(Messages, Generic[T]):
     def inspect(self, key: ActorKey) -> ActorInspection | None:
         """The stored attributes, timers and waiting messages of an actor; None if it has none. This
         does not create the actor, needs neither its class nor a host, and runs none of its code."""
-        found = self._read("inspect", encode_key(key))
+        found: Inspection = self._read("inspect", encode_key(key))
         if found["state"] is None and not found["timers"] and not found["messages"]:
             return None
         return inspection_of(key, found, self._read("deployment", ["class", "layouts"]))
@@ -115,18 +117,18 @@ class Actors(Messages, Generic[T]):
         hosts, limit_s = check_hosts(hosts), seconds("timeout_s", timeout_s)
         self._write("scale", hosts)
 
-        def is_done(summary: dict[str, Any]) -> bool:
+        def is_done(summary: Summary) -> bool:
             if summary["wanted"] != hosts:
                 raise Superseded(
                     f"{self.name!r} were scaled to {summary['wanted']} hosts meanwhile"
                 )
-            return bool(summary["settled"])
+            return summary["settled"]
 
         self.await_hosts(is_done, None, Deadline(limit_s), progress)
 
     def await_hosts(
         self,
-        is_done: Callable[[dict[str, Any]], bool],
+        is_done: Callable[[Summary], bool],
         version: int | None,
         deadline: Deadline,
         progress: bool | None,
@@ -136,11 +138,12 @@ class Actors(Messages, Generic[T]):
         next_reminder = Deadline(0)
         with display(f"hosts of {self.name!r}", progress) as show:
             while True:
-                summary = self._read("summary")
-                failed, error = summary["error"] or (0, "")
-                if failed == (version or summary["version"]):
-                    kept = "" if failed == summary["version"] else ". The earlier code goes on"
-                    raise InvalidClass(f"a host of {self.name!r} cannot start: {error}{kept}")
+                summary: Summary = self._read("summary")
+                failed = start_error_in(summary)
+                if failed and failed.version == (version or summary["version"]):
+                    is_current = failed.version == summary["version"]
+                    why = failed.error + ("" if is_current else ". The earlier code goes on")
+                    raise InvalidClass(f"a host of {self.name!r} cannot start: {why}")
                 if is_done(summary):
                     return
                 if next_reminder.expired:  # the coordinator may not know of the change yet
@@ -157,7 +160,7 @@ class Actors(Messages, Generic[T]):
                 time.sleep(_POLL_INTERVAL_S)
 
     def _describe(self, target: str, content: Any) -> tuple[Any, Any, dict[str, Any]]:
-        return decode_key(target), *self._unpack(content[1])
+        return decode_key(target), *self._unpack(DeadMail._make(content).payload)
 
 
 def check_hosts(hosts: object) -> int:

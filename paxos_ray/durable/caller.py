@@ -16,8 +16,9 @@ from paxos_ray.client.home import AtHome
 from paxos_ray.client.response import Response
 from paxos_ray.client.session import deliver
 from paxos_ray.durable.calls import ActorCalls, Call
+from paxos_ray.durable.deployment_fields import About
 from paxos_ray.durable.port import ClientPort
-from paxos_ray.durable.protocol import NO_RESULT, Done, Request, decode_reply
+from paxos_ray.durable.protocol import NO_RESULT, Done, HostResponse, Request, decode_reply
 
 CHECK_INTERVAL_S = 0.05
 """How often unanswered calls are checked."""
@@ -30,7 +31,7 @@ class ActorCaller:
     """The calls of one client to the actors called `name`: a `client.interfaces.Caller`."""
 
     def __init__(self, client: Client, name: str) -> None:
-        self.about: dict[str, Any] | None = None
+        self.about: About | None = None
         """The description of the actors' class, once it is known."""
         self._client = client
         self._loop = shared_loop()
@@ -108,11 +109,12 @@ class ActorCaller:
 
     def _exchange(self, host: str, request: Request, done: Done) -> None:
         def answered(body: bytes, error: Exception | None) -> None:
-            done(pickle.loads(body) if error is None else None, error)
+            done(HostResponse.parse(pickle.loads(body)) if error is None else None, error)
             if self._calls.busy:
                 self._wake()
 
-        self._client.link.hosts.ask(host, "exchange", (pickle.dumps(request, 5),), answered)
+        body = pickle.dumps(request.plain(), 5)
+        self._client.link.hosts.ask(host, "exchange", (body,), answered)
 
     def _deliver(self, response: Response[Any], reply: bytes) -> None:
         if reply == NO_RESULT:

@@ -16,13 +16,14 @@ from typing import Any, Final
 from paxos_ray.client.response import Response
 from paxos_ray.durable.protocol import (
     HOLD_S,
+    CallReply,
     Done,
     HostResponse,
     IslandPort,
     Keyed,
     Origin,
-    Part,
     Request,
+    SlotCalls,
     WireCall,
 )
 from paxos_ray.machines.operations import Operation
@@ -64,9 +65,12 @@ class _Stream:
     calls: dict[int, Call] = field(default_factory=dict)
     mark: int = 0
     sent: int = 0
-    message: int = 0
+    last_message: int = 0
     host: _Host | None = None
-    last_host: tuple[str, int] | None = None  # and its last call, unless it has declined them
+    # The host that got the calls up to `last_sent` most recently, unless it has declined them. If
+    # they then go to another one, they may have killed it.
+    last_host: str | None = None
+    last_sent: int = 0
 
 
 @dataclass(slots=True, eq=False)
@@ -146,10 +150,11 @@ class ActorCalls:
         """Send what can be sent. Returns when to call it again, if that is soon."""
         self._now = now
         if self._new and not self._registering:
+            # Each attempt has a new id: one whose outcome is unknown may belong to a past session.
             self._registering, caller = True, self._new_id()
             registration = self._name, "actors.register", (caller,)
             self._island.write(registration, 0, partial(self._on_registered, caller))
-        parts: dict[_Host, list[Part]] = {}
+        parts: dict[_Host, list[SlotCalls]] = {}
         for stream in [stream for stream in self._unsent.values() if self._routes[stream.slot]]:
             part = self._take_part(stream)
             assert stream.host is not None
@@ -205,33 +210,35 @@ class ActorCalls:
         stream.calls[stream.mark + len(stream.calls) + 1] = call
         self._unsent[stream.slot] = stream
 
-    def _take_part(self, stream: _Stream) -> Part:
+    def _take_part(self, stream: _Stream) -> SlotCalls:
         """The calls of a stream that its host does not have yet."""
         id = self._routes[stream.slot]
         host = stream.host = self._hosts.get(id) or self._hosts.setdefault(id, _Host(id))
         if not host.streams:
             host.silent_since = self._now
         host.streams[stream.slot] = self._unsent.pop(stream.slot)
-        former, had = stream.last_host or (id, 0)
+        lost_until = 0 if stream.last_host in (None, id) else stream.last_sent
         first, stream.sent = max(stream.sent, stream.mark) + 1, stream.mark + len(stream.calls)
-        stream.last_host = id, stream.sent
+        stream.last_host, stream.last_sent = id, stream.sent
         calls: list[WireCall] = []
         for number in range(first, stream.sent + 1):
             call = stream.calls[number]
-            if former != id and number <= had:
+            if number <= lost_until:
                 call.lost_hosts += 1
             key = "" if call.answered else call.key
             calls.append(
-                (number, key, call.method, call.payload, call.lost_hosts, call.keyed, call.origin)
+                WireCall(
+                    number, key, call.method, call.payload, call.lost_hosts, call.keyed, call.origin
+                )
             )
-        return stream.slot, stream.mark, stream.message, calls
+        return SlotCalls(stream.slot, stream.mark, stream.last_message, calls)
 
-    def _send(self, host: _Host, parts: list[Part]) -> None:
+    def _send(self, host: _Host, parts: list[SlotCalls]) -> None:
         assert self._caller is not None
         self._requests += 1
         host.requests[self._requests] = self._now
         done = partial(self._on_response, host, self._requests)
-        self._exchange(host.id, (self._caller, parts), done)
+        self._exchange(host.id, Request(self._caller, parts), done)
 
     def _repeat(self, stream: _Stream) -> None:
         """Send all unconfirmed calls of a stream again."""
@@ -282,40 +289,42 @@ class ActorCalls:
         if error is not None:
             self._give_up(host)
             return
-        serial, replies, moved, has_ended = response
-        answered = [pair for reply in replies if (pair := self._take_reply(*reply)) is not None]
+        answered = [
+            (call, each.reply) for each in response.replies if (call := self._take_call(each))
+        ]
         if answered:
             host.silent_since = self._now
             self._backoff.reset()
-        for slot in moved:
+        for slot in response.moved:
             if slot in host.streams:
                 self._routes[slot], host.streams[slot].last_host = "", None
                 self._repeat(host.streams[slot])
-        if serial != host.serial + 1:  # a response may have been lost
+        if response.serial != host.serial + 1:  # a response may have been lost
             for stream in list(host.streams.values()):
                 self._repeat(stream)
-        host.serial = serial
+        host.serial = response.serial
         self._finish([call for call, _ in answered])
         for call, reply in answered:
             self._deliver(call.response, reply)
-        if has_ended:
+        if response.session_has_ended:
             self.session_ended()
 
-    def _take_reply(self, slot: int, number: int, reply: bytes) -> tuple[Call, bytes] | None:
-        """Mark a call as answered, and return it with its reply; None if it was before."""
-        stream = self._streams[slot]
-        call = stream.calls.get(number)
+    def _take_call(self, reply: CallReply) -> Call | None:
+        """Mark the call of a reply as answered, and return it; None if it was before."""
+        stream = self._streams[reply.slot]
+        call = stream.calls.get(reply.number)
         if call is None or call.answered:
             return None
         call.answered, call.payload, calls = True, b"", stream.calls
+        # The mark cannot pass an unanswered call, or the store would drop its reply.
         while calls and calls[stream.mark + 1].answered:
             stream.mark += 1
             del calls[stream.mark]
         if not calls:
-            self._unsent.pop(slot, None)
+            self._unsent.pop(stream.slot, None)
             self._repeat(stream)  # there is nothing to repeat: this only frees it from its host
             stream.last_host = None
-        return call, reply
+        return call
 
     def _on_posted(self, call: Call, number: int, error: Exception | None) -> None:
         if call not in self._posting:
@@ -323,7 +332,7 @@ class ActorCalls:
         del self._posting[call]
         if error is None:
             stream = self._stream_of(call.key)
-            stream.message = max(stream.message, number)
+            stream.last_message = max(stream.last_message, number)
         self._finish([call])
         if error is None:
             call.response.set_result(None)
@@ -333,8 +342,10 @@ class ActorCalls:
     def _numbered(self) -> list[Call]:
         """Remove and return the unanswered calls of all streams, and forget all hosts."""
         calls = [call for stream in self._streams.values() for call in stream.calls.values()]
+        # The next caller id numbers its calls from 1, but they must not overtake earlier messages.
         self._streams = {
-            slot: _Stream(slot, message=stream.message) for slot, stream in self._streams.items()
+            slot: _Stream(slot, last_message=stream.last_message)
+            for slot, stream in self._streams.items()
         }
         self._unsent, self._hosts, self._routes = {}, {}, [""] * SLOTS
         return [call for call in calls if not call.answered]

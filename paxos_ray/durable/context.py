@@ -12,8 +12,8 @@ from math import ceil
 from typing import Any, Final, Protocol
 
 from paxos_ray.client.response import Response
-from paxos_ray.durable.host.slots import Actor, TimerOrder, Turn
-from paxos_ray.durable.protocol import ActorName, Origin
+from paxos_ray.durable.host.slots import Actor, Outgoing, TimerOrder, Turn
+from paxos_ray.durable.protocol import ActorName, Awaited, Origin
 from paxos_ray.durable.values import MESSAGE_BYTES, too_large
 from paxos_ray.handles.sending import Message, too_many_messages
 from paxos_ray.machines.errors import (
@@ -23,7 +23,7 @@ from paxos_ray.machines.errors import (
     UnknownMethod,
 )
 from paxos_ray.machines.standard.actor_keys import ActorKey, decode_key
-from paxos_ray.machines.standard.actor_mail import AFTER, AT, CANCEL
+from paxos_ray.machines.standard.actor_rows import AFTER, AT, CANCEL
 from paxos_ray.machines.values.checks import Duration, milliseconds, text
 from paxos_ray.wire.errors import InvalidArgument
 
@@ -57,7 +57,7 @@ class ActorContext:
         self._bytes = 0
         self._calls: dict[Response[Any], ActorName] = {}
         self.timers: dict[str, TimerOrder] = {}
-        self.messages: list[tuple[Any, int, int]] = []
+        self.messages: list[Outgoing] = []
         self.deletes = False
         self.closed = ""
         """Why it can have no more effects, if so."""
@@ -78,7 +78,7 @@ class ActorContext:
         """An id of this call or message that is the same in each of its runs, and in retries with
         the same idempotency key. Use it as the idempotency key of effects outside the island."""
         turn = self._turn
-        name = turn.id if turn.keyed is None else f"{self._group.id} {turn.keyed[0]}"
+        name = turn.id if turn.keyed is None else f"{self._group.id} {turn.keyed.key}"
         return blake2b(name.encode("utf-8", "surrogatepass"), digest_size=16).hexdigest()
 
     @property
@@ -154,10 +154,11 @@ class ActorContext:
                 f"{self._group.island.name!r}: call its method, with context().call_id as "
                 "idempotency key"
             )
-        if self._group.full().get(message.store, 0) > (self._turn.stream is None):
+        allowed_fullness = 1 if self._turn.stream is None else 0
+        if self._group.full().get(message.store, 0) > allowed_fullness:
             raise too_many_messages(message.store)
         self._count(message.size)
-        self.messages.append(message[2:])
+        self.messages.append(Outgoing(message.operation, message.delay_ms, message.size))
 
     def _detach(self) -> None:
         """Stop referring to the actor in memory: the tasks in an event loop that it keeps have this
@@ -172,12 +173,12 @@ class ActorContext:
         if len(self._calls) % 64 == 63:
             self._calls = {each: name for each, name in self._calls.items() if not each.done()}
         self._calls[response] = target
-        return self._group.name, self._turn.actor.key, self._turn.id
+        return Origin(self._group.name, self._turn.actor.key, self._turn.id)
 
-    def waits_for(self) -> tuple[str, list[ActorName]]:
+    def waits_for(self) -> Awaited:
         """The id of the turn, and the actors for whose results it waits now. For any thread."""
         calls = self._calls.copy().items()
-        return self._turn.id, [target for response, target in calls if response.is_awaited]
+        return Awaited(self._turn.id, [target for response, target in calls if response.is_awaited])
 
     def _set_timer(
         self,

@@ -5,18 +5,20 @@ from __future__ import annotations
 import logging
 import secrets
 from collections.abc import Mapping, Sequence
-from typing import Any
+from typing import Any, NamedTuple, cast
 
 from paxos_ray.client import feature_level
 from paxos_ray.client.client import Client
 from paxos_ray.client.home import AtHome
 from paxos_ray.durable import deployment
 from paxos_ray.durable.actors import Actors, check_hosts
+from paxos_ray.durable.deployment_fields import Deployment
 from paxos_ray.durable.handles import about
 from paxos_ray.durable.values import MESSAGE_BYTES
 from paxos_ray.handles.messages import TIMEOUT_S
 from paxos_ray.machines.errors import AlreadyDeployed, UnknownObject
 from paxos_ray.machines.level import Feature
+from paxos_ray.machines.standard.actor_answers import Summary, hosts_in
 from paxos_ray.machines.values.checks import integer, seconds
 from paxos_ray.retry import Deadline
 from paxos_ray.wire.errors import InvalidArgument, OutcomeUnknown
@@ -27,6 +29,15 @@ DEFAULT_HOSTS = 2
 """With two, the actors of a host that dies go on at once at the other."""
 
 MAX_STATE_BYTES = 2 * MESSAGE_BYTES
+
+
+class _Group(NamedTuple):
+    """A group of actors as its store has it."""
+
+    id: str
+    version: int
+    deployment: Deployment
+    summary: Summary
 
 
 def checked_settings(given: Mapping[str, Any]) -> dict[str, Any]:
@@ -69,20 +80,20 @@ def deploy(
         raise InvalidArgument(f"migrate must be a function, not {migrate!r}")
     settings = checked_settings(given)
     hosts = settings.pop("hosts", None)
+    args, kwargs = arguments
     with AtHome(client):
-        code = deployment.describe_code(cls, tuple(arguments[0]), dict(arguments[1]))
+        code = deployment.describe_code(cls, tuple(args), dict(kwargs))
     feature_level.require(client, Feature.DURABLE_ACTORS)
     client.link.hosts.check_options(given["ray_options"] or {})
     actors: Actors[Any] = Actors(client, name)
     while True:
-        current, summary = _read(client, name)
-        version, changes = current.pop("version", 0), False
-        id = current.pop("id", None) or secrets.token_hex(4)
-        if current and code["fingerprint"] != current["fingerprint"]:
-            stored = [current["fingerprint"], *reversed(current["former"])]
+        group, changes = _read(client, name), False
+        id, version = (group.id, group.version) if group else (secrets.token_hex(4), 0)
+        if group and code["fingerprint"] != group.deployment["fingerprint"]:
+            stored = [group.deployment["fingerprint"], *reversed(group.deployment["former"])]
             with AtHome(client):
-                code["fingerprint"] = deployment.stored_fingerprint(stored, cls, *arguments)
-        if not downgrade and deployment.is_outdated(current, code):
+                code["fingerprint"] = deployment.stored_fingerprint(stored, cls, args, kwargs)
+        if group and not downgrade and deployment.is_outdated(group.deployment, code):
             log.warning(
                 "the actors %r have newer code than this program's %s, and keep it. To go back to "
                 "this code, pass downgrade=True",
@@ -90,16 +101,17 @@ def deploy(
                 cls.__qualname__,
             )
             break
+        current = group.deployment if group else None
+        failed = group.summary["failed migrations"] if group else {}
         with AtHome(client):
-            failed = summary.get("failed migrations", ())
             new = deployment.successor(current, cls, code, settings, migrate, failed)
         # A program that passes the same number again does not undo a `scale`.
-        is_new_number = hosts is not None and hosts != summary.get("declared")
+        is_new_number = hosts is not None and not (group and hosts == group.summary["declared"])
         changes = new is not None or is_new_number
         try:
             if new is not None:
-                wanted = hosts if is_new_number else summary.get("wanted", DEFAULT_HOSTS)
-                deploying = id, version, new, wanted
+                wanted = group.summary["wanted"] if group else DEFAULT_HOSTS
+                deploying = id, version, new, hosts if is_new_number else wanted
                 version = client.write((name, "actors.deploy", deploying)).result(TIMEOUT_S)
             if is_new_number:
                 client.write((name, "actors.scale", (hosts, True))).result(TIMEOUT_S)
@@ -107,19 +119,21 @@ def deploy(
             continue  # another program was faster, perhaps with the same code
         break
 
-    def is_done(summary: dict[str, Any]) -> bool:
-        versions = {version for _, version, _, _, slots in summary["hosts"] if slots}
-        return bool(summary["settled"] or (not changes and versions == {summary["version"]}))
+    def is_done(summary: Summary) -> bool:
+        versions = {host.version for host in hosts_in(summary) if host.slots}
+        return summary["settled"] or (not changes and versions == {summary["version"]})
 
     actors.await_hosts(is_done, version, deadline, progress)
     about(client, name, fresh=True)
     return actors
 
 
-def _read(client: Client, name: str) -> tuple[dict[str, Any], dict[str, Any]]:
-    """The current deployment, and the summary of the store; empty if there is none."""
+def _read(client: Client, name: str) -> _Group | None:
+    """The group called `name`, if there is one."""
     try:
-        current = client.read((name, "actors.deployment", ([],))).result(TIMEOUT_S)
-        return dict(current), client.read((name, "actors.summary", ())).result(TIMEOUT_S)
+        fields = dict(client.read((name, "actors.deployment", ([],))).result(TIMEOUT_S))
+        summary = client.read((name, "actors.summary", ())).result(TIMEOUT_S)
     except UnknownObject:
-        return {}, {}
+        return None
+    id, version = fields.pop("id"), fields.pop("version")
+    return _Group(id, version, cast(Deployment, fields), summary)

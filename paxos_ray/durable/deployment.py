@@ -1,19 +1,4 @@
-"""A deployment of durable actors: their code and settings, as plain values in the store.
-
-- `class`, `methods`, `parameters`, `signatures`: the description for callers.
-- `code`, `companions`, `arguments`: pickles of the class, of the other classes of its module, and
-  of its constructor's arguments. `python` has compiled them, and `fingerprint` is their digest.
-- `names`: the full names of the classes in `code`; their pickles only have the last part.
-- `former`: the fingerprints of earlier code, and the digests of migrations that were corrected,
-  each with the generation that has replaced it.
-- `modules`: the names that the modules of its classes have had in any program.
-- `generation`: counts the deployments. Each state is stored with the one that has written it.
-- `migrations`: `(generation, name, digest, python, pickle)` of each function, for older states.
-- `withdrawn`: `(digest, since, until)` of each migration that was withdrawn by going back to
-  earlier code. The states of these generations have had it.
-- `layouts`: `(generation, pickle)` for each one in which the fields of a class have changed.
-- `ray_options` and `ray_digest`, `max_waiting`, and the `HostSettings`.
-"""
+"""Makes the deployments of durable actors: see `deployment_fields`."""
 
 from __future__ import annotations
 
@@ -25,8 +10,16 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from functools import partial
 from io import BytesIO
 from types import FunctionType
-from typing import Any, Final
+from typing import Any, Final, cast
 
+from paxos_ray.durable.deployment_fields import (
+    Code,
+    Deployment,
+    LayoutChange,
+    Migration,
+    Withdrawal,
+    layouts_of,
+)
 from paxos_ray.durable.host.slots import HostSettings
 from paxos_ray.durable.transient import transient_names
 from paxos_ray.durable.values import MESSAGE_BYTES
@@ -37,10 +30,11 @@ from paxos_ray.machines.classes.deployed_class import PYTHON, companions_of
 from paxos_ray.machines.errors import InvalidArguments, InvalidClass, TooLarge, format_error
 from paxos_ray.machines.pickling.by_value import Key, key_of, pack, pack_class, pack_function
 from paxos_ray.machines.pickling.fingerprint import CodeReader, fingerprints
-from paxos_ray.machines.pickling.layouts import layout_of, layouts_in
+from paxos_ray.machines.pickling.layouts import Layout, layout_of, layouts_in
 from paxos_ray.machines.pickling.structural_digest import examine_class
 from paxos_ray.machines.pickling.user_modules import including_package_of
-from paxos_ray.machines.standard.messages import MAX_WAITING
+from paxos_ray.machines.standard.actor_rows import plain
+from paxos_ray.machines.standard.backlog import MAX_WAITING
 from paxos_ray.wire.errors import InvalidArgument
 
 log = logging.getLogger("paxos_ray")
@@ -48,11 +42,17 @@ log = logging.getLogger("paxos_ray")
 ACTOR_CLASS: Final[Key] = ("", "")
 """The name by which states refer to the actor's own class, so that it can be renamed."""
 
-DEFAULTS: Final = {
+_NOTHING_DEPLOYED: Final = {
     **HostSettings()._asdict(),
     "max_waiting": MAX_WAITING,
     "ray_options": pickle.dumps({}, 5),
     "ray_digest": "",
+    "generation": 0,
+    "former": {},
+    "modules": [],
+    "migrations": [],
+    "withdrawn": [],
+    "layouts": [],
 }
 
 RAY_OPTIONS: Final = (
@@ -84,7 +84,7 @@ def functions_of(cls: type) -> dict[str, FunctionType]:
     }
 
 
-def describe_code(cls: type, args: tuple[Any, ...], kwargs: dict[str, Any]) -> dict[str, Any]:
+def describe_code(cls: type, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Code:
     """The fields of a deployment that have the class. Raises `InvalidClass`, `InvalidArguments`,
     `TooLarge`."""
     name = cls.__qualname__
@@ -127,7 +127,11 @@ def describe_code(cls: type, args: tuple[Any, ...], kwargs: dict[str, Any]) -> d
         "parameters": {method: [p.name for p in each] for method, each in parameters.items()},
         "signatures": {method: describe_parameters(each) for method, each in parameters.items()},
         "code": code,
-        "companions": [each for each in companions_of(cls) if len(each[2]) < MESSAGE_BYTES // 16],
+        "companions": [
+            (module, other, packed)
+            for module, other, packed in companions_of(cls)
+            if len(packed) < MESSAGE_BYTES // 16
+        ],
         "names": [key_of(own) for own in examine_class(cls)[1]],
         "arguments": arguments,
         "python": PYTHON,
@@ -135,7 +139,7 @@ def describe_code(cls: type, args: tuple[Any, ...], kwargs: dict[str, Any]) -> d
     }
 
 
-def describe_ray_options(options: Mapping[str, Any]) -> dict[str, Any]:
+def describe_ray_options(options: Mapping[str, Any]) -> dict[str, object]:
     """The fields of a deployment that have these options. Raises `InvalidArgument`."""
     unknown = sorted(map(str, set(options) - set(RAY_OPTIONS)))
     if unknown:
@@ -156,55 +160,54 @@ def stored_fingerprint(
     return next((fingerprint for fingerprint in stored if fingerprint in own), own[0])
 
 
-def is_outdated(current: Mapping[str, Any], code: Mapping[str, Any]) -> bool:
+def is_outdated(current: Deployment, code: Code) -> bool:
     """Whether this code was replaced by that of the `current` deployment."""
-    return code["fingerprint"] in current.get("former", ()) and current["python"] == PYTHON
+    return code["fingerprint"] in current["former"] and current["python"] == PYTHON
 
 
 def successor(
-    current: Mapping[str, Any],
+    current: Deployment | None,
     cls: type,
-    code: Mapping[str, Any],
-    settings: Mapping[str, Any],
+    code: Code,
+    settings: Mapping[str, object],
     migrate: Migrate | None,
     failed_migrations: Collection[str],
-) -> dict[str, Any] | None:
-    """The deployment that follows `current`, which is empty for new actors; None if it would be the
-    same. Raises `InvalidClass` if `migrate` cannot be pickled."""
-    generation = current.get("generation", 0) + 1
-    is_new_code = code["fingerprint"] != current.get("fingerprint")
-    new = {**DEFAULTS, "former": {}, "migrations": [], "withdrawn": [], "layouts": [], **current}
-    new["former"], new["migrations"] = dict(new["former"]), list(new["migrations"])
+) -> Deployment | None:
+    """The deployment that follows `current`, with these of its `Settings` changed; None if it would
+    be the same. Raises `InvalidClass` if `migrate` cannot be pickled."""
+    new = cast(Deployment, {**_NOTHING_DEPLOYED, **(current or {}), **settings})
+    generation = new["generation"] + 1
+    is_new_code = current is None or code["fingerprint"] != current["fingerprint"]
+    new["former"] = dict(new["former"])
     modules = {own.__module__ for own in examine_class(cls)[1]} - {"__main__"}
-    new["modules"] = sorted(modules.union(current.get("modules", ())))
+    new["modules"] = sorted(modules.union(new["modules"]))
     if is_new_code:
-        new.update(code)
-        if current:
-            _withdraw_migrations(
-                new, new["former"].pop(code["fingerprint"], generation), generation
-            )
+        new = {**new, **code}
+        if current is not None:
+            replaced_in = new["former"].pop(code["fingerprint"], generation)
+            _withdraw_migrations(new, replaced_in, generation)
             new["former"][current["fingerprint"]] = generation
-        layouts = _layouts(cls, code)
-        if not new["layouts"] or pickle.loads(new["layouts"][-1][1]) != layouts:
-            new["layouts"] = [*new["layouts"], (generation, pickle.dumps(layouts, 5))]
+        layouts, earlier = _layouts(cls, code), layouts_of(new)
+        if not earlier or earlier[-1].unpack() != layouts:
+            new["layouts"] = plain([*earlier, LayoutChange.of(generation, layouts)])
     if migrate is not None:
         _add_migration(new, generation, migrate, failed_migrations if is_new_code else None)
-    new["migration digests"] = [migration[2] for migration in new["migrations"]]
-    new.update(settings)
-    if all(current.get(name) == value for name, value in new.items() if name != "ray_options"):
+    new["migration digests"] = [known.digest for known in map(Migration._make, new["migrations"])]
+    if current is not None and {**new, "ray_options": b""} == {**current, "ray_options": b""}:
         return None
     return {**new, "generation": generation}
 
 
-def _withdraw_migrations(new: dict[str, Any], since: int, generation: int) -> None:
+def _withdraw_migrations(new: Deployment, since: int, generation: int) -> None:
     """Withdraw the migrations from the generation `since` on: they are for later code."""
-    later = [(known[2], known[0], generation) for known in new["migrations"] if known[0] >= since]
-    new["withdrawn"] = [*new["withdrawn"], *later]
-    new["migrations"] = [known for known in new["migrations"] if known[0] < since]
+    migrations = list(map(Migration._make, new["migrations"]))
+    later = (Withdrawal(m.digest, m.since, generation) for m in migrations if m.since >= since)
+    new["withdrawn"] = new["withdrawn"] + plain(later)
+    new["migrations"] = plain(known for known in migrations if known.since < since)
 
 
 def _add_migration(
-    new: dict[str, Any], generation: int, migrate: Migrate, failed: Collection[str] | None
+    new: Deployment, generation: int, migrate: Migrate, failed: Collection[str] | None
 ) -> None:
     """Add a migration, unless it is known. It corrects the latest one of its name if that has
     failed, was compiled by another Python, or if the class is the same: `failed` is None then."""
@@ -213,25 +216,25 @@ def _add_migration(
         digest, packed = digest_of(migrate, deep_classes=False), pack_function(migrate)
     except Exception as error:
         raise InvalidClass(f"migrate cannot be pickled: {format_error(error)}") from error
-    migrations = new["migrations"]
-    if digest in new["former"] or any(digest == known[2] for known in migrations):
+    migrations = list(map(Migration._make, new["migrations"]))
+    if digest in new["former"] or any(digest == known.digest for known in migrations):
         return
-    index = max((i for i, known in enumerate(migrations) if known[1] == name), default=None)
-    if index is not None:
-        since, _, earlier, python, _ = migrations[index]
-        if failed is None or earlier in failed or python != PYTHON:
-            log.warning(
-                "%s corrects the earlier migration of that name: it does not run for actors that "
-                "were migrated already. Give a further migration another name",
-                name,
-            )
-            new["former"][earlier] = generation
-            migrations[index] = since, name, digest, PYTHON, packed
-            return
-    migrations.append((generation, name, digest, PYTHON, packed))
+    added = Migration(generation, name, digest, PYTHON, packed)
+    earlier = next((known for known in reversed(migrations) if known.name == name), None)
+    if earlier and (failed is None or earlier.digest in failed or earlier.python != PYTHON):
+        log.warning(
+            "%s corrects the earlier migration of that name: it does not run for actors that "
+            "were migrated already. Give a further migration another name",
+            name,
+        )
+        new["former"][earlier.digest] = generation
+        migrations[migrations.index(earlier)] = added._replace(since=earlier.since)
+    else:
+        migrations.append(added)
+    new["migrations"] = plain(migrations)
 
 
-def _layouts(cls: type, code: Mapping[str, Any]) -> dict[Key, tuple[Any, ...]]:
+def _layouts(cls: type, code: Code) -> dict[Key, Layout]:
     """The layouts of the classes that states refer to by name."""
     layouts = {ACTOR_CLASS: layout_of(cls)}
     for own in examine_class(cls)[1]:  # a dataclass with slots refers to its draft, of its name
@@ -239,7 +242,7 @@ def _layouts(cls: type, code: Mapping[str, Any]) -> dict[Key, tuple[Any, ...]]:
     for module, name, packed in code["companions"]:
         for layout in list(layouts_in(packed).values())[:1]:
             layouts.setdefault((module, name), layout)
-    return {key: tuple(layout) for key, layout in layouts.items() if layout.form != "class"}
+    return {key: layout for key, layout in layouts.items() if layout.form != "class"}
 
 
 def digest_of(value: Any, deep_classes: bool = True) -> str:

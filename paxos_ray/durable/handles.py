@@ -12,6 +12,8 @@ from paxos_ray.client.tracing import trace
 from paxos_ray.durable.caller import ActorCaller
 from paxos_ray.durable.calls import Call
 from paxos_ray.durable.context import ActorContext
+from paxos_ray.durable.deployment_fields import About
+from paxos_ray.durable.protocol import ActorName, Keyed
 from paxos_ray.durable.values import pack_arguments
 from paxos_ray.handles.idempotency import IdempotencyKey
 from paxos_ray.handles.messages import TIMEOUT_S
@@ -21,7 +23,7 @@ from paxos_ray.machines.classes.running_method import in_replicated_method, refu
 from paxos_ray.machines.context import current_context
 from paxos_ray.machines.errors import UnknownMethod
 from paxos_ray.machines.level import FIRST
-from paxos_ray.machines.operations import KEYED, Operation, with_key, without_key
+from paxos_ray.machines.operations import KEYED, Operation, with_key
 from paxos_ray.machines.standard.actor_keys import decode_key
 from paxos_ray.wire.errors import InvalidArgument
 
@@ -31,12 +33,12 @@ ABOUT = ["class", "methods", "parameters", "signatures"]
 """The fields of a deployment that callers need."""
 
 
-def about(client: Client, name: str, fresh: bool = False) -> Mapping[str, Any]:
+def about(client: Client, name: str, fresh: bool = False) -> About:
     """The description of the class of the actors called `name`. It is read only once, unless it has
     to be `fresh`. Raises `UnknownObject`, `WrongKind`."""
     caller = ActorCaller.of(client, name)
     if caller.about is None or fresh:
-        read = client.read((name, "actors.deployment", (ABOUT,))).result(TIMEOUT_S)
+        read: About = client.read((name, "actors.deployment", (ABOUT,))).result(TIMEOUT_S)
         if caller.about is not None and caller.about["id"] != read["id"] and not caller.busy:
             # The actors were retired, and the new ones do not know this caller.
             caller = client.callers[name] = ActorCaller(client.core, name)
@@ -68,7 +70,8 @@ class ActorMethod(ObjectMethod):
     def _description_field(self, field: str) -> dict[str, Any]:
         if in_replicated_method():
             return {}
-        value: dict[str, Any] = about(self._client, self._object)[field]
+        fields: Mapping[str, Any] = about(self._client, self._object)
+        value: dict[str, Any] = fields[field]
         return value
 
     def _operation(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> tuple[Operation, int]:
@@ -95,26 +98,24 @@ class ActorMethod(ObjectMethod):
 
     async def _send_async(self, operation: Operation) -> Response[Any]:
         refuse_nested_call(self._client.island)
-        weight, flow_control = CALL_BYTES + len(operation[2][-1]), self._client.flow_control
+        weight, flow_control = CALL_BYTES + len(_payload_of(operation)), self._client.flow_control
         if not flow_control.enter(weight):
             await flow_control.wait_async(weight, self.patience_s)
         return self._add(operation, Response(weight))
 
     def _admit(self, operation: Operation, patience_s: float | None) -> Response[Any]:
         refuse_nested_call(self._client.island)
-        weight, flow_control = CALL_BYTES + len(operation[2][-1]), self._client.flow_control
+        weight, flow_control = CALL_BYTES + len(_payload_of(operation)), self._client.flow_control
         if not flow_control.enter(weight):
             flow_control.wait(weight, patience_s)
         return Response(weight)
 
     def _add(self, operation: Operation, response: Response[Any]) -> Response[Any]:
-        client, (name, method, arguments) = self._client, operation
-        call = Call(self._actor, self._method, arguments[-1], response)
-        if method == KEYED:
-            call.keyed = arguments[:3]
+        client, name = self._client, self._object
+        call = Call(self._actor, self._method, _payload_of(operation), response, _key_of(operation))
         context = current_context.get()
         if type(context) is ActorContext:
-            call.origin = context.note_call(client.island, (name, self._actor), response)
+            call.origin = context.note_call(client.island, ActorName(name, self._actor), response)
         trace(client.island, operation, response)
         ActorCaller.of(client, name).add(call)
         return response
@@ -131,13 +132,24 @@ class ActorMethod(ObjectMethod):
         return response
 
     def _for_store(self, method: str, operation: Operation, size: int) -> Operation:
-        payload = without_key(operation)[2][0]
+        payload, keyed = _payload_of(operation), _key_of(operation)
         stored = self._object, method, (self._actor, self._method, payload, self._delay_ms, size)
-        if operation[1] != KEYED:
+        if keyed is None:
             return stored
-        key, ttl_ms, digest = operation[2][:3]
         # A message has no result for a call to return, so it must not count as the same call.
-        return with_key(stored, key, ttl_ms, digest[::-1])
+        return with_key(stored, keyed.key, keyed.ttl_ms, keyed.digest[::-1])
+
+
+def _payload_of(operation: Operation) -> bytes:
+    """The pickled arguments of a call. An idempotency key comes before them: see `with_key`."""
+    _, _, arguments = operation
+    payload: bytes = arguments[-1]
+    return payload
+
+
+def _key_of(operation: Operation) -> Keyed | None:
+    _, method, arguments = operation
+    return Keyed._make(arguments[: len(Keyed._fields)]) if method == KEYED else None
 
 
 class ActorHandle(ClassHandle[T]):

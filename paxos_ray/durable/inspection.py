@@ -12,8 +12,10 @@ from reprlib import recursive_repr
 from typing import Any, ClassVar, Self
 from zoneinfo import ZoneInfo
 
+from paxos_ray.durable.deployment_fields import Layouts, layouts_of
 from paxos_ray.machines.pickling.by_value import Key
 from paxos_ray.machines.pickling.layouts import Layout
+from paxos_ray.machines.standard.actor_answers import Inspection, ListedMessage, ListedTimer
 from paxos_ray.machines.standard.actor_keys import ActorKey, decode_key
 
 _LOADED = {
@@ -87,9 +89,7 @@ class ActorInspection:
     messages: tuple[WaitingMessage, ...]
 
 
-def inspection_of(
-    key: ActorKey, found: Mapping[str, Any], deployment: Mapping[str, Any]
-) -> ActorInspection:
+def inspection_of(key: ActorKey, found: Inspection, deployment: Layouts) -> ActorInspection:
     """The inspection, from the store's answer to `inspect`, and the `class` and `layouts` of its
     deployment."""
     name, state, clock = deployment["class"], found["state"], found["clock"]
@@ -107,25 +107,23 @@ def inspection_of(
             _time(due) if is_wall else None if clock is None else _time(due + clock),
             None if every is None else timedelta(milliseconds=every),
         )
-        for timer, method, is_wall, due, every in found["timers"]
+        for timer, method, is_wall, due, every in map(ListedTimer._make, found["timers"])
     )
     messages = []
-    for method, attempts, payload in found["messages"]:
+    for method, attempts, payload in map(ListedMessage._make, found["messages"]):
         args, kwargs = load_without_code(payload, deployment)
         messages.append(WaitingMessage(method, args, kwargs, attempts))
     size, host = len(state or b""), found["host"] or None
     return ActorInspection(key, name, attributes, size, host, tuple(timers), tuple(messages))
 
 
-def load_without_code(
-    packed: bytes, deployment: Mapping[str, Any] | None, version: int | None = None
-) -> Any:
+def load_without_code(packed: bytes, deployment: Layouts | None, version: int | None = None) -> Any:
     """The value of a pickle, with a `StoredObject` for each instance of a user's class. Their
     fields get the names that they had in this `version` of a deployment, by default its last."""
     if deployment is None:
         return _Reader(packed, "", {}).load()
-    known = (each for since, each in deployment["layouts"] if since <= (version or since))
-    return _Reader(packed, deployment["class"], pickle.loads([*known][-1])).load()
+    *_, latest = (each for each in layouts_of(deployment) if not version or each.since <= version)
+    return _Reader(packed, deployment["class"], latest.unpack()).load()
 
 
 def _time(ms: int) -> datetime:
@@ -155,7 +153,11 @@ class _StandIn(StoredObject, metaclass=_Name):
         if name == "_make_function":  # of cloudpickle
             return _Name("<function>", (_StandIn,), {})  # type: ignore[return-value]
         if cls.module.startswith("paxos_ray") and args and repr(args[0]) == "home_client()":
-            args = (args[1], decode_key(args[2])) if name == "ActorHandle" else args[1:2]
+            if name == "ActorHandle":
+                _, group, key = args
+                args = group, decode_key(key)
+            else:  # any other handle is shown by the name of its object
+                args = args[1:2]
         self = super().__new__(cls)
         self.class_name, self.fields, self.values = name, kwargs, []
         if args:
@@ -208,7 +210,7 @@ def _datetime(*args: Any) -> Any:
 
 
 class _Reader(pickle.Unpickler):
-    def __init__(self, packed: bytes, class_name: str, layouts: Mapping[Key, Any]) -> None:
+    def __init__(self, packed: bytes, class_name: str, layouts: Mapping[Key, Layout]) -> None:
         super().__init__(BytesIO(packed))
         self._class_name, self._layouts = class_name, layouts
 
@@ -227,5 +229,5 @@ class _Reader(pickle.Unpickler):
         return self._stand_in(module, name)
 
     def _stand_in(self, module: str, name: str, _code: bytes = b"") -> type:
-        layout = Layout(*self._layouts.get((module, name), ("class",)))
+        layout = self._layouts.get((module, name), Layout("class"))
         return _Name(name or self._class_name, (_StandIn,), {"layout": layout, "module": module})

@@ -2,41 +2,154 @@
 
 A caller sends a host requests, each with its new calls. The host holds the latest request until it
 has something to say, and responds with all that it has. So a slow method delays no other reply.
+
+Both are sent as plain tuples, which every release can read: see `plain` and `parse`.
 """
 
 from __future__ import annotations
 
 import pickle
 from collections.abc import Callable
-from typing import Any, Final, Protocol
+from typing import Any, Final, NamedTuple, Protocol, Self
 
 from paxos_ray.machines.errors import MachineError, describe
 from paxos_ray.machines.operations import Operation
 from paxos_ray.machines.replies import ERROR, RESULT, Reply, Status
+from paxos_ray.machines.standard.actor_rows import plain
+from paxos_ray.machines.values.paged_snapshot import Fields
 
-Keyed = tuple[str, int, bytes]
-"""An idempotency key, its time to live in ms, and the digest of its call."""
 
-ActorName = tuple[str, str]
-"""The name of a group of actors, and an encoded key."""
+class Keyed(NamedTuple):
+    """An idempotency key, its time to live, and the digest of its call."""
 
-Origin = tuple[str, str, str]
-"""The group, key and call id of the method that has made a call."""
+    key: str
+    ttl_ms: int
+    digest: bytes
 
-WireCall = tuple[int, str, str, bytes, int, Keyed | None, Origin | None]
-"""A call: its number, key, method and arguments; how many hosts were lost while they had it; and
-its idempotency key and origin. The key is empty for a call that is answered already."""
 
-Part = tuple[int, int, int, list[WireCall]]
-"""A slot; the caller's low-water mark there, up to which it has all replies; the number of its
-latest message there, which its calls must not overtake; and calls."""
+class ActorName(NamedTuple):
+    """The name of a group of actors, and an encoded key."""
 
-Request = tuple[str, list[Part]]
-"""A caller's id, and its calls."""
+    group: str
+    key: str
 
-HostResponse = tuple[int, list[tuple[int, int, bytes]], list[int], bool]
-"""A serial number, by which the caller notices lost responses; `(slot, number, reply)` of calls;
-slots that the host does not own; and whether the caller's session has ended."""
+
+class Origin(NamedTuple):
+    """The actor and the turn whose method has made a call."""
+
+    group: str
+    key: str
+    turn_id: str
+
+
+class WireCall(NamedTuple):
+    """A call with its `number` in its slot, and how many hosts were lost while they had it.
+
+    The `key` is empty for a call that is answered already: it only fills the gap in the numbers."""
+
+    number: int
+    key: str
+    method: str
+    payload: bytes
+    lost_hosts: int
+    keyed: Keyed | None
+    origin: Origin | None
+
+    def plain(self) -> Fields:
+        """The call as it is sent."""
+        *fields, keyed, origin = self
+        return *fields, keyed and tuple(keyed), origin and tuple(origin)
+
+    @classmethod
+    def parse(cls, fields: Fields) -> Self:
+        """The inverse of `plain`."""
+        call = cls._make(fields)
+        if call.keyed is None and call.origin is None:
+            return call
+        return call._replace(
+            keyed=call.keyed and Keyed._make(call.keyed),
+            origin=call.origin and Origin._make(call.origin),
+        )
+
+
+class SlotCalls(NamedTuple):
+    """A caller's `calls` to one slot. It has all replies up to its low-water `mark` there. The
+    calls must not overtake its messages, whose latest has the number `last_message`."""
+
+    slot: int
+    mark: int
+    last_message: int
+    calls: list[WireCall]
+
+
+class Request(NamedTuple):
+    """The id of a caller, and its calls."""
+
+    caller: str
+    parts: list[SlotCalls]
+
+    def plain(self) -> Fields:
+        """The request as it is sent."""
+        return self.caller, [
+            (slot, mark, last_message, list(map(WireCall.plain, calls)))
+            for slot, mark, last_message, calls in self.parts
+        ]
+
+    @classmethod
+    def parse(cls, fields: Fields) -> Self:
+        """The inverse of `plain`."""
+        caller, parts = fields
+        named = [
+            SlotCalls(slot, mark, last_message, list(map(WireCall.parse, calls)))
+            for slot, mark, last_message, calls in parts
+        ]
+        return cls(caller, named)
+
+
+class CallReply(NamedTuple):
+    """The encoded reply to the call with this `number` in this slot."""
+
+    slot: int
+    number: int
+    reply: bytes
+
+
+class HostResponse(NamedTuple):
+    """All that a host has for a caller. A gap in the `serial` numbers shows that a response was
+    lost. The host does not own the slots that have `moved`."""
+
+    serial: int
+    replies: list[CallReply]
+    moved: list[int]
+    session_has_ended: bool
+
+    def plain(self) -> Fields:
+        """The response as it is sent."""
+        return self.serial, plain(self.replies), self.moved, self.session_has_ended
+
+    @classmethod
+    def parse(cls, fields: Fields) -> Self:
+        """The inverse of `plain`."""
+        serial, replies, moved, session_has_ended = fields
+        return cls(serial, list(map(CallReply._make, replies)), moved, session_has_ended)
+
+
+class Awaited(NamedTuple):
+    """The turn that an actor runs, and the actors for whose results that waits now."""
+
+    turn_id: str
+    targets: list[ActorName]
+
+    def plain(self) -> Fields:
+        """The answer as it is sent."""
+        return self.turn_id, plain(self.targets)
+
+    @classmethod
+    def parse(cls, fields: Fields) -> Self:
+        """The inverse of `plain`."""
+        turn_id, targets = fields
+        return cls(turn_id, list(map(ActorName._make, targets)))
+
 
 DELETE: Final = "<delete>"
 """In place of a method, for a call that deletes the actor."""

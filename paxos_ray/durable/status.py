@@ -3,12 +3,17 @@
 from __future__ import annotations
 
 import shlex
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from dataclasses import dataclass
-from typing import Any
 
+from paxos_ray.machines.standard.actor_answers import (
+    Summary,
+    group_summary,
+    hosts_in,
+    start_error_in,
+)
 from paxos_ray.machines.standard.actor_keys import SLOTS
-from paxos_ray.machines.standard.messages import MAX_WAITING_BYTES
+from paxos_ray.machines.standard.backlog import MAX_WAITING_BYTES, BacklogCounts
 
 Alarm = tuple[str, str]
 """The name of an alarm, which stays the same while it lasts, and its line."""
@@ -65,35 +70,42 @@ class ActorsStatus:
         return SLOTS - sum(host.slots for host in self.hosts)
 
 
-def status_of(name: str, summary: Mapping[str, Any]) -> ActorsStatus:
+def status_of(name: str, summary: Summary) -> ActorsStatus:
     """The status, from the `summary` of a store."""
     hosts = tuple(
         HostStatus(id, node or None, pid if node else None, slots, version != summary["version"])
-        for id, version, node, pid, slots in summary["hosts"]
+        for id, version, node, pid, slots in hosts_in(summary)
     )
+    failed = start_error_in(summary)
     return ActorsStatus(
         name=name,
         class_name=summary["class"],
+        version=summary["version"],
+        actors=summary["actors"],
         wanted_hosts=summary["wanted"],
         hosts=hosts,
-        error=summary["error"] and summary["error"][1],
+        settled=summary["settled"],
+        waiting=summary["waiting"],
+        dead=summary["dead"],
+        max_waiting=summary["max_waiting"],
+        timers=summary["timers"],
+        error=None if failed is None else failed.error,
         failed_migrations=tuple(summary["failed migrations"].values()),
-        **{field: summary[field] for field in _AS_THEY_ARE},
     )
 
 
-def fill_of(backlog: Mapping[str, Any]) -> float:
+def fill_of(backlog: BacklogCounts) -> float:
     """The share of its limit that a store's messages take, by their number or by their bytes."""
     by_number = (backlog["waiting"] + backlog["dead"]) / backlog["max_waiting"]
-    return float(max(by_number, backlog["bytes"] / MAX_WAITING_BYTES))
+    return max(by_number, backlog["bytes"] / MAX_WAITING_BYTES)
 
 
-def alarms_of(island: str, name: str, summary: Mapping[str, Any], share: float) -> Iterator[Alarm]:
+def alarms_of(island: str, name: str, summary: BacklogCounts, share: float) -> Iterator[Alarm]:
     """An alarm for each problem of the actors called `name`; if that is empty, of the messages to
     objects. Messages cause one from this `share` of their limit on."""
     whose = f"the actors {name!r}" if name else "objects"
-    if name:
-        yield from _host_alarms(whose, summary, status_of(name, summary))
+    if (group := group_summary(name, summary)) is not None:
+        yield from _host_alarms(whose, name, group)
     if dead := summary["dead"]:
         command = shlex.join(["messages", "dead", island, *(["--actors", name] if name else [])])
         line = (
@@ -112,11 +124,12 @@ def alarms_of(island: str, name: str, summary: Mapping[str, Any], share: float) 
         yield f"the number of messages to {whose}", line
 
 
-def _host_alarms(whose: str, summary: Mapping[str, Any], status: ActorsStatus) -> Iterator[Alarm]:
-    if status.error is not None:
-        kept = "" if summary["error"][0] == status.version else " The earlier code goes on."
+def _host_alarms(whose: str, name: str, summary: Summary) -> Iterator[Alarm]:
+    status, failed = status_of(name, summary), start_error_in(summary)
+    if failed is not None:
+        kept = "" if failed.version == status.version else " The earlier code goes on."
         line = (
-            f"a host of {whose} cannot start: {status.error}.{kept} Correct the class or its "
+            f"a host of {whose} cannot start: {failed.error}.{kept} Correct the class or its "
             "ray_options, and deploy it again"
         )
         yield f"a host of {whose} that cannot start", line
@@ -133,6 +146,3 @@ def _host_alarms(whose: str, summary: Mapping[str, Any], status: ActorsStatus) -
             "but cannot be called: deploy a corrected function of the same name"
         )
         yield f"the migration {digest[:8]} of {whose}", line
-
-
-_AS_THEY_ARE = ("version", "actors", "settled", "waiting", "dead", "max_waiting", "timers")

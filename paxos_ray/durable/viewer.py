@@ -2,16 +2,20 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable
 from contextlib import suppress
-from itertools import chain, islice
+from itertools import islice
 from typing import Any, NamedTuple
 
+from paxos_ray.durable.deployment_fields import Layouts
 from paxos_ray.durable.inspection import ActorInspection, inspection_of, load_without_code
 from paxos_ray.durable.status import ActorsStatus, status_of
 from paxos_ray.handles.island_objects import IslandObjects
 from paxos_ray.machines.operations import REGISTRY, Operation, runs_code, without_key
+from paxos_ray.machines.standard.actor_answers import MailPage
 from paxos_ray.machines.standard.actor_keys import SLOTS, ActorKey, decode_key, encode_key
+from paxos_ray.machines.standard.actor_rows import DeadMail
+from paxos_ray.machines.standard.backlog import ListedLetter
 from paxos_ray.machines.standard.map import prefix_end
 from paxos_ray.retry import Deadline
 
@@ -79,11 +83,17 @@ class Viewer:
     def waiting(self, group: str, most: int) -> list[StoredMessage]:
         """Up to `most` of the messages that wait for the group's hosts, slot by slot."""
         answers = self.read(group, "actors.fetch", [("mail", slot, 0) for slot in range(SLOTS)])
-        rows = (row for row in chain.from_iterable(found for found, _ in answers) if row[2])
+        pages = map(MailPage.parse, answers)
+        waiting = (mail for page in pages for mail in page.messages.values() if mail.method)
         deployment = self._deployment(group)
         return [
-            StoredMessage(decode_key(key), method, *_arguments(payload, deployment), attempts)
-            for _, key, method, _, _, _, attempts, _, payload in islice(rows, most)
+            StoredMessage(
+                decode_key(mail.key),
+                mail.method,
+                *_arguments(mail.payload, deployment),
+                mail.attempts,
+            )
+            for mail in islice(waiting, most)
         ]
 
     def dead(self, group: str | None, after: int, most: int) -> list[StoredMessage]:
@@ -91,23 +101,26 @@ class Viewer:
         deployment = None if group is None else self._deployment(group)
         store = (REGISTRY, "messages.dead") if group is None else (group, "actors.dead")
         messages = []
-        for id, target, method, attempts, error, content in self.read(*store, most, after):
+        for dead in map(ListedLetter._make, self.read(*store, most, after)):
             if group is not None:
-                target, call = decode_key(target), _arguments(content[1], deployment)
-            elif runs_code(operation := without_key(content)):
-                call = _arguments(operation[2][0], None)
+                call = _arguments(DeadMail._make(dead.content).payload, deployment)
             else:
-                call = operation[2], {}
-            method = method.rpartition(".")[2]
-            messages.append(StoredMessage(target, method, *call, attempts, id, error))
+                _, _, arguments = operation = without_key(dead.content)
+                call = _arguments(arguments[0], None) if runs_code(operation) else (arguments, {})
+            target = dead.target if group is None else decode_key(dead.target)
+            _, _, method = dead.method.rpartition(".")
+            messages.append(
+                StoredMessage(target, method, *call, dead.attempts, dead.id, dead.error)
+            )
         return messages
 
-    def _deployment(self, group: str) -> dict[str, Any]:
-        return dict(self.read(group, "actors.deployment", ["class", "layouts"]))
+    def _deployment(self, group: str) -> Layouts:
+        layouts: Layouts = self.read(group, "actors.deployment", ["class", "layouts"])
+        return layouts
 
 
 def _arguments(
-    payload: bytes, deployment: Mapping[str, Any] | None
+    payload: bytes, deployment: Layouts | None
 ) -> tuple[tuple[Any, ...] | None, dict[str, Any]]:
     with suppress(Exception):  # one odd pickle must not hide the other messages
         args, kwargs = load_without_code(payload, deployment)

@@ -12,7 +12,7 @@ from paxos_ray.client.home import AtHome
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.operations import REGISTRY, runs_code, without_key
 from paxos_ray.machines.pickling.by_value import unpack
-from paxos_ray.machines.standard.messages import MAX_REVIVED
+from paxos_ray.machines.standard.backlog import MAX_REVIVED, ListedLetter
 from paxos_ray.machines.values.checks import integer
 
 TIMEOUT_S = 120.0
@@ -51,7 +51,7 @@ class Messages:
         """The first `most` dead messages with ids above `after`, in the order of dying."""
         rows = self._read("dead", integer("most", most, 1), integer("after", after, 0))
         dead = []
-        for id, target, method, attempts, error, content in rows:
+        for id, target, method, attempts, error, content in map(ListedLetter._make, rows):
             target, args, kwargs = self._describe(target, content)
             method = method.rpartition(".")[2]
             dead.append(DeadMessage(id, target, method, args, kwargs, attempts, error))
@@ -74,10 +74,10 @@ class Messages:
 
     def _describe(self, target: str, content: Any) -> tuple[Any, Any, dict[str, Any]]:
         """The target and the arguments of a dead message, as its sender gave them."""
-        operation = without_key(content)
+        _, _, arguments = operation = without_key(content)
         if runs_code(operation):
-            return target, *self._unpack(operation[2][0])
-        return target, operation[2], {}
+            return target, *self._unpack(arguments[0])
+        return target, arguments, {}
 
     def _unpack(self, payload: bytes) -> tuple[Any, dict[str, Any]]:
         with suppress(Exception), AtHome(self._client):  # a class may be missing here

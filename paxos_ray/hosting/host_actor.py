@@ -85,7 +85,7 @@ class Host:
 
     async def waits_for(self, key: str) -> Any:
         """See `HostService.waits_for`."""
-        return self._service.waits_for(key)
+        return self._service.waits_for(key).plain()
 
     async def _start(
         self, island: str, settings: Settings, name: str, id: str

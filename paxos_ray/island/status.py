@@ -242,8 +242,7 @@ def status_from_report(name: str, report: IslandReport) -> IslandStatus:
     )
     limits, directory = progress.settings.limits, progress.settings.storage
     archive = _archive(progress.settings.archive, citizens)
-    stores = report.stores
-    backlog = stores.get(REGISTRY, {})
+    backlog = report.stores.get(REGISTRY)
     health, health_reason = health_of(name, report)
     return IslandStatus(
         name=name,
@@ -263,9 +262,9 @@ def status_from_report(name: str, report: IslandReport) -> IslandStatus:
         reads_per_s=report.reads_per_s,
         storage=None if directory is None else str(Path(directory).parent),
         archive=archive,
-        actors=tuple(status_of(group, stores[group]) for group in stores if group != REGISTRY),
-        waiting_messages=backlog.get("waiting", 0),
-        dead_messages=backlog.get("dead", 0),
+        actors=tuple(status_of(group, summary) for group, summary in report.groups.items()),
+        waiting_messages=backlog["waiting"] if backlog else 0,
+        dead_messages=backlog["dead"] if backlog else 0,
         health=health,
         health_reason=health_reason,
         events=from_rows(report.events),

@@ -57,11 +57,16 @@ def sends_to_code(operation: Operation) -> bool:
         case "", "messages.post", (str(name), str(method), tuple(arguments), 0, _):
             return runs_code(without_key((name, method, arguments)))
         case _, "actors.commit", (_, _, _, _, _, _, list(messages), _, _):
-            return any(
-                runs_code(without_key(row[1:4]))
-                for row in messages
-                if type(row) is tuple and tuple(map(type, row[1:4])) == (str, str, tuple)
-            )
+            return any(map(_is_sent_to_code, messages))
+    return False
+
+
+def _is_sent_to_code(row: object) -> bool:
+    """Whether a message of a commit is for a deployed object. The row is not checked yet: see
+    `actor_rows.SentRow` for its fields."""
+    match row:
+        case tuple((_, str(name), str(method), tuple(arguments), *_)):
+            return runs_code(without_key((name, method, arguments)))
     return False
 
 

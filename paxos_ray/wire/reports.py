@@ -13,6 +13,8 @@ from paxos_ray.core.position import Position
 from paxos_ray.core.renamed import formerly_promise
 from paxos_ray.machines import FIRST
 from paxos_ray.machines.classes.recorded_failures import FailuresByEntry
+from paxos_ray.machines.standard.actor_answers import Summary, group_summary
+from paxos_ray.machines.standard.backlog import BacklogCounts
 from paxos_ray.released_names import keep_names
 from paxos_ray.wire.fields import pickle_by_fields
 from paxos_ray.wire.settings import Settings, TargetSize
@@ -173,7 +175,7 @@ class CitizenReport(NamedTuple):
     stuck_object: str | None = None
     stuck_method: str | None = None
     stuck_s: float | None = None
-    stores: dict[str, dict[str, Any]] | None = None
+    stores: dict[str, BacklogCounts] | None = None
     writes: int | None = None
     linearizable_reads: int | None = None
 
@@ -238,10 +240,16 @@ class IslandReport:
     lost_values: int = 0  # large values of which no citizen has a copy
 
     @property
-    def stores(self) -> dict[str, dict[str, Any]]:
+    def stores(self) -> dict[str, BacklogCounts]:
         """The `stores` of the citizen that has applied the most."""
         known = {report.applied: report.stores for report in self.citizen_reports if report.stores}
         return known[max(known)] if known else {}
+
+    @property
+    def groups(self) -> dict[str, Summary]:
+        """Those of the `stores` that are groups of durable actors."""
+        found = {name: group_summary(name, backlog) for name, backlog in self.stores.items()}
+        return {name: summary for name, summary in found.items() if summary is not None}
 
 
 class Digests(NamedTuple):

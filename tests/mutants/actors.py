@@ -7,6 +7,8 @@ import pytest
 from paxos_ray.durable.calls import ActorCalls
 from paxos_ray.durable.host.host import Host
 from paxos_ray.durable.host.turns import Turns
+from paxos_ray.machines.standard.actor_callers import ActorCallers
+from paxos_ray.machines.standard.actor_hosts import ActorHosts
 from paxos_ray.machines.standard.actor_store import ActorStore
 from paxos_ray.simulation.workloads.actor_ledger import (
     ANSWERS,
@@ -30,14 +32,14 @@ def actors(seed: int) -> str | None:
 @mutant(STATE, ONCE, run=actors)
 def commit_of_another_epoch_accepted(patch: pytest.MonkeyPatch) -> None:
     """Rule 1: the store accepts the commits of a host that has lost its slot."""
-    rule = "if slot is None or (slot.host, slot.epoch) != (host, epoch):"
-    plant(patch, ActorStore, "_accept", rule, "if slot is None:")
+    rule = "if slot is None or (slot.host, slot.epoch) != (host, commit.epoch):"
+    plant(patch, ActorHosts, "accept", rule, "if slot is None:")
 
 
 @mutant(STATE, ONCE, ORDER, run=actors)
 def commit_after_a_gap_accepted(patch: pytest.MonkeyPatch) -> None:
     """Rule 2: the store accepts a commit although the one before it was lost."""
-    plant(patch, ActorStore, "_accept", "number != slot.commits + 1", "number <= slot.commits")
+    plant(patch, ActorHosts, "accept", "number != slot.commits + 1", "number <= slot.commits")
 
 
 @mutant(ANSWERS, run=actors)
@@ -51,14 +53,15 @@ def reply_before_its_commit(patch: pytest.MonkeyPatch) -> None:
 @mutant(MESSAGES, run=actors)
 def message_without_its_commit(patch: pytest.MonkeyPatch) -> None:
     """Rule 3: the messages of a turn are sent even if its commit is refused."""
-    plant(patch, ActorStore, "commit", "of_accepted(messages)", "messages")
+    rule = "commit.only(accepted)"
+    plant(patch, ActorStore, "commit", rule, f"{rule}._replace(messages=commit.messages)")
     patch.setattr(ActorStore.changes["commit"], "function", ActorStore.commit)
 
 
 @mutant(ONCE, TIMERS, run=actors)
 def message_removed_by_a_later_commit(patch: pytest.MonkeyPatch) -> None:
     """Rule 4: a message is removed by the commit after that of its turn."""
-    rule = 'batch.add("handled", (turn.number, outcome, error or ""), len(error or ""))'
+    rule = 'batch.handled.append(AttemptRow(slot.index, turn.number, outcome, error or ""))'
     later = rule.replace("batch.", "self._store.batch(turn.actor.slot).")
     bug = f"{rule} if error else batch.then.append(lambda: {later})"
     plant(patch, Turns, "_record_message", rule, bug)
@@ -71,18 +74,20 @@ def call_after_a_gap_admitted(patch: pytest.MonkeyPatch) -> None:
     bug = "stream.arrived.pop(min(stream.arrived, default=0), None)"
     plant(patch, Host, "_admit", rule, bug)
     seen = "self.__dict__.setdefault('seen', set())"
-    bug = f"if call[0] > stream.mark and (stream, call[0]) not in {seen}"
-    bug += f" and not {seen}.add((stream, call[0])):"
-    plant(patch, Host, "receive", "if call[0] >= stream.next:", bug)
+    bug = f"if call.number > stream.mark and (stream, call.number) not in {seen}"
+    bug += f" and not {seen}.add((stream, call.number)):"
+    plant(patch, Host, "_take_calls", "if call.number >= stream.next:", bug)
 
 
 @mutant(ONCE, run=actors)
 def call_under_way_admitted_again(patch: pytest.MonkeyPatch) -> None:
     """Rule 5: a copy of a call is admitted while the call is not committed yet."""
-    rule = "if call[0] >= stream.next:"
-    again = "call[0] > stream.mark and call[0] not in stream.replies"
-    bug = f"stream.next = min(stream.next, call[0]) if {again} else stream.next\n{' ' * 12}{rule}"
-    plant(patch, Host, "receive", rule, bug)
+    rule = "if call.number >= stream.next:"
+    again = "call.number > stream.mark and call.number not in stream.replies"
+    bug = (
+        f"stream.next = min(stream.next, call.number) if {again} else stream.next\n{' ' * 8}{rule}"
+    )
+    plant(patch, Host, "_take_calls", rule, bug)
 
 
 @mutant(ONCE, run=actors)
@@ -100,7 +105,7 @@ def calls_not_sent_to_the_new_host(patch: pytest.MonkeyPatch) -> None:
 @mutant(ONCE, run=actors)
 def replies_dropped_without_their_mark(patch: pytest.MonkeyPatch) -> None:
     """Rule 6: the store drops confirmed replies, but does not keep the low-water mark."""
-    plant(patch, ActorStore, "_store_replies", "self._marks[caller, slot] = (mark,)", "pass")
+    plant(patch, ActorCallers, "store", "self._marks[caller, slot] = (row.mark,)", "pass")
 
 
 @mutant(ONCE, run=actors)
@@ -137,5 +142,5 @@ def cancelled_timer_runs(patch: pytest.MonkeyPatch) -> None:
 @mutant(ONCE, run=actors)
 def idempotency_key_read_too_early(patch: pytest.MonkeyPatch) -> None:
     """An idempotency key is looked up before the actor's earlier turns are committed."""
-    rule = "self._after_commits(actor, partial(self._store.fetch, *request))"
-    plant(patch, Turns, "advance", rule, "self._store.fetch(*request)")
+    rule = "self._after_commits(actor, partial(self._store.load_result, *request))"
+    plant(patch, Turns, "advance", rule, "self._store.load_result(*request)")

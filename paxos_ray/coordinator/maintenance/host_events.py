@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from typing import Any
 
 from paxos_ray.coordinator.membership.placement import Nodes
 from paxos_ray.coordinator.relaying.router import Router
 from paxos_ray.durable.status import ActorsStatus, status_of
+from paxos_ray.machines.standard.actor_answers import Summary
 from paxos_ray.wire.story import counted
 
 
@@ -21,7 +21,7 @@ class HostEvents:
         self._lost: dict[str, dict[str, None]] = defaultdict(dict)  # hosts without a successor
         self._changing: set[str] = set()  # the groups whose return to calm is to be recorded
 
-    def on_summaries(self, summaries: dict[str, Any]) -> None:
+    def on_summaries(self, summaries: dict[str, Summary]) -> None:
         """Record the changes since the last call. The first call records nothing."""
         groups = {name: status_of(name, summary) for name, summary in summaries.items()}
         earlier, self._groups = self._groups, groups

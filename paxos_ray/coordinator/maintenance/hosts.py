@@ -25,6 +25,7 @@ from paxos_ray.hosting.host_actor import HostActor, HostIntroduction
 from paxos_ray.machines import OK, decode_replies
 from paxos_ray.machines.operations import REGISTRY, Operation
 from paxos_ray.machines.pickling.by_value import unpack
+from paxos_ray.machines.standard.actor_answers import Summary, hosts_in
 from paxos_ray.retry import Backoff, spawn
 from paxos_ray.transport import registry
 from paxos_ray.transport.hosts import HostPeer
@@ -92,28 +93,28 @@ class HostSupervisor:
             with contextlib.suppress(TimeoutError):
                 await asyncio.wait_for(self._changed.wait(), interval_s if groups else None)
 
-    async def _read_groups(self) -> dict[str, Any]:
+    async def _read_groups(self) -> dict[str, Summary]:
         answer = unseal(await self._router.ask(messages.READ, seal([(REGISTRY, "actors", ())])))
         (reply,) = decode_replies(answer.replies)
-        groups: dict[str, Any] = reply.value if reply.status is OK else {}  # an earlier release
+        groups: dict[str, Summary] = reply.value if reply.status is OK else {}  # an earlier release
         return groups
 
-    def _follow(self, groups: dict[str, Any]) -> None:
+    def _follow(self, groups: dict[str, Summary]) -> None:
         """Have one task for each host of these groups, and end the other hosts."""
         wanted, self._joined = {}, set()
         for name, group in groups.items():
-            for id, version, node, _, _ in group["hosts"]:
-                wanted[id] = name, id, version, bool(node)
-                if node:
-                    self._homes[id] = name, node
-                    self._joined.add(id)
+            for host in hosts_in(group):
+                wanted[host.id] = name, host
+                if host.node:
+                    self._homes[host.id] = name, host.node
+                    self._joined.add(host.id)
         for id in [id for id in self._tasks if id not in wanted]:
             self._tasks.pop(id).cancel()
             self._homes.pop(id, None)
             spawn(asyncio.to_thread(self._kill, id))
-        for id, host in wanted.items():
+        for id, (name, host) in wanted.items():
             if id not in self._tasks or self._tasks[id].done():
-                self._tasks[id] = spawn(self._keep(*host))
+                self._tasks[id] = spawn(self._keep(name, id, host.version, bool(host.node)))
 
     async def _keep(self, name: str, id: str, version: int, has_joined: bool) -> None:
         """Start a host if it is new, and report when it has died."""

@@ -10,7 +10,7 @@ import os
 import time
 from collections.abc import Callable, Iterable, Iterator
 from math import ceil, inf
-from typing import Any, NamedTuple, get_args
+from typing import NamedTuple, get_args
 
 from ray.util.metrics import Gauge
 
@@ -19,6 +19,8 @@ from paxos_ray.coordinator.maintenance.samples import QueueMeter
 from paxos_ray.coordinator.relaying.leader_queue import LeaderQueue
 from paxos_ray.coordinator.relaying.router import Router
 from paxos_ray.durable.status import fill_of, status_of
+from paxos_ray.machines.standard.actor_answers import group_summary
+from paxos_ray.machines.standard.backlog import BacklogCounts
 from paxos_ray.wire import messages
 from paxos_ray.wire.reports import Divergence, IslandReport
 
@@ -196,17 +198,17 @@ def readings(
             yield "storage_writes_total", (id,), citizen.storage_writes or 0
         if citizen.archive_lag_s is not None:
             yield "archive_lag_seconds", (), citizen.archive_lag_s
-    for name, summary in report.stores.items():
-        yield from _store_readings(name, summary)
+    for name, backlog in report.stores.items():
+        yield from _store_readings(name, backlog)
 
 
-def _store_readings(name: str, summary: dict[str, Any]) -> Iterator[Reading]:
+def _store_readings(name: str, backlog: BacklogCounts) -> Iterator[Reading]:
     """The readings of the actors called `name`; if that is empty, of the messages to objects."""
     tags = (name or OBJECTS,)
-    yield "messages_waiting", tags, summary["waiting"]
-    yield "messages_dead", tags, summary["dead"]
-    yield "messages_fill_ratio", tags, fill_of(summary)
-    if name:
+    yield "messages_waiting", tags, backlog["waiting"]
+    yield "messages_dead", tags, backlog["dead"]
+    yield "messages_fill_ratio", tags, fill_of(backlog)
+    if (summary := group_summary(name, backlog)) is not None:
         group = status_of(name, summary)
         yield "actors", tags, group.actors
         yield "actor_hosts", tags, group.running_hosts

@@ -15,6 +15,7 @@ from typing import Any
 from paxos_ray.client.client import Client
 from paxos_ray.client.home import AtHome
 from paxos_ray.durable.deployment import ACTOR_CLASS, functions_of
+from paxos_ray.durable.deployment_fields import Deployment, Migration, Withdrawal, layouts_of
 from paxos_ray.durable.transient import transient_names
 from paxos_ray.durable.values import plain_pickle
 from paxos_ray.machines.classes.deployed_class import PYTHON
@@ -35,7 +36,7 @@ from paxos_ray.machines.pickling.by_value import (
     unpack,
 )
 from paxos_ray.machines.pickling.changed_classes import FieldMatcher, unpack_arguments
-from paxos_ray.machines.pickling.layouts import Layout, layout_of
+from paxos_ray.machines.pickling.layouts import layout_of
 from paxos_ray.machines.pickling.structural_digest import examine_class
 
 _PICKLING = ("__getstate__", "__reduce__", "__reduce_ex__", "__getnewargs__", "__slots__")
@@ -44,10 +45,10 @@ _PICKLING = ("__getstate__", "__reduce__", "__reduce_ex__", "__getnewargs__", "_
 class ActorClass:
     """The code of a deployment, loaded. Raises `InvalidClass` if that fails."""
 
-    def __init__(self, client: Client, deployment: Mapping[str, Any]) -> None:
+    def __init__(self, client: Client, deployment: Deployment) -> None:
         self._client, self._deployment = client, deployment
-        self.name: str = deployment["class"]
-        self.generation: int = deployment["generation"]
+        self.name = deployment["class"]
+        self.generation = deployment["generation"]
         if deployment["python"] != PYTHON:
             raise InvalidClass(
                 f"{self.name} was compiled by Python {deployment['python']}, and the cluster runs "
@@ -74,7 +75,7 @@ class ActorClass:
             and not any(name in vars(base) for base in self.cls.__mro__[:-1] for name in _PICKLING)
             and all(base.__module__ != "builtins" for base in self.cls.__mro__[:-1])
         )
-        self._layouts = [(since, pickle.loads(packed)) for since, packed in deployment["layouts"]]
+        self._layouts = [(change.since, change.unpack()) for change in layouts_of(deployment)]
 
     def arguments(self, payload: bytes) -> tuple[tuple[Any, ...], dict[str, Any]]:
         """The arguments of a call. Raises `InvalidArguments`."""
@@ -105,7 +106,7 @@ class ActorClass:
             if state is None:
                 with AtHome(self._client):
                     state = pack(instance, self.catalogue, self._reduce)
-                    unpack(state, self.catalogue)
+                    unpack(state, self.catalogue)  # now, while the call can still be undone
         except BaseException as error:  # noqa: BLE001 - pickling can raise anything
             why = f"the state of {self.name} cannot be stored: {format_error(error)}"
             raise CannotSnapshot(why + self._advice(attributes)) from None
@@ -113,11 +114,12 @@ class ActorClass:
             attributes.update(aside)
         return state
 
-    def migrations(self, version: int) -> list[tuple[int, str, str, str, bytes]]:
+    def migrations(self, version: int) -> list[Migration]:
         """The migrations that a state of this version has yet to get."""
-        withdrawn, migrations = self._deployment["withdrawn"], self._deployment["migrations"]
-        had = {digest for digest, since, until in withdrawn if since <= version < until}
-        return [each for each in migrations if each[0] > version and each[2] not in had]
+        withdrawn = map(Withdrawal._make, self._deployment["withdrawn"])
+        had = {each.digest for each in withdrawn if each.since <= version < each.until}
+        migrations = map(Migration._make, self._deployment["migrations"])
+        return [each for each in migrations if each.since > version and each.digest not in had]
 
     def load(self, state: bytes, version: int, migrate: Callable[[Any], Any] | None = None) -> Any:
         """The actor of a state. Fields and members of enums are matched by name, and `migrate` gets
@@ -126,9 +128,7 @@ class ActorClass:
             instance = self._instance_of(pickle.loads(state))
             return instance if migrate is None else migrate(instance)
         layouts = next(known for since, known in reversed(self._layouts) if since <= version)
-        matcher = FieldMatcher(
-            self.catalogue, before=lambda key: Layout(*layouts[key]) if key in layouts else None
-        )
+        matcher = FieldMatcher(self.catalogue, before=layouts.get)
         with AtHome(self._client):
             value = matcher.load_complete(state) if migrate is None else matcher.load(state)
         if migrate is None:
@@ -137,14 +137,14 @@ class ActorClass:
         matcher.check_complete()
         return instance
 
-    def load_migration(self, python: str, packed: bytes) -> Callable[[Any], Any]:
+    def load_migration(self, migration: Migration) -> Callable[[Any], Any]:
         """The function of a migration. Raises whatever unpickling raises."""
-        if python != PYTHON:
+        if migration.python != PYTHON:
             raise InvalidClass(
-                f"it was compiled by Python {python}: pass it to island.actors again"
+                f"it was compiled by Python {migration.python}: pass it to island.actors again"
             )
         with AtHome(self._client):
-            function: Callable[[Any], Any] = unpack(packed, self.catalogue)
+            function: Callable[[Any], Any] = unpack(migration.packed, self.catalogue)
         return function
 
     def _instance_of(self, value: Any) -> Any:
@@ -170,14 +170,15 @@ class ActorClass:
     def _find_class(self, key: Key, packed: bytes) -> type | None:
         """The present class for one in a state or in arguments. A module can have another name in
         the next program, such as `__main__`."""
+        module, name = key
         cls = self.cls if key == ACTOR_CLASS else self.catalogue.get(key)
         if cls is None:
-            cls = self._by_last_name.get(key[1])
+            cls = self._by_last_name.get(name)
             if cls is not None and packed:  # another module may have another class of that name
-                is_moved = key[0] in self._former_modules or cls.__module__ == "__main__"
+                is_moved = module in self._former_modules or cls.__module__ == "__main__"
                 return cls if is_moved else None
             if cls is None and not packed:
-                raise LookupError(f"the module of {self.name} no longer has the class {key[1]}")
+                raise LookupError(f"the module of {self.name} no longer has the class {name}")
         return cls
 
     def _advice(self, attributes: Mapping[str, Any]) -> str:

@@ -15,9 +15,10 @@ from typing import Final
 
 from paxos_ray.client.client import Client
 from paxos_ray.client.event_loop import set_outcome
-from paxos_ray.durable.protocol import ActorName, Origin
+from paxos_ray.durable.protocol import ActorName, Awaited, Origin
 from paxos_ray.machines.errors import CircularCall
 from paxos_ray.machines.standard.actor_keys import decode_key, slot_of
+from paxos_ray.machines.values.paged_snapshot import Fields
 
 SUSPECT_AFTER_S: Final = 0.2
 """A method that has waited for another actor for this time is checked, and again at doubling
@@ -36,6 +37,7 @@ async def find_circle(client: Client, start: ActorName, origins: Iterable[Origin
     try:
         async with asyncio.timeout(_TIMEOUT_S):
             circle = await _search(client, start, wanted)
+            # The hosts answer at different times, so one search may join waits that never met.
             return circle if circle and circle == await _search(client, start, wanted) else []
     except Exception:  # noqa: BLE001 - it is checked again later
         return []
@@ -59,10 +61,10 @@ async def _search(client: Client, start: ActorName, origins: frozenset[Origin]) 
         if group not in routes:
             routes[group] = await (await client.read_async((group, "actors.routes", ())))
         host = routes[group][slot_of(key)]
-        answer: asyncio.Future[tuple[str, list[ActorName]]] = asyncio.Future()
+        answer: asyncio.Future[Fields] = asyncio.Future()
         client.link.hosts.ask(host, "waits_for", (key,), partial(set_outcome, answer))
-        turn, targets = await answer
-        path = [*paths[actor], (group, key, turn)]
+        turn_id, targets = Awaited.parse(await answer)
+        path = [*paths[actor], Origin(group, key, turn_id)]
         if start in targets and path[-1] in origins:
             return path
         for target in targets:

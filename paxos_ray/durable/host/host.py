@@ -25,12 +25,13 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from typing import Any, Final
+from typing import Final, Literal
 
 from paxos_ray.durable.host.slots import (
     BATCH_BYTES,
     Batch,
     Caller,
+    FiredTimer,
     HostSettings,
     Slot,
     Stream,
@@ -38,8 +39,25 @@ from paxos_ray.durable.host.slots import (
 )
 from paxos_ray.durable.host.store_client import StoreClient
 from paxos_ray.durable.host.turns import Turns
-from paxos_ray.durable.protocol import HOLD_S, HostResponse, IslandPort, Request
-from paxos_ray.machines.standard.actor_hosts import HOSTS_CHANGED
+from paxos_ray.durable.protocol import (
+    HOLD_S,
+    CallReply,
+    HostResponse,
+    IslandPort,
+    Request,
+    SlotCalls,
+)
+from paxos_ray.machines.standard.actor_answers import (
+    HOSTS_CHANGED,
+    ClaimedSlot,
+    HostView,
+    MailEvent,
+    MailPage,
+    Owner,
+    RepliesPage,
+)
+from paxos_ray.machines.standard.actor_rows import NO_CALLER, Mail
+from paxos_ray.machines.values.paged_snapshot import Fields
 
 VIEW_INTERVAL_S: Final = 1.0
 """How often a host reads its slots, in case it has missed an event."""
@@ -99,42 +117,29 @@ class Host:
 
     def receive(self, request: Request, respond: Callable[[HostResponse], None]) -> None:
         """Take a caller's request. `respond` is called once, now or later."""
-        id, parts = request
+        id = request.caller
         caller = self._callers.get(id)
         if caller is None:
             caller = self._callers[id] = Caller(id, self.turns.now, serial=self._first_serial)
         self._respond(caller)  # to its last request
         caller.respond, caller.seen_at = respond, self.turns.now
-        for index, mark, message, calls in () if caller.has_ended else parts:
-            slot = self.slots.get(index)
-            if slot is None:
-                caller.moved.append(index)
-                continue
-            stream = slot.streams.get(id)
-            if stream is None:
-                stream = slot.streams[id] = Stream(caller, slot)
-                self._load_replies(stream, 0)
-            _raise_mark(stream, mark)
-            for call in calls:
-                if call[0] >= stream.next:
-                    stream.arrived[call[0]] = call
-                elif call[1] and call[0] in stream.replies:
-                    caller.replies.append((index, call[0], stream.replies[call[0]]))
-            self._need_mail(slot, message)
-            self._admit(stream)
+        for part in () if caller.has_ended else request.parts:
+            self._take_calls(caller, part)
         if caller.replies or caller.moved or caller.has_ended:
             self._to_tell[caller] = None
 
-    def on_event(self, event: tuple[Any, ...]) -> None:
-        """Take an event of the store: see `actor_mail`."""
+    def on_event(self, event: Fields) -> None:
+        """Take an event of the store. Events may be lost, repeated or late, so each is a hint."""
         if event == HOSTS_CHANGED or len(event) < 2:
             self.refresh()
-        elif (slot := self.slots.get(event[0])) is not None:
+            return
+        index, number, mail = MailEvent.parse(event)
+        if (slot := self.slots.get(index)) is not None:
             # Below `needed`, it may be a message that an earlier owner has handled.
-            if event[2:] and event[1] == slot.cursor + 1 and slot.cursor >= slot.needed:
-                self._take_message(slot, *event[1:])
+            if mail is not None and number == slot.cursor + 1 and slot.cursor >= slot.needed:
+                self._take_message(slot, number, mail)
             else:
-                self._need_mail(slot, event[1])
+                self._need_mail(slot, number)
 
     def refresh(self) -> None:
         """Read the slots again soon: events may have been missed."""
@@ -147,11 +152,12 @@ class Host:
             self._drain(slot, now)
         if not self._changing and (self._to_release or self._to_claim):
             self._change_slots()
+        # A view that is read during a claim or a release would be outdated by it.
         if not self._viewing and not self._changing and now - self._viewed_at >= VIEW_INTERVAL_S:
             self._viewing, self._viewed_at = True, now
-            self._store.fetch(("view", self.id), None, self._on_view)
+            self._store.load_view(self._on_view)
         for slot, answers in self._confirming.items():
-            self._store.fetch(("epoch", slot.index), slot, partial(self._on_epoch, slot, answers))
+            self._store.load_owner(slot, partial(self._on_owner, slot, answers))
         self._confirming = {}
         ready = self.turns.ready
         self._store.flush(now, now - ready[0].began if ready else 0)
@@ -172,27 +178,51 @@ class Host:
 
     # -- calls --------------------------------------------------------------------------------
 
-    def _load_replies(self, stream: Stream, after: int) -> None:
-        request = "replies", stream.caller.id, stream.slot.index, after
-        self._store.fetch(request, stream.slot, partial(self._on_replies, stream))
+    def _take_calls(self, caller: Caller, part: SlotCalls) -> None:
+        slot = self.slots.get(part.slot)
+        if slot is None:
+            caller.moved.append(part.slot)
+            return
+        stream = slot.streams.get(caller.id)
+        if stream is None:
+            stream = slot.streams[caller.id] = Stream(caller, slot)
+            self._load_replies(stream, 0)
+        _raise_mark(stream, part.mark)
+        for call in part.calls:
+            if call.number >= stream.next:
+                stream.arrived[call.number] = call
+            elif call.key and call.number in stream.replies:  # the first reply may have been lost
+                reply = stream.replies[call.number]
+                caller.replies.append(CallReply(slot.index, call.number, reply))
+            # Any other copy is of a call in progress, whose reply is still to come.
+        self._need_mail(slot, part.last_message)
+        self._admit(stream)
 
-    def _on_replies(self, stream: Stream, answer: tuple[int, list[Any], bool] | None) -> None:
-        if answer is None:
+    def _load_replies(self, stream: Stream, after: int) -> None:
+        then = partial(self._on_replies, stream)
+        self._store.load_replies(stream.slot, stream.caller.id, after, then)
+
+    def _on_replies(self, stream: Stream, page: RepliesPage | None) -> None:
+        if page is None:  # its replies are gone, so nothing shows which calls have run: rule 6
             self._on_news([stream.caller.id], self.full)
             return
-        mark, commits, stream.loaded = answer
-        _raise_mark(stream, mark)
-        for numbers, replies in commits:
-            pairs = zip(numbers, replies, strict=True)
-            stream.replies.update(pair for pair in pairs if pair[0] > stream.mark)
+        stream.loaded = page.is_last
+        _raise_mark(stream, page.mark)
+        for commit in page.commits:
+            pairs = zip(commit.numbers, commit.replies, strict=True)
+            stream.replies.update(
+                (number, reply) for number, reply in pairs if number > stream.mark
+            )
         if stream.loaded:
             self._admit(stream)
         else:
-            self._load_replies(stream, max(commits[-1][0]))
+            self._load_replies(stream, max(page.commits[-1].numbers))
 
     def _admit(self, stream: Stream) -> None:
         """Give the next calls of a stream to their actors."""
         slot, caller, turns = stream.slot, stream.caller, self.turns
+        # Without the stored replies, a call that an earlier owner has committed would run again.
+        # Without the messages up to `needed`, it would overtake those of its caller.
         if not stream.loaded or slot.cursor < slot.needed or caller.has_ended:
             return
         while (call := stream.arrived.pop(stream.next, None)) is not None:
@@ -212,7 +242,7 @@ class Host:
         stream.open -= 1
         if number > stream.mark:
             stream.replies[number] = reply
-            stream.caller.replies.append((stream.slot.index, number, reply))
+            stream.caller.replies.append(CallReply(stream.slot.index, number, reply))
             self._to_tell[stream.caller] = None
 
     def _respond(self, caller: Caller) -> None:
@@ -220,7 +250,7 @@ class Host:
         respond, caller.respond = caller.respond, None
         if respond is not None:
             caller.serial += 1
-            response = caller.serial, caller.replies, caller.moved, caller.has_ended
+            response = HostResponse(caller.serial, caller.replies, caller.moved, caller.has_ended)
             caller.replies, caller.moved = [], []
             respond(response)
 
@@ -240,7 +270,7 @@ class Host:
     # -- commits and queries ------------------------------------------------------------------
 
     def _on_commit(self, slot: Slot, batch: Batch, accepted: bool) -> None:
-        if not accepted:
+        if not accepted:  # later turns have built on it, so nothing in memory is valid
             self._forget(slot)
             return
         slot.committed = slot.batches.popleft().number
@@ -258,8 +288,9 @@ class Host:
     def _confirm(self, slot: Slot, answer: Callable[[], None]) -> None:
         self._confirming.setdefault(slot, []).append(answer)
 
-    def _on_epoch(self, slot: Slot, answers: list[Callable[[], None]], owner: Any) -> None:
-        if owner != (self.id, slot.epoch):
+    def _on_owner(self, slot: Slot, answers: list[Callable[[], None]], owner: Owner) -> None:
+        # Another owner may have changed the actors since, so the answers could be stale: rule 8.
+        if owner != Owner(self.id, slot.epoch):
             self._forget(slot)
             return
         for answer in answers:
@@ -274,77 +305,82 @@ class Host:
             if not slot.fetching:
                 slot.fetching = True
                 then = partial(self._on_mail, slot, slot.needed)
-                self._store.fetch(("mail", slot.index, slot.cursor), slot, then)
+                self._store.load_mail(slot, slot.cursor, then)
 
-    def _on_mail(self, slot: Slot, needed: int, answer: tuple[list[Any], int | None]) -> None:
-        messages, last = answer
+    def _on_mail(self, slot: Slot, needed: int, page: MailPage) -> None:
         slot.fetching = False
-        for message in messages:
-            self._take_message(slot, *message)
-        if last is not None:
-            slot.cursor = last
+        for number, mail in page.messages.items():
+            self._take_message(slot, number, mail)
+        if page.last_message is not None:
+            slot.cursor = page.last_message  # the numbers that are missing were handled before
             if slot.needed == needed:  # a caller may know the numbers of a store that was retired
-                slot.needed = min(needed, last)
+                slot.needed = min(needed, page.last_message)
         self._need_mail(slot, slot.needed)
         for stream in slot.streams.values():
             self._admit(stream)
 
-    def _take_message(self, slot: Slot, number: int, *message: Any) -> None:
-        key, method, id, timer, name, attempts, _, payload = message
+    def _take_message(self, slot: Slot, number: int, mail: Mail) -> None:
         slot.cursor = number
-        suspicious = number <= slot.suspicious or ("", number) in slot.starts
-        turn = Turn(self.turns.actor(slot, key), None, number, method, payload, suspicious)
-        turn.message_id, turn.timer, turn.attempts = id, (timer, name) if timer else None, attempts
+        suspicious = number <= slot.suspicious_until or (NO_CALLER, number) in slot.starts
+        actor = self.turns.actor(slot, mail.key)
+        turn = Turn(actor, None, number, mail.method, mail.payload, suspicious)
+        turn.message_id, turn.attempts = mail.id, mail.attempts
+        turn.timer = FiredTimer(mail.timer_id, mail.timer_name) if mail.timer_id else None
         self.turns.enqueue(turn)
 
     # -- slots --------------------------------------------------------------------------------
 
-    def _on_view(self, view: tuple[list[Any], dict[str, int]] | None) -> None:
+    def _on_view(self, view: HostView | None) -> None:
         self._viewing = False
         if view is None:
             self._end(LookupError("the island has given up this host"))
             return
-        rows, self.full = view
+        self.full = view.full
         self._to_claim, self._to_release = [], []
-        for index, assigned, owner, epoch, last_message in rows:
-            slot = self.slots.get(index)
+        for seen in view.slots:
+            slot, is_assigned = self.slots.get(seen.slot), seen.assigned == self.id
             if slot is None:
-                if assigned == self.id and owner in ("", self.id):
-                    self._to_claim.append(index)
-                elif owner == self.id:
-                    self._to_release.append(index)
-            elif epoch > slot.epoch:
+                # It may own a slot that it has forgotten. A new claim fences its old commits.
+                if is_assigned and seen.owner in ("", self.id):
+                    self._to_claim.append(seen.slot)
+                elif seen.owner == self.id:
+                    self._to_release.append(seen.slot)
+            elif seen.epoch > slot.epoch:
                 self._forget(slot)
-            elif epoch == slot.epoch:
-                self._need_mail(slot, last_message)
-                if assigned == self.id and slot.leaving_since is not None:
+            elif seen.epoch == slot.epoch:  # a lower one was read before the claim
+                self._need_mail(slot, seen.last_message)
+                if is_assigned and slot.leaving_since is not None:
                     del self._leaving[slot]
                     slot.leaving_since = None
                     self._set_draining(slot, False)
-                elif assigned != self.id and slot.leaving_since is None:
+                elif not is_assigned and slot.leaving_since is None:
                     slot.leaving_since, self._leaving[slot] = self.turns.now, None
 
     def _change_slots(self) -> None:
         """Release or claim slots that are not in memory."""
-        if self._to_release:
+        method: Literal["claim", "release"]
+        if self._to_release:  # first, since another host waits for these
             method, indices, self._to_release = "release", self._to_release, []
         else:
             method, indices, self._to_claim = "claim", self._to_claim, []
         self._changing = True
-        self._store.write(method, [i for i in indices if i not in self.slots], self._on_changed)
+        indices = [index for index in indices if index not in self.slots]
+        self._store.change_slots(method, indices, self._on_changed)
 
-    def _on_changed(self, claimed: list[tuple[Any, ...]] | None) -> None:
+    def _on_changed(self, claimed: list[ClaimedSlot] | None) -> None:
         self._changing = False
         if claimed is None:
             self.refresh()
-        for index, epoch, last_message, suspicious, starts in claimed or ():
-            slot = self.slots[index] = Slot(index, epoch, 0, suspicious, dict(starts))
-            self._need_mail(slot, last_message)
+        for claim in claimed or ():
+            slot = Slot(claim.slot, claim.epoch, 0, claim.suspicious_until, dict(claim.starts))
+            self.slots[slot.index] = slot
+            self._need_mail(slot, claim.last_message)
 
     def _drain(self, slot: Slot, now: float) -> None:
         """Release a slot that is assigned to another host as soon as nothing is lost by that."""
         assert slot.leaving_since is not None
         oldest = next(iter(slot.running), None)
+        # Draining stops all actors of the slot, so it is not worth waiting for a slow method.
         if (oldest is None and not slot.batches) or now - slot.leaving_since >= MAX_LEAVING_S:
             self._forget(slot)
             self._to_release.append(slot.index)
@@ -359,7 +395,7 @@ class Host:
 
     def _forget(self, slot: Slot) -> None:
         """Drop all about a slot. Its callers send their calls again, to whoever claims it."""
-        slot.forgotten = True
+        slot.forgotten = True  # for the turns, commits and reads that are still in progress
         del self.slots[slot.index]
         self._leaving.pop(slot, None)
         self.turns.forget(slot)
@@ -379,6 +415,7 @@ def _raise_mark(stream: Stream, mark: int) -> None:
     if mark <= stream.mark:
         return
     for known in (stream.replies, stream.arrived):
+        # Go through the smaller of the two: the first mark can be in the millions.
         few = mark - stream.mark < len(known)
         for number in range(stream.mark + 1, mark + 1) if few else [n for n in known if n <= mark]:
             known.pop(number, None)

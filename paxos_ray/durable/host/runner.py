@@ -17,6 +17,7 @@ from typing import Any
 from paxos_ray.client.client import Client
 from paxos_ray.client.home import AtHome
 from paxos_ray.durable.context import ActorContext
+from paxos_ray.durable.deployment_fields import Deployed, Migration
 from paxos_ray.durable.host.actor_class import ActorClass
 from paxos_ray.durable.host.loops import Loops, discard
 from paxos_ray.durable.host.slots import Actor, Outcome, Turn
@@ -76,13 +77,13 @@ class Runner:
         self,
         client: Client,
         name: str,
-        deployment: Mapping[str, Any],
+        deployment: Deployed,
         full: Callable[[], Mapping[str, int]],
         on_failed_migration: Callable[[str, str], None],
     ) -> None:
         self._class = ActorClass(client, deployment)
         self._client, self._on_failed_migration = client, on_failed_migration
-        self._state_bytes: int = deployment["state_bytes"]
+        self._state_bytes = deployment["state_bytes"]
         self._loops = Loops()
         # the loops that actors keep between their turns
         self._kept: dict[asyncio.AbstractEventLoop, weakref.finalize[Any, Any]] = {}
@@ -138,7 +139,7 @@ class Runner:
         is_new = instance.object is None and self._load(turn.actor, instance)
         if is_query := method in code.queries:
             context.closed = f"{method} is a query"
-            if is_new:
+            if is_new:  # creating or migrating it is no change by the query
                 instance.state, instance.version = code.pack(instance.object), code.generation
         try:
             result = function(instance.object, *args, **kwargs)
@@ -149,14 +150,17 @@ class Runner:
         reply = NO_RESULT if result is None or turn.stream is None else self._pack_result(result)
         if context.deletes:
             turn.actor.instance = None
-            return Outcome(reply, None, b"", 0, (), context.messages)
+            return Outcome(reply, state=b"", messages=context.messages)
         state = code.pack(instance.object)
         is_changed = state != instance.state
         if is_changed and is_query and not self._is_same(instance, state):
             raise QueryWrites(
                 f"{code.name}.{method} is marked as a query and changes the actor; that was undone"
             )
-        is_read = is_query and not is_new
+        is_read = (
+            is_query and not is_new
+        )  # a new state must be stored, or it could differ next time
+        # A state above a limit that was lowered may stay as large as it is.
         if not is_read and len(state) > max(self._state_bytes, len(turn.actor.state or b"")):
             raise TooLarge(
                 f"the call was undone: the state of this {code.name} would have {len(state):,} "
@@ -181,7 +185,7 @@ class Runner:
                 raise
             except BaseException as error:  # noqa: BLE001 - unpickling can raise anything
                 if migrations:
-                    self._on_failed_migration(migrations[-1][2], format_error(error))
+                    self._on_failed_migration(migrations[-1].digest, format_error(error))
                 raise MigrationFailed(
                     f"this {code.name} cannot be loaded: {format_error(error)}. Its state is kept: "
                     "deploy code that can load it, or delete the actor"
@@ -195,10 +199,11 @@ class Runner:
         instance.is_stored = bool(actor.state) and not migrations
         return not instance.is_stored
 
-    def _migrate(self, instance: _Instance, migrations: list[tuple[Any, ...]], actor: Any) -> Any:
-        for _, name, digest, python, packed in migrations:
+    def _migrate(self, instance: _Instance, migrations: list[Migration], actor: Any) -> Any:
+        for migration in migrations:
+            name, digest = migration.name, migration.digest
             try:
-                result = self._class.load_migration(python, packed)(actor)
+                result = self._class.load_migration(migration)(actor)
                 if inspect.iscoroutine(result):
                     result = self._complete(instance, result)
                 if result is not None and type(result) is not type(actor):

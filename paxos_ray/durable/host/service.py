@@ -12,13 +12,14 @@ from typing import Any, Final
 
 from paxos_ray.client.client import Client
 from paxos_ray.client.event_loop import Waker, shared_loop
+from paxos_ray.durable.deployment_fields import Deployed
 from paxos_ray.durable.host.circles import SUSPECT_AFTER_S, circle_error, find_circle
 from paxos_ray.durable.host.host import Host
 from paxos_ray.durable.host.runner import Runner
 from paxos_ray.durable.host.slots import HostSettings, Turn
 from paxos_ray.durable.host.workers import Workers
 from paxos_ray.durable.port import ClientPort
-from paxos_ray.durable.protocol import ActorName
+from paxos_ray.durable.protocol import ActorName, Awaited, HostResponse, Request
 from paxos_ray.handles.watch import Watch
 from paxos_ray.machines.operations import Operation
 from paxos_ray.machines.standard.actor_keys import slot_of
@@ -43,7 +44,7 @@ class HostService:
     """The host `id` of the actors called `name`. It loads the code of `deployment`, in any thread,
     and raises `InvalidClass` if that fails. Its methods are for the clients' event loop."""
 
-    def __init__(self, client: Client, name: str, id: str, deployment: Mapping[str, Any]) -> None:
+    def __init__(self, client: Client, name: str, id: str, deployment: Deployed) -> None:
         self._client, self._name, self._version = client, name, deployment["version"]
         # A method's call may have to wait for that of another method, which needs capacity, too.
         client.flow_control.close()
@@ -53,7 +54,12 @@ class HostService:
         self._wake = Waker(self._loop, self._flush)
         self._failed_migrations: dict[str, None] = {}
         self._checked: dict[Turn, float] = {}  # the age at which to look for a circle next
-        settings = HostSettings(*(deployment[field] for field in HostSettings._fields))
+        settings = HostSettings(
+            deployment["attempts"],
+            deployment["state_bytes"],
+            deployment["cache_bytes"],
+            deployment["idle_s"],
+        )
         host = self.host = Host(name, id, ClientPort(client, self._wake, self._lock), settings)
         self._runner = Runner(
             client, name, deployment, lambda: host.full, self._on_failed_migration
@@ -84,17 +90,21 @@ class HostService:
 
     def exchange(self, request: bytes, respond: Callable[[bytes, None], None]) -> None:
         """Take a caller's pickled request: see `protocol`."""
-        unpickled = pickle.loads(request)
+
+        def send(response: HostResponse) -> None:
+            respond(pickle.dumps(response.plain(), 5), None)
+
+        parsed = Request.parse(pickle.loads(request))
         with self._lock:
-            self.host.receive(unpickled, lambda response: respond(pickle.dumps(response, 5), None))
+            self.host.receive(parsed, send)
         self._flush()
 
-    def waits_for(self, key: str) -> tuple[str, list[ActorName]]:
+    def waits_for(self, key: str) -> Awaited:
         """See `ActorContext.waits_for`. Empty if no method of that actor runs."""
         slot = self.host.slots.get(slot_of(key))
         actor = None if slot is None else slot.actors.get(key)
         context = None if actor is None else self._runner.running.get(actor)
-        return ("", []) if context is None else context.waits_for()
+        return Awaited("", []) if context is None else context.waits_for()
 
     def has_handled(self, slots: Mapping[int, int]) -> bool:
         """Whether it is idle, and has seen the messages of these slots up to these numbers."""
@@ -142,7 +152,7 @@ class HostService:
                 continue
             age_s = now - turn.began
             checked[turn] = self._checked.get(turn, SUSPECT_AFTER_S)
-            if age_s >= checked[turn] and self.waits_for(actor.key)[1]:
+            if age_s >= checked[turn] and self.waits_for(actor.key).targets:
                 checked[turn] = age_s + min(age_s, 2.0)
                 spawn(self._break_circle(turn))
         self._checked = checked
@@ -152,7 +162,8 @@ class HostService:
         with self._lock:
             waiting = [(turn, turn.origin) for turn in actor.queue if turn.origin is not None]
         origins = [origin for _, origin in waiting]
-        circle = origins and await find_circle(self._client, (self._name, actor.key), origins)
+        name = ActorName(self._name, actor.key)
+        circle = origins and await find_circle(self._client, name, origins)
         with self._lock:
             for turn, origin in waiting if circle and actor.turn is running else ():
                 if origin == circle[-1]:

@@ -7,7 +7,18 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple
 
-from paxos_ray.durable.protocol import HostResponse, Keyed, Origin, WireCall
+from paxos_ray.durable.protocol import CallReply, HostResponse, Keyed, Origin, WireCall
+from paxos_ray.machines.operations import Operation
+from paxos_ray.machines.standard.actor_rows import (
+    NO_CALLER,
+    AttemptRow,
+    ResultRow,
+    SentRow,
+    StartRow,
+    StateRow,
+    TimerRow,
+    TurnName,
+)
 
 BATCH_BYTES: Final = 1 << 20
 """A commit takes no more turns when it has this size."""
@@ -23,7 +34,7 @@ class HostSettings(NamedTuple):
 
 
 class TimerOrder(NamedTuple):
-    """A method sets or cancels the timer `name`: see `actor_mail` for `action` and `time_ms`."""
+    """A method sets or cancels the timer `name`: see `actor_rows` for `action` and `time_ms`."""
 
     name: str
     action: int
@@ -33,6 +44,28 @@ class TimerOrder(NamedTuple):
     payload: bytes = b""
 
 
+class Outgoing(NamedTuple):
+    """A message that a method sends: see `IslandServices.send`."""
+
+    operation: Operation
+    delay_ms: int
+    size: int
+
+
+class ActiveTimer(NamedTuple):
+    """A timer of an actor. Each time that its name is set, it gets a new `id`."""
+
+    id: int
+    repeats: bool
+
+
+class FiredTimer(NamedTuple):
+    """The timer that has added a message."""
+
+    id: int
+    name: str
+
+
 class Outcome(NamedTuple):
     """The result of a turn.
 
@@ -40,7 +73,7 @@ class Outcome(NamedTuple):
     - `error`: the text of the method's error, if it has failed. Nothing else is set then.
     - `state`: the new state, of this `version`; None if it is unchanged, and empty if the actor is
       deleted.
-    - `messages`: `(operation, delay_ms, size)` of each that was sent.
+    - `timers`, `messages`: those that the method has set or cancelled, and sent.
     - `is_query`: whether it has changed nothing, and need not be committed.
     """
 
@@ -49,26 +82,25 @@ class Outcome(NamedTuple):
     state: bytes | None = None
     version: int = 0
     timers: Sequence[TimerOrder] = ()
-    messages: Sequence[tuple[Any, int, int]] = ()
+    messages: Sequence[Outgoing] = ()
     is_query: bool = False
 
 
 @dataclass(slots=True, eq=False)
 class Batch:
-    """The outcomes in one commit of a slot; see `ActorStore.commit` for the rows. `then` is called
-    when it has been accepted."""
+    """The outcomes in one commit of a slot; see `Commit`. `then` is called when it has been
+    accepted."""
 
     number: int
     size: int = 0
-    states: dict[str, tuple[Any, ...]] = field(default_factory=dict)
-    replies: dict[Stream, dict[int, bytes]] = field(default_factory=dict)
-    rows: dict[str, list[tuple[Any, ...]]] = field(default_factory=dict)
+    states: dict[str, StateRow] = field(default_factory=dict)  # only the last of each actor
+    replies: dict[Stream, dict[int, bytes]] = field(default_factory=dict)  # by number
+    handled: list[AttemptRow] = field(default_factory=list)
+    timers: list[TimerRow] = field(default_factory=list)
+    messages: list[SentRow] = field(default_factory=list)
+    starts: list[StartRow] = field(default_factory=list)
+    results: list[ResultRow] = field(default_factory=list)
     then: list[Callable[[], None]] = field(default_factory=list)
-
-    def add(self, kind: str, row: tuple[Any, ...], size: int = 0) -> None:
-        """Add a row to the argument `kind` of the commit."""
-        self.rows.setdefault(kind, []).append(row)
-        self.size += size
 
 
 @dataclass(slots=True, eq=False)
@@ -76,13 +108,14 @@ class Slot:
     """A slot in one epoch. Another claim makes another instance.
 
     The host has seen its messages up to the number `cursor`, and admits no call before that has
-    reached `needed`. `suspicious` and `starts` are from the store: see `actor_hosts.Slot`."""
+    reached `needed`. `suspicious_until` and `starts` are from the store: see
+    `actor_hosts.Slot`."""
 
     index: int
     epoch: int
     needed: int
-    suspicious: int
-    starts: dict[tuple[str, int], int]
+    suspicious_until: int
+    starts: dict[TurnName, int]
     cursor: int = 0
     fetching: bool = False
     forgotten: bool = False
@@ -105,7 +138,7 @@ class Caller:
     seen_at: float
     respond: Callable[[HostResponse], None] | None = None
     serial: int = 0
-    replies: list[tuple[int, int, bytes]] = field(default_factory=list)
+    replies: list[CallReply] = field(default_factory=list)
     moved: list[int] = field(default_factory=list)
     has_ended: bool = False
 
@@ -127,14 +160,14 @@ class Stream:
 
 @dataclass(slots=True, eq=False)
 class Actor:
-    """An actor. `state` is None until it is loaded, and empty if it does not exist. `timers` has
-    the id of each timer, and whether it repeats. `instance` belongs to whoever runs its turns."""
+    """An actor. `state` is None until it is loaded, and empty if it does not exist. `instance`
+    belongs to whoever runs its turns."""
 
     key: str
     slot: Slot
     state: bytes | None = None
     version: int = 0
-    timers: dict[str, tuple[int, bool]] = field(default_factory=dict)
+    timers: dict[str, ActiveTimer] = field(default_factory=dict)  # by name
     instance: Any = None
     queue: deque[Turn] = field(default_factory=deque)
     turn: Turn | None = None
@@ -159,16 +192,16 @@ class Turn:
     keyed: Keyed | None = None
     origin: Origin | None = None
     message_id: str = ""
-    timer: tuple[int, str] | None = None
+    timer: FiredTimer | None = None
     attempts: int = 0
     key_checked: bool = False
     counted: bool = False
     began: float = 0.0
 
     @property
-    def name(self) -> tuple[str, int]:
+    def name(self) -> TurnName:
         """Its caller and number, as in `Slot.starts`."""
-        return "" if self.stream is None else self.stream.caller.id, self.number
+        return NO_CALLER if self.stream is None else self.stream.caller.id, self.number
 
     @property
     def id(self) -> str:

@@ -1,15 +1,26 @@
 """A host's commits and reads. Each kind is collected while one is in progress, and sent
-together."""
+together. This is also where their rows become plain tuples, and where answers get their names."""
 
 from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
 from functools import partial
-from typing import Any, Final
+from typing import Any, Final, Literal, NamedTuple, TypeVar
 
 from paxos_ray.durable.host.slots import BATCH_BYTES, Batch, Slot
 from paxos_ray.durable.protocol import IslandPort
+from paxos_ray.machines.standard.actor_answers import (
+    ClaimedSlot,
+    CommitResult,
+    HostView,
+    MailPage,
+    Owner,
+    RepliesPage,
+    StoredResult,
+)
+from paxos_ray.machines.standard.actor_rows import Commit, RepliesRow, SlotCommit, StoredState
+from paxos_ray.machines.values.paged_snapshot import Fields
 from paxos_ray.wire.errors import OutcomeUnknown
 
 MAX_COMMITS: Final = 4
@@ -22,9 +33,15 @@ this time. A commit takes as much CPU time as a method that computes for a few m
 MAX_REQUESTS: Final = 2_000
 """The most requests in one read."""
 
-_ROWS = ("handled", "timers", "messages", "starts", "results")
+T = TypeVar("T")
 
-_Request = tuple[tuple[Any, ...], Slot | None, Callable[[Any], None]]
+
+class _Read(NamedTuple):
+    """A request for `ActorStore.fetch`. `then` gets its answer, unless `slot` is forgotten."""
+
+    request: Fields
+    slot: Slot | None
+    then: Callable[[Any], None]
 
 
 class StoreClient:
@@ -49,7 +66,7 @@ class StoreClient:
         self._unsent: dict[Slot, None] = {}
         self._commits = 0
         self._committed_at = float("-inf")
-        self._requests: deque[_Request] = deque()
+        self._requests: deque[_Read] = deque()
         self._reading = False
         self.unsent_bytes = 0
         """The size of the outcomes that were not sent yet. The host adds each outcome's size."""
@@ -62,24 +79,67 @@ class StoreClient:
     def batch(self, slot: Slot) -> Batch:
         """The batch that takes the next outcome of this slot."""
         batches = slot.batches
+        # A batch that was sent stays in `batches` until it is accepted, but takes no more.
         if not batches or batches[-1].number <= slot.sent or batches[-1].size >= self._batch_bytes:
             batches.append(Batch(slot.committed + len(batches) + 1))
             self._unsent[slot] = None
         return batches[-1]
 
-    def fetch(
-        self, request: tuple[Any, ...], slot: Slot | None, then: Callable[[Any], None]
+    # Each `load_…` has `then` called with the answer of a linearizable read that begins later,
+    # unless the slot is forgotten by then.
+
+    def load_state(self, slot: Slot, key: str, then: Callable[[StoredState | None], None]) -> None:
+        """Read an actor; None if it does not exist."""
+        self._load(("state", key), slot, StoredState._make, then)
+
+    def load_replies(
+        self, slot: Slot, caller: str, after: int, then: Callable[[RepliesPage | None], None]
     ) -> None:
-        """Have `then` called with the answer of a linearizable read that begins later, unless the
-        slot is forgotten by then. See `ActorStore.fetch` for the requests."""
-        self._requests.append((request, slot, then))
+        """Read a caller's replies with numbers above `after`; None if its session has ended."""
+        self._load(("replies", caller, slot.index, after), slot, RepliesPage.parse, then)
 
-    def write(self, method: str, slots: list[int], then: Callable[[Any], None]) -> None:
-        """Claim or release slots. `then` gets the answer; None if that is unknown."""
+    def load_mail(self, slot: Slot, after: int, then: Callable[[MailPage], None]) -> None:
+        """Read the messages with numbers above `after`."""
+        self._load(("mail", slot.index, after), slot, MailPage.parse, then)
 
-        def done(answer: Any, error: Exception | None) -> None:
+    def load_result(
+        self, slot: Slot, key: str, then: Callable[[StoredResult | bool], None]
+    ) -> None:
+        """Read the result of an idempotency key; if it has none, whether there is room for one."""
+        self._load(("result", key), slot, StoredResult._make, then)
+
+    def load_owner(self, slot: Slot, then: Callable[[Owner], None]) -> None:
+        """Read who owns a slot."""
+        self._load(("epoch", slot.index), slot, Owner._make, then)
+
+    def load_view(self, then: Callable[[HostView | None], None]) -> None:
+        """Read which slots concern this host; None if the island has given it up."""
+        self._load(("view", self._host), None, HostView.parse, then)
+
+    def _load(
+        self,
+        request: Fields,
+        slot: Slot | None,
+        parse: Callable[[Fields], T],
+        then: Callable[[T], None],
+    ) -> None:
+        def answered(answer: Any) -> None:
+            then(parse(answer) if type(answer) is tuple else answer)
+
+        self._requests.append(_Read(request, slot, answered))
+
+    def change_slots(
+        self,
+        method: Literal["claim", "release"],
+        slots: list[int],
+        then: Callable[[list[ClaimedSlot] | None], None],
+    ) -> None:
+        """Claim or release slots. `then` gets those that were claimed; None after a release, or if
+        the outcome is unknown."""
+
+        def done(rows: list[Fields] | None, error: Exception | None) -> None:
             if self._goes_on(error):
-                then(answer)
+                then(None if rows is None else list(map(ClaimedSlot._make, rows)))
 
         self._island.write((self._name, f"actors.{method}", (self._host, slots)), 0, done)
 
@@ -96,7 +156,7 @@ class StoreClient:
             count = min(len(self._requests), MAX_REQUESTS)
             taken = [self._requests.popleft() for _ in range(count)]
             self._reading = True
-            query = self._name, "actors.fetch", ([request for request, _, _ in taken],)
+            query = self._name, "actors.fetch", ([read.request for read in taken],)
             self._island.read(query, partial(self._on_fetched, taken))
 
     def _commit(self) -> None:
@@ -116,49 +176,52 @@ class StoreClient:
                 taken.append((slot, batch))
         if taken:
             self._commits += 1
-            operation = self._name, "actors.commit", (self._host, *_rows(taken))
+            operation = self._name, "actors.commit", self._commit_of(taken).plain()
             self._island.write(operation, size, partial(self._on_committed, taken))
 
+    def _commit_of(self, taken: list[tuple[Slot, Batch]]) -> Commit:
+        commit = Commit(self._host, [], [], [], [], [], [], [], [])
+        for slot, batch in taken:
+            commit.slots.append(SlotCommit(slot.index, slot.epoch, batch.number))
+            commit.states.extend(batch.states.values())
+            for stream, replies in batch.replies.items():
+                numbers, encoded = tuple(replies), tuple(replies.values())
+                row = RepliesRow(slot.index, stream.caller.id, stream.mark, numbers, encoded)
+                commit.replies.append(row)
+            commit.handled.extend(batch.handled)
+            commit.timers.extend(batch.timers)
+            commit.messages.extend(batch.messages)
+            commit.starts.extend(batch.starts)
+            commit.results.extend(batch.results)
+        return commit
+
     def _on_committed(
-        self, taken: list[tuple[Slot, Batch]], answer: Any, error: Exception | None
+        self, taken: list[tuple[Slot, Batch]], answer: Fields | None, error: Exception | None
     ) -> None:
         self._commits -= 1
         if not self._goes_on(error):
             return
-        accepted = () if answer is None else frozenset(answer[0])
+        result = None if answer is None else CommitResult._make(answer)
+        # A commit whose outcome is unknown counts as refused: see rule 2 in `host`.
+        accepted = () if result is None else frozenset(result.accepted)
         for slot, batch in taken:
             if not slot.forgotten:
                 self._on_commit(slot, batch, slot.index in accepted)
-        if answer is not None:
-            self._on_news(*answer[1:])
+        if result is not None:
+            self._on_news(result.ended, result.full)
 
-    def _on_fetched(self, taken: list[_Request], answers: Any, error: Exception | None) -> None:
+    def _on_fetched(self, taken: list[_Read], answers: Any, error: Exception | None) -> None:
         self._reading = False
         if not self._goes_on(error):
             return
+        # The store answers only as many as fit into one reply.
         self._requests.extendleft(reversed(taken[len(answers or ()) :]))
-        for (_, slot, then), answer in zip(taken, answers or (), strict=False):
-            if slot is None or not slot.forgotten:
-                then(answer)
+        for read, answer in zip(taken, answers or (), strict=False):
+            if read.slot is None or not read.slot.forgotten:
+                read.then(answer)
 
     def _goes_on(self, error: Exception | None) -> bool:
         if error is None or isinstance(error, OutcomeUnknown):
             return True
         self._on_error(error)
         return False
-
-
-def _rows(taken: list[tuple[Slot, Batch]]) -> list[list[tuple[Any, ...]]]:
-    """The arguments of `ActorStore.commit` for these batches, from `slots` on."""
-    slots = [(slot.index, slot.epoch, batch.number) for slot, batch in taken]
-    states = [row for _, batch in taken for row in batch.states.values()]
-    replies = [
-        (slot.index, stream.caller.id, stream.mark, tuple(replies), tuple(replies.values()))
-        for slot, batch in taken
-        for stream, replies in batch.replies.items()
-    ]
-    others: dict[str, list[tuple[Any, ...]]] = {kind: [] for kind in _ROWS}
-    for slot, batch in taken:
-        for kind, rows in batch.rows.items():
-            others[kind] += [(slot.index, *row) for row in rows]
-    return [slots, states, replies, *others.values()]

@@ -14,8 +14,10 @@ from typing import Any, Final
 
 from paxos_ray.durable.host.slots import (
     BATCH_BYTES,
+    ActiveTimer,
     Actor,
     Batch,
+    FiredTimer,
     HostSettings,
     Outcome,
     Slot,
@@ -32,8 +34,22 @@ from paxos_ray.machines.errors import (
     TooManyKeys,
     format_error,
 )
-from paxos_ray.machines.standard.actor_mail import AFTER, CANCEL, DEAD, FAILED, HANDLED
-from paxos_ray.machines.standard.messages import pause_ms
+from paxos_ray.machines.standard.actor_answers import StoredResult
+from paxos_ray.machines.standard.actor_rows import (
+    AFTER,
+    CANCEL,
+    DEAD,
+    FAILED,
+    HANDLED,
+    AttemptRow,
+    ResultRow,
+    SentRow,
+    StartRow,
+    StateRow,
+    StoredState,
+    TimerRow,
+)
+from paxos_ray.machines.standard.backlog import pause_ms
 
 MAX_STARTS: Final = 2
 """A suspicious turn is given up when it has been started this often without an outcome."""
@@ -50,6 +66,7 @@ ACTOR_BYTES: Final = 1_500
 RESUME: Final = ""
 """In place of a method, for the timer that ends the pause after a failed message."""
 
+_ABSENT: Final = StoredState(b"", 0, b"")
 _TURN_BYTES: Final = 100
 _BUSY_PER_TICK: Final = 1_000  # that `evict` passes over: a backlog can keep very many busy
 
@@ -94,7 +111,8 @@ class Turns:
         """Let an actor take this turn after its earlier ones."""
         actor = turn.actor
         if turn.method == RESUME and turn.stream is None:
-            self._store.batch(actor.slot).add("handled", (turn.number, HANDLED, ""))
+            attempt = AttemptRow(actor.slot.index, turn.number, HANDLED)
+            self._store.batch(actor.slot).handled.append(attempt)
             actor.queue.extendleft(reversed(actor.paused or ()))
             actor.paused = None
         else:
@@ -130,12 +148,13 @@ class Turns:
             return
         actor.turn = None
         del actor.slot.running[turn]
+        # A query needs no commit, unless the store has to clear its start or to keep its result.
         if outcome.is_query and turn.stream is not None and not (turn.counted or turn.keyed):
             answer = partial(self._answer, turn.stream, turn.number, outcome.reply)
             self._after_commits(actor, partial(self._confirm, actor.slot, answer))
         else:
             self._record(turn, outcome)
-        if turn is self._isolated:
+        if turn is self._isolated:  # until its commit, the next crash would count against it, too
             self._after_commits(actor, self._end_isolation)
         if actor.queue:
             self.advance(actor)
@@ -154,18 +173,16 @@ class Turns:
         while queue and actor.turn is None and not actor.waiting and not slot.draining:
             turn = queue[0]
             if turn.stream is None and actor.paused is not None:
-                actor.paused.append(queue.popleft())
+                actor.paused.append(queue.popleft())  # messages keep their order; calls go on
             elif actor.state is None:
                 actor.waiting = True
-                self._store.fetch(("state", actor.key), slot, partial(self._on_loaded, actor))
+                self._store.load_state(slot, actor.key, partial(self._on_loaded, actor))
             elif turn.keyed is not None and not turn.key_checked:
                 actor.waiting = True  # an earlier turn may have the same key
-                request = ("result", turn.keyed[0]), slot, partial(self._on_key, turn)
-                self._after_commits(actor, partial(self._store.fetch, *request))
-            elif (
-                turn.timer is not None and actor.timers.get(turn.timer[1], (0,))[0] != turn.timer[0]
-            ):
-                self._take(actor).timer = None  # it was cancelled or replaced after it had fired
+                request = slot, turn.keyed.key, partial(self._on_key, turn)
+                self._after_commits(actor, partial(self._store.load_result, *request))
+            elif turn.timer is not None and _is_withdrawn(turn.timer, actor):
+                self._take(actor).timer = None  # or `_record` would cancel its successor
                 self._record(turn, Outcome(NO_RESULT))
             elif turn.method == DELETE:
                 actor.instance = None
@@ -193,6 +210,7 @@ class Turns:
             if self._bytes <= settings.cache_bytes and self.now - actor.used_at < settings.idle_s:
                 break
             is_busy = actor.turn or actor.queue or actor.paused is not None
+            # Loaded again before its commit, an actor would go back to its earlier state: rule 7.
             if is_busy or actor.commit > actor.slot.committed:
                 del self.actors[actor]
                 busy.append(actor)
@@ -214,14 +232,14 @@ class Turns:
         turn.began, actor.slot.running[turn] = self.now, None
         return turn
 
-    def _on_loaded(self, actor: Actor, row: tuple[bytes, int, bytes] | None) -> None:
-        state, actor.version, timers = row or (b"", 0, b"")
-        actor.timers = pickle.loads(timers) if timers else {}
-        self._set_state(actor, state)
+    def _on_loaded(self, actor: Actor, stored: StoredState | None) -> None:
+        stored = stored or _ABSENT
+        actor.version, actor.timers = stored.version, _unpack_timers(stored.timers)
+        self._set_state(actor, stored.state)
         actor.waiting = False
         self.advance(actor)
 
-    def _on_key(self, turn: Turn, stored: tuple[bytes, bytes] | bool) -> None:
+    def _on_key(self, turn: Turn, stored: StoredResult | bool) -> None:
         actor, keyed = turn.actor, turn.keyed
         assert keyed is not None
         actor.waiting, turn.key_checked = False, True
@@ -229,14 +247,14 @@ class Turns:
             if stored is False:
                 why = "the island has no room for another idempotency key. Call again later"
                 outcome = _failure(TooManyKeys(f"the call was not applied: {why}"))
-            elif stored[0] != keyed[2]:
+            elif stored.digest != keyed.digest:
                 why = "its idempotency key was used with another method or other arguments"
                 outcome = _failure(IdempotencyConflict(f"the call was not applied: {why}"))
             else:
-                outcome = Outcome(stored[1])
+                outcome = Outcome(stored.reply)
             actor.queue.remove(turn)
             self.nested.pop(turn, None)
-            turn.keyed = None
+            turn.keyed = None  # the key keeps the result and the expiry of its first call
             self._record(turn, outcome)
         self.advance(actor)
 
@@ -266,7 +284,8 @@ class Turns:
             return
         self._begin(actor).counted = True
         batch = self._store.batch(actor.slot)
-        batch.add("starts", turn.name)
+        batch.starts.append(StartRow(actor.slot.index, *turn.name))
+        # It runs only after this commit: if it kills the host, the count must be in the store.
         batch.then.append(partial(self.ready.append, turn))
 
     def _end_isolation(self) -> None:
@@ -298,11 +317,13 @@ class Turns:
             turn.counted = False
         if turn.stream is not None:
             batch.replies.setdefault(turn.stream, {})[turn.number] = outcome.reply
+            # A call that has failed has changed nothing, so a retry with its key may run.
             if turn.keyed is not None and outcome.error is None:
-                batch.add("results", (*turn.keyed, outcome.reply), len(outcome.reply))
+                batch.results.append(ResultRow(actor.slot.index, *turn.keyed, outcome.reply))
+                batch.size += len(outcome.reply)
         elif self._record_message(turn, outcome.error, final, batch) and turn.timer is not None:
-            if not actor.timers[turn.timer[1]][1]:  # it does not repeat
-                orders = (TimerOrder(turn.timer[1], CANCEL), *orders)
+            if not actor.timers[turn.timer.name].repeats:  # first, since the method may set it anew
+                orders = (TimerOrder(turn.timer.name, CANCEL), *orders)
         if outcome.state == b"":
             orders = [TimerOrder(name, CANCEL) for name in actor.timers]
         for order in orders:
@@ -310,45 +331,56 @@ class Turns:
         if outcome.state is not None:
             actor.version = outcome.version
             self._set_state(actor, outcome.state)
-        if outcome.state is not None or orders:
-            timers = pickle.dumps(actor.timers, 5) if actor.timers else b""
-            state = actor.state or b""
-            if actor.key in batch.states:
-                batch.size -= sum(map(len, batch.states[actor.key][2::2]))
-            batch.states[actor.key] = actor.slot.index, actor.key, state, actor.version, timers
-            batch.size += len(state) + len(timers)
-        for operation, delay_ms, size in outcome.messages:
-            batch.add("messages", (*operation, delay_ms, size), _TURN_BYTES + size)
+        if outcome.state is not None or orders:  # the ids of its timers are stored with its state
+            self._record_state(actor, batch)
+        for sent in outcome.messages:
+            row = SentRow(actor.slot.index, *sent.operation, sent.delay_ms, sent.size)
+            batch.messages.append(row)
+            batch.size += _TURN_BYTES + sent.size
         self._store.unsent_bytes += batch.size - before
+
+    def _record_state(self, actor: Actor, batch: Batch) -> None:
+        """A commit is atomic, so it needs only the last state of each actor."""
+        if (earlier := batch.states.get(actor.key)) is not None:
+            batch.size -= len(earlier.state) + len(earlier.timers)
+        state, timers = actor.state or b"", _pack_timers(actor.timers) if actor.timers else b""
+        batch.states[actor.key] = StateRow(
+            actor.slot.index, actor.key, state, actor.version, timers
+        )
+        batch.size += len(state) + len(timers)
 
     def _record_message(self, turn: Turn, error: str | None, final: bool, batch: Batch) -> bool:
         """Record an attempt at a message. Returns whether it was the last one."""
+        actor, slot = turn.actor, turn.actor.slot
         turn.attempts += 1
         if error is None or final or turn.attempts >= self._settings.attempts:
             outcome = HANDLED if error is None else DEAD
-            batch.add("handled", (turn.number, outcome, error or ""), len(error or ""))
+            batch.handled.append(AttemptRow(slot.index, turn.number, outcome, error or ""))
+            batch.size += len(error or "")
             return True
-        actor = turn.actor
         actor.paused = [turn]
-        batch.add("handled", (turn.number, FAILED, ""))
-        order = AFTER, pause_ms(turn.attempts), 0, "", RESUME, b""
-        batch.add("timers", (actor.key, self._timer_id(actor.slot), *order))
+        batch.handled.append(AttemptRow(slot.index, turn.number, FAILED))
+        # The pause is a timer of the store, so it passes in log time, which tests can advance.
+        id, delay_ms = self._timer_id(slot), pause_ms(turn.attempts)
+        batch.timers.append(TimerRow(slot.index, actor.key, id, AFTER, delay_ms, method=RESUME))
         return False
 
     def _record_timer(self, actor: Actor, order: TimerOrder, batch: Batch) -> None:
-        """The store knows timers by ids only. An id that is no longer among the actor's timers
-        shows that its message has come too late."""
+        """A timer that is set again gets a new id: see `_is_withdrawn`."""
         name, action, time_ms, every_ms, method, payload = order
+        index, key = actor.slot.index, actor.key
         earlier = actor.timers.pop(name, None)
         if earlier is not None:
-            batch.add("timers", (actor.key, earlier[0], CANCEL, 0, 0, "", "", b""))
+            batch.timers.append(TimerRow(index, key, earlier.id, CANCEL))
         if action != CANCEL:
             id = self._timer_id(actor.slot)
-            actor.timers[name] = id, every_ms > 0
-            row = actor.key, id, action, time_ms, every_ms, name, method, payload
-            batch.add("timers", row, _TURN_BYTES + len(payload))
+            actor.timers[name] = ActiveTimer(id, repeats=every_ms > 0)
+            row = TimerRow(index, key, id, action, time_ms, every_ms, name, method, payload)
+            batch.timers.append(row)
+            batch.size += _TURN_BYTES + len(payload)
 
     def _timer_id(self, slot: Slot) -> int:
+        """An id that no owner of the slot has used: only one host has each epoch."""
         slot.last_timer += 1
         return (slot.epoch << 40) + slot.last_timer
 
@@ -370,6 +402,23 @@ class Turns:
     def _drop(self, actor: Actor) -> None:
         del self.actors[actor], actor.slot.actors[actor.key]
         self._bytes -= actor.size
+
+
+def _is_withdrawn(fired: FiredTimer, actor: Actor) -> bool:
+    """Whether a timer was cancelled or replaced after it had added its message. The store cannot
+    tell: it knows timers by their ids only, and hears of a turn only with its commit."""
+    active = actor.timers.get(fired.name)
+    return active is None or active.id != fired.id
+
+
+def _pack_timers(timers: dict[str, ActiveTimer]) -> bytes:
+    plain = {name: tuple(timer) for name, timer in timers.items()}
+    return pickle.dumps(plain, 5)
+
+
+def _unpack_timers(packed: bytes) -> dict[str, ActiveTimer]:
+    plain = pickle.loads(packed) if packed else {}
+    return {name: ActiveTimer._make(fields) for name, fields in plain.items()}
 
 
 def _failure(error: MachineError) -> Outcome:

@@ -106,8 +106,10 @@ class Timers(Schedule[str]):
 
     def __iter__(self) -> Iterator[tuple[str, Timer]]:
         """The names and timers, in the order of setting."""
-        rows = sorted(self.rows(), key=lambda row: row[1][0])
-        return iter([(name, Timer(*row[1:])) for name, row in rows])
+        timers = {
+            row.number: (name, Timer(row.due, row.every, *row.call)) for name, row in self.rows()
+        }
+        return iter([timers[number] for number in sorted(timers)])
 
     def follow(self, orders: Iterable[TimerOrder]) -> None:
         """Carry out the orders of a call that concern timers."""

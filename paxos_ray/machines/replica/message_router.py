@@ -52,8 +52,8 @@ class MessageRouter:
 
     def full(self) -> dict[str, int]:
         """See `IslandServices.full`."""
-        stores = (("", self.waiting), *self.stores.items())
-        return {name: store.fullness for name, store in stores if store.fullness}
+        stores: dict[str, ObjectMessages | ActorStore] = {"": self.waiting, **self.stores}
+        return {name: store.fullness for name, store in stores.items() if store.fullness}
 
     def stored_result(self, name: str, key: str) -> tuple[bytes, Any] | bool:
         """See `IdempotencyKeys.lookup`."""

@@ -1,26 +1,62 @@
-"""The store of a group of durable actors: their states as bytes, and the replies to their callers.
+"""The store of a group of durable actors: their states as bytes, and all that hosts must not lose.
 
 It runs none of their code. Hosts do, and commit the outcomes; `paxos_ray.durable.host` has the
-rules. `actor_hosts` and `actor_mail` have the other parts of the store.
+rules. This module has the states, and the methods that can be called. The parts are `ActorHosts`,
+`ActorMail`, `ActorCallers` and `Backlog`. Arguments and answers are plain values, whose fields are
+named in `actor_rows` and `actor_answers`.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-from sys import maxsize
-from typing import Any, Final
+from collections.abc import Callable, Iterable
+from typing import Any, Final, Protocol, TypeVar
 
 from paxos_ray.core.position import Position
-from paxos_ray.machines.context import Context
-from paxos_ray.machines.errors import InvalidArguments
+from paxos_ray.machines.context import ClockSetting, Context
+from paxos_ray.machines.errors import InvalidArguments, UnknownMethod, UnknownObject
+from paxos_ray.machines.level import Feature
+from paxos_ray.machines.operations import Operation
 from paxos_ray.machines.paging.paged_map import Pages
-from paxos_ray.machines.standard.actor_hosts import SLOT
-from paxos_ray.machines.standard.actor_keys import slot_of
+from paxos_ray.machines.standard.actor_answers import (
+    CommitResult,
+    HostView,
+    Inspection,
+    ListedMessage,
+    MailPage,
+    Owner,
+    RepliesPage,
+    StoredResult,
+    Summary,
+)
+from paxos_ray.machines.standard.actor_callers import ActorCallers
+from paxos_ray.machines.standard.actor_hosts import DEPLOYMENT, SLOT, ActorHosts, StoredDeployment
+from paxos_ray.machines.standard.actor_keys import SLOTS, slot_of
 from paxos_ray.machines.standard.actor_mail import ActorMail
-from paxos_ray.machines.standard.base import BySession, first, session_of
-from paxos_ray.machines.standard.method_spec import change, query
+from paxos_ray.machines.standard.actor_rows import (
+    NO_CALLER,
+    REPLIES,
+    SENT,
+    AttemptRow,
+    Commit,
+    Mail,
+    RepliesRow,
+    ResultRow,
+    SlotCommit,
+    StartRow,
+    StateRow,
+    StoredReplies,
+    StoredState,
+    TimerRow,
+    plain,
+)
+from paxos_ray.machines.standard.backlog import Backlog, BacklogCounts
+from paxos_ray.machines.standard.base import BySession, Standard, first
+from paxos_ray.machines.standard.method_spec import MethodSpec, change, query
 from paxos_ray.machines.values.argument_kinds import (
-    PLAIN,
+    BYTES,
+    DELAY,
+    FLAG,
+    NATURAL,
     POSITIVE,
     TEXT,
     ArgumentKind,
@@ -36,86 +72,216 @@ LOAD_BYTES: Final = 1 << 20
 _ROW_BYTES: Final = 100
 _LISTED: Final = 100  # the most messages and timers in the answer of `inspect`
 
-_REPLY_ROWS = rows_of(int, str, int, tuple, tuple)
-_REPLIES = ArgumentKind(
-    "a list of replies",
-    lambda rows: (
-        _REPLY_ROWS.fits(rows)
-        and all(
-            len(numbers) == len(replies)
-            and {int}.issuperset(map(type, numbers))
-            and {bytes}.issuperset(map(type, replies))
-            for *_, numbers, replies in rows
-        )
-    ),
-)
-_MESSAGE_ROWS = rows_of(int, str, str, tuple, int, int)
-_MESSAGES = ArgumentKind(
-    "a list of messages",
-    lambda rows: (
-        _MESSAGE_ROWS.fits(rows) and all(PLAIN.fits(row[3]) and min(row[4:]) >= 0 for row in rows)
-    ),
+_HOSTS = ArgumentKind(
+    f"an integer from 1 to {SLOTS}", lambda value: type(value) is int and 0 < value <= SLOTS
 )
 
+T = TypeVar("T")
 
-class ActorStore(ActorMail):
-    """A *caller* is a process that calls the actors. It registers under an id that is never used
-    again, and its replies and low-water marks are dropped when its session ends."""
 
-    __slots__ = ("_callers", "_failed_migrations", "_marks", "_owned", "_replies", "_states")
+class IslandServices(Protocol):
+    """What a store needs from the rest of its replica: see `replica.message_router`."""
+
+    clock: ClockSetting | None
+    """Relates log time to the wall clock."""
+
+    extra_calls: int
+    """The turns that this process has applied, less the commits that had them. It is only for
+    statistics, and no part of the state."""
+
+    def send(self, operation: Operation, delay_ms: int, size: int) -> None:
+        """Deliver a message after the present operation."""
+
+    def full(self) -> dict[str, int]:
+        """The `fullness` of the stores that are full, by name; empty for `ObjectMessages`."""
+
+    def stored_result(self, name: str, key: str) -> tuple[bytes, Any] | bool:
+        """See `IdempotencyKeys.lookup`."""
+
+    def store_result(self, name: str, key: str, until: int, digest: bytes, result: bytes) -> None:
+        """See `IdempotencyKeys.store`."""
+
+
+class ActorStore(Standard):
+    """The actors called `name`. The registry sets that, and the `island`."""
+
+    __slots__ = (
+        *("_backlog", "_callers", "_failed_migrations", "_hosts", "_mail", "_states"),
+        *("island", "name"),
+    )
 
     kind = "actors"
+    since = Feature.DURABLE_ACTORS
+
+    island: IslandServices
 
     def __init__(self) -> None:
-        super().__init__()
-        self._states: Pages[str, Fields] = Pages()  # key -> (state, version, timers)
-        self._callers: dict[str, tuple[int, ...]] = {}  # id -> session
-        self._owned = BySession()
-        self._marks: Pages[tuple[str, int], Fields] = Pages()  # (caller, slot) -> (mark,)
-        # (caller, slot, highest number) -> (numbers, replies) of one commit
-        self._replies: Pages[tuple[str, int, int], Fields] = Pages()
-        self._failed_migrations: dict[str, str] = {}  # digest of a function -> the first error
+        self.island, self.name = None, ""  # type: ignore[assignment]
+        self._states: Pages[str, Fields] = Pages()  # `StoredState` by key
+        self._failed_migrations: dict[str, str] = {}  # the first error, by the function's digest
+        self._hosts = ActorHosts()
+        self._backlog = Backlog()
+        self._mail = ActorMail(self._hosts, self._backlog)
+        self._callers = ActorCallers()
+
+    # -- code and hosts: `ActorHosts` describes these -----------------------------------------
+
+    @change(id=TEXT, replaces=NATURAL, deployment=DEPLOYMENT, hosts=_HOSTS)
+    def deploy(
+        self, context: Context, id: str, replaces: int, deployment: StoredDeployment, hosts: int
+    ) -> int:
+        """Make a deployment the current one. Only this method creates the store."""
+        return self._hosts.deploy(context, id, replaces, deployment, hosts)
+
+    @query(fields=list_of(TEXT))
+    def deployment(self, fields: list[str]) -> dict[str, object]:
+        """These fields of the current deployment, or all; and its `version`, and the `id`."""
+        current = self._hosts.deployment
+        chosen = {name: current.get(name) for name in fields or current}
+        return {**chosen, "version": self._hosts.version, "id": self._hosts.group_id}
+
+    @change(hosts=_HOSTS, is_declared=FLAG)
+    def scale(self, context: Context, hosts: int, is_declared: bool = False) -> None:
+        """Set the number of hosts."""
+        self._hosts.scale(context, hosts, is_declared)
+
+    @query()
+    def routes(self) -> list[str]:
+        """The owner of each slot."""
+        return self._hosts.routes()
+
+    @change(host=TEXT, error=maybe(TEXT))
+    def remove(self, context: Context, host: str, error: str | None = None) -> None:
+        """The coordinator gives up a host."""
+        self._hosts.remove(context, host, error)
+
+    @change(host=TEXT)
+    def make_room(self, context: Context, host: str) -> None:
+        """The coordinator finds no room for a new host."""
+        self._hosts.make_room(context, host)
+
+    @change(host=TEXT, version=POSITIVE, node=TEXT, pid=NATURAL)
+    def join(self, context: Context, host: str, version: int, node: str, pid: int) -> bool:
+        """A host is ready for slots."""
+        return self._hosts.join(context, host, version, node, pid)
+
+    @change(host=TEXT, slots=list_of(SLOT))
+    def claim(self, context: Context, host: str, slots: list[int]) -> list[Fields]:
+        """A host takes slots. Returns a `ClaimedSlot` for each that it gets."""
+        return plain(self._hosts.claim(host, slots))
+
+    @change(host=TEXT, slots=list_of(SLOT))
+    def release(self, context: Context, host: str, slots: list[int]) -> None:
+        """A host gives up slots."""
+        self._hosts.release(context, host, slots)
+
+    @change(digest=TEXT, error=TEXT)
+    def note_failed_migration(self, context: Context, digest: str, error: str) -> None:
+        """Remember that the migration with this digest has failed for some actor."""
+        self._failed_migrations.setdefault(digest, error)
+
+    # -- messages and timers ------------------------------------------------------------------
+
+    @change(key=TEXT, method=TEXT, payload=BYTES, delay_ms=DELAY, size=NATURAL)
+    def post(
+        self, context: Context, key: str, method: str, payload: bytes, delay_ms: int, size: int
+    ) -> int:
+        """Accept a program's message. Returns its number in its slot; 0 if it is delayed. Raises
+        `UnknownMethod`, `TooManyMessages`."""
+        current = self._hosts.deployment
+        if method not in current["methods"]:
+            listed = ", ".join(map(str, current["methods"]))
+            raise UnknownMethod(f"{current['class']} has no public method {method!r}, but {listed}")
+        self._backlog.check_room(current["max_waiting"], f"the actors {self.name!r}")
+        return self._mail.add(context, key, method, payload, delay_ms, size)
+
+    @change(key=TEXT, method=TEXT, payload=BYTES, delay_ms=DELAY, size=NATURAL)
+    def deliver(
+        self, context: Context, key: str, method: str, payload: bytes, delay_ms: int, size: int
+    ) -> int:
+        """As `post`, for a message from a method: that was committed, so it is never refused."""
+        return self._mail.add(context, key, method, payload, delay_ms, size)
+
+    @property
+    def fullness(self) -> int:
+        """See `Backlog.fullness`."""
+        return self._backlog.fullness(self._hosts.deployment["max_waiting"])
+
+    @query()
+    def backlog(self) -> BacklogCounts:
+        """See `Backlog.counts`."""
+        return self._backlog.counts(self._hosts.deployment["max_waiting"])
+
+    @query(most=POSITIVE, after=NATURAL)
+    def dead(self, most: int, after: int = 0) -> list[Fields]:
+        """See `Backlog.list_dead`."""
+        return self._backlog.list_dead(most, after)
+
+    @change(id=maybe(NATURAL))
+    def revive(self, context: Context, id: int | None = None) -> int:
+        """As `ObjectMessages.revive`."""
+        letters = self._backlog.take_dead(id)
+        for letter in letters:
+            self._mail.revive(context, letter)
+        return len(letters)
+
+    @change(id=maybe(NATURAL))
+    def drop(self, context: Context, id: int | None = None) -> int:
+        """See `Backlog.drop_dead`."""
+        return self._backlog.drop_dead(id)
+
+    def due(self) -> int | None:
+        """See `Alarmed.due`."""
+        return self._mail.due(self._wall_offset_ms)
+
+    def tick(self, context: Context) -> None:
+        """See `ActorMail.tick`."""
+        self._mail.tick(context)
+
+    @property
+    def _wall_offset_ms(self) -> int | None:
+        offset_ms, _ = self.island.clock or (None, b"")
+        return offset_ms
 
     # -- callers ------------------------------------------------------------------------------
 
     @change(caller=TEXT)
     def register(self, context: Context, caller: str) -> None:
         """Accept the calls of `caller` until this session ends."""
-        if caller not in self._callers:
-            self._callers[caller] = session = tuple(context.session)
-            self._owned.add(session, caller)
+        self._callers.register(caller, tuple(context.session))
+
+    @property
+    def owned(self) -> BySession:
+        """See `Standard.owned`."""
+        return self._callers.by_session
 
     def session_ended(self, session: Position, context: Context) -> bool:
         """Drop the callers of this session. Returns whether more of them are left."""
-        for caller in self._owned.ending(session, context):
-            self._owned.remove(session, caller)
-            del self._callers[caller]
-            bounds: Any = (caller,), (caller + "\0",)
-            self._marks.cut(*bounds)
-            self._replies.cut(*bounds)
-            for slot in self._slots:
-                if slot.starts:
-                    slot.starts = {call: n for call, n in slot.starts.items() if call[0] != caller}
-        return session in self._owned
+        ended = frozenset(self._callers.end(session, context))
+        for slot in self._hosts.slots:
+            for caller, number in list(slot.starts):
+                if caller in ended:
+                    del slot.starts[caller, number]
+        return session in self.owned
 
-    # -- hosts --------------------------------------------------------------------------------
+    # -- the turns of hosts -------------------------------------------------------------------
 
     @change(
         host=TEXT,
-        slots=rows_of(int, int, int),
-        states=rows_of(int, str, bytes, int, bytes),
-        replies=_REPLIES,
-        handled=rows_of(int, int, int, str),
-        timers=rows_of(int, str, int, int, int, int, str, str, bytes),
-        messages=_MESSAGES,
-        starts=rows_of(int, str, int),
-        results=rows_of(int, str, int, bytes, bytes),
+        slots=rows_of(SlotCommit),
+        states=rows_of(StateRow),
+        replies=REPLIES,
+        handled=rows_of(AttemptRow),
+        timers=rows_of(TimerRow),
+        messages=SENT,
+        starts=rows_of(StartRow),
+        results=rows_of(ResultRow),
     )
     def commit(
         self,
         context: Context,
         host: str,
-        slots: list[tuple[int, int, int]],
+        slots: list[Fields],
         states: list[Fields],
         replies: list[Fields],
         handled: list[Fields],
@@ -123,85 +289,57 @@ class ActorStore(ActorMail):
         messages: list[Fields],
         starts: list[Fields],
         results: list[Fields],
-    ) -> tuple[list[int], list[str], dict[str, int]]:
-        """Apply the outcomes of turns.
+    ) -> Fields:
+        """Apply the outcomes of turns: a plain `Commit`. Returns a `CommitResult`."""
+        arguments = host, slots, states, replies, handled, timers, messages, starts, results
+        commit = Commit.parse(arguments)
+        accepted = {each.slot: None for each in commit.slots if self._hosts.accept(host, each)}
+        ended = self._apply_outcomes(context, commit.only(accepted))
+        return tuple(CommitResult(list(accepted), ended, self.island.full()))
 
-        `slots` has `(slot, epoch, number)` of one commit for each slot, which is accepted or
-        refused as a whole. All other rows begin with their slot:
-
-        - `states`: key, state, its version and timers. An empty state deletes the actor.
-        - `replies`: caller, its low-water mark, numbers of calls, and their replies.
-        - `handled`: number of a message, outcome, error.
-        - `timers`: see `_order_timer`.
-        - `messages`: object, method, arguments, delay and size of a message that was sent.
-        - `starts`: caller and number of a suspicious call that is about to run.
-        - `results`: idempotency key, its time to live, digest of the call, reply.
-
-        Returns the accepted slots, the callers whose sessions have ended, and `island.full()`.
-        """
-        accepted = {row[0]: None for row in slots if self._accept(host, *row)}
-
-        def of_accepted(rows: list[Fields]) -> Iterable[Fields]:
-            return [row for row in rows if row[0] in accepted]
-
-        for _, key, state, version, timer_ids in of_accepted(states):
-            if state:
-                self._states[key] = state, version, timer_ids
+    def _apply_outcomes(self, context: Context, commit: Commit) -> list[str]:
+        """Apply the accepted part of a commit. Returns those of its callers that have ended."""
+        for actor in commit.states:
+            if actor.state:
+                self._states[actor.key] = actor.state, actor.version, actor.timers
             else:
-                self._states.pop(key, None)
-        for slot, caller, number in of_accepted(starts):
-            if not caller or caller in self._callers:
-                counts = self._slots[slot].starts
-                counts[caller, number] = counts.get((caller, number), 0) + 1
-        ended = {row[1]: None for row in of_accepted(replies) if not self._store_replies(*row)}
-        for slot, number, outcome, error in of_accepted(handled):
-            self._slots[slot].starts.pop(("", number), None)
-            self._finish(slot, number, outcome, error)
-            self.island.extra_calls += 1
-        for order in of_accepted(timers):
-            self._order_timer(context, order[1:])
-        for _, name, method, arguments, delay_ms, size in of_accepted(messages):
-            self.island.send((name, method, arguments), delay_ms, size)
-        for _, key, ttl_ms, digest, reply in of_accepted(results):
-            self.island.store_result(self.name, key, context.stamp + max(ttl_ms, 0), digest, reply)
-        self.island.extra_calls -= 1
-        return list(accepted), list(ended), self.island.full()
+                self._states.pop(actor.key, None)
+        for start in commit.starts:  # before the replies and attempts, which clear them
+            self._count_start(start)
+        ended = {row.caller: None for row in commit.replies if not self._store_replies(row)}
+        for attempt in commit.handled:
+            self._hosts.slots[attempt.slot].starts.pop((NO_CALLER, attempt.number), None)
+            self._mail.finish(attempt)
+        for order in commit.timers:
+            self._mail.order_timer(context, order)
+        for sent in commit.messages:
+            self.island.send(sent.operation, sent.delay_ms, sent.size)
+        for result in commit.results:
+            until = context.stamp + max(result.ttl_ms, 0)
+            self.island.store_result(self.name, result.key, until, result.digest, result.reply)
+        self.island.extra_calls += len(commit.handled) - 1
+        return list(ended)
 
-    def _accept(self, host: str, index: int, epoch: int, number: int) -> bool:
-        """Count a commit if it is the next one of the slot's present owner and epoch."""
-        slot = self._slots[index] if SLOT.fits(index) else None
-        if slot is None or (slot.host, slot.epoch) != (host, epoch):
+    def _count_start(self, start: StartRow) -> None:
+        if start.caller == NO_CALLER or start.caller in self._callers:
+            counts, name = self._hosts.slots[start.slot].starts, (start.caller, start.number)
+            counts[name] = counts.get(name, 0) + 1
+
+    def _store_replies(self, row: RepliesRow) -> bool:
+        """Returns False if the caller has ended: nobody would ever confirm these replies."""
+        if row.caller not in self._callers:
             return False
-        if number != slot.commits + 1:
-            return False
-        slot.commits = number
+        self._callers.store(row)
+        self.island.extra_calls += len(row.numbers)
+        starts = self._hosts.slots[row.slot].starts
+        for number in row.numbers if starts else ():
+            starts.pop((row.caller, number), None)
         return True
-
-    def _store_replies(
-        self, slot: int, caller: str, mark: int, numbers: tuple[int, ...], replies: Fields
-    ) -> bool:
-        """Store replies, and drop those up to the mark. Returns False if the caller has ended."""
-        if caller not in self._callers:
-            return False
-        if mark > self._marks.get((caller, slot), (0,))[0]:
-            self._marks[caller, slot] = (mark,)
-            self._replies.cut((caller, slot, 0), (caller, slot, mark + 1))
-        if numbers:
-            self._replies[caller, slot, max(numbers)] = numbers, replies
-            self.island.extra_calls += len(numbers)
-        starts = self._slots[slot].starts
-        for number in numbers if starts else ():
-            starts.pop((caller, number), None)
-        return True
-
-    @change(digest=TEXT, error=TEXT)
-    def note_failed_migration(self, context: Context, digest: str, error: str) -> None:
-        """Remember that the migration with this digest has failed for some actor."""
-        self._failed_migrations.setdefault(digest, error)
 
     @query(requests=list_of(ArgumentKind("a tuple", lambda value: type(value) is tuple)))
-    def fetch(self, requests: list[tuple[Any, ...]]) -> list[Any]:
-        """The answers to a host's requests: to the first ones, until they have `LOAD_BYTES`."""
+    def fetch(self, requests: list[Fields]) -> list[object]:
+        """The answers to a host's requests: to the first ones, until they have `LOAD_BYTES`.
+        `durable.host.store_client` has a method for each kind of request."""
         answers, left = [], LOAD_BYTES
         for request in requests:
             answer, size = self._fetch(request, left)
@@ -211,41 +349,42 @@ class ActorStore(ActorMail):
                 break
         return answers
 
-    def _fetch(self, request: tuple[Any, ...], left: int) -> tuple[Any, int]:
-        """The answer to one request, and its size. Lists end after `left` bytes, and come with a
-        flag that says whether they are complete."""
+    def _fetch(self, request: Fields, left: int) -> tuple[object, int]:
+        """The answer to one request, and its size. Pages end after `left` bytes."""
         match request:
             case "state", str(key):
-                row = self._states.get(key)
-                return row, 0 if row is None else len(row[0]) + len(row[2])
-            case "epoch", slot if SLOT.fits(slot):
-                return (self._slots[slot].host, self._slots[slot].epoch), 0
-            case "replies", str(caller), int(slot), int(after):
+                if (fields := self._states.get(key)) is None:
+                    return None, 0
+                actor = StoredState._make(fields)
+                return fields, len(actor.state) + len(actor.timers)
+            case "epoch", index if SLOT.fits(index):
+                slot = self._hosts.slots[index]
+                return tuple(Owner(slot.host, slot.epoch)), 0
+            case "replies", str(caller), int(index), int(after):
                 if caller not in self._callers:
                     return None, 0
-                rows = self._replies.items((caller, slot, after + 1), (caller, slot, maxsize))
-                sized = ((row, sum(map(len, row[1])) + _ROW_BYTES * len(row[1])) for _, row in rows)
-                found, complete, size = _take(sized, left)
-                return (self._marks.get((caller, slot), (0,))[0], found, complete), size
-            case "mail", slot, int(after) if SLOT.fits(slot):
-                mail = self._mail.items((slot, after + 1), (slot + 1, 0))
-                sized = (((number, *row), len(row[-1])) for (_, number), row in mail)
-                found, complete, size = _take(sized, left)
-                return (found, self._slots[slot].last_message if complete else None), size
+                stored = self._callers.replies(caller, index, after)
+                commits, is_last, size = _take(stored, _size_of_replies, left)
+                return RepliesPage(
+                    self._callers.mark(caller, index), commits, is_last
+                ).plain(), size
+            case "mail", index, int(after) if SLOT.fits(index):
+                waiting, is_last, size = _take(
+                    self._mail.waiting(index, after), _size_of_mail, left
+                )
+                last_message = self._hosts.slots[index].last_message if is_last else None
+                return MailPage(dict(waiting), last_message).plain(), size
             case "result", str(key):
-                result = self.island.stored_result(self.name, key)
-                is_reply = isinstance(result, tuple) and type(result[1]) is bytes
-                return result, len(result[1]) if is_reply else 0  # type: ignore[index]
+                found = self.island.stored_result(self.name, key)
+                # The key of a message has no reply, but the result of `post`.
+                reply = None if isinstance(found, bool) else StoredResult._make(found).reply
+                return found, len(reply) if type(reply) is bytes else 0
             case "view", str(host):
-                slots = [
-                    (index, slot.assigned, slot.host, slot.epoch, slot.last_message)
-                    for index, slot in enumerate(self._slots)
-                    if host in (slot.assigned, slot.host)
-                ]
-                return (slots, self.island.full()) if host in self._hosts else None, 0
+                slots = self._hosts.view(host)
+                return None if slots is None else HostView(slots, self.island.full()).plain(), 0
         raise InvalidArguments("fetch: a request is malformed")
 
-    # -- programs -----------------------------------------------------------------------------
+    # -- reads of programs --------------------------------------------------------------------
 
     @query(start=TEXT, end=maybe(TEXT), most=POSITIVE)
     def keys(self, start: str, end: str | None, most: int) -> list[str]:
@@ -258,72 +397,93 @@ class ActorStore(ActorMail):
         return self._states.count(start, end)
 
     @query(key=TEXT)
-    def inspect(self, key: str) -> dict[str, Any]:
-        """An actor's `state` and its `version`, or None; its `host`; its first `timers`; and
-        `(method, attempts, payload)` of its first `messages`. `clock` is the wall time minus the
-        log time, or None."""
-        state, version, _ = self._states.get(key, (None, None, None))
-        slot = slot_of(key)
-        mail = (row for _, row in self._mail.items((slot, 0), (slot + 1, 0)) if row[0] == key)
-        sized = (((row[1], row[5], row[7]), len(row[7])) for row in first(mail, _LISTED) if row[1])
+    def inspect(self, key: str) -> Inspection:
+        """An actor's state, and its first timers and messages."""
+        fields, slot = self._states.get(key), slot_of(key)
+        actor = None if fields is None else StoredState._make(fields)
+        own = first((mail for _, mail in self._mail.waiting(slot) if mail.key == key), _LISTED)
+        # A message without a method only ends the pause after a failed one.
+        listed = (ListedMessage(m.method, m.attempts, m.payload) for m in own if m.method)
+        messages, _, _ = _take(listed, lambda message: len(message.payload), LOAD_BYTES)
         return {
-            "state": state,
-            "version": version,
-            "host": self._slots[slot].host,
-            "timers": self._timers_of(key, _LISTED),
-            "clock": None if self.island.clock is None else self.island.clock[0],
-            "messages": _take(sized, LOAD_BYTES)[0],
+            "state": None if actor is None else actor.state,
+            "version": None if actor is None else actor.version,
+            "host": self._hosts.slots[slot].host,
+            "timers": plain(first(self._mail.timers_of(key), _LISTED)),
+            "clock": self._wall_offset_ms,
+            "messages": plain(messages),
         }
 
     @query()
-    def summary(self) -> dict[str, Any]:
+    def summary(self) -> Summary:
         """The numbers for the island's status, and the hosts for the coordinator."""
-        migrations = self._current.get("migration digests")
+        migrations = self._hosts.deployment.get("migration digests")
         failed = {
             digest: error
             for digest, error in self._failed_migrations.items()
             if type(migrations) is list and digest in migrations
         }
         return {
-            **self._hosts_summary(),
+            **self._hosts.summary(),
             **self.backlog(),
             "actors": len(self._states),
-            "timers": len(self._timers) + len(self._wall_timers),
+            "timers": self._mail.timer_count,
             "failed migrations": failed,
         }
+
+    # -- calls: below all uses of the decorator `query`, which the method would hide -------------
+
+    def apply(self, method: str, arguments: tuple[Any, ...], context: Context) -> Any:
+        """See `Standard.apply`."""
+        self._check_deployed(self._changes.get(method))
+        return super().apply(method, arguments, context)
+
+    def query(self, method: str, arguments: tuple[Any, ...]) -> Any:
+        """See `Standard.query`."""
+        self._check_deployed(self._queries.get(method))
+        return super().query(method, arguments)
+
+    def _check_deployed(self, spec: MethodSpec | None) -> None:
+        if not self._hosts.version and spec is not None and spec.name != "deploy":
+            raise UnknownObject("there are no durable actors of this name: see island.actors")
 
     # -- snapshots ----------------------------------------------------------------------------
 
     def snapshot(self) -> dict[str, Any]:
         """The whole store."""
         return {
-            **super().snapshot(),
+            **self._backlog.snapshot(),
+            **self._hosts.snapshot(),
+            **self._mail.snapshot(),
             "states": Frozen(self._states),
-            "callers": self._callers.copy(),
-            "marks": Frozen(self._marks),
-            "replies": Frozen(self._replies),
+            **self._callers.snapshot(),
             "failed migrations": self._failed_migrations.copy(),
         }
 
     def load(self, snapshot: Any) -> None:
         """See `Standard.load`."""
-        super().load(snapshot)
-        self._states = load_rows(snapshot["states"], 3)
-        self._marks = load_rows(snapshot["marks"], 1)
-        self._replies = load_rows(snapshot["replies"], 2)
+        for part in (self._backlog, self._hosts, self._mail, self._callers):
+            part.load(snapshot)
+        self._states = load_rows(snapshot["states"], len(StoredState._fields))
         self._failed_migrations = dict(snapshot["failed migrations"])
-        for caller, session in snapshot["callers"].items():
-            self._callers[caller] = session_of(session)
-            self._owned.add(self._callers[caller], caller)
 
 
-def _take(sized: Iterable[tuple[Any, int]], left: int) -> tuple[list[Any], bool, int]:
+def _take(values: Iterable[T], size_of: Callable[[T], int], left: int) -> tuple[list[T], bool, int]:
     """The first values, until their sizes reach `left`; whether these are all; and their size."""
-    found: list[Any] = []
+    found: list[T] = []
     total = 0
-    for value, size in sized:
+    for value in values:
         if total >= left:
             return found, False, total
         found.append(value)
-        total += size + _ROW_BYTES
+        total += size_of(value) + _ROW_BYTES
     return found, True, total
+
+
+def _size_of_replies(commit: StoredReplies) -> int:
+    return sum(map(len, commit.replies)) + _ROW_BYTES * len(commit.replies)
+
+
+def _size_of_mail(numbered: tuple[int, Mail]) -> int:
+    _, mail = numbered
+    return len(mail.payload)

@@ -1,23 +1,24 @@
-"""Messages: calls that wait in the replicated state, and whose sender gets no result.
+"""Messages to objects: calls that wait in the replicated state, and whose sender gets no result.
 
-A message whose method raises is tried again after growing pauses, and later messages to the same
-target wait. After its last attempt it is *dead*, as an item of a queue is, until it is revived or
-dropped. `ObjectMessages` has those for objects, and `actor_mail` those for durable actors.
-
-The pickled arguments of a message from a replicated method may differ between citizens. So they
-are the last field of each row, which digests leave out, and the sender states their size.
+`backlog` has the rules that they share with the messages to durable actors.
 """
 
 from __future__ import annotations
 
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from paxos_ray.machines.context import Context
-from paxos_ray.machines.errors import TooManyMessages
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.operations import Operation, without_key
 from paxos_ray.machines.paging.paged_map import Pages
-from paxos_ray.machines.standard.base import Standard, first, natural
+from paxos_ray.machines.standard.backlog import (
+    MAX_WAITING,
+    Backlog,
+    BacklogCounts,
+    DeadLetter,
+    pause_ms,
+)
+from paxos_ray.machines.standard.base import Standard, natural
 from paxos_ray.machines.standard.method_spec import change, query
 from paxos_ray.machines.standard.schedule import Schedule
 from paxos_ray.machines.values.argument_kinds import (
@@ -31,131 +32,35 @@ from paxos_ray.machines.values.argument_kinds import (
 )
 from paxos_ray.machines.values.paged_snapshot import Fields, Frozen, load_rows
 
-# These numbers are part of `Feature.DURABLE_ACTORS`: with others, a log would replay differently.
-
-MAX_WAITING: Final = 1_000_000
-"""The default limit of the messages in one store, delayed and dead ones included."""
-
-MAX_WAITING_BYTES: Final = 256 << 20
-"""The limit of their arguments."""
-
 OBJECT_ATTEMPTS: Final = 20
-"""The attempts of a message to an object. The pauses between them add up to ten minutes."""
-
-MAX_REVIVED: Final = 5_000
-"""The most dead messages that one call revives or drops."""
+"""The attempts of a message to an object. The pauses between them add up to ten minutes. It is part
+of `Feature.DURABLE_ACTORS`."""
 
 _ARGUMENTS = ArgumentKind("a tuple", lambda value: type(value) is tuple and PLAIN.fits(value))
 _NEXT_ATTEMPT: Final = 0  # in place of a message's number, in the name of a timer
 
 
-def pause_ms(attempts: int) -> int:
-    """The pause after this number of failed attempts: 0.1 s, doubled each time, up to a minute."""
-    return min(100 << min(attempts - 1, 10), 60_000)
+class _Waiting(NamedTuple):
+    """A message in the queue of its object, after this many failed `attempts`."""
+
+    attempts: int
+    size: int
+    operation: Operation
 
 
-class MessageStore(Standard):
-    """The base of the objects that hold messages: it counts them, and keeps the dead ones."""
-
-    __slots__ = ("_bytes", "_count", "_dead", "_last_dead")
-
-    since = Feature.DURABLE_ACTORS
-
-    def __init__(self) -> None:
-        self._count = self._bytes = self._last_dead = 0
-        # id -> (target, method, attempts, size, (error, content))
-        self._dead: Pages[int, Fields] = Pages()
-
-    @property
-    def max_waiting(self) -> int:
-        """The limit of its messages."""
-        return MAX_WAITING
-
-    @property
-    def fullness(self) -> int:
-        """How many times its messages fill the limit, rounded down."""
-        return max(self._count // self.max_waiting, self._bytes // MAX_WAITING_BYTES)
-
-    @query()
-    def backlog(self) -> dict[str, int]:
-        """The numbers of `waiting` and `dead` messages, their `bytes`, and their limit."""
-        dead = len(self._dead)
-        numbers = {"waiting": self._count - dead, "dead": dead, "bytes": self._bytes}
-        return {**numbers, "max_waiting": self.max_waiting}
-
-    @query(most=POSITIVE, after=NATURAL)
-    def dead(self, most: int, after: int = 0) -> list[tuple[int, str, str, int, str, Any]]:
-        """`(id, target, method, attempts, error, content)` of the first `most` dead messages with
-        ids above `after`, in the order of dying."""
-        rows = first(self._dead.items(after + 1), most)
-        return [(id, *row[:3], *row[4]) for id, row in rows]
-
-    @change(id=maybe(NATURAL))
-    def revive(self, context: Context, id: int | None = None) -> int:
-        """Let a dead message wait again, or the first `MAX_REVIVED`. Their attempts begin anew.
-        Returns how many there were."""
-        dead = self._pop_dead(id)
-        for target, method, _, size, (_, content) in dead:
-            self._revive(context, target, method, size, content)
-        return len(dead)
-
-    @change(id=maybe(NATURAL))
-    def drop(self, context: Context, id: int | None = None) -> int:
-        """Delete a dead message, or the first `MAX_REVIVED`. Returns how many there were."""
-        dead = self._pop_dead(id)
-        self._account(-len(dead), -sum(row[3] for row in dead))
-        return len(dead)
-
-    def snapshot(self) -> dict[str, Any]:
-        """The counts, and the dead messages."""
-        counts = self._count, self._bytes, self._last_dead
-        return {"counts": counts, "dead": Frozen(self._dead, opaque=True)}
-
-    def load(self, snapshot: Any) -> None:
-        """See `Standard.load`."""
-        self._count, self._bytes, self._last_dead = map(natural, snapshot["counts"])
-        self._dead = load_rows(snapshot["dead"], 5)
-
-    def _check_room(self, whose: str) -> None:
-        if self.fullness:
-            raise TooManyMessages(
-                f"the message was not sent: {whose} have {self._count:,} messages with "
-                f"{self._bytes:,} bytes, of which {len(self._dead):,} are dead. The limits are "
-                f"{self.max_waiting:,} and {MAX_WAITING_BYTES >> 20} MiB. Send it again later"
-            )
-
-    def _account(self, count: int, size: int) -> None:
-        self._count += count
-        self._bytes += size
-
-    def _bury(
-        self, target: str, method: str, attempts: int, size: int, error: str, content: Any
-    ) -> None:
-        self._last_dead += 1
-        self._dead[self._last_dead] = target, method, attempts, size, (error, content)
-
-    def _pop_dead(self, id: int | None) -> list[Fields]:
-        ids = list(first(self._dead, MAX_REVIVED)) if id is None else [id]
-        return [self._dead.pop(id) for id in ids if id in self._dead]
-
-    def _revive(self, context: Context, target: str, method: str, size: int, content: Any) -> None:
-        """Let a dead message wait again."""
-        raise NotImplementedError
-
-
-class ObjectMessages(MessageStore):
+class ObjectMessages(Standard):
     """The messages to objects that could not be delivered at once: they are delayed, have failed,
     or wait behind one that has. Each replica has one; see `replica.message_router`."""
 
-    __slots__ = ("_last", "_timers", "_waiting")
+    __slots__ = ("_backlog", "_last", "_timers", "_waiting")
 
     kind = "messages"
+    since = Feature.DURABLE_ACTORS
 
     def __init__(self) -> None:
-        super().__init__()
+        self._backlog = Backlog()
         self._last = 0
-        # (object, number) -> (attempts, size, operation)
-        self._waiting: Pages[tuple[str, int], Fields] = Pages()
+        self._waiting: Pages[tuple[str, int], Fields] = Pages()  # `_Waiting` by object and number
         # (object, number) -> (size, operation); and the next attempt of each object that has any
         self._timers: Schedule[tuple[str, int]] = Schedule()
 
@@ -163,6 +68,13 @@ class ObjectMessages(MessageStore):
     def was_used(self) -> bool:
         """Whether it differs from a new one."""
         return self._last > 0
+
+    @property
+    def fullness(self) -> int:
+        """See `Backlog.fullness`."""
+        return self._backlog.fullness(MAX_WAITING)
+
+    # -- for programs -------------------------------------------------------------------------
 
     @change(name=TEXT, method=TEXT, arguments=_ARGUMENTS, delay_ms=DELAY, size=NATURAL)
     def post(
@@ -175,21 +87,48 @@ class ObjectMessages(MessageStore):
         size: int,
     ) -> None:
         """Accept a program's message to the object `name`. Raises `TooManyMessages`."""
-        self._check_room("the island's objects")
+        self._backlog.check_room(MAX_WAITING, "the island's objects")
         self.add(context.stamp, (name, method, arguments), delay_ms, size)
+
+    @query()
+    def backlog(self) -> BacklogCounts:
+        """See `Backlog.counts`."""
+        return self._backlog.counts(MAX_WAITING)
+
+    @query(most=POSITIVE, after=NATURAL)
+    def dead(self, most: int, after: int = 0) -> list[Fields]:
+        """See `Backlog.list_dead`."""
+        return self._backlog.list_dead(most, after)
+
+    @change(id=maybe(NATURAL))
+    def revive(self, context: Context, id: int | None = None) -> int:
+        """Let a dead message wait again, or the first `MAX_REVIVED`. Their attempts begin anew.
+        Returns how many there were."""
+        letters = self._backlog.take_dead(id)
+        for letter in letters:
+            self._enqueue(context.stamp, letter.content, letter.size)
+        return len(letters)
+
+    @change(id=maybe(NATURAL))
+    def drop(self, context: Context, id: int | None = None) -> int:
+        """See `Backlog.drop_dead`."""
+        return self._backlog.drop_dead(id)
+
+    # -- for the router -----------------------------------------------------------------------
 
     def add(self, stamp: int, operation: Operation, delay_ms: int, size: int) -> None:
         """Keep a message, whatever the limit."""
-        self._account(1, size)
+        self._backlog.add(size)
         if delay_ms:
+            name, _, _ = operation
             self._last += 1
-            self._timers.set((operation[0], self._last), stamp + delay_ms, None, size, operation)
+            self._timers.set((name, self._last), stamp + delay_ms, None, size, operation)
         else:
             self._enqueue(stamp, operation, size)
 
     def has_waiting(self, name: str) -> bool:
         """Whether a new message to this object has to wait for earlier ones."""
-        return bool(self._waiting) and self._head(name) is not None
+        return bool(self._waiting) and any(self._waiting.items((name, 0), (name, self._last + 1)))
 
     def due(self) -> int | None:
         """The stamp at which the next message is to be delivered, or None."""
@@ -202,27 +141,25 @@ class ObjectMessages(MessageStore):
         if number != _NEXT_ATTEMPT:
             self._enqueue(stamp, operation, size)
             return None
-        head = self._head(name)
-        assert head is not None
-        message: Operation = head[1][2]
-        return message
+        _, message = self._head(name)
+        return message.operation
 
     def finish(self, stamp: int, name: str, error: str | None, final: bool = False) -> None:
         """Note an attempt at the first message to `name`, which has failed if there is an `error`.
         If that is `final`, no other attempt could succeed."""
-        head = self._head(name)
-        assert head is not None
-        key, (attempts, size, operation) = head
-        attempts, due = attempts + 1, stamp
+        key, message = self._head(name)
+        attempts, due = message.attempts + 1, stamp
         if error is not None and attempts < OBJECT_ATTEMPTS and not final:
-            self._waiting[key] = attempts, size, operation
+            self._waiting[key] = tuple(message._replace(attempts=attempts))
             due += pause_ms(attempts)
         else:
             del self._waiting[key]
             if error is None:
-                self._account(-1, -size)
+                self._backlog.remove(message.size)
             else:
-                self._bury(name, without_key(operation)[1], attempts, size, error, operation)
+                _, method, _ = without_key(message.operation)
+                letter = DeadLetter(name, method, attempts, message.size, error, message.operation)
+                self._backlog.bury(letter)
         if self.has_waiting(name):
             self._timers.set((name, _NEXT_ATTEMPT), due, None, 0, None)
         else:
@@ -232,28 +169,32 @@ class ObjectMessages(MessageStore):
         """The objects to which a message is due by this stamp."""
         if not self._timers.is_due(stamp):
             return []
-        return [name for (name, _), row in self._timers.rows() if row[1] <= stamp]
+        return [name for (name, _), timer in self._timers.rows() if timer.due <= stamp]
 
     def snapshot(self) -> dict[str, Any]:
         """All messages."""
-        waiting, timers = Frozen(self._waiting, opaque=True), self._timers.frozen()
-        return {**super().snapshot(), "last": self._last, "waiting": waiting, "timers": timers}
+        return {
+            **self._backlog.snapshot(),
+            "last": self._last,
+            "waiting": Frozen(self._waiting, opaque=True),
+            "timers": self._timers.frozen(),
+        }
 
     def load(self, snapshot: Any) -> None:
         """See `Standard.load`."""
-        super().load(snapshot)
-        self._last, self._waiting = natural(snapshot["last"]), load_rows(snapshot["waiting"], 3)
+        self._backlog.load(snapshot)
+        self._last = natural(snapshot["last"])
+        self._waiting = load_rows(snapshot["waiting"], len(_Waiting._fields))
         self._timers.load(snapshot["timers"], 2)
 
-    def _head(self, name: str) -> tuple[tuple[str, int], Fields] | None:
-        return next(self._waiting.items((name, 0), (name, self._last + 1)), None)
+    def _head(self, name: str) -> tuple[tuple[str, int], _Waiting]:
+        """The first message to an object that has any, and its key."""
+        key, fields = next(self._waiting.items((name, 0), (name, self._last + 1)))
+        return key, _Waiting._make(fields)
 
     def _enqueue(self, stamp: int, operation: Operation, size: int) -> None:
-        name = operation[0]
+        name, _, _ = operation
         if not self.has_waiting(name):
             self._timers.set((name, _NEXT_ATTEMPT), stamp, None, 0, None)
         self._last += 1
-        self._waiting[name, self._last] = 0, size, operation
-
-    def _revive(self, context: Context, target: str, method: str, size: int, content: Any) -> None:
-        self._enqueue(context.stamp, content, size)
+        self._waiting[name, self._last] = tuple(_Waiting(0, size, operation))

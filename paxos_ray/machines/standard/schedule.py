@@ -3,13 +3,22 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Any, Generic, TypeVar
+from typing import Any, Generic, NamedTuple, TypeVar
 
 from paxos_ray.machines.paging.paged_map import Ordered, Pages
 from paxos_ray.machines.standard.base import natural
 from paxos_ray.machines.values.paged_snapshot import Fields, Frozen, load_rows
 
 N = TypeVar("N", bound=Ordered)
+
+
+class Scheduled(NamedTuple):
+    """A `call` of a schedule. The `number`s give the order of setting."""
+
+    number: int
+    due: int
+    every: int | None
+    call: Fields
 
 
 class Schedule(Generic[N]):
@@ -38,20 +47,25 @@ class Schedule(Generic[N]):
         """Remove the call `name`, if there is one."""
         row = self._rows.pop(name, None)
         if row is not None:
-            del self._due[row[1], row[0]]
+            number, due, *_ = row
+            del self._due[due, number]
 
     def next(self) -> int | None:
         """When the first call is due, or None."""
-        return self._due.first()[0][0] if self._due else None
+        if not self._due:
+            return None
+        (due, _), _ = self._due.first()
+        return due
 
     def is_due(self, now: int) -> bool:
         """Whether a call is due at `now`."""
-        return bool(self._due) and self._due.first()[0][0] <= now
+        due = self.next()
+        return due is not None and due <= now
 
     def take(self, now: int) -> tuple[N, Fields]:
         """Remove the first call, and return it with its name. A periodic one is set again: it keeps
         its rhythm, and skips the times that have passed by `now`."""
-        name = self._due.first()[1]
+        _, name = self._due.first()
         _, due, every, *call = self._rows[name]
         if every is None:
             self.cancel(name)
@@ -59,10 +73,10 @@ class Schedule(Generic[N]):
             self.set(name, due + ((now - due) // every + 1) * every, every, *call)
         return name, tuple(call)
 
-    def rows(self, start: N | None = None, end: N | None = None) -> Iterator[tuple[N, Fields]]:
-        """Each name from `start` on and below `end`, with `(number, due, every, *call)`. The
-        numbers give the order of setting."""
-        return self._rows.items(start, end)
+    def rows(self, start: N | None = None, end: N | None = None) -> Iterator[tuple[N, Scheduled]]:
+        """Each name from `start` on and below `end`, with its call."""
+        for name, (number, due, every, *call) in self._rows.items(start, end):
+            yield name, Scheduled(number, due, every, tuple(call))
 
     def frozen(self) -> tuple[int, Frozen[N]]:
         """A copy for a snapshot."""
@@ -72,7 +86,8 @@ class Schedule(Generic[N]):
         """Fill a new schedule from the result of `frozen`. Raises `TypeError` and `ValueError`."""
         last, rows = snapshot
         self._last, self._rows = natural(last), load_rows(rows, 3 + call_fields)
-        self._due = Pages(sorted(((row[1], row[0]), name) for name, row in self._rows.items()))
+        due = (((due, number), name) for name, (number, due, *_) in self._rows.items())
+        self._due = Pages(sorted(due))
 
     def let_go(self) -> bool:
         """See `Pages.let_go`."""

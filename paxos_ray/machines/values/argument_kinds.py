@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple, get_origin, get_type_hints
 
 from paxos_ray.machines.values.limits import MAX_BYTES, MAX_DEPTH, MAX_PARTS, is_plain
 
@@ -43,8 +43,9 @@ def list_of(kind: ArgumentKind) -> ArgumentKind:
     )
 
 
-def rows_of(*types: type) -> ArgumentKind:
-    """A list of tuples whose fields have exactly these types."""
+def rows_of(shape: type[tuple[Any, ...]]) -> ArgumentKind:
+    """A list of plain tuples whose fields have exactly the types of this named tuple's."""
+    types = tuple(get_origin(hint) or hint for hint in get_type_hints(shape).values())
     names = ", ".join(kind.__name__ for kind in types)
     return list_of(
         ArgumentKind(f"({names})", lambda row: type(row) is tuple and (*map(type, row),) == types)

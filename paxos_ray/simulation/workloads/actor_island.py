@@ -24,7 +24,9 @@ from paxos_ray.machines import (
 from paxos_ray.machines.context import Event
 from paxos_ray.machines.errors import TooManyMessages
 from paxos_ray.machines.operations import SEED_BYTES, Operation, encode_clock, encode_close
-from paxos_ray.machines.standard.actor_mail import DEAD
+from paxos_ray.machines.standard.actor_answers import CommitResult
+from paxos_ray.machines.standard.actor_rows import DEAD, Commit, DeadMail, StoredState
+from paxos_ray.machines.standard.backlog import ListedLetter
 from paxos_ray.simulation.workloads.actor_ledger import GROUP, STATE, WALL_OFFSET_MS, Ledger
 from paxos_ray.simulation.world.clock import VirtualClock
 from paxos_ray.simulation.world.monitor import Violation
@@ -96,14 +98,20 @@ class ActorIsland:
         reply = self.replica.ask(name, method, arguments)
         return reply.value if reply.status is OK else value_of(reply)
 
-    def check_commit(self, arguments: tuple[Any, ...], accepted: list[int]) -> None:
+    def check_commit(self, commit: Commit, accepted: list[int]) -> None:
         """Show the ledger a commit that was just applied."""
-        states = [int(row[0]) if row else 0 for row in self.ask("fetch", self._states)]
-        self.ledger.committed(arguments, accepted, states)
-        if any(row[2] == DEAD for row in arguments[4]):
-            for id, *_, (_, payload) in self.ask("dead", 1_000, self._last_dead):
+        rows = self.ask("fetch", self._states)
+        states = [int(StoredState._make(row).state) if row else 0 for row in rows]
+        self.ledger.committed(commit, accepted, states)
+        if any(attempt.outcome == DEAD for attempt in commit.handled):
+            for id, payload in self.dead_payloads(self._last_dead).items():
                 self._last_dead = id
                 self.ledger.died(payload)
+
+    def dead_payloads(self, after: int = 0) -> dict[int, bytes]:
+        """The arguments of the dead messages with ids above `after`, by id."""
+        letters = map(ListedLetter._make, self.ask("dead", 1_000, after))
+        return {letter.id: DeadMail._make(letter.content).payload for letter in letters}
 
     def restore(self) -> None:
         """Continue with a replica that is made from a snapshot. The first one goes on beside it."""
@@ -130,9 +138,11 @@ class Session:
         body = encode_batch(self.name, self._applied + 1, self._applied, [operation])
         self._applied += 1
         result = value_of(self._island.append(body).replies[0])
-        self._island.note(operation[1], operation[2], "->", result)
-        if operation[1] == "actors.commit":
-            self._island.check_commit(operation[2], result[0])
+        _, method, arguments = operation
+        self._island.note(method, arguments, "->", result)
+        if method == "actors.commit":
+            accepted = CommitResult._make(result).accepted
+            self._island.check_commit(Commit.parse(arguments), accepted)
         return result
 
 
@@ -217,5 +227,6 @@ class Process:
         self.clock.after(self.island.delay("late read"), self._read, query, done)
 
     def _read(self, query: Operation, done: Done) -> None:
-        answer = self.island.ask(query[1], *query[2])
+        _, method, arguments = query
+        answer = self.island.ask(method, *arguments)
         self.after(self.island.delay("late read"), done, answer, None)

@@ -11,15 +11,16 @@ import pickle
 from collections import Counter, defaultdict
 from dataclasses import dataclass, field
 from random import Random
-from typing import Any, Final
+from typing import Final
 
-from paxos_ray.durable.host.slots import Outcome, TimerOrder, Turn
+from paxos_ray.durable.host.slots import Outcome, Outgoing, TimerOrder, Turn
 from paxos_ray.durable.protocol import DELETE, decode_reply, encode_error
 from paxos_ray.machines.errors import InvalidArguments
 from paxos_ray.machines.operations import Operation
 from paxos_ray.machines.replies import RESULT
 from paxos_ray.machines.standard.actor_keys import slot_of
-from paxos_ray.machines.standard.actor_mail import AFTER, AT, CANCEL, PUBLISHED_BYTES
+from paxos_ray.machines.standard.actor_mail import PUBLISHED_BYTES
+from paxos_ray.machines.standard.actor_rows import AFTER, AT, CANCEL, Commit, RepliesRow
 from paxos_ray.simulation.world.monitor import Violation
 
 GROUP: Final = "actors"
@@ -153,14 +154,15 @@ class Ledger:
             if job.kind != CALL:
                 self._failing[job] = None
             return Outcome(encode_error(InvalidArguments(f"run {number}")), f"run {number}")
-        messages = [((RECEIPTS, "increment", (number,)), 0, 0)]
+        messages = [Outgoing((RECEIPTS, "increment", (number,)), 0, 0)]
         while len(run.sent) < 2 and self.happens("send"):
             delay_ms = self._random.randint(1, 200) if self.happens("delay") else 0
             key = self._random.choice(self._keys)
             message = self.job(MESSAGE, key, job.key, delay_ms and now_ms + delay_ms)
             message.source = run
             run.sent.append(message)
-            messages.append((message.operation("actors.deliver", delay_ms), 0, message.size))
+            delivery = message.operation("actors.deliver", delay_ms)
+            messages.append(Outgoing(delivery, 0, message.size))
         orders = self._order_timers(run, turn, now_ms)
         if self.happens("delete itself"):
             run.after = 0
@@ -170,10 +172,10 @@ class Ledger:
     def _order_timers(self, run: Run, turn: Turn, now_ms: int) -> list[TimerOrder]:
         orders, random = [], self._random
         if turn.timer is not None and not run.job.repeats:
-            del run.timers[turn.timer[1]]
+            del run.timers[turn.timer.name]
         elif turn.timer is not None and (not self.lively or random.random() < 0.4):
-            del run.timers[turn.timer[1]]
-            orders.append(TimerOrder(turn.timer[1], CANCEL))
+            del run.timers[turn.timer.name]
+            orders.append(TimerOrder(turn.timer.name, CANCEL))
         if self.happens("cancel timer"):
             orders.append(TimerOrder(random.choice("ab"), CANCEL))
             run.timers.pop(orders[-1].name, None)
@@ -187,13 +189,14 @@ class Ledger:
 
     # -- the checks ---------------------------------------------------------------------------
 
-    def committed(self, arguments: tuple[Any, ...], accepted: list[int], states: list[int]) -> None:
-        """Check a commit with these arguments. `states` are those of all actors after it."""
-        deletions = self._note_replies([row for row in arguments[3] if row[0] in accepted])
+    def committed(self, commit: Commit, accepted: list[int], states: list[int]) -> None:
+        """Check a commit. `states` are those of all actors after it."""
+        deletions = self._note_replies([row for row in commit.replies if row.slot in accepted])
         # A deletion runs no method, so its place among the runs of its commit is not known.
         deleted = [job.key for job in deletions]
-        for slot, name, _, (number, *_), _, _ in arguments[6]:
-            if name == RECEIPTS and slot in accepted:
+        for sent in commit.messages:
+            if sent.target == RECEIPTS and sent.slot in accepted:
+                (number,) = sent.arguments
                 self._count_run(number, deleted)
         for key, state in zip(self._keys, states, strict=True):
             history = self.history[key]
@@ -204,7 +207,7 @@ class Ledger:
         for job in deletions:
             self._overtake(job)
 
-    def _note_replies(self, rows: list[tuple[Any, ...]]) -> list[Job]:
+    def _note_replies(self, rows: list[RepliesRow]) -> list[Job]:
         """Note the replies of a commit. Returns its deletions."""
         deletions = []
         for slot, caller, _, numbers, replies in rows:

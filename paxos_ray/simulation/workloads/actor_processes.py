@@ -11,8 +11,9 @@ from paxos_ray.client.response import Response
 from paxos_ray.durable.calls import ActorCalls, Call
 from paxos_ray.durable.host.host import Host
 from paxos_ray.durable.host.slots import HostSettings, Turn
-from paxos_ray.durable.protocol import DELETE, Done, HostResponse, Request
+from paxos_ray.durable.protocol import DELETE, Done, HostResponse, Keyed, Origin, Request
 from paxos_ray.machines.errors import InvalidArguments
+from paxos_ray.machines.values.paged_snapshot import Fields
 from paxos_ray.simulation.workloads.actor_island import ActorIsland, Process
 from paxos_ray.simulation.workloads.actor_ledger import CALL, GROUP, MESSAGE, QUERY, Job
 from paxos_ray.wire.errors import OutcomeUnknown
@@ -105,12 +106,12 @@ class CallerProcess(Process):
         if kind == MESSAGE:
             call.operation = job.operation("actors.post", delay_ms)
         elif ledger.happens("nested call"):
-            call.origin = GROUP, key, self.name
+            call.origin = Origin(GROUP, key, self.name)
         if kind == CALL and ledger.happens("idempotency key"):
             keyed = [other for other in ledger.jobs if other.first is other and other.key == key]
             job.first = island.random.choice([*keyed[-2:], job])
             digest = b"other" if ledger.happens("conflict") else b"same"
-            call.keyed = str(job.first.id), _KEY_TTL_MS, digest
+            call.keyed = Keyed(str(job.first.id), _KEY_TTL_MS, digest)
         island.note("new:", job)
         ledger.made(job)
         response.when_done(partial(self._on_done, job, response))
@@ -151,16 +152,20 @@ class CallerProcess(Process):
     def _exchange(self, id: str, request: Request, done: Done) -> None:
         """Send a request. `done` gets the first response to any of its copies."""
         island, ledger, host = self.island, self.island.ledger, self._hosts[id]
-        for slot, _, _, calls in request[1]:
-            for number, key, _, payload, *_ in calls:
-                if key:
-                    ledger.numbered[request[0], slot, number] = ledger.jobs[int(payload)]
-        waiting = [done]
+        for part in request.parts:
+            for call in part.calls:
+                if call.key:
+                    job = ledger.jobs[int(call.payload)]
+                    ledger.numbered[request.caller, part.slot, call.number] = job
+        sent, waiting = request.plain(), [done]
 
-        def finish(response: HostResponse | None) -> None:
+        def finish(response: Fields | None) -> None:
             if waiting:
                 island.note(self.name, "gets from", id, response)
-                waiting.pop()(response, None if response else ConnectionError())
+                if response is None:
+                    waiting.pop()(None, ConnectionError())
+                else:
+                    waiting.pop()(HostResponse.parse(response), None)
 
         def travel(target: Process, action: Any, *arguments: Any, delay_ms: int = 0) -> None:
             if ledger.happens("loss") or not host.alive:
@@ -170,12 +175,15 @@ class CallerProcess(Process):
                 self.delivered += 1
                 target.after(delay_ms + island.delay("late message"), action, *arguments)
 
+        def respond(response: HostResponse) -> None:
+            travel(self, finish, response.plain())
+
         def receive() -> None:
-            island.note(id, "gets", request)
-            host.host.receive(request, partial(travel, self, finish))
+            island.note(id, "gets", sent)
+            host.host.receive(Request.parse(sent), respond)
 
         travel(host, receive)
-        if request[1] and ledger.happens("repetition"):
+        if request.parts and ledger.happens("repetition"):
             delay_ms = island.random.choice((0, 30, 150, 600))
             self.copies_ms = max(self.copies_ms, self.clock.now + delay_ms + TICK_MS)
             travel(host, receive, delay_ms=delay_ms)

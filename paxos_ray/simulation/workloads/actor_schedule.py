@@ -9,12 +9,13 @@ from __future__ import annotations
 import traceback
 from collections.abc import Callable
 from random import Random
-from typing import Any, Final
+from typing import Final
 
 from paxos_ray.durable.host.host import CALLER_IDLE_S
 from paxos_ray.durable.host.slots import BATCH_BYTES, HostSettings
 from paxos_ray.durable.protocol import DELETE
 from paxos_ray.machines.context import Event
+from paxos_ray.machines.standard import actor_answers
 from paxos_ray.simulation.schedules.schedule import Summary
 from paxos_ray.simulation.workloads.actor_island import ActorIsland
 from paxos_ray.simulation.workloads.actor_ledger import (
@@ -180,7 +181,7 @@ class ActorSchedule:
     def _start_hosts(self) -> None:
         """Start the hosts that the store wants. The others end when they learn of it."""
         self._planning = False
-        for id, version, *_ in self._island.ask("summary")["hosts"]:
+        for id, version, *_ in actor_answers.hosts_in(self._island.ask("summary")):
             if id not in self._starting:
                 self._starting[id] = None
                 if version > 1 and self._ledger.happens("no room"):
@@ -208,7 +209,7 @@ class ActorSchedule:
         for caller in self._callers:
             if caller.calls.busy or caller.is_frozen:
                 return f"calls of {caller.name} are not answered"
-        summary: dict[str, Any] = self._island.ask("summary")
+        summary: actor_answers.Summary = self._island.ask("summary")
         if summary["waiting"] or summary["timers"] or not summary["settled"]:
             return f"the store is not at rest: {summary}"
         return None
@@ -222,7 +223,7 @@ class ActorSchedule:
         receipts = island.ask("value", name=RECEIPTS) if RECEIPTS in island.replica.objects() else 0
         if receipts != ledger.receipts:
             raise Violation(MESSAGES, f"the counter has {receipts}, not {ledger.receipts}")
-        dead = [ledger.jobs[int(row[-1][1])] for row in island.ask("dead", 1_000)]
+        dead = [ledger.jobs[int(payload)] for payload in island.dead_payloads().values()]
         size = sum(job.size if job.kind == MESSAGE else len(job.payload) for job in dead)
         backlog = island.ask("backlog")
         if (backlog["dead"], backlog["bytes"]) != (len(dead), size):

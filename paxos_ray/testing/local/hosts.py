@@ -15,6 +15,7 @@ from paxos_ray.client.event_loop import shared_loop
 from paxos_ray.client.interfaces import ProcessEnded
 from paxos_ray.machines.errors import InvalidClass
 from paxos_ray.machines.operations import REGISTRY
+from paxos_ray.machines.standard.actor_answers import HostView, Summary, hosts_in
 from paxos_ray.retry import Deadline, spawn
 from paxos_ray.testing.local.server import CITIZEN, LocalServer
 from paxos_ray.wire.errors import PaxosError, TimedOut
@@ -77,29 +78,31 @@ class LocalHosts:
         if self._held.pop(done, None) is not None:
             shared_loop().call_soon(done, result, error)
 
-    def _wait(self, is_done: Callable[[dict[str, Any]], bool]) -> None:
+    def _wait(self, is_done: Callable[[dict[str, Summary]], bool]) -> None:
         deadline = Deadline(SETTLE_TIMEOUT_S)
         while self._server.running and not is_done(self._groups()):
             if deadline.expired:
                 raise TimedOut(f"the durable actors are still busy after {SETTLE_TIMEOUT_S:g} s")
             time.sleep(_SETTLE_INTERVAL_S)
 
-    def _is_settled(self, groups: dict[str, Any]) -> bool:
+    def _is_settled(self, groups: dict[str, Summary]) -> bool:
         top = self._server.top
         for name, group in groups.items():
-            if not group["settled"] and not (group["error"] and not group["hosts"][0][2]):
+            hosts = hosts_in(group)
+            if not group["settled"] and not (group["error"] and not hosts[0].node):
                 return False
-            for id in [id for id, _, node, _, _ in group["hosts"] if node]:
+            for id in [host.id for host in hosts if host.node]:
                 (view,) = self._server.query(name, "actors.fetch", [("view", id)])
                 service = self._services.get(id)
                 if view is None or service is None:
                     return False
-                if not service.has_handled({slot[0]: slot[4] for slot in view[0]}):
+                slots = HostView.parse(view).slots
+                if not service.has_handled({each.slot: each.last_message for each in slots}):
                     return False
         return top == self._server.top
 
-    def _groups(self) -> dict[str, Any]:
-        groups: dict[str, Any] = self._server.query(REGISTRY, "actors")
+    def _groups(self) -> dict[str, Summary]:
+        groups: dict[str, Summary] = self._server.query(REGISTRY, "actors")
         return groups
 
     def _start(self) -> None:
@@ -110,7 +113,7 @@ class LocalHosts:
     async def _supervise(self, client: Client) -> None:
         while self._server.running:
             groups = self._groups()
-            wanted = {host[0]: name for name, group in groups.items() for host in group["hosts"]}
+            wanted = {host.id: name for name, group in groups.items() for host in hosts_in(group)}
             for id in [id for id in self._tasks if id not in wanted]:
                 self._tasks.pop(id).cancel()
             for id in [id for id in wanted if id not in self._tasks]:

@@ -6,7 +6,7 @@ from typing import Any
 
 from paxos_ray.machines import LEVEL, encode_pass, encode_raise, value_of
 from paxos_ray.machines.standard.actor_keys import SLOTS, slot_of
-from paxos_ray.machines.standard.actor_mail import AFTER, AT, DEAD, FAILED
+from paxos_ray.machines.standard.actor_rows import AFTER, AT, DEAD, FAILED
 from tests.machines.classes.test_deployed_object import Shop
 
 NAME = "carts"

@@ -11,9 +11,9 @@ from paxos_ray.machines import InvalidArguments, InvalidSnapshot, Replica, Unkno
 from paxos_ray.machines.errors import AlreadyDeployed, TooManyMessages, UnknownObject
 from paxos_ray.machines.operations import encode_clock, encode_close
 from paxos_ray.machines.standard.actor_keys import SLOTS, encode_key
-from paxos_ray.machines.standard.actor_mail import AFTER, DEAD, HANDLED
+from paxos_ray.machines.standard.actor_rows import AFTER, DEAD, HANDLED
 from paxos_ray.machines.standard.actor_store import LOAD_BYTES, ActorStore
-from paxos_ray.machines.standard.messages import MAX_WAITING_BYTES
+from paxos_ray.machines.standard.backlog import MAX_WAITING_BYTES
 from tests.machines.classes.test_deployed_object import Shop
 from tests.machines.conftest import ScriptedLog
 from tests.machines.standard.actors import KEY, NAME, ROWS, SLOT, WALL_MS, Store
@@ -286,8 +286,9 @@ def test_nothing_of_a_caller_is_left_after_its_session(full: Store) -> None:
     full.shop.log.append(encode_close(full.shop.session))
     machine = full.shop.replica.standard(NAME, ActorStore)
     assert machine is not None
-    assert not (machine._callers or machine._marks or machine._replies)
-    assert machine._slots[SLOT].starts == {("", 3): 1}
+    callers = machine._callers
+    assert not (callers._sessions or callers._marks or callers._replies)
+    assert machine._hosts.slots[SLOT].starts == {("", 3): 1}
 
 
 def test_keys_are_listed_in_order_and_counted(store: Store) -> None:

@@ -1,0 +1,219 @@
+"""The answers and events of the store of durable actors.
+
+They are sent as plain values, as the rows of `actor_rows` are. Those that contain other rows have
+`plain` and `parse` for that.
+"""
+
+from __future__ import annotations
+
+from typing import Final, NamedTuple, Self, TypedDict, cast
+
+from paxos_ray.machines.standard.actor_rows import Mail, StoredReplies, TurnName, plain
+from paxos_ray.machines.standard.backlog import BacklogCounts
+from paxos_ray.machines.values.paged_snapshot import Fields
+
+# -- for hosts --------------------------------------------------------------------------------
+
+HOSTS_CHANGED: Final = ("hosts",)
+"""The event, without a key, after which hosts should look at their slots again."""
+
+
+class MailEvent(NamedTuple):
+    """Tells the owner of a slot of its message with this `number`. A large `mail` is left out."""
+
+    slot: int
+    number: int
+    mail: Mail | None
+
+    def plain(self) -> Fields:
+        """The event as it is published."""
+        return self.slot, self.number, *(self.mail or ())
+
+    @classmethod
+    def parse(cls, event: Fields) -> Self:
+        """The inverse of `plain`."""
+        slot, number, *mail = event
+        return cls(slot, number, Mail._make(mail) if mail else None)
+
+
+class CommitResult(NamedTuple):
+    """The slots whose commits were `accepted`, the callers whose sessions have `ended`, and the
+    stores that are `full`: see `IslandServices.full`."""
+
+    accepted: list[int]
+    ended: list[str]
+    full: dict[str, int]
+
+
+class ClaimedSlot(NamedTuple):
+    """A slot that a host has just claimed: see `actor_hosts.Slot`."""
+
+    slot: int
+    epoch: int
+    last_message: int
+    suspicious_until: int
+    starts: dict[TurnName, int]
+
+
+class Owner(NamedTuple):
+    """The host that owns a slot, or an empty text, and the slot's epoch."""
+
+    host: str
+    epoch: int
+
+
+class SlotView(NamedTuple):
+    """A slot that a host owns, or that is `assigned` to it."""
+
+    slot: int
+    assigned: str
+    owner: str
+    epoch: int
+    last_message: int
+
+
+class HostView(NamedTuple):
+    """The slots that concern a host, and the stores that are `full`."""
+
+    slots: list[SlotView]
+    full: dict[str, int]
+
+    def plain(self) -> Fields:
+        """The answer as it is sent."""
+        return plain(self.slots), self.full
+
+    @classmethod
+    def parse(cls, answer: Fields) -> Self:
+        """The inverse of `plain`."""
+        slots, full = answer
+        return cls(list(map(SlotView._make, slots)), full)
+
+
+class RepliesPage(NamedTuple):
+    """A caller's low-water `mark` in a slot, and the next of its stored replies there."""
+
+    mark: int
+    commits: list[StoredReplies]
+    is_last: bool
+
+    def plain(self) -> Fields:
+        """The answer as it is sent."""
+        return self.mark, plain(self.commits), self.is_last
+
+    @classmethod
+    def parse(cls, answer: Fields) -> Self:
+        """The inverse of `plain`."""
+        mark, commits, is_last = answer
+        return cls(mark, list(map(StoredReplies._make, commits)), is_last)
+
+
+class MailPage(NamedTuple):
+    """The next `messages` of a slot, by their numbers. If no others wait, `last_message` is the
+    highest number that the slot has given; else it is None."""
+
+    messages: dict[int, Mail]
+    last_message: int | None
+
+    def plain(self) -> Fields:
+        """The answer as it is sent."""
+        return [(number, *mail) for number, mail in self.messages.items()], self.last_message
+
+    @classmethod
+    def parse(cls, answer: Fields) -> Self:
+        """The inverse of `plain`."""
+        rows, last_message = answer
+        return cls({number: Mail._make(mail) for number, *mail in rows}, last_message)
+
+
+class StoredResult(NamedTuple):
+    """The digest of the call that has used an idempotency key, and its reply."""
+
+    digest: bytes
+    reply: bytes
+
+
+# -- for programs and the coordinator -----------------------------------------------------------
+
+
+class ListedTimer(NamedTuple):
+    """A timer, or a delayed message if it has no `name`. It is due at `due_ms` of the wall clock if
+    it `is_wall_time`, and else of log time."""
+
+    name: str
+    method: str
+    is_wall_time: bool
+    due_ms: int
+    every_ms: int | None
+
+
+class ListedMessage(NamedTuple):
+    """A message that waits, after this many failed `attempts`."""
+
+    method: str
+    attempts: int
+    payload: bytes
+
+
+class Inspection(TypedDict):
+    """One actor. `state` and `version` are None if it does not exist. `clock` is the wall time
+    minus the log time, if that is known."""
+
+    state: bytes | None
+    version: int | None
+    host: str
+    timers: list[Fields]  # of `ListedTimer`
+    clock: int | None
+    messages: list[Fields]  # of `ListedMessage`
+
+
+class HostSummary(NamedTuple):
+    """A host, and how many `slots` it owns. Its `node` is empty until it has joined."""
+
+    id: str
+    version: int
+    node: str
+    pid: int
+    slots: int
+
+
+class StartError(NamedTuple):
+    """Why a host with this `version` of the code could not start."""
+
+    version: int
+    error: str
+
+
+HostsSummary = TypedDict(
+    "HostsSummary",
+    {
+        "class": str,
+        "version": int,
+        "wanted": int,
+        "declared": int,  # the number of hosts that a program has last passed with the class
+        "hosts": list[Fields],  # see `hosts_in`
+        "settled": bool,
+        "error": Fields | None,  # see `start_error_in`
+    },
+)
+_Contents = TypedDict(
+    "_Contents", {"actors": int, "timers": int, "failed migrations": dict[str, str]}
+)
+
+
+class Summary(HostsSummary, BacklogCounts, _Contents):
+    """A group of actors: `ActorsStatus` describes its fields."""
+
+
+def group_summary(name: str, backlog: BacklogCounts) -> Summary | None:
+    """A report has the whole summary for each store with a `name`, which is a group of actors."""
+    return cast(Summary, backlog) if name else None
+
+
+def hosts_in(summary: HostsSummary) -> list[HostSummary]:
+    """The hosts of a group."""
+    return list(map(HostSummary._make, summary["hosts"]))
+
+
+def start_error_in(summary: HostsSummary) -> StartError | None:
+    """Why the last host of a group could not start, if so."""
+    return None if summary["error"] is None else StartError._make(summary["error"])

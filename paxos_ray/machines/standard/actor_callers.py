@@ -1,0 +1,92 @@
+"""The callers of a group of durable actors, and their replies: a part of `ActorStore`.
+
+A *caller* is a process that calls the actors. It registers under an id that is never used again.
+The store keeps each reply until the caller has confirmed it by its low-water mark, so that a new
+host can answer a repeated call without running it. All is dropped when the caller's session ends.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from sys import maxsize
+from typing import Any
+
+from paxos_ray.core.position import Position
+from paxos_ray.machines.context import Context
+from paxos_ray.machines.paging.paged_map import Pages
+from paxos_ray.machines.standard.actor_rows import RepliesRow, StoredReplies
+from paxos_ray.machines.standard.base import BySession, session_of
+from paxos_ray.machines.values.paged_snapshot import Fields, Frozen, load_rows
+
+
+class ActorCallers:
+    """The callers whose sessions are open: `id in callers`."""
+
+    __slots__ = ("_marks", "_replies", "_sessions", "by_session")
+
+    def __init__(self) -> None:
+        self.by_session = BySession()
+        self._sessions: dict[str, tuple[int, ...]] = {}  # by caller
+        self._marks: Pages[tuple[str, int], Fields] = Pages()  # (mark,) by caller and slot
+        # `StoredReplies` by caller, slot and their highest number: they go when the mark has passed
+        # all of them.
+        self._replies: Pages[tuple[str, int, int], Fields] = Pages()
+
+    def __contains__(self, caller: str) -> bool:
+        return caller in self._sessions
+
+    def register(self, caller: str, session: tuple[int, ...]) -> None:
+        """Accept the calls of `caller` until this session ends."""
+        if caller not in self._sessions:
+            self._sessions[caller] = session
+            self.by_session.add(session, caller)
+
+    def end(self, session: Position, context: Context) -> list[str]:
+        """Drop the next callers of a session that has ended, and return them."""
+        callers: list[str] = self.by_session.ending(session, context)
+        for caller in callers:
+            self.by_session.remove(session, caller)
+            del self._sessions[caller]
+            bounds: Any = (caller,), (caller + "\0",)
+            self._marks.cut(*bounds)
+            self._replies.cut(*bounds)
+        return callers
+
+    def mark(self, caller: str, slot: int) -> int:
+        """The number up to which a caller has confirmed its replies in a slot."""
+        mark: int
+        (mark,) = self._marks.get((caller, slot), (0,))
+        return mark
+
+    def store(self, row: RepliesRow) -> None:
+        """Store the replies to a registered caller, and drop those up to its mark."""
+        caller, slot = row.caller, row.slot
+        if row.mark > self.mark(caller, slot):
+            self._marks[caller, slot] = (row.mark,)
+            self._replies.cut((caller, slot, 0), (caller, slot, row.mark + 1))
+        if row.numbers:
+            self._replies[caller, slot, max(row.numbers)] = row.numbers, row.replies
+
+    def replies(self, caller: str, slot: int, after: int) -> Iterator[StoredReplies]:
+        """The stored replies of those commits that have any with a number above `after`."""
+        rows = self._replies.items((caller, slot, after + 1), (caller, slot, maxsize))
+        return (StoredReplies._make(fields) for _, fields in rows)
+
+    def snapshot(self) -> dict[str, Any]:
+        """Its part of the store's snapshot."""
+        return {
+            "callers": self._sessions.copy(),
+            "marks": Frozen(self._marks),
+            "replies": Frozen(self._replies),
+        }
+
+    def load(self, snapshot: Any) -> None:
+        """See `Standard.load`."""
+        self._marks = load_rows(snapshot["marks"], 1)
+        self._replies = load_rows(snapshot["replies"], len(StoredReplies._fields))
+        for caller, session in snapshot["callers"].items():
+            self.register(caller, session_of(session))
+
+    def let_go(self) -> bool:
+        """See `Pages.let_go`."""
+        return self._marks.let_go() or self._replies.let_go()

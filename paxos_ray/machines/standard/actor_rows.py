@@ -1,0 +1,241 @@
+"""The rows that hosts commit to the store of durable actors, and those that it keeps.
+
+Each is a named tuple while code works with it, and a plain tuple where it is sent or stored: the
+log and snapshots hold only plain values, which every release can read, and the garbage collector
+skips only plain tuples. `tuple(row)` gives the plain form, and `Row._make(fields)` the named one.
+So the order and the types of the fields are a format, and change only with a feature level.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Container, Iterable
+from typing import Any, Final, NamedTuple, Self
+
+from paxos_ray.machines.operations import Operation
+from paxos_ray.machines.values.argument_kinds import PLAIN, ArgumentKind, rows_of
+from paxos_ray.machines.values.paged_snapshot import Fields
+
+HANDLED: Final = 0
+FAILED: Final = 1
+DEAD: Final = 2
+"""The outcomes of an attempt at a message. After `FAILED` it is tried again."""
+
+CANCEL: Final = 0
+AFTER: Final = 1
+AT: Final = 2
+"""What a commit does with a timer. Its time is a delay in ms of log time for `AFTER`, and in ms
+since 1970 for `AT`."""
+
+TurnName = tuple[str, int]
+"""The id of a caller and the number of its call; or `NO_CALLER` and the number of a message."""
+
+NO_CALLER: Final = ""
+
+
+def plain(rows: Iterable[Fields]) -> list[Fields]:
+    """These rows as plain tuples."""
+    return list(map(tuple, rows))
+
+
+# -- the rows of a commit ---------------------------------------------------------------------
+
+
+class SlotCommit(NamedTuple):
+    """The commit with this `number` in one epoch of a slot. It is accepted or refused as a whole,
+    with all rows of that slot."""
+
+    slot: int
+    epoch: int
+    number: int
+
+
+class StateRow(NamedTuple):
+    """The new state of an actor: see `StoredState`. An empty `state` deletes the actor."""
+
+    slot: int
+    key: str
+    state: bytes
+    version: int
+    timers: bytes
+
+
+class RepliesRow(NamedTuple):
+    """The `replies` to a caller's calls with these `numbers`, and its low-water `mark`."""
+
+    slot: int
+    caller: str
+    mark: int
+    numbers: tuple[int, ...]
+    replies: tuple[bytes, ...]
+
+
+class AttemptRow(NamedTuple):
+    """The `outcome` of an attempt at the message with this `number`. A dead one has an `error`."""
+
+    slot: int
+    number: int
+    outcome: int
+    error: str = ""
+
+
+class TimerRow(NamedTuple):
+    """Sets or cancels the timer `id` of an actor. An `every_ms` of 0 is for one that fires once."""
+
+    slot: int
+    key: str
+    id: int
+    action: int
+    time_ms: int = 0
+    every_ms: int = 0
+    name: str = ""
+    method: str = ""
+    payload: bytes = b""
+
+
+class SentRow(NamedTuple):
+    """A message that a method has sent to the object or the group `target`."""
+
+    slot: int
+    target: str
+    method: str
+    arguments: tuple[Any, ...]
+    delay_ms: int
+    size: int
+
+    @property
+    def operation(self) -> Operation:
+        """The operation that delivers it."""
+        return self.target, self.method, self.arguments
+
+
+class StartRow(NamedTuple):
+    """A turn that may have killed hosts is about to run: see `TurnName`."""
+
+    slot: int
+    caller: str
+    number: int
+
+
+class ResultRow(NamedTuple):
+    """The reply to a call with an idempotency key, and the digest of that call."""
+
+    slot: int
+    key: str
+    ttl_ms: int
+    digest: bytes
+    reply: bytes
+
+
+class Commit(NamedTuple):
+    """The arguments of `ActorStore.commit`: the outcomes of a host's turns in some slots."""
+
+    host: str
+    slots: list[SlotCommit]
+    states: list[StateRow]
+    replies: list[RepliesRow]
+    handled: list[AttemptRow]
+    timers: list[TimerRow]
+    messages: list[SentRow]
+    starts: list[StartRow]
+    results: list[ResultRow]
+
+    def plain(self) -> Fields:
+        """The arguments as they are sent."""
+        return self.host, *map(plain, self._lists)
+
+    @classmethod
+    def parse(cls, arguments: Fields) -> Self:
+        """The inverse of `plain`."""
+        host, slots, states, replies, handled, timers, messages, starts, results = arguments
+        return cls(
+            host,
+            list(map(SlotCommit._make, slots)),
+            list(map(StateRow._make, states)),
+            list(map(RepliesRow._make, replies)),
+            list(map(AttemptRow._make, handled)),
+            list(map(TimerRow._make, timers)),
+            list(map(SentRow._make, messages)),
+            list(map(StartRow._make, starts)),
+            list(map(ResultRow._make, results)),
+        )
+
+    def only(self, slots: Container[int]) -> Commit:
+        """The part that concerns these slots."""
+        lists = ([row for row in rows if row.slot in slots] for rows in self._lists)
+        return Commit._make((self.host, *lists))
+
+    @property
+    def _lists(self) -> tuple[list[Any], ...]:
+        return self[1:]
+
+
+def _are_replies(row: RepliesRow) -> bool:
+    return (
+        len(row.numbers) == len(row.replies)
+        and {int}.issuperset(map(type, row.numbers))
+        and {bytes}.issuperset(map(type, row.replies))
+    )
+
+
+def _is_message(row: SentRow) -> bool:
+    return PLAIN.fits(row.arguments) and row.delay_ms >= 0 and row.size >= 0
+
+
+_REPLIES_ROWS, _SENT_ROWS = rows_of(RepliesRow), rows_of(SentRow)
+REPLIES: Final = ArgumentKind(
+    "a list of replies",
+    lambda rows: _REPLIES_ROWS.fits(rows) and all(map(_are_replies, map(RepliesRow._make, rows))),
+)
+SENT: Final = ArgumentKind(
+    "a list of messages",
+    lambda rows: _SENT_ROWS.fits(rows) and all(map(_is_message, map(SentRow._make, rows))),
+)
+
+
+# -- the rows that the store keeps --------------------------------------------------------------
+
+
+class StoredState(NamedTuple):
+    """An actor: its pickled `state`, the `version` of the code that has written it, and a pickle of
+    the ids of its `timers`. The store unpickles neither."""
+
+    state: bytes
+    version: int
+    timers: bytes
+
+
+class StoredReplies(NamedTuple):
+    """The replies of one commit to one caller, and the numbers of their calls."""
+
+    numbers: tuple[int, ...]
+    replies: tuple[bytes, ...]
+
+
+class Mail(NamedTuple):
+    """A message that waits for the actor `key`, after this many failed `attempts`. Its `id` stays
+    the same when it is revived. `timer_id` is 0 unless a timer has added it."""
+
+    key: str
+    method: str
+    id: str
+    timer_id: int
+    timer_name: str
+    attempts: int
+    size: int
+    payload: bytes
+
+
+class DeadMail(NamedTuple):
+    """The `content` of a dead message to an actor: see `backlog.DeadLetter`."""
+
+    id: str
+    payload: bytes
+
+
+class Delivery(NamedTuple):
+    """The call that a message makes. It has the `name` of its timer, if a timer sends it."""
+
+    name: str
+    method: str
+    size: int
+    payload: bytes
