@@ -34,7 +34,8 @@ from paxos_ray.wire.errors import OutcomeUnknown
 REQUEST_TIMEOUT_S: Final = 5 * HOLD_S
 """A host that does not respond within this time gets its calls again."""
 
-SILENCE_S: Final = (0.1, 1.0)
+MIN_SILENCE_S: Final = 0.1
+MAX_SILENCE_S: Final = 1.0
 """The shortest and the longest time between two checks whether a silent host still owns its
 slots."""
 
@@ -167,7 +168,7 @@ class ActorCalls:
             elif host.streams:
                 if host in parts or not host.requests:
                     self._send(host, parts.get(host, []))
-                pause_s = min(max((now - host.silent_since) / 2, SILENCE_S[0]), SILENCE_S[1])
+                pause_s = min(max((now - host.silent_since) / 2, MIN_SILENCE_S), MAX_SILENCE_S)
                 check_at = min(check_at, max(host.silent_since, self._routes_read_at) + pause_s)
         if now >= check_at and not self._reading_routes:
             self._reading_routes = True

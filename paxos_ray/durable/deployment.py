@@ -33,7 +33,7 @@ from paxos_ray.machines.pickling.fingerprint import CodeReader, fingerprints
 from paxos_ray.machines.pickling.layouts import Layout, layout_of, layouts_in
 from paxos_ray.machines.pickling.structural_digest import examine_class
 from paxos_ray.machines.pickling.user_modules import including_package_of
-from paxos_ray.machines.standard.actor_rows import plain
+from paxos_ray.machines.standard.actor_rows import named, plain
 from paxos_ray.machines.standard.backlog import MAX_WAITING
 from paxos_ray.wire.errors import InvalidArgument
 
@@ -192,7 +192,7 @@ def successor(
             new["layouts"] = plain([*earlier, LayoutChange.of(generation, layouts)])
     if migrate is not None:
         _add_migration(new, generation, migrate, failed_migrations if is_new_code else None)
-    new["migration digests"] = [known.digest for known in map(Migration._make, new["migrations"])]
+    new["migration digests"] = [known.digest for known in named(Migration, new["migrations"])]
     if current is not None and {**new, "ray_options": b""} == {**current, "ray_options": b""}:
         return None
     return {**new, "generation": generation}
@@ -200,7 +200,7 @@ def successor(
 
 def _withdraw_migrations(new: Deployment, since: int, generation: int) -> None:
     """Withdraw the migrations from the generation `since` on: they are for later code."""
-    migrations = list(map(Migration._make, new["migrations"]))
+    migrations = named(Migration, new["migrations"])
     later = (Withdrawal(m.digest, m.since, generation) for m in migrations if m.since >= since)
     new["withdrawn"] = new["withdrawn"] + plain(later)
     new["migrations"] = plain(known for known in migrations if known.since < since)
@@ -216,7 +216,7 @@ def _add_migration(
         digest, packed = digest_of(migrate, deep_classes=False), pack_function(migrate)
     except Exception as error:
         raise InvalidClass(f"migrate cannot be pickled: {format_error(error)}") from error
-    migrations = list(map(Migration._make, new["migrations"]))
+    migrations = named(Migration, new["migrations"])
     if digest in new["former"] or any(digest == known.digest for known in migrations):
         return
     added = Migration(generation, name, digest, PYTHON, packed)

@@ -12,6 +12,7 @@ from typing import NamedTuple, TypedDict
 from paxos_ray.machines.classes.call_digest import Parameters
 from paxos_ray.machines.pickling.by_value import Key
 from paxos_ray.machines.pickling.layouts import Layout
+from paxos_ray.machines.standard.actor_rows import named
 from paxos_ray.machines.values.paged_snapshot import Fields
 
 _Named = TypedDict("_Named", {"class": str})
@@ -122,4 +123,4 @@ class LayoutChange(NamedTuple):
 
 def layouts_of(deployment: Layouts) -> list[LayoutChange]:
     """The layouts of a deployment's classes, the earliest first."""
-    return list(map(LayoutChange._make, deployment["layouts"]))
+    return named(LayoutChange, deployment["layouts"])

@@ -15,7 +15,7 @@ from typing import Any, Final, NamedTuple, Protocol, Self
 from paxos_ray.machines.errors import MachineError, describe
 from paxos_ray.machines.operations import Operation
 from paxos_ray.machines.replies import ERROR, RESULT, Reply, Status
-from paxos_ray.machines.standard.actor_rows import plain
+from paxos_ray.machines.standard.actor_rows import named, plain
 from paxos_ray.machines.values.paged_snapshot import Fields
 
 
@@ -55,21 +55,24 @@ class WireCall(NamedTuple):
     keyed: Keyed | None
     origin: Origin | None
 
-    def plain(self) -> Fields:
-        """The call as it is sent."""
-        *fields, keyed, origin = self
-        return *fields, keyed and tuple(keyed), origin and tuple(origin)
 
-    @classmethod
-    def parse(cls, fields: Fields) -> Self:
-        """The inverse of `plain`."""
-        call = cls._make(fields)
-        if call.keyed is None and call.origin is None:
-            return call
-        return call._replace(
+def _plain_calls(calls: list[WireCall]) -> list[Fields]:
+    return [
+        (number, key, method, payload, lost, keyed and tuple(keyed), origin and tuple(origin))
+        for number, key, method, payload, lost, keyed, origin in calls
+    ]
+
+
+def _named_calls(rows: list[Fields]) -> list[WireCall]:
+    return [
+        call
+        if call.keyed is None and call.origin is None
+        else call._replace(
             keyed=call.keyed and Keyed._make(call.keyed),
             origin=call.origin and Origin._make(call.origin),
         )
+        for call in named(WireCall, rows)
+    ]
 
 
 class SlotCalls(NamedTuple):
@@ -91,7 +94,7 @@ class Request(NamedTuple):
     def plain(self) -> Fields:
         """The request as it is sent."""
         return self.caller, [
-            (slot, mark, last_message, list(map(WireCall.plain, calls)))
+            (slot, mark, last_message, _plain_calls(calls))
             for slot, mark, last_message, calls in self.parts
         ]
 
@@ -99,11 +102,13 @@ class Request(NamedTuple):
     def parse(cls, fields: Fields) -> Self:
         """The inverse of `plain`."""
         caller, parts = fields
-        named = [
-            SlotCalls(slot, mark, last_message, list(map(WireCall.parse, calls)))
-            for slot, mark, last_message, calls in parts
-        ]
-        return cls(caller, named)
+        return cls(
+            caller,
+            [
+                SlotCalls(slot, mark, last_message, _named_calls(calls))
+                for slot, mark, last_message, calls in parts
+            ],
+        )
 
 
 class CallReply(NamedTuple):
@@ -131,7 +136,7 @@ class HostResponse(NamedTuple):
     def parse(cls, fields: Fields) -> Self:
         """The inverse of `plain`."""
         serial, replies, moved, session_has_ended = fields
-        return cls(serial, list(map(CallReply._make, replies)), moved, session_has_ended)
+        return cls(serial, named(CallReply, replies), moved, session_has_ended)
 
 
 class Awaited(NamedTuple):
@@ -148,7 +153,7 @@ class Awaited(NamedTuple):
     def parse(cls, fields: Fields) -> Self:
         """The inverse of `plain`."""
         turn_id, targets = fields
-        return cls(turn_id, list(map(ActorName._make, targets)))
+        return cls(turn_id, named(ActorName, targets))
 
 
 DELETE: Final = "<delete>"

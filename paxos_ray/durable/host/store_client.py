@@ -19,7 +19,13 @@ from paxos_ray.machines.standard.actor_answers import (
     RepliesPage,
     StoredResult,
 )
-from paxos_ray.machines.standard.actor_rows import Commit, RepliesRow, SlotCommit, StoredState
+from paxos_ray.machines.standard.actor_rows import (
+    Commit,
+    RepliesRow,
+    SlotCommit,
+    StoredState,
+    named,
+)
 from paxos_ray.machines.values.paged_snapshot import Fields
 from paxos_ray.wire.errors import OutcomeUnknown
 
@@ -139,7 +145,7 @@ class StoreClient:
 
         def done(rows: list[Fields] | None, error: Exception | None) -> None:
             if self._goes_on(error):
-                then(None if rows is None else list(map(ClaimedSlot._make, rows)))
+                then(None if rows is None else named(ClaimedSlot, rows))
 
         self._island.write((self._name, f"actors.{method}", (self._host, slots)), 0, done)
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple, Self, TypedDict, cast
 
-from paxos_ray.machines.standard.actor_rows import Mail, StoredReplies, TurnName, plain
+from paxos_ray.machines.standard.actor_rows import Mail, StoredReplies, TurnName, named, plain
 from paxos_ray.machines.standard.backlog import BacklogCounts
 from paxos_ray.machines.values.paged_snapshot import Fields
 
@@ -86,7 +86,7 @@ class HostView(NamedTuple):
     def parse(cls, answer: Fields) -> Self:
         """The inverse of `plain`."""
         slots, full = answer
-        return cls(list(map(SlotView._make, slots)), full)
+        return cls(named(SlotView, slots), full)
 
 
 class RepliesPage(NamedTuple):
@@ -104,7 +104,7 @@ class RepliesPage(NamedTuple):
     def parse(cls, answer: Fields) -> Self:
         """The inverse of `plain`."""
         mark, commits, is_last = answer
-        return cls(mark, list(map(StoredReplies._make, commits)), is_last)
+        return cls(mark, named(StoredReplies, commits), is_last)
 
 
 class MailPage(NamedTuple):
@@ -211,7 +211,7 @@ def group_summary(name: str, backlog: BacklogCounts) -> Summary | None:
 
 def hosts_in(summary: HostsSummary) -> list[HostSummary]:
     """The hosts of a group."""
-    return list(map(HostSummary._make, summary["hosts"]))
+    return named(HostSummary, summary["hosts"])
 
 
 def start_error_in(summary: HostsSummary) -> StartError | None:

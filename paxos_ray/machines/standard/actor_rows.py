@@ -2,14 +2,15 @@
 
 Each is a named tuple while code works with it, and a plain tuple where it is sent or stored: the
 log and snapshots hold only plain values, which every release can read, and the garbage collector
-skips only plain tuples. `tuple(row)` gives the plain form, and `Row._make(fields)` the named one.
-So the order and the types of the fields are a format, and change only with a feature level.
+skips only plain tuples. `plain` and `named` convert lists of them. The order and the types of
+the fields are a format, and change only with a feature level.
 """
 
 from __future__ import annotations
 
 from collections.abc import Container, Iterable
-from typing import Any, Final, NamedTuple, Self
+from itertools import repeat
+from typing import Any, Final, NamedTuple, Self, TypeVar
 
 from paxos_ray.machines.operations import Operation
 from paxos_ray.machines.values.argument_kinds import PLAIN, ArgumentKind, rows_of
@@ -30,6 +31,14 @@ TurnName = tuple[str, int]
 """The id of a caller and the number of its call; or `NO_CALLER` and the number of a message."""
 
 NO_CALLER: Final = ""
+
+Row = TypeVar("Row", bound=Fields)
+
+
+def named(shape: type[Row], rows: Iterable[Fields]) -> list[Row]:
+    """These plain rows with their names. It is faster than `_make`, since it runs no Python
+    code for a row, and does not check its length."""
+    return list(map(tuple.__new__, repeat(shape), rows))
 
 
 def plain(rows: Iterable[Fields]) -> list[Fields]:
@@ -149,20 +158,20 @@ class Commit(NamedTuple):
         host, slots, states, replies, handled, timers, messages, starts, results = arguments
         return cls(
             host,
-            list(map(SlotCommit._make, slots)),
-            list(map(StateRow._make, states)),
-            list(map(RepliesRow._make, replies)),
-            list(map(AttemptRow._make, handled)),
-            list(map(TimerRow._make, timers)),
-            list(map(SentRow._make, messages)),
-            list(map(StartRow._make, starts)),
-            list(map(ResultRow._make, results)),
+            named(SlotCommit, slots),
+            named(StateRow, states),
+            named(RepliesRow, replies),
+            named(AttemptRow, handled),
+            named(TimerRow, timers),
+            named(SentRow, messages),
+            named(StartRow, starts),
+            named(ResultRow, results),
         )
 
     def only(self, slots: Container[int]) -> Commit:
         """The part that concerns these slots."""
-        lists = ([row for row in rows if row.slot in slots] for rows in self._lists)
-        return Commit._make((self.host, *lists))
+        lists = [rows and [row for row in rows if row.slot in slots] for rows in self._lists]
+        return Commit(self.host, *lists)
 
     @property
     def _lists(self) -> tuple[list[Any], ...]:
@@ -184,11 +193,11 @@ def _is_message(row: SentRow) -> bool:
 _REPLIES_ROWS, _SENT_ROWS = rows_of(RepliesRow), rows_of(SentRow)
 REPLIES: Final = ArgumentKind(
     "a list of replies",
-    lambda rows: _REPLIES_ROWS.fits(rows) and all(map(_are_replies, map(RepliesRow._make, rows))),
+    lambda rows: _REPLIES_ROWS.fits(rows) and all(map(_are_replies, named(RepliesRow, rows))),
 )
 SENT: Final = ArgumentKind(
     "a list of messages",
-    lambda rows: _SENT_ROWS.fits(rows) and all(map(_is_message, map(SentRow._make, rows))),
+    lambda rows: _SENT_ROWS.fits(rows) and all(map(_is_message, named(SentRow, rows))),
 )
 
 
