@@ -6,6 +6,7 @@ import pytest
 
 from paxos_ray.durable.calls import ActorCalls
 from paxos_ray.durable.host.host import Host
+from paxos_ray.durable.host.outcomes import OutcomeRecorder
 from paxos_ray.durable.host.turns import Turns
 from paxos_ray.machines.standard.actor_callers import ActorCallers
 from paxos_ray.machines.standard.actor_hosts import ActorHosts
@@ -47,7 +48,7 @@ def reply_before_its_commit(patch: pytest.MonkeyPatch) -> None:
     """Rule 3: a caller gets its reply as soon as the method has returned."""
     rule = "batch.replies.setdefault(turn.stream, {})[turn.number] = outcome.reply"
     early = "turn.stream.caller.replies.append((actor.slot.index, turn.number, outcome.reply))"
-    plant(patch, Turns, "_record", rule, f"{rule}; {early}")
+    plant(patch, OutcomeRecorder, "record", rule, f"{rule}; {early}")
 
 
 @mutant(MESSAGES, run=actors)
@@ -64,7 +65,7 @@ def message_removed_by_a_later_commit(patch: pytest.MonkeyPatch) -> None:
     rule = 'batch.handled.append(AttemptRow(slot.index, turn.number, outcome, error or ""))'
     later = rule.replace("batch.", "self._store.batch(turn.actor.slot).")
     bug = f"{rule} if error else batch.then.append(lambda: {later})"
-    plant(patch, Turns, "_record_message", rule, bug)
+    plant(patch, OutcomeRecorder, "_record_message", rule, bug)
 
 
 @mutant(ORDER, run=actors)

@@ -1,4 +1,4 @@
-"""The turns of a host's actors: when each may begin, and what its outcome adds to a commit.
+"""The turns of a host's actors: when each may begin, and which actors stay in memory.
 
 An actor has one turn at a time, in the order of arrival. The next one need not wait for the commit
 of the last. See `host` for the rules that make this safe.
@@ -6,23 +6,20 @@ of the last. See `host` for the rules that make this safe.
 
 from __future__ import annotations
 
-import pickle
 from collections import OrderedDict, deque
 from collections.abc import Callable
 from functools import partial
 from typing import Any, Final
 
+from paxos_ray.durable.host.outcomes import RESUME, OutcomeRecorder, unpack_timers
 from paxos_ray.durable.host.slots import (
     BATCH_BYTES,
-    ActiveTimer,
     Actor,
-    Batch,
     FiredTimer,
     HostSettings,
     Outcome,
     Slot,
     Stream,
-    TimerOrder,
     Turn,
 )
 from paxos_ray.durable.host.store_client import StoreClient
@@ -36,20 +33,11 @@ from paxos_ray.machines.errors import (
 )
 from paxos_ray.machines.standard.actor_answers import StoredResult
 from paxos_ray.machines.standard.actor_rows import (
-    AFTER,
-    CANCEL,
-    DEAD,
-    FAILED,
     HANDLED,
     AttemptRow,
-    ResultRow,
-    SentRow,
     StartRow,
-    StateRow,
     StoredState,
-    TimerRow,
 )
-from paxos_ray.machines.standard.backlog import pause_ms
 
 MAX_STARTS: Final = 2
 """A suspicious turn is given up when it has been started this often without an outcome."""
@@ -63,11 +51,7 @@ MAX_UNSENT_BYTES: Final = 4 * BATCH_BYTES
 ACTOR_BYTES: Final = 1_500
 """The memory of an actor in a host, besides its state, which counts twice: it is also unpickled."""
 
-RESUME: Final = ""
-"""In place of a method, for the timer that ends the pause after a failed message."""
-
 _ABSENT: Final = StoredState(b"", 0, b"")
-_TURN_BYTES: Final = 100
 _BUSY_PER_TICK: Final = 1_000  # that `evict` passes over: a backlog can keep very many busy
 
 
@@ -83,6 +67,7 @@ class Turns:
         confirm: Callable[[Slot, Callable[[], None]], None],
     ) -> None:
         self._store, self._settings, self._answer, self._confirm = store, settings, answer, confirm
+        self._recorder = OutcomeRecorder(store, settings.attempts)
         self.now = 0.0
         self.ready: deque[Turn] = deque()
         """The turns that can run."""
@@ -234,7 +219,7 @@ class Turns:
 
     def _on_loaded(self, actor: Actor, stored: StoredState | None) -> None:
         stored = stored or _ABSENT
-        actor.version, actor.timers = stored.version, _unpack_timers(stored.timers)
+        actor.version, actor.timers = stored.version, unpack_timers(stored.timers)
         self._set_state(actor, stored.state)
         actor.waiting = False
         self.advance(actor)
@@ -305,84 +290,11 @@ class Turns:
     # -- after a turn -------------------------------------------------------------------------
 
     def _record(self, turn: Turn, outcome: Outcome, final: bool = False) -> None:
-        """Add the outcome of a turn to the slot's next commit. If it is `final`, a message that has
-        failed is not tried again."""
-        actor = turn.actor
-        batch = self._store.batch(actor.slot)
-        actor.commit, before = batch.number, batch.size
-        batch.size += _TURN_BYTES + len(outcome.reply)
-        orders = outcome.timers
-        if turn.counted:
-            actor.slot.starts.pop(turn.name, None)
-            turn.counted = False
-        if turn.stream is not None:
-            batch.replies.setdefault(turn.stream, {})[turn.number] = outcome.reply
-            # A call that has failed has changed nothing, so a retry with its key may run.
-            if turn.keyed is not None and outcome.error is None:
-                batch.results.append(ResultRow(actor.slot.index, *turn.keyed, outcome.reply))
-                batch.size += len(outcome.reply)
-        elif self._record_message(turn, outcome.error, final, batch) and turn.timer is not None:
-            if not actor.timers[turn.timer.name].repeats:  # first, since the method may set it anew
-                orders = (TimerOrder(turn.timer.name, CANCEL), *orders)
-        if outcome.state == b"":
-            orders = [TimerOrder(name, CANCEL) for name in actor.timers]
-        for order in orders:
-            self._record_timer(actor, order, batch)
+        """See `OutcomeRecorder.record`."""
         if outcome.state is not None:
-            actor.version = outcome.version
-            self._set_state(actor, outcome.state)
-        if outcome.state is not None or orders:  # the ids of its timers are stored with its state
-            self._record_state(actor, batch)
-        for sent in outcome.messages:
-            row = SentRow(actor.slot.index, *sent.operation, sent.delay_ms, sent.size)
-            batch.messages.append(row)
-            batch.size += _TURN_BYTES + sent.size
-        self._store.unsent_bytes += batch.size - before
-
-    def _record_state(self, actor: Actor, batch: Batch) -> None:
-        """A commit is atomic, so it needs only the last state of each actor."""
-        if (earlier := batch.states.get(actor.key)) is not None:
-            batch.size -= len(earlier.state) + len(earlier.timers)
-        state, timers = actor.state or b"", _pack_timers(actor.timers) if actor.timers else b""
-        batch.states[actor.key] = StateRow(
-            actor.slot.index, actor.key, state, actor.version, timers
-        )
-        batch.size += len(state) + len(timers)
-
-    def _record_message(self, turn: Turn, error: str | None, final: bool, batch: Batch) -> bool:
-        """Record an attempt at a message. Returns whether it was the last one."""
-        actor, slot = turn.actor, turn.actor.slot
-        turn.attempts += 1
-        if error is None or final or turn.attempts >= self._settings.attempts:
-            outcome = HANDLED if error is None else DEAD
-            batch.handled.append(AttemptRow(slot.index, turn.number, outcome, error or ""))
-            batch.size += len(error or "")
-            return True
-        actor.paused = [turn]
-        batch.handled.append(AttemptRow(slot.index, turn.number, FAILED))
-        # The pause is a timer of the store, so it passes in log time, which tests can advance.
-        id, delay_ms = self._timer_id(slot), pause_ms(turn.attempts)
-        batch.timers.append(TimerRow(slot.index, actor.key, id, AFTER, delay_ms, method=RESUME))
-        return False
-
-    def _record_timer(self, actor: Actor, order: TimerOrder, batch: Batch) -> None:
-        """A timer that is set again gets a new id: see `_is_withdrawn`."""
-        name, action, time_ms, every_ms, method, payload = order
-        index, key = actor.slot.index, actor.key
-        earlier = actor.timers.pop(name, None)
-        if earlier is not None:
-            batch.timers.append(TimerRow(index, key, earlier.id, CANCEL))
-        if action != CANCEL:
-            id = self._timer_id(actor.slot)
-            actor.timers[name] = ActiveTimer(id, repeats=every_ms > 0)
-            row = TimerRow(index, key, id, action, time_ms, every_ms, name, method, payload)
-            batch.timers.append(row)
-            batch.size += _TURN_BYTES + len(payload)
-
-    def _timer_id(self, slot: Slot) -> int:
-        """An id that no owner of the slot has used: only one host has each epoch."""
-        slot.last_timer += 1
-        return (slot.epoch << 40) + slot.last_timer
+            turn.actor.version = outcome.version
+            self._set_state(turn.actor, outcome.state)
+        self._recorder.record(turn, outcome, final)
 
     def _after_commits(self, actor: Actor, then: Callable[[], Any]) -> None:
         """Call `then` when all earlier turns of the actor are committed."""
@@ -409,16 +321,6 @@ def _is_withdrawn(fired: FiredTimer, actor: Actor) -> bool:
     tell: it knows timers by their ids only, and hears of a turn only with its commit."""
     active = actor.timers.get(fired.name)
     return active is None or active.id != fired.id
-
-
-def _pack_timers(timers: dict[str, ActiveTimer]) -> bytes:
-    plain = {name: tuple(timer) for name, timer in timers.items()}
-    return pickle.dumps(plain, 5)
-
-
-def _unpack_timers(packed: bytes) -> dict[str, ActiveTimer]:
-    plain = pickle.loads(packed) if packed else {}
-    return {name: ActiveTimer._make(fields) for name, fields in plain.items()}
 
 
 def _failure(error: MachineError) -> Outcome:

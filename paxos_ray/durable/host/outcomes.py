@@ -1,0 +1,134 @@
+"""Turns the outcome of a turn into rows of its slot's next commit.
+
+All rows of a turn go into one batch, so its state, reply, timers and messages count together or not
+at all.
+"""
+
+from __future__ import annotations
+
+import pickle
+from typing import Final
+
+from paxos_ray.durable.host.slots import (
+    ActiveTimer,
+    Actor,
+    Batch,
+    Outcome,
+    Slot,
+    TimerOrder,
+    Turn,
+)
+from paxos_ray.durable.host.store_client import StoreClient
+from paxos_ray.machines.standard.actor_rows import (
+    AFTER,
+    CANCEL,
+    DEAD,
+    FAILED,
+    HANDLED,
+    AttemptRow,
+    ResultRow,
+    SentRow,
+    StateRow,
+    TimerRow,
+)
+from paxos_ray.machines.standard.backlog import pause_ms
+
+RESUME: Final = ""
+"""In place of a method, for the timer that ends the pause after a failed message."""
+
+_TURN_BYTES: Final = 100  # of a turn, a timer or a message, besides its contents
+
+
+class OutcomeRecorder:
+    """Adds outcomes to the batches of `store`. A message is dead after this many `attempts`."""
+
+    def __init__(self, store: StoreClient, attempts: int) -> None:
+        self._store, self._attempts = store, attempts
+
+    def record(self, turn: Turn, outcome: Outcome, final: bool) -> None:
+        """Add the outcome of a turn to the slot's next commit; the actor has its new state already.
+        If it is `final`, a message that has failed is not tried again."""
+        actor = turn.actor
+        batch = self._store.batch(actor.slot)
+        actor.commit, before = batch.number, batch.size
+        batch.size += _TURN_BYTES + len(outcome.reply)
+        orders = outcome.timers
+        if turn.counted:
+            actor.slot.starts.pop(turn.name, None)
+            turn.counted = False
+        if turn.stream is not None:
+            batch.replies.setdefault(turn.stream, {})[turn.number] = outcome.reply
+            # A call that has failed has changed nothing, so a retry with its key may run.
+            if turn.keyed is not None and outcome.error is None:
+                batch.results.append(ResultRow(actor.slot.index, *turn.keyed, outcome.reply))
+                batch.size += len(outcome.reply)
+        elif self._record_message(turn, outcome.error, final, batch) and turn.timer is not None:
+            if not actor.timers[turn.timer.name].repeats:  # first, since the method may set it anew
+                orders = (TimerOrder(turn.timer.name, CANCEL), *orders)
+        if outcome.state == b"":
+            orders = [TimerOrder(name, CANCEL) for name in actor.timers]
+        for order in orders:
+            self._record_timer(actor, order, batch)
+        if outcome.state is not None or orders:  # the ids of its timers are stored with its state
+            self._record_state(actor, batch)
+        for sent in outcome.messages:
+            row = SentRow(actor.slot.index, *sent.operation, sent.delay_ms, sent.size)
+            batch.messages.append(row)
+            batch.size += _TURN_BYTES + sent.size
+        self._store.unsent_bytes += batch.size - before
+
+    def _record_state(self, actor: Actor, batch: Batch) -> None:
+        """A commit is atomic, so it needs only the last state of each actor."""
+        if (earlier := batch.states.get(actor.key)) is not None:
+            batch.size -= len(earlier.state) + len(earlier.timers)
+        state, timers = actor.state or b"", _pack_timers(actor.timers) if actor.timers else b""
+        batch.states[actor.key] = StateRow(
+            actor.slot.index, actor.key, state, actor.version, timers
+        )
+        batch.size += len(state) + len(timers)
+
+    def _record_message(self, turn: Turn, error: str | None, final: bool, batch: Batch) -> bool:
+        """Record an attempt at a message. Returns whether it was the last one."""
+        actor, slot = turn.actor, turn.actor.slot
+        turn.attempts += 1
+        if error is None or final or turn.attempts >= self._attempts:
+            outcome = HANDLED if error is None else DEAD
+            batch.handled.append(AttemptRow(slot.index, turn.number, outcome, error or ""))
+            batch.size += len(error or "")
+            return True
+        actor.paused = [turn]
+        batch.handled.append(AttemptRow(slot.index, turn.number, FAILED))
+        # The pause is a timer of the store, so it passes in log time, which tests can advance.
+        id, delay_ms = self._timer_id(slot), pause_ms(turn.attempts)
+        batch.timers.append(TimerRow(slot.index, actor.key, id, AFTER, delay_ms, method=RESUME))
+        return False
+
+    def _record_timer(self, actor: Actor, order: TimerOrder, batch: Batch) -> None:
+        """A timer that is set again gets a new id: see `_is_withdrawn` in `turns`."""
+        name, action, time_ms, every_ms, method, payload = order
+        index, key = actor.slot.index, actor.key
+        earlier = actor.timers.pop(name, None)
+        if earlier is not None:
+            batch.timers.append(TimerRow(index, key, earlier.id, CANCEL))
+        if action != CANCEL:
+            id = self._timer_id(actor.slot)
+            actor.timers[name] = ActiveTimer(id, repeats=every_ms > 0)
+            row = TimerRow(index, key, id, action, time_ms, every_ms, name, method, payload)
+            batch.timers.append(row)
+            batch.size += _TURN_BYTES + len(payload)
+
+    def _timer_id(self, slot: Slot) -> int:
+        """An id that no owner of the slot has used: only one host has each epoch."""
+        slot.last_timer += 1
+        return (slot.epoch << 40) + slot.last_timer
+
+
+def _pack_timers(timers: dict[str, ActiveTimer]) -> bytes:
+    plain = {name: tuple(timer) for name, timer in timers.items()}
+    return pickle.dumps(plain, 5)
+
+
+def unpack_timers(packed: bytes) -> dict[str, ActiveTimer]:
+    """The timers of an actor, from its `StoredState`."""
+    plain = pickle.loads(packed) if packed else {}
+    return {name: ActiveTimer._make(fields) for name, fields in plain.items()}
