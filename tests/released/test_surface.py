@@ -144,6 +144,7 @@ def test_a_break_is_found(says: str, path: str, value: Any, present: dict[str, A
     assert any(says in each for each in found), found
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("path", "value"),
     [
