@@ -7,8 +7,8 @@ import threading
 import paxos_ray
 
 ACCOUNTS = 16  # enough for each of two hosts to own some
-TIMER_MS = 100
-PAUSE_S = 0.05
+TIMER_MS = 300  # longer than the pause, so that timers wait whenever a host dies
+PAUSE_S = 0.1
 LIMIT_S = 120
 
 
