@@ -16,12 +16,11 @@ import ray
 
 import paxos_ray
 from paxos_ray import Island, attach, islands, launch
-from tests.support.soon import await_status, until
+from tests.support.soon import SOON_S, await_status, until
 
 pytestmark = pytest.mark.usefixtures("cluster")
 
 ROOT = Path(__file__).resolve().parents[2]
-SOON_S = 60.0
 
 
 @pytest.fixture(scope="module")
@@ -113,8 +112,10 @@ def test_the_log_is_trimmed(island: Island) -> None:
 
 def test_handles_work_in_tasks_and_in_actors(island: Island) -> None:
     counter = island.counter(counter_name())
+    # At Ray's low default priority, workers get almost no time beside busy processes.
+    remote = ray.remote(num_cpus=0, runtime_env={"env_vars": {"RAY_worker_niceness": "0"}})
 
-    @ray.remote(num_cpus=0)
+    @remote
     def task(counter: paxos_ray.Counter) -> int:
         responses = [counter.increment.remote(1) for _ in range(100)]
         return max(response.result(SOON_S) for response in responses)
@@ -133,8 +134,8 @@ def test_handles_work_in_tasks_and_in_actors(island: Island) -> None:
         async def work(self, name: str) -> int:
             return await attach(self.island).counter(name).increment.remote(100)
 
-    worker = ray.remote(num_cpus=0)(Worker).remote(island, counter.name)
-    other = ray.remote(num_cpus=0)(AsyncWorker).remote(island.name)
+    worker = remote(Worker).remote(island, counter.name)
+    other = remote(AsyncWorker).remote(island.name)
     jobs = [task.remote(counter), worker.work.remote(), other.work.remote(counter.name)]
     assert max(ray.get(jobs, timeout=SOON_S)) == 300
     assert counter.value(timeout_s=SOON_S) == 300
