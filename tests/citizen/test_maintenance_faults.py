@@ -86,8 +86,12 @@ def test_a_copy_that_lacks_descriptors_leaks_none(free: int) -> None:
 
 
 def test_a_copy_keeps_no_file_of_the_original_open() -> None:
-    with crowded(free=3):
-        listed = start_in_fork(lambda: b"%d" % len(os.listdir("/dev/fd")))()
+    def count_in_copy() -> bytes:
+        with crowded(free=3):
+            return start_in_fork(lambda: b"%d" % len(os.listdir("/dev/fd")))()
+
+    # The original is a copy, too: in this process, Ray's threads could take the free descriptors.
+    listed = start_in_fork(count_in_copy)()
     assert int(listed) == 3 + 2 + 1  # the standard streams, its own two files, and the listing
 
 

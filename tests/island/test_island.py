@@ -112,8 +112,7 @@ def test_the_log_is_trimmed(island: Island) -> None:
 
 def test_handles_work_in_tasks_and_in_actors(island: Island) -> None:
     counter = island.counter(counter_name())
-    # At Ray's low default priority, workers get almost no time beside busy processes.
-    remote = ray.remote(num_cpus=0, runtime_env={"env_vars": {"RAY_worker_niceness": "0"}})
+    remote = ray.remote(num_cpus=0)
 
     @remote
     def task(counter: paxos_ray.Counter) -> int:

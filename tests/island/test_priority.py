@@ -28,6 +28,6 @@ def test_they_have_the_priority_of_other_programs(name, monkeypatch):
 
 
 def test_they_have_the_priority_that_the_user_has_chosen(name, monkeypatch):
-    monkeypatch.setenv("RAY_worker_niceness", "1")
+    monkeypatch.setenv("RAY_worker_niceness", "2")
     launch(name)
-    assert nicenesses(name) == {1}
+    assert nicenesses(name) == {2}

@@ -9,6 +9,7 @@ import warnings
 from collections.abc import Iterator
 from pathlib import Path
 
+import pytest
 import ray
 
 from tests.support.installed import SITE
@@ -31,7 +32,10 @@ def lean_ray() -> Iterator[str]:
     paths = [str(ROOT), str(SITE), os.environ.get("PYTHONPATH")]
     os.environ["PYTHONPATH"] = os.pathsep.join(filter(None, paths))
     skip_disassembly()
-    with warnings.catch_warnings(), lean_init():
+    with warnings.catch_warnings(), lean_init(), pytest.MonkeyPatch.context() as patch:
+        # At Ray's default of 15, workers get almost no time beside busy processes. With 0, no test
+        # could tell whether an island's actors ask for that. Only the node gets the variable.
+        patch.setenv("RAY_worker_niceness", "1")
         warnings.simplefilter("ignore")  # Ray's own
         context = ray.init(
             address="local",
