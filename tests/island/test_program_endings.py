@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import signal
-import subprocess
 import sys
 import uuid
 from collections.abc import Iterator
@@ -14,11 +13,11 @@ import pytest
 import ray
 
 from paxos_ray import Island, Lock, attach, launch
+from tests.support.forked_program import run_program
 from tests.support.soon import until
 
 pytestmark = pytest.mark.slow
 
-ROOT = Path(__file__).resolve().parents[2]
 SOON_S = 60.0
 LONG_MS = 10**8
 """Lifetime of a session: so long that none expires by itself during a test."""
@@ -98,10 +97,9 @@ def island(cluster: str) -> Iterator[Island]:
 
 def run(program: str, cluster: str, island: Island, name: str = "") -> str:
     """Run a program, check that it succeeds without errors or warnings, and return its output."""
-    command = [sys.executable, "-c", BEGIN + program, cluster, island.name, name]
-    done = subprocess.run(command, capture_output=True, text=True, timeout=120, cwd=ROOT)
-    assert (done.returncode, done.stderr) == (0, "")
-    return done.stdout
+    done = run_program(BEGIN + program, cluster, island.name, name)
+    assert (done.returncode, done.stderr.decode()) == (0, "")
+    return done.stdout.decode()
 
 
 @pytest.mark.parametrize("end", END)

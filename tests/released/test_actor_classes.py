@@ -5,10 +5,7 @@ program cannot load that, its calls fail. So the pickle must not name a method t
 
 from __future__ import annotations
 
-import os
 import pickle
-import subprocess
-import sys
 from pathlib import Path
 
 import pytest
@@ -19,6 +16,7 @@ from paxos_ray.citizen.endpoints import CONCURRENCY_GROUPS
 from paxos_ray.coordinator.coordinator import CoordinatorActor
 from paxos_ray.transport.ray_calls import as_remote
 from tests.released.installed import unpacked
+from tests.support.forked_program import run_program
 
 pytestmark = pytest.mark.slow
 
@@ -39,11 +37,5 @@ def test_the_earlier_release_loads_the_classes(path: Path) -> None:
     release = unpacked(path)
     actors = as_remote(CitizenActor, CONCURRENCY_GROUPS), as_remote(CoordinatorActor)
     pickles = [cloudpickle.dumps(each.__ray_metadata__.modified_class) for each in actors]
-    loaded = subprocess.run(
-        [sys.executable, "-c", LOAD, str(release)],
-        input=pickle.dumps(pickles),
-        env={**os.environ, "PYTHONPATH": str(release)},
-        cwd=release,
-        capture_output=True,
-    )
+    loaded = run_program(LOAD, str(release), input=pickle.dumps(pickles), package=release)
     assert loaded.returncode == 0, loaded.stderr.decode()

@@ -4,15 +4,13 @@ exist."""
 
 from __future__ import annotations
 
-import os
 import pickle
-import subprocess
-import sys
 from pathlib import Path
 
 import pytest
 
 from tests.released.installed import unpacked
+from tests.support.forked_program import run_program
 
 pytestmark = pytest.mark.slow
 
@@ -33,10 +31,9 @@ pickle.dump([pickled(*each.split(":")) for each in sys.argv[1:]], sys.stdout.buf
 
 @pytest.mark.parametrize("wheel", WHEELS, ids=lambda path: path.parts[-2])
 def test_pickled_actor_classes_of_earlier_releases_can_be_loaded(wheel: Path) -> None:
-    release = unpacked(wheel)
-    environment = {**os.environ, "PYTHONPATH": str(release)}
-    command = [sys.executable, "-c", PICKLE, *ACTORS]
-    pickles = pickle.loads(subprocess.check_output(command, cwd=release, env=environment))
+    ran = run_program(PICKLE, *ACTORS, package=unpacked(wheel))
+    assert ran.returncode == 0, ran.stderr.decode()
+    pickles = pickle.loads(ran.stdout)
     for actor, sent in zip(ACTORS, pickles, strict=True):
         name = actor.split(":")[1]
         if wheel.parent.name in ("0.1.0", "0.2.0"):

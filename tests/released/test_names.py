@@ -18,6 +18,7 @@ from paxos_ray.machines.pickling.fingerprint import fingerprint
 from paxos_ray.machines.pickling.structural_digest import structural_digest
 from paxos_ray.released_names import NAMES
 from tests.released.installed import unpacked
+from tests.support.forked_program import run_program
 
 pytestmark = pytest.mark.slow
 
@@ -74,16 +75,13 @@ def evaluate(wheel: Path, source: str, expression: str, argument: Any = None) ->
     """The value of an expression in a process of an earlier release, which runs `source` first."""
     program = f"""
 import pickle, sys
-sys.path.insert(0, {str(unpacked(wheel))!r})
 import paxos_ray
 assert paxos_ray.__file__.startswith(sys.path[0])
 argument = pickle.load(sys.stdin.buffer)
 {source}
 pickle.dump({expression}, sys.stdout.buffer)
 """
-    ran = subprocess.run(
-        [sys.executable, "-c", program], input=pickle.dumps(argument), capture_output=True
-    )
+    ran = run_program(program, input=pickle.dumps(argument), package=unpacked(wheel))
     assert ran.returncode == 0, ran.stderr.decode()
     return pickle.loads(ran.stdout)
 

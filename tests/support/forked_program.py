@@ -1,0 +1,87 @@
+"""Runs the programs of tests in forks of a process that has imported Ray already.
+
+That import is a large part of a short program's time. Each program still imports `paxos_ray`
+itself, so it can take an earlier release, and it ends as any other does: with its exit handlers and
+the interpreter's finalization. Tests of imports or of hash seeds need a new interpreter instead.
+"""
+
+from __future__ import annotations
+
+import atexit
+import json
+import os
+import signal
+import subprocess
+import sys
+import tempfile
+from pathlib import Path
+
+LIMIT_S = 120
+_STREAMS = ("stdin", "stdout", "stderr")
+
+_origins: dict[str, subprocess.Popen[str]] = {}  # the only one, by its environment
+
+
+def run_program(
+    source: str, *arguments: str, input: bytes = b"", package: Path | None = None
+) -> subprocess.CompletedProcess[bytes]:
+    """As `python -c source arguments`, with the output captured. It imports `paxos_ray` from the
+    folder `package`, if that is given. After `LIMIT_S` it is ended by `SIGALRM`."""
+    origin = _origin()
+    assert origin.stdin is not None and origin.stdout is not None
+    with tempfile.TemporaryDirectory() as folder:
+        stdin, stdout, stderr = (Path(folder, name) for name in _STREAMS)
+        stdin.write_bytes(input)
+        request = source, arguments, folder, os.getcwd(), str(package or "")
+        print(json.dumps(request), file=origin.stdin, flush=True)
+        code = int(origin.stdout.readline())
+        return subprocess.CompletedProcess(source, code, stdout.read_bytes(), stderr.read_bytes())
+
+
+def _origin() -> subprocess.Popen[str]:
+    """Ray reads variables when it is imported, so other variables need another origin."""
+    environment = {k: v for k, v in os.environ.items() if k != "PYTEST_CURRENT_TEST"}
+    key = json.dumps(environment, sort_keys=True)
+    if key not in _origins:
+        _end_origin()
+        command, pipe = [sys.executable, "-P", __file__], subprocess.PIPE
+        _origins[key] = subprocess.Popen(command, stdin=pipe, stdout=pipe, text=True)
+    return _origins[key]
+
+
+@atexit.register
+def _end_origin() -> None:
+    while _origins:
+        _, origin = _origins.popitem()
+        origin.kill()
+        origin.communicate()
+
+
+def _serve() -> str:
+    """Fork for each request, and report the exit code. Returns only in a fork, with its source."""
+    import pydantic.main  # noqa: F401
+    import ray  # noqa: F401
+
+    for line in sys.stdin:
+        source, arguments, folder, directory, package = json.loads(line)
+        if pid := os.fork():
+            _, status = os.waitpid(pid, 0)
+            os.write(1, b"%d\n" % os.waitstatus_to_exitcode(status))
+            continue
+        for number, name in enumerate(_STREAMS):
+            file = os.open(Path(folder, name), os.O_RDWR | os.O_CREAT)
+            os.dup2(file, number)
+            os.close(file)
+        os.chdir(directory)
+        sys.argv[:] = "-c", *arguments
+        sys.path.insert(0, package)
+        signal.alarm(LIMIT_S)
+        return source
+    sys.exit()
+
+
+if __name__ == "__main__":
+    _code = compile(_serve(), "<string>", "exec", dont_inherit=True)
+    _origin_module = sys.modules["__main__"]  # it must outlive this frame
+    sys.modules["__main__"] = type(sys)("__main__")
+    exec(_code, vars(sys.modules["__main__"]))
