@@ -10,12 +10,15 @@ import os
 import random
 import signal
 import sys
+import traceback
 import uuid
 from collections.abc import Generator, Iterator
 from pathlib import Path
 
 import pytest
+import ray
 from hypothesis import HealthCheck, Phase, settings
+from ray._private import auto_init_hook
 
 from paxos_ray.machines.pickling import user_modules
 from tests.support.bytecode import compile_share
@@ -145,6 +148,23 @@ def pytest_sessionfinish(session: pytest.Session) -> Iterator[None]:
     terminal = config.pluginmanager.get_plugin("terminalreporter")
     if terminal is not None and config.option.markexpr == QUICK:
         terminal.write_line("The slow tests were left out. Run them with: pytest -m slow")
+
+
+@pytest.fixture(autouse=True)
+def no_ray_by_accident() -> Iterator[None]:
+    """Fail a test in which one of Ray's functions would start a cluster by itself. That cluster
+    would stay for all later tests of the process, and commands in other processes would find it."""
+    stacks = []
+
+    def refuse() -> None:
+        if not ray.is_initialized():
+            stacks.append("".join(traceback.format_stack(limit=8)))
+            raise RuntimeError("this test needs the fixture `cluster`")
+
+    usual, auto_init_hook.auto_init_ray = auto_init_hook.auto_init_ray, refuse
+    yield
+    auto_init_hook.auto_init_ray = usual
+    assert not stacks, f"Ray would have been started here:\n{stacks[0]}"
 
 
 @pytest.fixture(scope="session")

@@ -32,12 +32,16 @@ typer.main.get_command = cache(typer.main.get_command)
 
 @pytest.fixture
 def program(
-    capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+    capsys: pytest.CaptureFixture[str],
+    monkeypatch: pytest.MonkeyPatch,
+    request: pytest.FixtureRequest,
 ) -> Callable[..., RunResult]:
     """A function that runs `paxos-ray` with the given arguments."""
     # A run sets these for the rest of its process.
     monkeypatch.setattr("paxos_ray.cli.cluster.last_used", None)
     monkeypatch.setattr("paxos_ray.cli.secret._candidates", [])
+    if not request.node.get_closest_marker("ray"):  # others may run on this machine
+        monkeypatch.setattr("paxos_ray.cli.local_clusters.clusters", dict)
 
     def run(*arguments: object) -> RunResult:
         with pytest.raises(SystemExit) as exit:

@@ -23,7 +23,9 @@ LIMIT_S = 60.0
 
 @pytest.fixture(autouse=True)
 def nodes(monkeypatch: pytest.MonkeyPatch) -> None:
-    """There are no nodes, and no pauses between sweeps."""
+    """There are no nodes, no restarts, and no pauses between sweeps."""
+    context = SimpleNamespace(was_current_actor_reconstructed=False)
+    monkeypatch.setattr("ray.get_runtime_context", lambda: context)
     nowhere = SimpleNamespace(run=forever, here="", all=[], relay_node=lambda homes: None)
     monkeypatch.setattr(membership_module, "Nodes", lambda *_: nowhere)
     for module in (coordinator_module, deputy_module):

@@ -55,8 +55,7 @@ def test_one_citizen_is_on_the_coordinators_node() -> None:
     assert placement.move(nodes("aaaa"), homes, "n2") is None
 
 
-def test_citizens_leave_a_node_that_is_drained() -> None:
-    tracker = Nodes("island", 0.1, FakeClock())
+def test_citizens_leave_a_node_that_is_drained(tracker: Nodes) -> None:
     one, other, last = nodes("aaa")
     homes = {"leader": one.id, "majority": other.id, "minority": one.id}
     tracker.update([one, other, last])
