@@ -76,8 +76,10 @@ class Descendants:
         self._orphans_group = shared_group if is_job and not system.LINUX else None
 
     def find(self) -> dict[int, system.Process]:
-        """The processes that have not ended. A process that was found once is found until it
-        ends."""
+        """The processes that have not ended. A process that was found once is found until it ends.
+
+        Parents come first: a script whose child gets a signal before it does would go on with its
+        next command, or end without its cleanup."""
         table = _processes()
         found = {
             pid
@@ -90,7 +92,10 @@ class Descendants:
         while children := {pid for pid in table.keys() - found if table[pid].parent in found}:
             found |= children
         self._known = found
-        return {pid: table[pid] for pid in found}
+        ordered = sorted(pid for pid in found if table[pid].parent not in found)
+        for parent in ordered:  # it grows meanwhile
+            ordered += sorted(pid for pid in found if table[pid].parent == parent)
+        return {pid: table[pid] for pid in ordered}
 
     def kill(self) -> None:
         """Kill them all, and wait until they have ended."""

@@ -14,8 +14,9 @@ from typing import Any
 
 import pytest
 
-from paxos_ray import testing
+from paxos_ray import system, testing
 from paxos_ray.cli.commands import lock
+from paxos_ray.cli.commands.lock_supervisor import Descendants
 from paxos_ray.cli.output.render import only_results
 from tests.cli.processes import is_running
 from tests.shown import ROOT
@@ -37,7 +38,9 @@ PROGRAM = """
 import contextlib, sys
 from paxos_ray import testing
 from paxos_ray.cli import main
+from paxos_ray import system
 from paxos_ray.cli.commands import lock
+from paxos_ray.cli.commands.lock_supervisor import Descendants
 island = testing.island()
 lock.cluster.running, lock.secret.attach = lambda _: contextlib.nullcontext(), lambda _: island
 lock.session_s = lambda _: float(sys.argv[1])
@@ -134,6 +137,13 @@ def test_a_script_can_clean_up(run: Any) -> None:
     script = "trap 'sleep 0.2 && touch clean; exit' TERM; echo $$ >> pids; sleep 300 & wait"
     ran = run(script, lambda: os.kill(os.getpid(), signal.SIGTERM), count=1, grace=SOON_S)
     assert (ran.code, Path("clean").exists()) == (143, True)
+
+
+def test_parents_are_signalled_before_their_children(monkeypatch: pytest.MonkeyPatch) -> None:
+    parents = {10: 20, 20: 30, 30: 5, 40: 30}
+    table = {pid: system.Process(parent, 30, 1) for pid, parent in parents.items()}
+    monkeypatch.setattr(system, "processes", lambda: table)
+    assert list(Descendants(5, 30, 0, False).find()) == [30, 20, 40, 10]
 
 
 @pytest.mark.slow
