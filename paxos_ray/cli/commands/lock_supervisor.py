@@ -92,10 +92,11 @@ class Descendants:
         while children := {pid for pid in table.keys() - found if table[pid].parent in found}:
             found |= children
         self._known = found
-        ordered = sorted(pid for pid in found if table[pid].parent not in found)
-        for parent in ordered:  # it grows meanwhile
-            ordered += sorted(pid for pid in found if table[pid].parent == parent)
-        return {pid: table[pid] for pid in ordered}
+        ordered: dict[int, system.Process] = {}
+        while left := found - ordered.keys():
+            generation = sorted(pid for pid in left if table[pid].parent not in left) or left
+            ordered.update((pid, table[pid]) for pid in generation)
+        return ordered
 
     def kill(self) -> None:
         """Kill them all, and wait until they have ended."""
