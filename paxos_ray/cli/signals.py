@@ -11,7 +11,7 @@ import select
 import signal
 import sys
 import threading
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from types import FrameType
 from typing import NoReturn
@@ -126,3 +126,12 @@ def _watch_pipe(output: int, done: threading.Event) -> None:
 
 def _on_sigpipe(number: int, frame: FrameType | None) -> NoReturn:
     raise BrokenPipeError(errno.EPIPE, "the output pipe was closed")
+
+
+def wait_interruptibly(wait: Callable[[float], bool]) -> None:
+    """Call `wait` with short timeouts, in seconds, until it returns True.
+
+    Python runs signal handlers in the main thread. A signal does not wake that if it reaches
+    another thread, or comes just before the wait, so one long wait could miss it for good."""
+    while not wait(0.1):
+        pass

@@ -19,6 +19,7 @@ from paxos_ray.cli.output import advice
 from paxos_ray.cli.output.render import print_json, print_line, say
 from paxos_ray.cli.output.status_table import show_status, status_json
 from paxos_ray.cli.prompts import can_ask, confirm
+from paxos_ray.cli.signals import wait_interruptibly
 
 if TYPE_CHECKING:
     from paxos_ray import Cluster, IslandStatus
@@ -329,5 +330,5 @@ def _run_until_interrupted(launched: IslandStatus, ray_cluster: Cluster) -> None
         f"The island {name} is running on a new Ray cluster at {ray_cluster.address}. Ctrl-C ends "
         f"both. Until then, use the island from another terminal: {status_command}"
     )
-    ended.wait()
+    wait_interruptibly(ended.wait)
     say(f"Ending the island {name}. {_where_stored(launched)}".strip())

@@ -29,6 +29,7 @@ from paxos_ray.cli.commands.lock_supervisor import (
 from paxos_ray.cli.exit_codes import CommandError, Exit
 from paxos_ray.cli.options import Address, IslandName
 from paxos_ray.cli.output.render import say
+from paxos_ray.cli.signals import wait_interruptibly
 
 if TYPE_CHECKING:
     from paxos_ray import Island, Lock
@@ -145,7 +146,7 @@ class LockedRun:
             self._far_end.close()
             descendants: Descendants | None = None
             try:
-                while isinstance(message := self._connection.recv(), Descendants):
+                while isinstance(message := self._receive(), Descendants):
                     descendants = message
             except (EOFError, OSError):
                 if descendants is not None:
@@ -155,6 +156,12 @@ class LockedRun:
         if isinstance(message, CommandEnded):
             return message
         raise CommandError(f"{command[0]} cannot be run: {message.strerror}", Exit.REFUSED)
+
+    def _receive(self) -> Descendants | CommandEnded | OSError:
+        """The next message of the supervisor."""
+        wait_interruptibly(self._connection.poll)
+        message: Descendants | CommandEnded | OSError = self._connection.recv()
+        return message
 
     @contextmanager
     def _forwarding_signals(self) -> Iterator[None]:

@@ -31,6 +31,7 @@ from paxos_ray.cli.output.render import (
     say,
     table,
 )
+from paxos_ray.cli.signals import wait_interruptibly
 from paxos_ray.cli.ui.server import PageServer
 
 if TYPE_CHECKING:
@@ -108,7 +109,7 @@ def demo(
         if ui:
             with suppress(KeyboardInterrupt):
                 say("The page stays until Ctrl-C.")
-                Event().wait()
+                wait_interruptibly(Event().wait)
     if not findings.exact:
         raise typer.Exit(Exit.WRONG)
 
@@ -121,7 +122,7 @@ def _page_of(name: str) -> Iterator[None]:
     with PageServer("index.html", live_endpoints(lambda: [name])).in_background() as server:
         say(server.url)
         say("Open this address in a browser on this machine. Then the demo begins.")
-        server.opened.wait()
+        wait_interruptibly(server.opened.wait)
         yield
 
 

@@ -7,6 +7,7 @@ import pty
 import signal
 import subprocess
 import sys
+import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -38,9 +39,7 @@ PROGRAM = """
 import contextlib, sys
 from paxos_ray import testing
 from paxos_ray.cli import main
-from paxos_ray import system
 from paxos_ray.cli.commands import lock
-from paxos_ray.cli.commands.lock_supervisor import Descendants
 island = testing.island()
 lock.cluster.running, lock.secret.attach = lambda _: contextlib.nullcontext(), lambda _: island
 lock.session_s = lambda _: float(sys.argv[1])
@@ -137,6 +136,16 @@ def test_a_script_can_clean_up(run: Any) -> None:
     script = "trap 'sleep 0.2 && touch clean; exit' TERM; echo $$ >> pids; sleep 300 & wait"
     ran = run(script, lambda: os.kill(os.getpid(), signal.SIGTERM), count=1, grace=SOON_S)
     assert (ran.code, Path("clean").exists()) == (143, True)
+
+
+def test_a_signal_counts_even_if_it_does_not_wake_the_main_thread(run: Any) -> None:
+    """It may reach another thread, or the main one just before that begins to wait."""
+
+    def interrupt() -> None:
+        signal.pthread_kill(threading.get_ident(), signal.SIGTERM)
+        until(lambda: not running())
+
+    assert run("echo $$ >> pids; exec sleep 100", interrupt, count=1).code == 143
 
 
 def test_parents_are_signalled_before_their_children(monkeypatch: pytest.MonkeyPatch) -> None:
