@@ -45,6 +45,10 @@ class ActorGroup(Protocol):
     def pack_arguments(self, method: str, args: tuple[Any, ...]) -> bytes:
         """The pickled arguments of a timer."""
 
+    def warn(self, text: str) -> None:
+        """Log a warning, unless this host has done so before. It never raises. A host logs only so
+        many different texts, so they should not contain keys or values."""
+
 
 class ActorContext:
     """The context of one run of a method. Its timers, messages and `delete` take effect together

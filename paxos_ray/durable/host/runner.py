@@ -20,6 +20,7 @@ from paxos_ray.durable.context import ActorContext
 from paxos_ray.durable.deployment_fields import Deployed, Migration
 from paxos_ray.durable.host.actor_class import ActorClass
 from paxos_ray.durable.host.loops import Loops, discard
+from paxos_ray.durable.host.notices import Notices
 from paxos_ray.durable.host.slots import Actor, Outcome, Turn
 from paxos_ray.durable.island_actors import HostIsland
 from paxos_ray.durable.protocol import NO_RESULT, encode_error, encode_failure
@@ -81,6 +82,7 @@ class Runner:
         full: Callable[[], Mapping[str, int]],
         on_failed_migration: Callable[[str, str], None],
     ) -> None:
+        self._notices = Notices(name)
         self._class = ActorClass(client, deployment)
         self._client, self._on_failed_migration = client, on_failed_migration
         self._state_bytes = deployment["state_bytes"]
@@ -96,6 +98,10 @@ class Runner:
     def pack_arguments(self, method: str, args: tuple[Any, ...]) -> bytes:
         """See `ActorGroup.pack_arguments`."""
         return pack_arguments(self._client, method, args, {})
+
+    def warn(self, text: str) -> None:
+        """See `ActorGroup.warn`."""
+        self._notices.warn(text)
 
     def run(self, turn: Turn) -> Outcome:
         """Run a turn."""
