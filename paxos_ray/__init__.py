@@ -116,6 +116,7 @@ if TYPE_CHECKING:  # the names that `_WHERE` lists, for type checkers
     from paxos_ray.machines.errors import ClassNeeded as ClassNeeded
     from paxos_ray.machines.errors import ConfiguredOtherwise as ConfiguredOtherwise
     from paxos_ray.machines.errors import ConstantChanged as ConstantChanged
+    from paxos_ray.machines.errors import HandleLost as HandleLost
     from paxos_ray.machines.errors import HostCrashed as HostCrashed
     from paxos_ray.machines.errors import IdempotencyConflict as IdempotencyConflict
     from paxos_ray.machines.errors import InvalidArguments as InvalidArguments
@@ -234,7 +235,7 @@ _WHERE = {
         "IdempotencyConflict InvalidArguments InvalidClass MachineError NestedCall NoContext "
         "NotHeld OperationFailed OutOfRange QueryWrites QueueFull RemoteTraceback TooLarge "
         "TooManyKeys UnknownMethod UnknownObject WrongKind WrongValue "
-        "CircularCall HostCrashed MigrationFailed TooManyMessages"
+        "CircularCall HandleLost HostCrashed MigrationFailed TooManyMessages"
     ),
     "machines.replica.log_entries": "LogEntry LogOperation",
     "machines.classes.decorators": "query replicated",

@@ -12,6 +12,7 @@ from paxos_ray.client.client import Client
 from paxos_ray.client.home import AtHome
 from paxos_ray.durable import deployment
 from paxos_ray.durable.actors import Actors, check_hosts
+from paxos_ray.durable.class_warnings import warn_of_class
 from paxos_ray.durable.deployment_fields import Deployment
 from paxos_ray.durable.handles import about
 from paxos_ray.durable.values import MESSAGE_BYTES
@@ -83,6 +84,7 @@ def deploy(
     args, kwargs = arguments
     with AtHome(client):
         code = deployment.describe_code(cls, tuple(args), dict(kwargs))
+    warn_of_class(name, cls, code)
     feature_level.require(client, Feature.DURABLE_ACTORS)
     client.link.hosts.check_options(given["ray_options"] or {})
     actors: Actors[Any] = Actors(client, name)

@@ -21,6 +21,7 @@ from paxos_ray.durable.deployment_fields import (
     layouts_of,
 )
 from paxos_ray.durable.host.slots import HostSettings
+from paxos_ray.durable.ray_handles import has_other_handles, is_ray_handle
 from paxos_ray.durable.transient import transient_names
 from paxos_ray.durable.values import MESSAGE_BYTES
 from paxos_ray.handles.objects import Handle
@@ -102,10 +103,11 @@ def describe_code(cls: type, args: tuple[Any, ...], kwargs: dict[str, Any]) -> C
         ) from None
     except ValueError:
         pass  # a base written in C has no signature
+    reader = _ActorCodeReader(cyclic=True, deep=True)
     try:
         code, arguments = pack_class(cls, BytesIO()), pack((args, kwargs))
         with including_package_of(cls):
-            fingerprint = digest_of((cls, args, kwargs))
+            fingerprint = examine_class((cls, args, kwargs), reader)[0]  # type: ignore[arg-type]
     except Exception as error:
         raise InvalidClass(
             f"{name} cannot be pickled: {format_error(error)}. Create what it needs in a method "
@@ -136,6 +138,7 @@ def describe_code(cls: type, args: tuple[Any, ...], kwargs: dict[str, Any]) -> C
         "arguments": arguments,
         "python": PYTHON,
         "fingerprint": fingerprint,
+        "ray_actors": list(reader.ray_actors),
     }
 
 
@@ -190,6 +193,8 @@ def successor(
         layouts, earlier = _layouts(cls, code), layouts_of(new)
         if not earlier or earlier[-1].unpack() != layouts:
             new["layouts"] = plain([*earlier, LayoutChange.of(generation, layouts)])
+    elif has_other_handles(new, code):
+        new = {**new, **code}
     if migrate is not None:
         _add_migration(new, generation, migrate, failed_migrations if is_new_code else None)
     new["migration digests"] = [known.digest for known in named(Migration, new["migrations"])]
@@ -257,6 +262,8 @@ class _ActorCodeReader(CodeReader):
     """The methods of durable actors use things whose inner state differs from run to run."""
 
     deep_classes = True
+    ray_actors: tuple[bytes, ...] = ()
+    """The ids in the handles that were read."""
 
     def _lenient(self, value: Any) -> bytes:
         kind = type(value)
@@ -264,6 +271,8 @@ class _ActorCodeReader(CodeReader):
             return self.of(("handle", value.__reduce__()[1][1]))
         if isinstance(value, random.Random):
             return self.of("random")
+        if is_ray_handle(kind):
+            self.ray_actors += (value._actor_id.binary(),)  # noqa: SLF001 - see CONTRIBUTING.md
         if kind.__module__.startswith("ray.") and kind.__name__ in (
             "RemoteFunction",
             "ActorHandle",

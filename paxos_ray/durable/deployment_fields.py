@@ -7,7 +7,7 @@ program keeps the fields that only a later release knows. `deployment` makes the
 from __future__ import annotations
 
 import pickle
-from typing import NamedTuple, TypedDict
+from typing import NamedTuple, NotRequired, TypedDict
 
 from paxos_ray.machines.classes.call_digest import Parameters
 from paxos_ray.machines.pickling.by_value import Key
@@ -37,6 +37,9 @@ class Code(Description):
     arguments: bytes
     python: str
     fingerprint: str
+    ray_actors: NotRequired[list[bytes]]
+    """The ids of the Ray actors whose handles the pickles have; missing before release 0.8. They
+    are not in the fingerprint, or an old program with a new handle would seem to be new code."""
 
 
 class Settings(TypedDict):

@@ -133,6 +133,10 @@ class HostCrashed(MachineError):
     """The call was given up, because its host died each time while it ran."""
 
 
+class HandleLost(MachineError):
+    """A durable actor has used a stored handle of a Ray actor that this cluster does not know."""
+
+
 class CircularCall(MachineError):
     """The call was not run, because durable actors wait for each other. The message names them."""
 

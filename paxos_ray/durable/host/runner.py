@@ -22,6 +22,7 @@ from paxos_ray.durable.host.actor_class import ActorClass
 from paxos_ray.durable.host.loops import Loops, discard
 from paxos_ray.durable.host.notices import Notices
 from paxos_ray.durable.host.slots import Actor, Outcome, Turn
+from paxos_ray.durable.host.state_pickling import attributes_of
 from paxos_ray.durable.island_actors import HostIsland
 from paxos_ray.durable.protocol import NO_RESULT, encode_error, encode_failure
 from paxos_ray.durable.values import MESSAGE_BYTES, pack_arguments, plain_pickle, too_large
@@ -47,6 +48,11 @@ Further ones make their transient values again in each `async` turn."""
 _GLOBALS_NOTE = (
     "A durable actor only has the global variables that existed when its class was deployed. Its "
     "own group is paxos_ray.context().actors, and its island paxos_ray.context().island."
+)
+_OBJECT_REF_WARNING = (
+    "a method has returned an ObjectRef. Ray cannot count the references in a stored reply, so the "
+    "object is not freed while this host lives, and is lost with it. Return the value, or put it "
+    "into a large_map and return its key"
 )
 _ATTRIBUTE_NOTE = (
     "If earlier code has created this actor, it only has the attributes of that code. To add "
@@ -83,7 +89,7 @@ class Runner:
         on_failed_migration: Callable[[str, str], None],
     ) -> None:
         self._notices = Notices(name)
-        self._class = ActorClass(client, deployment)
+        self._class = ActorClass(client, deployment, self.warn)
         self._client, self._on_failed_migration = client, on_failed_migration
         self._state_bytes = deployment["state_bytes"]
         self._loops = Loops()
@@ -125,6 +131,9 @@ class Runner:
             context.closed = "the method has returned"
             current_context.reset(token)
             del self.running[actor]
+            if self._class.shared.checks:
+                for text in self._class.shared.alarms():
+                    self._notices.warn(text)
             if instance.loop is not None:
                 context._detach()  # noqa: SLF001 - not for users
                 self._leave_loop(instance, instance.loop)
@@ -226,7 +235,8 @@ class Runner:
     def _is_same(self, instance: _Instance, state: bytes) -> bool:
         """Whether a new pickle has the same value as the last one. Its bytes may differ."""
         code = self._class
-        old, new = code.load(instance.state, instance.version), code.load(state, code.generation)
+        old = code.load(instance.state, instance.version, is_copy=True)
+        new = code.load(state, code.generation, is_copy=True)
         with AtHome(self._client):
             return structural_digest(old) == structural_digest(new)
 
@@ -235,13 +245,18 @@ class Runner:
             reply = plain_pickle(result)
             if reply is None:
                 with AtHome(self._client):
-                    reply = pack(result, reduce=reduction)
+                    reply = pack(result, reduce=self._reduce_result)
         except BaseException as error:  # noqa: BLE001 - pickling can raise anything
             why = f"the call was undone: its result cannot be pickled: {format_error(error)}"
             raise OperationFailed(why) from None
         if len(reply) > MESSAGE_BYTES:
             raise too_large("the call was undone: its result has", len(reply))
         return reply
+
+    def _reduce_result(self, value: Any) -> tuple[Any, ...] | None:
+        if type(value).__name__ == "ObjectRef":
+            self.warn(_OBJECT_REF_WARNING)
+        return reduction(value)
 
     def _drop(self, instance: _Instance) -> None:
         """Drop an object after a failure. Transient values can refer to its parts, so they go with
@@ -254,7 +269,7 @@ class Runner:
         instance.object, instance.is_stored = None, False
 
     def _has_transients(self, instance: _Instance) -> bool:
-        attributes = getattr(instance.object, "__dict__", ())
+        attributes = attributes_of(instance.object)
         return any(name in attributes for name in self._class.transients)
 
     def _complete(self, instance: _Instance, coroutine: Any) -> Any:
