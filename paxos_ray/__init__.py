@@ -122,6 +122,7 @@ if TYPE_CHECKING:  # the names that `_WHERE` lists, for type checkers
     from paxos_ray.machines.errors import InvalidArguments as InvalidArguments
     from paxos_ray.machines.errors import InvalidClass as InvalidClass
     from paxos_ray.machines.errors import MachineError as MachineError
+    from paxos_ray.machines.errors import MigrationChanged as MigrationChanged
     from paxos_ray.machines.errors import MigrationFailed as MigrationFailed
     from paxos_ray.machines.errors import NestedCall as NestedCall
     from paxos_ray.machines.errors import NoContext as NoContext
@@ -235,7 +236,7 @@ _WHERE = {
         "IdempotencyConflict InvalidArguments InvalidClass MachineError NestedCall NoContext "
         "NotHeld OperationFailed OutOfRange QueryWrites QueueFull RemoteTraceback TooLarge "
         "TooManyKeys UnknownMethod UnknownObject WrongKind WrongValue "
-        "CircularCall HandleLost HostCrashed MigrationFailed TooManyMessages"
+        "CircularCall HandleLost HostCrashed MigrationChanged MigrationFailed TooManyMessages"
     ),
     "machines.replica.log_entries": "LogEntry LogOperation",
     "machines.classes.decorators": "query replicated",

@@ -3,24 +3,17 @@
 from __future__ import annotations
 
 import inspect
-import logging
 import pickle
 import random
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from functools import partial
 from io import BytesIO
 from types import FunctionType
 from typing import Any, Final, cast
 
-from paxos_ray.durable.deployment_fields import (
-    Code,
-    Deployment,
-    LayoutChange,
-    Migration,
-    Withdrawal,
-    layouts_of,
-)
+from paxos_ray.durable.deployment_fields import Code, Deployment, LayoutChange, layouts_of
 from paxos_ray.durable.host.slots import HostSettings
+from paxos_ray.durable.migrations import Given, MigrationPlan
 from paxos_ray.durable.ray_handles import has_other_handles, is_ray_handle
 from paxos_ray.durable.transient import transient_names
 from paxos_ray.durable.values import MESSAGE_BYTES
@@ -29,16 +22,14 @@ from paxos_ray.machines.classes.call_digest import describe_parameters
 from paxos_ray.machines.classes.decorators import is_query
 from paxos_ray.machines.classes.deployed_class import PYTHON, companions_of
 from paxos_ray.machines.errors import InvalidArguments, InvalidClass, TooLarge, format_error
-from paxos_ray.machines.pickling.by_value import Key, key_of, pack, pack_class, pack_function
+from paxos_ray.machines.pickling.by_value import Key, key_of, pack, pack_class
 from paxos_ray.machines.pickling.fingerprint import CodeReader, fingerprints
 from paxos_ray.machines.pickling.layouts import Layout, layout_of, layouts_in
 from paxos_ray.machines.pickling.structural_digest import examine_class
 from paxos_ray.machines.pickling.user_modules import including_package_of
-from paxos_ray.machines.standard.actor_rows import named, plain
+from paxos_ray.machines.standard.actor_rows import plain
 from paxos_ray.machines.standard.backlog import MAX_WAITING
 from paxos_ray.wire.errors import InvalidArgument
-
-log = logging.getLogger("paxos_ray")
 
 ACTOR_CLASS: Final[Key] = ("", "")
 """The name by which states refer to the actor's own class, so that it can be renamed."""
@@ -61,8 +52,6 @@ RAY_OPTIONS: Final = (
     *("runtime_env", "scheduling_strategy"),
 )
 """The options of Ray that users can set for hosts."""
-
-Migrate = Callable[[Any], Any]
 
 
 def unwrap(cls: Any) -> tuple[type, dict[str, Any]]:
@@ -173,70 +162,38 @@ def successor(
     cls: type,
     code: Code,
     settings: Mapping[str, object],
-    migrate: Migrate | None,
+    migrations: Given,
     failed_migrations: Collection[str],
 ) -> Deployment | None:
     """The deployment that follows `current`, with these of its `Settings` changed; None if it would
-    be the same. Raises `InvalidClass` if `migrate` cannot be pickled."""
+    be the same. Raises `InvalidClass`, `MigrationChanged`."""
     new = cast(Deployment, {**_NOTHING_DEPLOYED, **(current or {}), **settings})
     generation = new["generation"] + 1
     is_new_code = current is None or code["fingerprint"] != current["fingerprint"]
     new["former"] = dict(new["former"])
     modules = {own.__module__ for own in examine_class(cls)[1]} - {"__main__"}
     new["modules"] = sorted(modules.union(new["modules"]))
+    replaced_in = None
     if is_new_code:
         new = {**new, **code}
         if current is not None:
-            replaced_in = new["former"].pop(code["fingerprint"], generation)
-            _withdraw_migrations(new, replaced_in, generation)
+            replaced_in = new["former"].pop(code["fingerprint"], None)
             new["former"][current["fingerprint"]] = generation
         layouts, earlier = _layouts(cls, code), layouts_of(new)
         if not earlier or earlier[-1].unpack() != layouts:
             new["layouts"] = plain([*earlier, LayoutChange.of(generation, layouts)])
     elif has_other_handles(new, code):
         new = {**new, **code}
-    if migrate is not None:
-        _add_migration(new, generation, migrate, failed_migrations if is_new_code else None)
-    new["migration digests"] = [known.digest for known in named(Migration, new["migrations"])]
+    plan = MigrationPlan(new, generation, failed_migrations, partial(digest_of, deep_classes=False))
+    if replaced_in is not None:
+        plan.return_to(replaced_in - 1)
+    plan.add(migrations)
+    if is_new_code and replaced_in is None:
+        plan.warn_of_withdrawn()
+    plan.store()
     if current is not None and {**new, "ray_options": b""} == {**current, "ray_options": b""}:
         return None
     return {**new, "generation": generation}
-
-
-def _withdraw_migrations(new: Deployment, since: int, generation: int) -> None:
-    """Withdraw the migrations from the generation `since` on: they are for later code."""
-    migrations = named(Migration, new["migrations"])
-    later = (Withdrawal(m.digest, m.since, generation) for m in migrations if m.since >= since)
-    new["withdrawn"] = new["withdrawn"] + plain(later)
-    new["migrations"] = plain(known for known in migrations if known.since < since)
-
-
-def _add_migration(
-    new: Deployment, generation: int, migrate: Migrate, failed: Collection[str] | None
-) -> None:
-    """Add a migration, unless it is known. It corrects the latest one of its name if that has
-    failed, was compiled by another Python, or if the class is the same: `failed` is None then."""
-    name = getattr(migrate, "__qualname__", type(migrate).__qualname__)
-    try:
-        digest, packed = digest_of(migrate, deep_classes=False), pack_function(migrate)
-    except Exception as error:
-        raise InvalidClass(f"migrate cannot be pickled: {format_error(error)}") from error
-    migrations = named(Migration, new["migrations"])
-    if digest in new["former"] or any(digest == known.digest for known in migrations):
-        return
-    added = Migration(generation, name, digest, PYTHON, packed)
-    earlier = next((known for known in reversed(migrations) if known.name == name), None)
-    if earlier and (failed is None or earlier.digest in failed or earlier.python != PYTHON):
-        log.warning(
-            "%s corrects the earlier migration of that name: it does not run for actors that "
-            "were migrated already. Give a further migration another name",
-            name,
-        )
-        new["former"][earlier.digest] = generation
-        migrations[migrations.index(earlier)] = added._replace(since=earlier.since)
-    else:
-        migrations.append(added)
-    new["migrations"] = plain(migrations)
 
 
 def _layouts(cls: type, code: Code) -> dict[Key, Layout]:

@@ -16,7 +16,15 @@ from paxos_ray.machines.standard.actor_rows import named
 from paxos_ray.machines.values.paged_snapshot import Fields
 
 _Named = TypedDict("_Named", {"class": str})
-_Digests = TypedDict("_Digests", {"migration digests": list[str]})  # for the store's summary
+_Migrations = TypedDict(
+    "_Migrations",
+    {
+        "migration digests": list[str],  # of the active ones, for the store's summary
+        # These two exist once a migration was withdrawn, from release 0.8 on.
+        "withdrawn migrations": NotRequired[list[Fields]],  # of `Withdrawn`
+        "migration order": NotRequired[list[str]],  # the digests of all, withdrawn ones too
+    },
+)
 
 
 class Description(_Named):
@@ -60,13 +68,13 @@ class Layouts(_Named):
     layouts: list[Fields]
 
 
-class Deployment(Code, Settings, Layouts, _Digests):
+class Deployment(Code, Settings, Layouts, _Migrations):
     """Code and settings, with all that is remembered of earlier ones."""
 
     generation: int
     """Counts the deployments. Each state is stored with the one that has written it."""
     former: dict[str, int]
-    """The fingerprints of earlier code, and the digests of migrations that were corrected, each
+    """The fingerprints of earlier code, and the digests of other versions of migrations, each
     with the generation that has replaced it."""
     modules: list[str]
     """The names that the modules of its classes have had in any program."""
@@ -90,7 +98,8 @@ class Deployed(Deployment, _Identity):
 
 
 class Migration(NamedTuple):
-    """A pickled function for the states of generations below `since`. `python` has compiled it."""
+    """A pickled function that is active from the generation `since` on. `python` has compiled
+    it."""
 
     since: int
     name: str
@@ -100,12 +109,20 @@ class Migration(NamedTuple):
 
 
 class Withdrawal(NamedTuple):
-    """A migration that was withdrawn by going back to earlier code. The states of the generations
-    from `since` on and below `until` have had it."""
+    """A migration was active in the generations from `since` on and below `until`, which went back
+    to code without it."""
 
     digest: str
     since: int
     until: int
+
+
+class Withdrawn(NamedTuple):
+    """A `migration` that is not active now, and whether it had failed for some actor."""
+
+    digest: str
+    has_failed: bool
+    migration: Fields
 
 
 class LayoutChange(NamedTuple):
@@ -122,6 +139,14 @@ class LayoutChange(NamedTuple):
     def unpack(self) -> dict[Key, Layout]:
         """The inverse of `of`."""
         return {key: Layout(*fields) for key, fields in pickle.loads(self.packed).items()}
+
+
+def active_in(deployment: Deployment, generation: int) -> set[str]:
+    """The digests of the migrations that were active in a generation."""
+    withdrawals = named(Withdrawal, deployment["withdrawn"])
+    migrations = named(Migration, deployment["migrations"])
+    withdrawn = {each.digest for each in withdrawals if each.since <= generation < each.until}
+    return withdrawn | {each.digest for each in migrations if each.since <= generation}
 
 
 def layouts_of(deployment: Layouts) -> list[LayoutChange]:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any, TypeVar, overload
 
 from paxos_ray.client import feature_level
@@ -16,6 +16,7 @@ from paxos_ray.wire.errors import InvalidArgument
 
 if TYPE_CHECKING:
     from paxos_ray.durable.actors import Actors
+    from paxos_ray.durable.migrations import Migrations
     from paxos_ray.handles.messages import Messages
 
 T = TypeVar("T")
@@ -34,7 +35,8 @@ class IslandActors(IslandObjects):
         ray_options: Mapping[str, Any] | None = ...,
         args: Sequence[Any] = ...,
         kwargs: Mapping[str, Any] | None = ...,
-        migrate: Callable[[Any], Any] | None = ...,
+        migrate: Migrations | None = ...,
+        correction: bool = ...,
         downgrade: bool = ...,
         attempts: int | None = ...,
         max_waiting: int | None = ...,
@@ -55,7 +57,8 @@ class IslandActors(IslandObjects):
         ray_options: Mapping[str, Any] | None = None,
         args: Sequence[Any] = (),
         kwargs: Mapping[str, Any] | None = None,
-        migrate: Callable[[Any], Any] | None = None,
+        migrate: Migrations | None = None,
+        correction: bool = False,
         downgrade: bool = False,
         attempts: int | None = None,
         max_waiting: int | None = None,
@@ -71,14 +74,17 @@ class IslandActors(IslandObjects):
 
         `cls` is an ordinary class, or one with `@ray.remote`. If its code has changed, the hosts
         are replaced one by one. If it was replaced by newer code before, that stays, unless
-        `downgrade` is set; the migrations of the newer code then stop. The call returns when the
+        `downgrade` is set; it then gets the migrations that it had. The call returns when the
         hosts serve. A setting that is None stays as it is.
 
         - `hosts`: their number, at first 2. Passing the same number again does not undo a `scale`.
         - `ray_options`: what each host needs, such as `{"num_gpus": 1}` or a `runtime_env`.
         - `args`, `kwargs`: for the constructor of each actor.
         - `migrate`: a function that changes an actor with the attributes of earlier code. It runs
-          once for each existing actor, when that is next loaded.
+          once for each existing actor, when that is next loaded. It is known by its name, so pass
+          it again or not. Several are a list, or a dict by name, in the order in which they run.
+        - `correction`: says that a changed function replaces the migration of its name, for the
+          actors that have not had that yet.
         - `attempts`: of a message, before it is dead; at first 10.
         - `max_waiting`: the limit of waiting and dead messages; at first a million.
         - `state_bytes`: the limit of an actor's pickled state; at first 1 MiB, at most 8.
@@ -86,9 +92,9 @@ class IslandActors(IslandObjects):
           first 256 MiB, or were idle for this time, at first five minutes.
         - `timeout_s`, `progress`: as for `Actors.scale`.
 
-        Raises `InvalidClass`, also if a host cannot load the class; `InvalidArgument`,
-        `InvalidArguments`, `TooLarge`, `WrongKind`, `UnknownObject`, `UpgradeNeeded`,
-        `TimedOut`."""
+        Raises `InvalidClass`, also if a host cannot load the class; `MigrationChanged`,
+        `InvalidArgument`, `InvalidArguments`, `TooLarge`, `WrongKind`, `UnknownObject`,
+        `UpgradeNeeded`, `TimedOut`."""
         from paxos_ray.durable.handles import about
 
         name, deadline = text("the name of actors", name), Deadline(seconds("timeout_s", timeout_s))
@@ -104,10 +110,13 @@ class IslandActors(IslandObjects):
         if not isinstance(args, list | tuple) or not isinstance(kwargs or {}, Mapping):
             raise InvalidArgument("args must be a tuple or a list, and kwargs a dict")
         if cls is not None:
-            from paxos_ray.durable.deploying import deploy
+            from paxos_ray.durable.deploying import Wanted, deploy
+            from paxos_ray.durable.migrations import Given
 
-            options = migrate, flag("downgrade", downgrade), settings, deadline, progress
-            return deploy(self._client, name, cls, (args, kwargs or {}), *options)
+            migrations = Given.checked(migrate, flag("correction", correction))
+            downgrade = flag("downgrade", downgrade)
+            wanted = Wanted(cls, args, kwargs or {}, migrations, downgrade, settings)
+            return deploy(self._client, name, wanted, deadline, progress)
         if args or kwargs or migrate or any(value is not None for value in settings.values()):
             raise InvalidArgument("settings need the class; to change only the hosts, use scale")
         feature_level.require(self._client, Feature.DURABLE_ACTORS)

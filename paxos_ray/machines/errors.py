@@ -129,6 +129,10 @@ class MigrationFailed(MachineError):
     """A durable actor's state cannot be loaded by its present code. It is stored as it was."""
 
 
+class MigrationChanged(MachineError, ValueError):
+    """A migration of this name was deployed before, with other code. Nothing was deployed."""
+
+
 class HostCrashed(MachineError):
     """The call was given up, because its host died each time while it ran."""
 

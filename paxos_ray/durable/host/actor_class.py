@@ -16,7 +16,7 @@ from paxos_ray.client.client import Client
 from paxos_ray.client.home import AtHome
 from paxos_ray.durable.class_survey import survey_of
 from paxos_ray.durable.deployment import ACTOR_CLASS, functions_of
-from paxos_ray.durable.deployment_fields import Deployment, Migration, Withdrawal, layouts_of
+from paxos_ray.durable.deployment_fields import Deployment, Migration, layouts_of
 from paxos_ray.durable.host.state_pickling import (
     DeployedClassLoader,
     StateLoader,
@@ -125,13 +125,6 @@ class ActorClass:
         finally:
             attributes.update(aside)
         return state
-
-    def migrations(self, version: int) -> list[Migration]:
-        """The migrations that a state of this version has yet to get."""
-        withdrawn = map(Withdrawal._make, self._deployment["withdrawn"])
-        had = {each.digest for each in withdrawn if each.since <= version < each.until}
-        migrations = map(Migration._make, self._deployment["migrations"])
-        return [each for each in migrations if each.since > version and each.digest not in had]
 
     def load(
         self,

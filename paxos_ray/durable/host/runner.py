@@ -23,6 +23,7 @@ from paxos_ray.durable.host.loops import Loops, discard
 from paxos_ray.durable.host.notices import Notices
 from paxos_ray.durable.host.slots import Actor, Outcome, Turn
 from paxos_ray.durable.host.state_pickling import attributes_of
+from paxos_ray.durable.host.writers import Writers
 from paxos_ray.durable.island_actors import HostIsland
 from paxos_ray.durable.protocol import NO_RESULT, encode_error, encode_failure
 from paxos_ray.durable.values import MESSAGE_BYTES, pack_arguments, plain_pickle, too_large
@@ -62,13 +63,15 @@ _ATTRIBUTE_NOTE = (
 
 class _Instance:
     """An actor in memory: the `object` of the user's class, and its pickle after the last turn,
-    which has this `version`. One that is new or migrated `is_stored` after its first success."""
+    which has this `version`. One that is new or migrated `is_stored` after its first success. The
+    `suffix` is stored after the pickle: see `Writers`."""
 
-    __slots__ = ("__weakref__", "is_stored", "loop", "object", "state", "version")
+    __slots__ = ("__weakref__", "is_stored", "loop", "object", "state", "suffix", "version")
 
     def __init__(self) -> None:
         self.object: Any = None
         self.state, self.version, self.is_stored = b"", 0, False
+        self.suffix = b""
         self.loop: asyncio.AbstractEventLoop | None = None
 
 
@@ -91,7 +94,7 @@ class Runner:
         self._notices = Notices(name)
         self._class = ActorClass(client, deployment, self.warn)
         self._client, self._on_failed_migration = client, on_failed_migration
-        self._state_bytes = deployment["state_bytes"]
+        self._deployment, self._state_bytes = deployment, deployment["state_bytes"]
         self._loops = Loops()
         # the loops that actors keep between their turns
         self._kept: dict[asyncio.AbstractEventLoop, weakref.finalize[Any, Any]] = {}
@@ -184,7 +187,7 @@ class Runner:
         instance.state, instance.version, instance.is_stored = state, code.generation, True
         if is_read:
             return Outcome(reply, is_query=True)
-        new_state = state if is_new or is_changed else None
+        new_state = state + instance.suffix if is_new or is_changed else None
         timers = tuple(context.timers.values())
         return Outcome(reply, None, new_state, code.generation, timers, context.messages)
 
@@ -192,10 +195,12 @@ class Runner:
         """Create or load the object. Returns whether it has a state that is not stored yet."""
         code, migrations = self._class, []
         if actor.state:
-            migrations = code.migrations(actor.version)
+            state, writers = Writers.split(actor.state, actor.version)
+            migrations = writers.due(self._deployment)
+            instance.suffix = writers.suffix(self._deployment)
             migrate = partial(self._migrate, instance, migrations) if migrations else None
             try:
-                instance.object = code.load(actor.state, actor.version, migrate)
+                instance.object = code.load(state, actor.version, migrate)
             except MigrationFailed:
                 raise
             except BaseException as error:  # noqa: BLE001 - unpickling can raise anything
@@ -205,7 +210,7 @@ class Runner:
                     f"this {code.name} cannot be loaded: {format_error(error)}. Its state is kept: "
                     "deploy code that can load it, or delete the actor"
                 ) from None
-            instance.state, instance.version = actor.state, actor.version
+            instance.state, instance.version = state, actor.version
         else:
             try:
                 instance.object = code.create(partial(self._complete, instance))
