@@ -119,9 +119,13 @@ def test_values_without_a_key_stay_during_a_long_backup(
     monkeypatch.setattr(large_values, "prolong", half_a_minute)
     island.put()
     island.mentioned.clear()
+    others = set(threading.enumerate())
     with retained(island.client, VALUES):
+        (prolonging,) = (t for t in set(threading.enumerate()) - others if t.name == "backup")
         assert all(rounds.acquire(timeout=SOON_S) for _ in range(10))
         assert island.save(tmp_path / "backup") == []
+    prolonging.join(SOON_S)  # its last round needs the patches
+    assert not prolonging.is_alive()
     assert os.listdir(tmp_path / "backup.values") == [VALUE.content.id]
 
 
