@@ -81,6 +81,7 @@ registration.add(app, log.log, timeout="no entry was committed within --timeout"
 registration.add(app, recovery.recover)
 registration.add(app, backup.backup)
 registration.add(app, backup.restore)
+registration.add(app, backup.release)
 registration.add(app, backup.archive, on_ray=False, refused="the archive cannot be read")
 registration.add(
     app,

@@ -94,7 +94,7 @@ class IslandActors(IslandObjects):
 
         Raises `InvalidClass`, also if a host cannot load the class; `MigrationChanged`,
         `InvalidArgument`, `InvalidArguments`, `TooLarge`, `WrongKind`, `UnknownObject`,
-        `UpgradeNeeded`, `TimedOut`."""
+        `UpgradeNeeded`, `IslandHeld`, `TimedOut`."""
         from paxos_ray.durable.handles import about
 
         name, deadline = text("the name of actors", name), Deadline(seconds("timeout_s", timeout_s))

@@ -133,7 +133,7 @@ def _host_alarms(whose: str, name: str, summary: Summary) -> Iterator[Alarm]:
             "ray_options, and deploy it again"
         )
         yield f"a host of {whose} that cannot start", line
-    if status.slots_without_host:
+    if status.slots_without_host and not summary.get("held"):
         line = (
             f"{status.slots_without_host} of the {SLOTS} slots of {whose} have no host, so their "
             "calls and messages wait. If this lasts, check that the cluster has free resources for "

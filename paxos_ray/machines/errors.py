@@ -145,12 +145,26 @@ class CircularCall(MachineError):
     """The call was not run, because durable actors wait for each other. The message names them."""
 
 
+class IslandHeld(MachineError, RuntimeError):
+    """The island was restored with `hold=True`, so durable actors cannot be called, deployed or
+    scaled until `Island.release`."""
+
+
 _ERRORS_BY_NAME = {error.__name__: error for error in MachineError.__subclasses__()}
 
 
 def unknown_object(name: str) -> UnknownObject:
     """The error for a call of an object that does not exist."""
     return UnknownObject(f"there is no object named {name!r} yet")
+
+
+def island_held() -> IslandHeld:
+    """The error for a call that needs a host while the island is held."""
+    return IslandHeld(
+        "the island is held since its restore, so durable actors have no hosts. Read their states "
+        "with `inspect`, or start the hosts, timers and messages with island.release() or "
+        "`paxos-ray release`"
+    )
 
 
 def format_error(error: BaseException) -> str:

@@ -54,7 +54,8 @@ class Holdings(NamedTuple):
     - `in_pieces`: whether it can send and receive snapshots in pieces.
     - `altered`: how its state differs from the acknowledged one, because a call had another
       outcome in the replay of its log; empty if none had.
-    - `restoring`: whether it is the first citizen of an unfinished restore or recovery."""
+    - `restoring`: whether it is the first citizen of an unfinished restore or recovery.
+    - `is_held`, `pending`: as in `Replica`; `pending` only while it is `restoring`."""
 
     identity: Identity
     pid: int
@@ -71,6 +72,8 @@ class Holdings(NamedTuple):
     in_pieces: bool = False
     altered: str = ""
     restoring: bool = False
+    is_held: bool = False
+    pending: tuple[str, ...] = ()
 
     @property
     def has_state(self) -> bool:
@@ -89,7 +92,8 @@ class InitialState(NamedTuple):
     government, and the position of the last entry that it must have.
 
     `outcomes` has the failed calls of those entries, as far as they are known. With `restoring`, it
-    gets its large values next, and is complete only after `finish_restore`."""
+    gets its large values next, and is complete only after `finish_restore`. With `hold`, it
+    calls `Replica.hold` after those entries."""
 
     snapshot: list[Any]
     entries: tuple[Entry, ...]
@@ -97,6 +101,7 @@ class InitialState(NamedTuple):
     upto: Position = NOTHING
     outcomes: FailuresByEntry | None = None
     restoring: bool = False
+    hold: bool = False
 
 
 class Introduction(NamedTuple):
@@ -178,6 +183,7 @@ class CitizenReport(NamedTuple):
     stores: dict[str, BacklogCounts] | None = None
     writes: int | None = None
     linearizable_reads: int | None = None
+    is_held: bool = False
 
 
 class Sample(NamedTuple):
@@ -244,6 +250,12 @@ class IslandReport:
         """The `stores` of the citizen that has applied the most."""
         known = {report.applied: report.stores for report in self.citizen_reports if report.stores}
         return known[max(known)] if known else {}
+
+    @property
+    def is_held(self) -> bool:
+        """Whether the island is held, according to the citizen that has applied the most."""
+        known = {report.applied: report.is_held for report in self.citizen_reports}
+        return bool(known) and known[max(known)]
 
     @property
     def groups(self) -> dict[str, Summary]:

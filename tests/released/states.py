@@ -101,6 +101,13 @@ def actors(shop: Shop) -> None:
     Store(shop).fill()
 
 
+def held(shop: Shop) -> None:
+    """Hold an island with timers and messages."""
+    actors(shop)
+    timers(shop)
+    shop.replica.hold()
+
+
 def _without_path(cls: type) -> type:
     """The class, without the path of this checkout."""
     globals()["__file__"] = "states.py"  # goes with the class, as other globals do
@@ -137,7 +144,7 @@ def answers(replica: Replica) -> list[str]:
 def main() -> None:
     """Write the file."""
     written = {}
-    for fill in (standard, timers, clock, keys, actors):
+    for fill in (standard, timers, clock, keys, actors, held):
         shop = Shop(ScriptedLog())
         shop.log.append(encode_raise(LEVEL, ()))
         fill(shop)

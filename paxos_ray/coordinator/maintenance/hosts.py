@@ -88,7 +88,7 @@ class HostSupervisor:
                 continue
             self._follow(groups)
             self._events.on_summaries(groups)
-            is_settled = all(group["settled"] for group in groups.values())
+            is_settled = all(group["settled"] or group.get("held") for group in groups.values())
             interval_s = POLL_INTERVAL_S if is_settled else UNSETTLED_POLL_INTERVAL_S
             with contextlib.suppress(TimeoutError):
                 await asyncio.wait_for(self._changed.wait(), interval_s if groups else None)

@@ -24,6 +24,7 @@ from paxos_ray.machines.errors import (
     UnknownMethod,
     WrongKind,
     describe,
+    island_held,
     unknown_object,
 )
 from paxos_ray.machines.level import Feature
@@ -145,6 +146,36 @@ class ObjectRegistry:
         for name in self.messages.stores:
             self._set_alarm(name)
 
+    def hold(self) -> None:
+        """See `Replica.hold`."""
+        for store in self.messages.stores.values():
+            store.drop_hosts()
+        self._set_held(True)
+
+    def _release(self, context: Context) -> bool:
+        """Undo `hold`. Returns whether the island was held."""
+        if not self.messages.is_held:
+            return False
+        for name, store in sorted(self.messages.stores.items()):
+            with context.about(name):
+                store.plan_hosts(context)
+        self._set_held(False)
+        return True
+
+    def _set_held(self, is_held: bool) -> None:
+        self.messages.is_held = is_held
+        for name in sorted([*self._deployed, *self.messages.stores]):
+            self._set_alarm_of(name)
+
+    def pending(self) -> list[str]:
+        """See `Replica.pending`."""
+        names = self.messages.waiting.targets()
+        names += [
+            name for name, each in self._deployed.items() if each.timers or each.due() is not None
+        ]
+        names += [name for name, store in self.messages.stores.items() if store.has_pending]
+        return sorted(set(names))
+
     def _apply_keyed(self, context: Context, operation: Operation) -> Reply:
         replies: list[Reply] = []
         context.keyed = True
@@ -166,6 +197,8 @@ class ObjectRegistry:
             kind = "counter" if kind is None else kind
             machine = new(kind, context.level)
             value = machine.apply(method, arguments, context)
+            if self.messages.is_held and isinstance(machine, ActorStore):
+                raise island_held()
         except (MemoryError, RecursionError):
             raise
         except Exception as error:  # noqa: BLE001 - it is the reply, whatever it is
@@ -230,6 +263,8 @@ class ObjectRegistry:
                 with context.about(name):
                     context.publish(RETIRED)
                 return Reply(OK, None)
+            case "release", () if context.level >= Feature.HOLD:
+                return Reply(OK, self._release(context))
             case (("create" | "deploy" | "retire"), _):
                 raise InvalidArguments(f"the registry's {method} takes other arguments")
         raise UnknownMethod(f"the registry has no method {method!r} that changes it")
@@ -443,7 +478,8 @@ class ObjectRegistry:
         """The least stamp at which there is something to do, or None."""
         if self._pending_ends:
             return 0
-        alarm, message = self._alarms.next(), self.messages.waiting.due()
+        alarm = self._alarms.next()
+        message = None if self.messages.is_held else self.messages.waiting.due()
         return alarm if message is None else message if alarm is None else min(alarm, message)
 
     def tick(self, stamp: int, contexts: HookContexts) -> None:
@@ -472,7 +508,9 @@ class ObjectRegistry:
             self._set_alarm(name)
 
     def _set_alarm(self, name: str) -> None:
-        self._alarms.set(name, self._machine(name).due())
+        # The leases and delays of standard objects follow log time even then, as sessions do.
+        is_held = self.messages.is_held and (name in self._deployed or name in self.messages.stores)
+        self._alarms.set(name, None if is_held else self._machine(name).due())
 
     def snapshot(self) -> dict[str, dict[str, Any]]:
         """The state of each object, in plain values: `{kind: {name: state}}`."""
@@ -515,6 +553,8 @@ class ObjectRegistry:
     def missed_by(self, stamp: int) -> bool:
         """Whether a timer, a `tick` or a message was due at this stamp, for an object whose code
         cannot run here."""
+        if self.messages.is_held:  # and a release counts as a call of code, see `sends_to_code`
+            return False
         waiting = [
             deployed
             for deployed in self._deployed.values()

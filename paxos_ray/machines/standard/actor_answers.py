@@ -200,7 +200,11 @@ _Contents = TypedDict(
 )
 
 
-class Summary(HostsSummary, BacklogCounts, _Contents):
+class _Hold(TypedDict, total=False):
+    held: bool  # whether the island is held; releases up to 0.7 leave it out
+
+
+class Summary(HostsSummary, BacklogCounts, _Contents, _Hold):
     """A group of actors: `ActorsStatus` describes its fields."""
 
 

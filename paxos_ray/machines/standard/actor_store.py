@@ -13,7 +13,7 @@ from typing import Any, Final, Protocol, TypeVar
 
 from paxos_ray.core.position import Position
 from paxos_ray.machines.context import ClockSetting, Context
-from paxos_ray.machines.errors import InvalidArguments, UnknownMethod, UnknownObject
+from paxos_ray.machines.errors import InvalidArguments, UnknownMethod, UnknownObject, island_held
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.operations import Operation
 from paxos_ray.machines.paging.paged_map import Pages
@@ -72,6 +72,9 @@ LOAD_BYTES: Final = 1 << 20
 _ROW_BYTES: Final = 100
 _LISTED: Final = 100  # the most messages and timers in the answer of `inspect`
 
+_WHILE_HELD: Final = frozenset({"post", "deliver", "revive", "drop"})
+"""The changes that neither need a host nor ask for one."""
+
 _HOSTS = ArgumentKind(
     f"an integer from 1 to {SLOTS}", lambda value: type(value) is int and 0 < value <= SLOTS
 )
@@ -88,6 +91,9 @@ class IslandServices(Protocol):
     extra_calls: int
     """The turns that this process has applied, less the commits that had them. It is only for
     statistics, and no part of the state."""
+
+    is_held: bool
+    """See `Replica.hold`."""
 
     def send(self, operation: Operation, delay_ms: int, size: int) -> None:
         """Deliver a message after the present operation."""
@@ -180,6 +186,19 @@ class ActorStore(Standard):
         """Remember that the migration with this digest has failed for some actor."""
         self._failed_migrations.setdefault(digest, error)
 
+    def drop_hosts(self) -> None:
+        """The island is held from now on."""
+        self._hosts.drop_all()
+
+    def plan_hosts(self, context: Context) -> None:
+        """The island is released."""
+        self._hosts.resume(context)
+
+    @property
+    def _is_held(self) -> bool:
+        island: IslandServices | None = self.island  # a new store has none yet
+        return island is not None and island.is_held
+
     # -- messages and timers ------------------------------------------------------------------
 
     @change(key=TEXT, method=TEXT, payload=BYTES, delay_ms=DELAY, size=NATURAL)
@@ -229,6 +248,11 @@ class ActorStore(Standard):
     def drop(self, context: Context, id: int | None = None) -> int:
         """See `Backlog.drop_dead`."""
         return self._backlog.drop_dead(id)
+
+    @property
+    def has_pending(self) -> bool:
+        """Whether any timer is set, or any message waits."""
+        return bool(self._mail.timer_count or self.backlog()["waiting"])
 
     def due(self) -> int | None:
         """See `Alarmed.due`."""
@@ -429,13 +453,17 @@ class ActorStore(Standard):
             "actors": len(self._states),
             "timers": self._mail.timer_count,
             "failed migrations": failed,
+            "held": self._is_held,
         }
 
     # -- calls: below all uses of the decorator `query`, which the method would hide -------------
 
     def apply(self, method: str, arguments: tuple[Any, ...], context: Context) -> Any:
         """See `Standard.apply`."""
-        self._check_deployed(self._changes.get(method))
+        spec = self._changes.get(method)
+        self._check_deployed(spec)
+        if self._is_held and spec is not None and spec.name not in _WHILE_HELD:
+            raise island_held()
         return super().apply(method, arguments, context)
 
     def query(self, method: str, arguments: tuple[Any, ...]) -> Any:
