@@ -16,6 +16,7 @@ from paxos_ray.machines.classes.host import ObjectHost
 from paxos_ray.machines.classes.missing_class import ObjectWithoutClass, restored
 from paxos_ray.machines.classes.recorded_failures import Failures
 from paxos_ray.machines.classes.upgrade import Successor, compare, moved_classes, other_code
+from paxos_ray.machines.classes.upgrade_history import MigrationRecord, UpgradeHistory
 from paxos_ray.machines.context import ClockSetting, Context, Reading
 from paxos_ray.machines.errors import (
     AlreadyDeployed,
@@ -253,6 +254,25 @@ class ObjectRegistry:
                 return Reply(OK, self._create(name, kind, context.level))
             case "deploy", (str(name), str(fingerprint), bytes(packed), bytes(payload)) if name:
                 return self._deploy(name, fingerprint, packed, payload, context)
+            case "upgrade", (
+                str(name),
+                str(present),
+                *successor,
+                (str(), str(), str()) as migration,
+                bool(once),
+            ) if context.level >= Feature.UPGRADE_HISTORY:
+                checked, record = Successor.checked(tuple(successor)), MigrationRecord(*migration)
+                if once and self._existing_deployed(name).upgrades.migration(record.name):
+                    checked = checked._replace(migrate=b"")
+                reply = self._upgrade(name, present, checked, context)
+                if reply.status is OK:
+                    self._note_migration(name, record)
+                return reply
+            case "note_migration", (str(name), (str(), str(), str()) as migration) if (
+                context.level >= Feature.UPGRADE_HISTORY
+            ):
+                self._note_migration(name, MigrationRecord(*migration))
+                return Reply(OK, None)
             case "upgrade", (str(name), str(present), *successor) if (
                 context.level >= Feature.UPGRADES
             ):
@@ -319,9 +339,15 @@ class ObjectRegistry:
         code = load(successor.fingerprint, successor.packed, guarded=True)
         upgraded, reply = existing.upgraded(code, successor, context)
         if upgraded is not None:
+            if context.level >= Feature.UPGRADE_HISTORY:
+                upgraded.upgrades = existing.upgrades.with_class(fingerprint, successor.fingerprint)
             self._retire(name)
             self._add(name, DEPLOYED, upgraded)
         return reply
+
+    def _note_migration(self, name: str, record: MigrationRecord) -> None:
+        deployed = self._existing_deployed(name)
+        deployed.upgrades = deployed.upgrades.with_migration(record)
 
     def _existing_deployed(self, name: str) -> DeployedObject:
         """The deployed object of that name. Raises `UnknownObject`, `WrongKind`."""
@@ -365,6 +391,11 @@ class ObjectRegistry:
             case "compare", (str(name), str(fingerprint), bytes(packed)):
                 existing = self._existing_deployed(name)
                 return compare(existing.code, existing.catalogue, fingerprint, packed)
+            case "upgrades", (str(name),):
+                existing = self._existing_deployed(name)
+                if isinstance(existing, ObjectWithoutClass):  # it needs any code of this Python
+                    return existing.upgrades._replace(former=()).plain()
+                return existing.upgrades.plain()
             case (("objects" | "describe" | "compare"), _):
                 raise InvalidArguments(f"the registry's {method} takes other arguments")
         raise UnknownMethod(f"the registry has no method {method!r} that reads it")
@@ -519,6 +550,8 @@ class ObjectRegistry:
             state = self._machine(name).snapshot()
             if kind == DEPLOYED and self._alarms.due.get(name) is not None:
                 state.setdefault("due", self._alarms.due[name])
+            if kind == DEPLOYED and any(upgrades := self._deployed[name].upgrades):
+                state["upgrades"] = upgrades.plain()
             objects.setdefault(kind, {})[name] = state
         if self._pending_ends:
             objects[PENDING_ENDS] = {
@@ -537,7 +570,9 @@ class ObjectRegistry:
                     )
                     continue
                 if kind == DEPLOYED:
-                    self._add(name, kind, restored(name, state, self._classes, self.host))
+                    deployed = restored(name, state, self._classes, self.host)
+                    deployed.upgrades = UpgradeHistory.parse(state.get("upgrades", ((), ())))
+                    self._add(name, kind, deployed)
                     continue
                 if kind not in KINDS:
                     raise InvalidSnapshot(f"there is no kind {kind!r}")
