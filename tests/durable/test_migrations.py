@@ -10,6 +10,7 @@ import pytest
 
 import paxos_ray
 from paxos_ray.durable.host.writers import Writers
+from tests.durable import drawn_releases
 
 SOURCE = """
 CENTS = {cents}
@@ -168,3 +169,8 @@ def test_bad_migrations_are_refused(deploy, options):
 def test_the_writers_follow_the_pickle():
     assert Writers.split(b"N.", 7) == (b"N.", Writers(7))
     assert Writers.split(b"N.2,5,", 7) == (b"N.", Writers(7, (2, 5)))
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_drawn_releases_agree_with_the_ledger(seed):
+    drawn_releases.check(seed)
