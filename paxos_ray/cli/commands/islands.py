@@ -255,7 +255,8 @@ def status(
         if as_json:
             print_json({"islands": names})
         elif names:
-            print_line("\n".join(names))
+            for each in names:
+                print_line(each)
         else:
             say(f"There is no island on the Ray cluster at {ray_cluster.address}.")
         return
