@@ -124,6 +124,9 @@ class Hosts(Protocol):
     def supervise(self) -> None:
         """Tell whoever starts hosts to look at the stores. For any thread; it does not wait."""
 
+    def now_ms(self) -> int:
+        """The wall clock of hosts, in milliseconds since 1970."""
+
     def check_options(self, options: Mapping[str, Any]) -> None:
         """Raises `InvalidArgument` if no host could be started with these options."""
 

@@ -19,6 +19,7 @@ from paxos_ray.durable.transient import transient_names
 from paxos_ray.durable.values import MESSAGE_BYTES
 from paxos_ray.handles.objects import Handle
 from paxos_ray.machines.classes.call_digest import describe_parameters
+from paxos_ray.machines.classes.call_shapes import shapes_of
 from paxos_ray.machines.classes.decorators import is_query
 from paxos_ray.machines.classes.deployed_class import PYTHON, companions_of
 from paxos_ray.machines.errors import InvalidArguments, InvalidClass, TooLarge, format_error
@@ -117,6 +118,7 @@ def describe_code(cls: type, args: tuple[Any, ...], kwargs: dict[str, Any]) -> C
         "methods": {method: is_query(function) for method, function in public.items()},
         "parameters": {method: [p.name for p in each] for method, each in parameters.items()},
         "signatures": {method: describe_parameters(each) for method, each in parameters.items()},
+        "shapes": {fingerprint: shapes_of(public)},
         "code": code,
         "companions": [
             (module, other, packed)

@@ -28,23 +28,26 @@ _Migrations = TypedDict(
 
 
 class Description(_Named):
-    """What callers need to know of the class. `methods` says of each whether it is a query."""
+    """What callers need to know of the class. `methods` says of each whether it is a query.
+    `fingerprint` is the digest of the code."""
 
     methods: dict[str, bool]
     parameters: dict[str, list[str]]
     signatures: dict[str, Parameters]
+    fingerprint: str
+    shapes: NotRequired[dict[str, dict[str, Fields]] | None]
+    """The `CallShape` of each method, under the fingerprint of their code: a program of 0.7 or
+    earlier keeps this field when it deploys other code."""
 
 
 class Code(Description):
-    """The pickles of the class and of its constructor's `arguments`. `python` has compiled them,
-    and `fingerprint` is their digest."""
+    """The pickles of the class and of its constructor's `arguments`. `python` has compiled them."""
 
     code: bytes
     companions: list[tuple[str, str, bytes]]  # see `companions_of`
     names: list[Key]  # of the classes in `code`, in full; their pickles only have the last part
     arguments: bytes
     python: str
-    fingerprint: str
     ray_actors: NotRequired[list[bytes]]
     """The ids of the Ray actors whose handles the pickles have; missing before release 0.8. They
     are not in the fingerprint, or an old program with a new handle would seem to be new code."""

@@ -13,6 +13,7 @@ from paxos_ray.client.interfaces import ArgumentFailed
 from paxos_ray.client.response import Response
 from paxos_ray.handles.idempotency import IdempotencyKey
 from paxos_ray.handles.methods import Method
+from paxos_ray.handles.recipients import Recipient, check_message
 from paxos_ray.handles.upgrade_rules import UpgradeRules, record_of
 from paxos_ray.handles.watch import Watchable
 from paxos_ray.machines import FIRST, Operation
@@ -134,6 +135,20 @@ class ObjectMethod(Method[Any]):
         if not in_replicated_method():
             self.references.warn_of_nested(self._qualified_name, payload, args, kwargs)
         return (self._object, self._method, (payload,)), FIRST
+
+    def _check_message(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> None:
+        key, read = self._recipient_key, self._read_recipient
+        check_message(self._client, key, read, self._method, args, kwargs, self.patience_s)
+
+    @property
+    def _recipient_key(self) -> str:
+        """The same for all objects of a class, so that it is read only once."""
+        return str(self._about["fingerprint"])
+
+    def _read_recipient(self, limit_s: float) -> Recipient | None:
+        """The deployed code; None if the island cannot tell which code would handle a message."""
+        response = self._client.read((REGISTRY, "shapes", (self._object,)), limit_s)
+        return Recipient._make(response.result(limit_s))
 
     def _with_key(
         self,

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import time
 from collections.abc import Callable, Mapping
 from typing import Any
 
@@ -58,6 +59,10 @@ class RayHosts:
         """See `Hosts.supervise`, and `Coordinator.survey`."""
         survey = "survey", (False, _SURVEY_TIMEOUT_S), lambda *_: None
         shared_loop().call_soon_threadsafe(self._coordinator().ask, *survey)
+
+    def now_ms(self) -> int:
+        """See `Hosts.now_ms`."""
+        return time.time_ns() // 1_000_000
 
     def check_options(self, options: Mapping[str, Any]) -> None:
         """See `Hosts.check_options`."""

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Collection
+from functools import update_wrapper
 from typing import Any, TypeVar
 
 import ray
@@ -72,6 +73,12 @@ def current_actor() -> Any | None:
     gives only a handle, and a shutdown hook must be set on the class."""
     worker = ray._private.worker.global_worker  # noqa: SLF001
     return worker.actors.get(worker.actor_id)
+
+
+def replace_exit_actor(replacement: Callable[[], None]) -> None:
+    """Replace `ray.actor.exit_actor` in this process. Catching its exception is not enough: it has
+    told the worker to end by then. The replacement takes its name, so it is pickled as Ray's."""
+    ray.actor.exit_actor = update_wrapper(replacement, ray.actor.exit_actor)
 
 
 def process_title() -> str:

@@ -20,6 +20,7 @@ from paxos_ray.durable.context import ActorContext
 from paxos_ray.durable.deployment_fields import Deployed, Migration
 from paxos_ray.durable.host.actor_class import ActorClass
 from paxos_ray.durable.host.loops import Loops, discard
+from paxos_ray.durable.host.misuse import explain_exit, refuse_generator
 from paxos_ray.durable.host.notices import Notices
 from paxos_ray.durable.host.slots import Actor, Outcome, Turn
 from paxos_ray.durable.host.state_pickling import attributes_of
@@ -41,6 +42,7 @@ from paxos_ray.machines.errors import (
 from paxos_ray.machines.pickling.by_value import pack
 from paxos_ray.machines.pickling.exceptions import reduction
 from paxos_ray.machines.pickling.structural_digest import structural_digest
+from paxos_ray.machines.values.scalar_types import ATOMS
 
 MAX_KEPT_LOOPS = 1_000
 """The most actors that keep an event loop between their turns: each takes three file descriptors.
@@ -99,7 +101,7 @@ class Runner:
         # the loops that actors keep between their turns
         self._kept: dict[asyncio.AbstractEventLoop, weakref.finalize[Any, Any]] = {}
         self.name, self.id, self.full = name, deployment["id"], full
-        self.island = HostIsland(client)
+        self.island, self.now_ms = HostIsland(client), client.link.hosts.now_ms
         self.functions: Mapping[str, Callable[..., Any]] = self._class.functions
         self.running: dict[Actor, ActorContext] = {}
         """The contexts of the turns that run now."""
@@ -131,7 +133,7 @@ class Runner:
             )
             return Outcome(encode_error(known), format_error(known))
         finally:
-            context.closed = "the method has returned"
+            context._close()  # noqa: SLF001 - not for users
             current_context.reset(token)
             del self.running[actor]
             if self._class.shared.checks:
@@ -149,13 +151,16 @@ class Runner:
 
     def _run(self, turn: Turn, instance: _Instance, context: ActorContext) -> Outcome:
         code, method = self._class, turn.method
-        function = code.functions.get(method)
+        # A migration may cancel the timer that loads the actor, and its method may be gone.
+        is_new = bool(turn.timer) and instance.object is None and self._load(turn.actor, instance)
+        is_withdrawn = is_new and context._withdraws_own_timer  # noqa: SLF001 - not for users
+        function = (lambda _: None) if is_withdrawn else code.functions.get(method)
         if function is None:
             public = ", ".join(name for name in code.functions if name[0] != "_")
             raise UnknownMethod(f"{code.name} has no public method {method!r}, but {public}")
-        args, kwargs = code.arguments(turn.payload)
-        is_new = instance.object is None and self._load(turn.actor, instance)
-        if is_query := method in code.queries:
+        args, kwargs = ((), {}) if is_withdrawn else code.arguments(turn.payload)
+        is_new = is_new or (instance.object is None and self._load(turn.actor, instance))
+        if is_query := method in code.queries and not is_withdrawn:
             context.closed = f"{method} is a query"
             if is_new:  # creating or migrating it is no change by the query
                 instance.state, instance.version = code.pack(instance.object), code.generation
@@ -165,6 +170,8 @@ class Runner:
                 result = self._complete(instance, result)
         except BaseException as error:  # noqa: BLE001 - the caller gets it, whatever it is
             raise _UserError(error) from None
+        if type(result) not in ATOMS:
+            refuse_generator(method, function, result)
         reply = NO_RESULT if result is None or turn.stream is None else self._pack_result(result)
         if context.deletes:
             turn.actor.instance = None
@@ -188,6 +195,7 @@ class Runner:
         if is_read:
             return Outcome(reply, is_query=True)
         new_state = state + instance.suffix if is_new or is_changed else None
+        context._close()  # noqa: SLF001 - not for users
         timers = tuple(context.timers.values())
         return Outcome(reply, None, new_state, code.generation, timers, context.messages)
 
@@ -317,4 +325,4 @@ def _for_user(error: BaseException, actor: Any) -> BaseException:
         error.add_note(_GLOBALS_NOTE)
     if type(error) is AttributeError and actor is not None and error.obj is actor:
         error.add_note(_ATTRIBUTE_NOTE)
-    return error.with_traceback(trace)
+    return explain_exit(error).with_traceback(trace)

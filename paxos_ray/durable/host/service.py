@@ -51,6 +51,7 @@ class HostService:
         self._client, self._name, self._version = client, name, deployment["version"]
         # A method's call may have to wait for that of another method, which needs capacity, too.
         client.flow_control.close()
+        client.is_in_host = True
         client.events.prefers_leader = True  # messages arrive as events
         self._loop = shared_loop()
         self._lock = threading.Lock()

@@ -9,6 +9,7 @@ from functools import partial
 from typing import Any
 
 from paxos_ray.core.position import Position
+from paxos_ray.machines.classes.call_shapes import shapes_of
 from paxos_ray.machines.classes.class_cache import ClassCache
 from paxos_ray.machines.classes.deployed_class import DeployedClass
 from paxos_ray.machines.classes.deployed_object import DeployedObject
@@ -396,7 +397,10 @@ class ObjectRegistry:
                 if isinstance(existing, ObjectWithoutClass):  # it needs any code of this Python
                     return existing.upgrades._replace(former=()).plain()
                 return existing.upgrades.plain()
-            case (("objects" | "describe" | "compare"), _):
+            case "shapes", (str(name),):
+                code = self.deployed(name).code
+                return code.name, {**dict.fromkeys(code.methods), **shapes_of(code.functions)}
+            case (("objects" | "describe" | "compare" | "shapes"), _):
                 raise InvalidArguments(f"the registry's {method} takes other arguments")
         raise UnknownMethod(f"the registry has no method {method!r} that reads it")
 

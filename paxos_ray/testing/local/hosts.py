@@ -57,6 +57,10 @@ class LocalHosts:
         """See `Hosts.supervise`."""
         shared_loop().call_soon_threadsafe(self._start)
 
+    def now_ms(self) -> int:
+        """See `Hosts.now_ms`. It moves with log time."""
+        return self._server.now_ms
+
     def check_options(self, options: Mapping[str, Any]) -> None:
         """Ray's options have no effect here."""
 
