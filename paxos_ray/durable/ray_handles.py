@@ -1,17 +1,21 @@
 """Handles of Ray's own actors in states, arguments and deployments.
 
-Ray can load a handle only on the cluster that has made it. On any other, a `LostHandle` takes its
-place, so that the durable actor can still be loaded and migrated.
+A handle works only on the cluster that has made it. On any other, Ray either fails to load it, or
+lets its calls wait for ever. A `LostHandle` takes its place there, so that the durable actor can
+still be loaded and migrated.
 """
 
 from __future__ import annotations
 
+import time
+from contextlib import suppress
 from importlib import import_module
 from typing import Any, Final
 
 from paxos_ray.durable.deployment_fields import Code
-from paxos_ray.machines.errors import HandleLost, format_error
+from paxos_ray.machines.errors import HandleLost
 from paxos_ray.machines.pickling.by_value import Key
+from paxos_ray.retry import Deadline
 
 HANDLE_LOADER: Final[Key] = ("ray._private.serialization", "_actor_handle_deserializer")
 """The function that the pickle of a handle calls."""
@@ -20,6 +24,8 @@ HANDLE_ADVICE: Final = (
     "Such a handle works only as long as its actor and its cluster. Create the actor, or find it "
     "with ray.get_actor, in a method that is marked with @paxos_ray.transient"
 )
+
+_REGISTRATION_S: Final = 1.0  # Ray registers a new actor in the background
 
 
 def is_ray_handle(cls: type) -> bool:
@@ -36,10 +42,8 @@ def has_other_handles(stored: Code, code: Code) -> bool:
 
 def load_handle(*arguments: Any) -> Any:
     """In place of `HANDLE_LOADER`."""
-    try:
-        return _loader()(*arguments)
-    except Exception:  # noqa: BLE001 - Ray raises whatever its lookup of the class runs into
-        return LostHandle(arguments)
+    handle = _known_handle(arguments)
+    return LostHandle(arguments) if handle is None else handle
 
 
 class LostHandle:
@@ -60,14 +64,21 @@ class LostHandle:
     def __getattr__(self, name: str) -> Any:
         if name.startswith("__") and not name.startswith("__ray_"):
             raise AttributeError(name)
-        try:
-            handle = _loader()(*self.__arguments)
-        except Exception as error:  # noqa: BLE001 - as in `load_handle`
-            raise HandleLost(
-                f"this handle of a Ray actor cannot be loaded ({format_error(error)}), probably "
-                f"because it is from an earlier cluster. {HANDLE_ADVICE}"
-            ) from None
+        deadline = Deadline(_REGISTRATION_S)
+        while (handle := _known_handle(self.__arguments)) is None:
+            if deadline.expired:
+                raise HandleLost(f"this cluster does not know the Ray actor. {HANDLE_ADVICE}")
+            time.sleep(_REGISTRATION_S / 10)
         return getattr(handle, name)
+
+
+def _known_handle(arguments: tuple[Any, ...]) -> Any:
+    """The handle, or None unless this cluster knows its actor."""
+    with suppress(Exception):  # Ray raises whatever its lookup of the class runs into
+        handle = _loader()(*arguments)
+        if import_module("ray._private.state").actors(handle._actor_id.hex()):  # noqa: SLF001
+            return handle
+    return None
 
 
 def _loader() -> Any:

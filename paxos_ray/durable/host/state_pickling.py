@@ -104,7 +104,7 @@ class StateLoader(FieldMatcher):
 
     def _find_class(self, module: str, name: str) -> Any:
         if (module, name) == HANDLE_LOADER:
-            return load_handle
+            return (lambda *arguments: LostHandle(arguments)) if self._is_copy else load_handle
         found = getattr(sys.modules.get(module), name, None)
         if module.endswith("cloudpickle.cloudpickle") and found is not None:
             if name == "_make_function":
