@@ -43,6 +43,7 @@ class ActorsStatus:
     - `timers`: the number of timers and delayed messages.
     - `error`: why the last host could not start, if so.
     - `failed_migrations`: the first error of each migration that has failed for some actor.
+    - `alarms`: the mistakes that hosts have found in the class. Another deployment ends them.
     """
 
     name: str
@@ -58,6 +59,7 @@ class ActorsStatus:
     timers: int
     error: str | None
     failed_migrations: tuple[str, ...]
+    alarms: tuple[str, ...] = ()
 
     @property
     def running_hosts(self) -> int:
@@ -91,6 +93,7 @@ def status_of(name: str, summary: Summary) -> ActorsStatus:
         timers=summary["timers"],
         error=None if failed is None else failed.error,
         failed_migrations=tuple(summary["failed migrations"].values()),
+        alarms=tuple(summary.get("alarms", ())),
     )
 
 
@@ -140,6 +143,8 @@ def _host_alarms(whose: str, name: str, summary: Summary) -> Iterator[Alarm]:
             "the hosts' ray_options"
         )
         yield f"{whose} without a host", line
+    for number, text in enumerate(status.alarms, 1):
+        yield f"mistake {number} in the class of {whose}", f"in {whose}, {text}"
     for digest, error in summary["failed migrations"].items():
         line = (
             f"a migration of {whose} has failed: {error}. The actors concerned keep their states, "

@@ -20,6 +20,7 @@ import pytest
 
 import paxos_ray
 from paxos_ray import query, testing, transient
+from paxos_ray.machines.level import LEVEL, Feature
 from paxos_ray.testing import LocalIsland
 from tests.durable import outside
 
@@ -100,6 +101,18 @@ def test_a_call_that_changes_a_shared_value_is_reported(
             getattr(carts[key], method)()
     (warning,) = caplog.messages
     assert "a call has changed" in warning and name in warning and "in __init__" in warning
+    (alarm,) = carts.status().alarms
+    assert alarm in warning
+    assert island.actors("carts", Loads).status().alarms == ()
+
+
+def test_an_island_of_an_earlier_level_gets_no_alarm(
+    island: LocalIsland, caplog: Log, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(Feature, "HOST_ALARMS", LEVEL + 1)
+    carts = island.actors("carts", Cart)
+    carts["ann"].add()
+    assert "a call has changed" in caplog.text and carts.status().alarms == ()
 
 
 class Color(Enum):

@@ -93,7 +93,7 @@ class Runner:
         full: Callable[[], Mapping[str, int]],
         on_failed_migration: Callable[[str, str], None],
     ) -> None:
-        self._notices = Notices(name)
+        self._notices = Notices(client, name, deployment["version"])
         self._class = ActorClass(client, deployment, self.warn)
         self._client, self._on_failed_migration = client, on_failed_migration
         self._deployment, self._state_bytes = deployment, deployment["state_bytes"]
@@ -138,7 +138,7 @@ class Runner:
             del self.running[actor]
             if self._class.shared.checks:
                 for text in self._class.shared.alarms():
-                    self._notices.warn(text)
+                    self._notices.alarm(text)
             if instance.loop is not None:
                 context._detach()  # noqa: SLF001 - not for users
                 self._leave_loop(instance, instance.loop)

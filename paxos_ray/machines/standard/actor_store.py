@@ -52,6 +52,7 @@ from paxos_ray.machines.standard.actor_rows import (
 from paxos_ray.machines.standard.backlog import Backlog, BacklogCounts
 from paxos_ray.machines.standard.base import BySession, Standard, first
 from paxos_ray.machines.standard.method_spec import MethodSpec, change, query
+from paxos_ray.machines.standard.method_spec import since as since_level
 from paxos_ray.machines.values.argument_kinds import (
     BYTES,
     DELAY,
@@ -68,6 +69,9 @@ from paxos_ray.machines.values.paged_snapshot import Fields, Frozen, load_rows
 
 LOAD_BYTES: Final = 1 << 20
 """An answer of `fetch` ends after about this size."""
+
+MAX_ALARMS: Final = 10
+"""The most alarms that hosts can raise about one deployment."""
 
 _ROW_BYTES: Final = 100
 _LISTED: Final = 100  # the most messages and timers in the answer of `inspect`
@@ -113,7 +117,7 @@ class ActorStore(Standard):
 
     __slots__ = (
         *("_backlog", "_callers", "_failed_migrations", "_hosts", "_mail", "_states"),
-        *("island", "name"),
+        *("_alarms", "_alarms_version", "island", "name"),
     )
 
     kind = "actors"
@@ -125,6 +129,8 @@ class ActorStore(Standard):
         self.island, self.name = None, ""  # type: ignore[assignment]
         self._states: Pages[str, Fields] = Pages()  # `StoredState` by key
         self._failed_migrations: dict[str, str] = {}  # the first error, by the function's digest
+        self._alarms: list[str] = []
+        self._alarms_version = 0  # of the deployment that they are about
         self._hosts = ActorHosts()
         self._backlog = Backlog()
         self._mail = ActorMail(self._hosts, self._backlog)
@@ -198,6 +204,17 @@ class ActorStore(Standard):
     def _is_held(self) -> bool:
         island: IslandServices | None = self.island  # a new store has none yet
         return island is not None and island.is_held
+
+    @since_level(Feature.HOST_ALARMS)
+    @change(version=POSITIVE, text=TEXT)
+    def note_alarm(self, context: Context, version: int, text: str) -> None:
+        """Remember a problem that a host has found in its code, until another deployment."""
+        if version != self._hosts.version:
+            return
+        if version != self._alarms_version:
+            self._alarms, self._alarms_version = [], version
+        if text not in self._alarms and len(self._alarms) < MAX_ALARMS:
+            self._alarms.append(text)
 
     # -- messages and timers ------------------------------------------------------------------
 
@@ -454,6 +471,7 @@ class ActorStore(Standard):
             "timers": self._mail.timer_count,
             "failed migrations": failed,
             "held": self._is_held,
+            "alarms": self._alarms.copy() if self._alarms_version == self._hosts.version else [],
         }
 
     # -- calls: below all uses of the decorator `query`, which the method would hide -------------
@@ -486,6 +504,7 @@ class ActorStore(Standard):
             "states": Frozen(self._states),
             **self._callers.snapshot(),
             "failed migrations": self._failed_migrations.copy(),
+            **({"alarms": (self._alarms_version, self._alarms.copy())} if self._alarms else {}),
         }
 
     def load(self, snapshot: Any) -> None:
@@ -494,6 +513,8 @@ class ActorStore(Standard):
             part.load(snapshot)
         self._states = load_rows(snapshot["states"], len(StoredState._fields))
         self._failed_migrations = dict(snapshot["failed migrations"])
+        self._alarms_version, alarms = snapshot.get("alarms", (0, []))
+        self._alarms = list(alarms)
 
 
 def _take(values: Iterable[T], size_of: Callable[[T], int], left: int) -> tuple[list[T], bool, int]:
