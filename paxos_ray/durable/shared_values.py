@@ -89,7 +89,8 @@ class _DataFinder(ConstantFinder):
             for name in _class_attributes(cls, survey):
                 # One that begins as None is filled at its first use, as with a model for each host.
                 if name in names and vars(cls)[name] is not None:
-                    self._watch_attribute(cls, name, _attribute_name(cls, name))
+                    for heir in (each for each in survey.classes if cls in each.__mro__):
+                        self._watch_attribute(heir, name, _attribute_name(heir, name))
 
     def _class(self, cls: type) -> None:
         pass

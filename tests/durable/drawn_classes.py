@@ -1,6 +1,6 @@
 """Draws classes from ordinary Python, and makes the same calls on plain objects and on durable
-actors that are loaded again at random. The results must be the same, unless a warning has named the
-cause; and a class without such a cause must get no warning.
+actors that are loaded again at random. The results must be the same. Where they cannot be, a
+warning must name the cause; and there must be no other warning.
 
 python -m tests.durable.drawn_classes FIRST_SEED COUNT
 """
@@ -244,7 +244,7 @@ def _compare(random: Random, drawn: Drawn, cls: type, warnings: list[str]) -> No
         actors = island.actors("drawn", cls, hosts=random.randint(1, 2))
         plain = [cls(), cls()]
         for _ in range(CALLS):
-            key, n, chance = random.randrange(2), random.randrange(9), random.random()
+            key, n, chance = random.randrange(2), random.randint(1, 9), random.random()
             if chance < 0.02:
                 island.kill_hosts()
             elif chance < 0.25:
@@ -254,9 +254,10 @@ def _compare(random: Random, drawn: Drawn, cls: type, warnings: list[str]) -> No
             if drawn.warning and not reloads:
                 actors[key].use()
             got, expected = getattr(actors[key], method)(n), getattr(plain[key], method)(n)
-            cause = drawn.methods[method]
-            is_warned = cause and any(cause in warning for warning in warnings)
-            assert got == expected or is_warned, f"{method}({n}) gave {got!r}, not {expected!r}"
+            if cause := drawn.methods[method]:
+                assert any(cause in warning for warning in warnings), f"no warning of {cause}"
+            else:
+                assert got == expected, f"{method}({n}) gave {got!r}, not {expected!r}"
         if drawn.warning and not reloads:
             _check_finalizers(cls.__module__)
     causes = list(filter(None, (*drawn.methods.values(), drawn.warning)))

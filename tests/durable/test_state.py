@@ -61,10 +61,11 @@ def test_a_test_island_can_reload_after_each_turn(
 
 class Base:
     articles: list[str] = []
+    made = 0
 
 
 class Cart(Base):
-    made, ids = 0, itertools.count()
+    ids = itertools.count()
 
     def add(self) -> None:
         self.articles.append("rope")
