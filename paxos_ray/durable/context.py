@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import inspect
 import threading
 from collections.abc import Callable, Mapping
 from dataclasses import replace
@@ -25,6 +24,7 @@ from paxos_ray.machines.errors import (
     TooLarge,
     UnknownMethod,
 )
+from paxos_ray.machines.pickling.annotations import signature_of
 from paxos_ray.machines.standard.actor_keys import ActorKey, decode_key
 from paxos_ray.machines.standard.actor_rows import AFTER, AT, CANCEL
 from paxos_ray.machines.values.checks import Duration, milliseconds, text
@@ -286,4 +286,4 @@ class ActorContext:
             raise NoContext(f"no message, timer or deletion is possible: {self.closed}")
 
 
-_signature = lru_cache(maxsize=1024)(inspect.signature)
+_signature = lru_cache(maxsize=1024)(signature_of)

@@ -14,6 +14,7 @@ from paxos_ray.client.home import AtHome
 from paxos_ray.durable import deployment
 from paxos_ray.durable.actors import Actors, check_hosts
 from paxos_ray.durable.class_warnings import warn_of_class
+from paxos_ray.durable.code_reader import unwrap
 from paxos_ray.durable.deployment_fields import Code, Deployment
 from paxos_ray.durable.handles import about
 from paxos_ray.durable.migrations import Given
@@ -79,7 +80,7 @@ def deploy(
     client: Client, name: str, wanted: Wanted, deadline: Deadline, progress: bool | None
 ) -> Actors[Any]:
     """Make the class and the settings the current deployment, unless they are."""
-    cls, class_options = deployment.unwrap(wanted.cls)
+    cls, class_options = unwrap(wanted.cls)
     given = dict(wanted.settings)
     if class_options and isinstance(given["ray_options"] or {}, Mapping):
         given["ray_options"] = {**class_options, **(given["ray_options"] or {})}
@@ -110,10 +111,11 @@ def _update(client: Client, name: str, wanted: Wanted, code: Code) -> tuple[int,
     `AlreadyDeployed` if another program has deployed meanwhile."""
     group, cls = _read(client, name), wanted.cls
     id, version = (group.id, group.version) if group else (secrets.token_hex(4), 0)
-    if group and code["fingerprint"] != group.deployment["fingerprint"]:
-        stored = [group.deployment["fingerprint"], *reversed(group.deployment["former"])]
+    if group:
         with AtHome(client):
-            found = deployment.stored_fingerprint(stored, cls, wanted.args, wanted.kwargs)
+            found = deployment.stored_version(
+                group.deployment, code, cls, wanted.args, wanted.kwargs
+            )
         code = {**code, "fingerprint": found}
     if group and not wanted.downgrade and deployment.is_outdated(group.deployment, code):
         log.warning(

@@ -25,6 +25,19 @@ _Migrations = TypedDict(
         "migration order": NotRequired[list[str]],  # the digests of all, withdrawn ones too
     },
 )
+_Versions = TypedDict(
+    "_Versions",
+    {
+        # Both are missing before release 0.8, and outdated once an earlier one has deployed code.
+        "parts by version": "dict[str, Parts]",
+        "related to": str,  # the version that `related`, `imports` and `parts` are of
+    },
+    total=False,
+)
+
+Parts = dict[str, str]
+"""The digests of code that the fingerprint does not cover, by name: see `versions`. Code that may
+be unrelated has its digest in its name instead. So it is deployed once, and outdates no program."""
 
 
 class Description(_Named):
@@ -45,6 +58,9 @@ class Code(Description):
 
     code: bytes
     companions: list[tuple[str, str, bytes]]  # see `companions_of`
+    related: list[tuple[str, str, bytes]]  # see `Reach`; states have them with their code
+    imports: list[str]  # see `late_modules`
+    parts: Parts
     names: list[Key]  # of the classes in `code`, in full; their pickles only have the last part
     arguments: bytes
     python: str
@@ -71,7 +87,7 @@ class Layouts(_Named):
     layouts: list[Fields]
 
 
-class Deployment(Code, Settings, Layouts, _Migrations):
+class Deployment(Code, Settings, Layouts, _Versions, _Migrations):
     """Code and settings, with all that is remembered of earlier ones."""
 
     generation: int

@@ -3,9 +3,7 @@ share them, and they are not stored. A deployment warns of mutable ones, and a h
 
 from __future__ import annotations
 
-import inspect
 import re
-import sys
 from collections import deque
 from collections.abc import Callable, Iterator
 from contextlib import suppress
@@ -22,6 +20,7 @@ from paxos_ray.machines.classes.constant_finder import (
     defaults_of,
     is_data,
 )
+from paxos_ray.machines.pickling.annotations import annotations_of
 from paxos_ray.machines.pickling.bytecode import assignments
 from paxos_ray.machines.pickling.user_modules import including_package_of
 
@@ -132,11 +131,5 @@ def _class_attributes(cls: type, survey: Survey) -> list[str]:
 
 def _marked(cls: type) -> list[str]:
     with suppress(Exception):  # from Python 3.14 on, this evaluates the annotations
-        if sys.version_info >= (3, 14):
-            from annotationlib import Format
-
-            annotations = inspect.get_annotations(cls, format=Format.FORWARDREF)
-        else:
-            annotations = inspect.get_annotations(cls)
-        return [name for name, hint in annotations.items() if _MARK.search(str(hint))]
+        return [name for name, hint in annotations_of(cls).items() if _MARK.search(str(hint))]
     return []

@@ -17,8 +17,8 @@ from paxos_ray.client.home import AtHome
 from paxos_ray.durable.class_survey import survey_of
 from paxos_ray.durable.deployment import ACTOR_CLASS, functions_of
 from paxos_ray.durable.deployment_fields import Deployment, Migration, layouts_of
+from paxos_ray.durable.host.class_table import ClassTable
 from paxos_ray.durable.host.state_pickling import (
-    DeployedClassLoader,
     StateLoader,
     StateReducer,
     attributes_of,
@@ -40,9 +40,9 @@ from paxos_ray.machines.pickling.by_value import (
     Catalogue,
     Key,
     key_of,
-    load_class,
     pack,
     unpack,
+    using,
 )
 from paxos_ray.machines.pickling.layouts import layout_of
 from paxos_ray.machines.pickling.structural_digest import examine_class
@@ -63,13 +63,20 @@ class ActorClass:
                 f"{self.name} was compiled by Python {deployment['python']}, and the cluster runs "
                 f"{PYTHON}: deploy it again with island.actors. The states are kept"
             )
+        has_related = deployment.get("related to") == deployment["fingerprint"]
+        table = self._table = ClassTable(deployment["imports"] if has_related else (), warn)
         try:
             with AtHome(client):
-                self.cls: Any = DeployedClassLoader(deployment["code"], lambda _: None).load()
+                self.cls: Any = table.load(deployment["code"])
                 own = _named(examine_class(self.cls)[1], deployment["names"])
+                table.classes.update(own)
                 for module, name, packed in deployment["companions"]:
                     with suppress(Exception):  # most have nothing to do with the actors
-                        own.setdefault((module, name), load_class(packed, own.get))
+                        key = module, name
+                        table.classes[key] = own.setdefault(key, table.load(packed))
+                for _, _, packed in deployment["related"] if has_related else ():
+                    with suppress(Exception):  # then it arrives with its instances
+                        table.load(packed)
         except BaseException as error:  # noqa: BLE001 - unpickling can raise anything
             raise InvalidClass(f"{self.name} cannot be loaded: {format_error(error)}") from None
         self.functions = functions_of(self.cls)
@@ -89,7 +96,7 @@ class ActorClass:
         self.shared = SharedValueWatch(survey)
         self._reducer = StateReducer(survey, warn)
         self._named_functions = named_functions(survey.functions)
-        self._has_finalizers = any(map(has_finalizer, (self.cls, *own.values())))
+        self._has_finalizers = any(map(has_finalizer, table.classes.values()))
 
     def arguments(self, payload: bytes) -> tuple[tuple[Any, ...], dict[str, Any]]:
         """The arguments of a call. Raises `InvalidArguments`."""
@@ -162,8 +169,8 @@ class ActorClass:
             raise InvalidClass(
                 f"it was compiled by Python {migration.python}: pass it to island.actors again"
             )
-        with AtHome(self._client):
-            function: Callable[[Any], Any] = unpack(migration.packed, self.catalogue)
+        with AtHome(self._client), using(self.catalogue):
+            function: Callable[[Any], Any] = self._table.load(migration.packed)
         return function
 
     def _instance_of(self, value: Any, is_copy: bool) -> Any:
@@ -194,19 +201,21 @@ class ActorClass:
                 unpack(packed, self.catalogue)
         return packed
 
-    def _find_class(self, key: Key, packed: bytes) -> type | None:
+    def _find_class(self, key: Key, packed: bytes) -> type:
         """The present class for one in a state or in arguments. A module can have another name in
         the next program, such as `__main__`."""
         module, name = key
         cls = self.cls if key == ACTOR_CLASS else self.catalogue.get(key)
-        if cls is None:
-            cls = self._by_last_name.get(name)
-            if cls is not None and packed:  # another module may have another class of that name
-                is_moved = module in self._former_modules or cls.__module__ == "__main__"
-                return cls if is_moved else None
-            if cls is None and not packed:
-                raise LookupError(f"the module of {self.name} no longer has the class {name}")
-        return cls
+        if cls is not None:
+            return cls
+        cls = self._by_last_name.get(name)
+        # Another module may have another class of that name.
+        if cls and (not packed or module in self._former_modules or cls.__module__ == "__main__"):
+            return cls
+        cls = self._table.find(key)
+        if cls is None and not packed:
+            raise LookupError(f"the module of {self.name} no longer has the class {name}")
+        return cls or self._table.add(key, packed)
 
     def _advice(self, attributes: Mapping[str, Any]) -> str:
         for name, attribute in attributes.items():
