@@ -9,7 +9,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from typing import Literal
 
 from paxos_ray.core.government import Government
-from paxos_ray.durable.status import Alarm, alarms_of, status_of
+from paxos_ray.durable.status import Alarm, alarms_of, describe_lost_environment, status_of
 from paxos_ray.wire.reports import CitizenReport, Divergence, IslandReport
 from paxos_ray.wire.story import counted, sentence
 
@@ -94,6 +94,11 @@ def alarms_in(island: str, report: IslandReport) -> dict[str, str]:
             each
             for store in report.stores.items()
             for each in alarms_of(island, *store, limits.alarm)
+        ),
+        *(
+            (f"the lost environment of the actors {name!r}", describe_lost_environment(name, lost))
+            for name, lost in report.lost_environments.items()
+            if lost
         ),
     )
     return dict(alarms)

@@ -158,7 +158,8 @@ class Actors(Messages, Generic[T]):
                 if deadline.expired:
                     raise TimedOut(
                         f"the hosts of {self.name!r} are still starting: {state}. Check that the "
-                        "cluster has free resources for their ray_options"
+                        "cluster has free resources for their ray_options, or raise timeout_s if "
+                        "Ray is still installing their runtime_env"
                     )
                 time.sleep(_POLL_INTERVAL_S)
 

@@ -16,6 +16,7 @@ from paxos_ray.durable.actors import Actors, check_hosts
 from paxos_ray.durable.class_warnings import warn_of_class
 from paxos_ray.durable.code_reader import unwrap
 from paxos_ray.durable.deployment_fields import Code, Deployment
+from paxos_ray.durable.environment import portable_options, with_environment
 from paxos_ray.durable.handles import about
 from paxos_ray.durable.migrations import Given
 from paxos_ray.durable.values import MESSAGE_BYTES
@@ -73,6 +74,7 @@ class Wanted(NamedTuple):
     kwargs: Mapping[str, Any]
     migrations: Given
     downgrade: bool
+    adopt_environment: bool
     settings: dict[str, Any]
 
 
@@ -84,6 +86,7 @@ def deploy(
     given = dict(wanted.settings)
     if class_options and isinstance(given["ray_options"] or {}, Mapping):
         given["ray_options"] = {**class_options, **(given["ray_options"] or {})}
+    given["ray_options"] = portable_options(client, given["ray_options"])
     wanted = wanted._replace(cls=cls, settings=checked_settings(given))
     with AtHome(client):
         code = deployment.describe_code(cls, tuple(wanted.args), dict(wanted.kwargs))
@@ -93,7 +96,7 @@ def deploy(
     while True:
         # Another program may be faster, perhaps with the same code.
         with suppress(AlreadyDeployed, OutcomeUnknown):
-            version, has_changed = _update(client, name, wanted, code)
+            version, has_changed = _update(client, name, wanted, code, deadline)
             break
 
     def is_done(summary: Summary) -> bool:
@@ -106,7 +109,9 @@ def deploy(
     return actors
 
 
-def _update(client: Client, name: str, wanted: Wanted, code: Code) -> tuple[int, bool]:
+def _update(
+    client: Client, name: str, wanted: Wanted, code: Code, deadline: Deadline
+) -> tuple[int, bool]:
     """Write what differs from the store. Returns its version, and whether anything did. Raises
     `AlreadyDeployed` if another program has deployed meanwhile."""
     group, cls = _read(client, name), wanted.cls
@@ -131,6 +136,7 @@ def _update(client: Client, name: str, wanted: Wanted, code: Code) -> tuple[int,
     hosts = settings.pop("hosts", None)
     with AtHome(client):
         new = deployment.successor(current, cls, code, settings, wanted.migrations, failed)
+    new = with_environment(client, name, current, new, wanted.adopt_environment, deadline)
     # A program that passes the same number again does not undo a `scale`.
     is_new_number = hosts is not None and not (group and hosts == group.summary["declared"])
     if new is not None:

@@ -7,7 +7,8 @@ program keeps the fields that only a later release knows. `deployment` makes the
 from __future__ import annotations
 
 import pickle
-from typing import NamedTuple, NotRequired, TypedDict
+from collections.abc import Collection, Mapping
+from typing import Any, NamedTuple, NotRequired, TypedDict
 
 from paxos_ray.machines.classes.call_digest import Parameters
 from paxos_ray.machines.pickling.by_value import Key
@@ -99,6 +100,7 @@ class Deployment(Code, Settings, Layouts, _Versions, _Migrations):
     """The names that the modules of its classes have had in any program."""
     migrations: list[Fields]  # of `Migration`
     withdrawn: list[Fields]  # of `Withdrawal`
+    environment: NotRequired[Fields | None]  # see `environment_of`
 
 
 class _Identity(TypedDict):
@@ -166,6 +168,26 @@ def active_in(deployment: Deployment, generation: int) -> set[str]:
     migrations = named(Migration, deployment["migrations"])
     withdrawn = {each.digest for each in withdrawals if each.since <= generation < each.until}
     return withdrawn | {each.digest for each in migrations if each.since <= generation}
+
+
+class EnvironmentRecord(NamedTuple):
+    """The id of the `starter` that has the environment of the hosts, and the names of its `parts`.
+    The `own` ones differed from the launcher's. It has no values, and no digests of them either,
+    since values can often be guessed."""
+
+    starter: str
+    parts: list[str]
+    own: list[str]
+
+    def lost_with(self, launcher: Collection[str]) -> list[str]:
+        """The parts that hosts lack in the environment of a launcher that has these."""
+        return [name for name in self.parts if name in self.own or name not in launcher]
+
+
+def environment_of(deployment: Mapping[str, Any]) -> EnvironmentRecord | None:
+    """The environment of a deployment's hosts; None if it is the launcher's."""
+    fields = deployment.get("environment")
+    return None if fields is None else EnvironmentRecord._make(fields)
 
 
 def layouts_of(deployment: Layouts) -> list[LayoutChange]:

@@ -38,6 +38,7 @@ class IslandActors(IslandObjects):
         migrate: Migrations | None = ...,
         correction: bool = ...,
         downgrade: bool = ...,
+        adopt_environment: bool = ...,
         attempts: int | None = ...,
         max_waiting: int | None = ...,
         state_bytes: int | None = ...,
@@ -60,6 +61,7 @@ class IslandActors(IslandObjects):
         migrate: Migrations | None = None,
         correction: bool = False,
         downgrade: bool = False,
+        adopt_environment: bool = False,
         attempts: int | None = None,
         max_waiting: int | None = None,
         state_bytes: int | None = None,
@@ -79,6 +81,8 @@ class IslandActors(IslandObjects):
 
         - `hosts`: their number, at first 2. Passing the same number again does not undo a `scale`.
         - `ray_options`: what each host needs, such as `{"num_gpus": 1}` or a `runtime_env`.
+        - `adopt_environment`: gives the hosts this job's `runtime_env`, namespace and output, even
+          if the code and `ray_options` are known. Otherwise they keep those that they have.
         - `args`, `kwargs`: for the constructor of each actor.
         - `migrate`: a function that changes an actor with the attributes of earlier code. It runs
           once for each existing actor, when that is next loaded. It is known by its name, so pass
@@ -115,9 +119,11 @@ class IslandActors(IslandObjects):
 
             migrations = Given.checked(migrate, flag("correction", correction))
             downgrade = flag("downgrade", downgrade)
-            wanted = Wanted(cls, args, kwargs or {}, migrations, downgrade, settings)
+            adopt = flag("adopt_environment", adopt_environment)
+            wanted = Wanted(cls, args, kwargs or {}, migrations, downgrade, adopt, settings)
             return deploy(self._client, name, wanted, deadline, progress)
-        if args or kwargs or migrate or any(value is not None for value in settings.values()):
+        has_settings = any(value is not None for value in settings.values())
+        if args or kwargs or migrate or adopt_environment or has_settings:
             raise InvalidArgument("settings need the class; to change only the hosts, use scale")
         feature_level.require(self._client, Feature.DURABLE_ACTORS)
         try:

@@ -127,6 +127,15 @@ def alarms_of(island: str, name: str, summary: BacklogCounts, share: float) -> I
         yield f"the number of messages to {whose}", line
 
 
+def describe_lost_environment(name: str, lost: list[str]) -> str:
+    """The alarm and warning about the actors called `name`, whose hosts lack these parts."""
+    return (
+        f"the actors {name!r} have lost the environment of the job that deployed them, with "
+        f"{', '.join(lost)}. New hosts get that of the job that launched the island: deploy the "
+        "class with adopt_environment=True from a job that has the right one"
+    )
+
+
 def _host_alarms(whose: str, name: str, summary: Summary) -> Iterator[Alarm]:
     status, failed = status_of(name, summary), start_error_in(summary)
     if failed is not None:

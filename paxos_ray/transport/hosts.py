@@ -13,9 +13,11 @@ from paxos_ray.client.event_loop import in_thread, shared_loop
 from paxos_ray.client.interfaces import ProcessEnded, ProcessLost
 from paxos_ray.retry import spawn
 from paxos_ray.transport.citizens import CitizenPeer
+from paxos_ray.transport.environments import RayEnvironments
 from paxos_ray.transport.line_rpc import Done
 from paxos_ray.transport.peer import Peer
 from paxos_ray.transport.ray_calls import call_ray, named
+from paxos_ray.transport.starter import Connect
 from paxos_ray.wire.errors import InvalidArgument
 from paxos_ray.wire.settings import HOST
 
@@ -34,8 +36,11 @@ class HostPeer(CitizenPeer):
 class RayHosts:
     """The `Hosts` of an island of Ray actors."""
 
-    def __init__(self, island: str, coordinator: Callable[[], Peer]) -> None:
+    def __init__(
+        self, island: str, coordinator: Callable[[], Peer], connect: Connect | None
+    ) -> None:
         self._island, self._coordinator = island, coordinator
+        self.environments = RayEnvironments(island, coordinator, connect)
         self._peers: dict[str, HostPeer] = {}
         self._waiting: dict[str, list[tuple[str, tuple[Any, ...], Done]]] = {}
 

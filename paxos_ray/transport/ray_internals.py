@@ -6,7 +6,10 @@ undocumented behaviour that the package relies on.
 
 from __future__ import annotations
 
+import inspect
 import logging
+import os
+import tempfile
 from collections.abc import Callable, Collection
 from functools import update_wrapper
 from typing import Any, TypeVar
@@ -112,6 +115,30 @@ def draining_nodes() -> Collection[str]:
     """The ids of the nodes that are about to be removed, so that citizens can leave them in time.
     `ray.nodes` does not show that. Empty under Ray Client, which cannot ask."""
     return () if RAY_CLIENT.is_connected() else state.get_draining_nodes()
+
+
+HEAD_RESOURCE = "node:__internal_head__"
+"""The resource that only the head node has. Nothing else in `ray.nodes` marks it."""
+
+
+# -- runtime environments ---------------------------------------------------------------------
+
+
+def upload_files(runtime_env: dict[str, Any]) -> dict[str, Any]:
+    """Upload a local `working_dir` and `py_modules` to the cluster, and replace them by their URIs.
+    Ray does that only for a job, in `ray.init`. It keeps them for ten minutes at least."""
+    from ray._private.runtime_env.py_modules import upload_py_modules_if_needed
+    from ray._private.runtime_env.working_dir import upload_working_dir_if_needed
+
+    uploads: list[Any] = [upload_py_modules_if_needed, upload_working_dir_if_needed]
+    with tempfile.TemporaryDirectory() as scratch_dir:
+        for upload in uploads:
+            options: dict[str, Any] = {"scratch_dir": scratch_dir}
+            if "include_gitignore" in inspect.signature(upload).parameters:  # not in Ray 2.49
+                ignores = os.environ.get("RAY_RUNTIME_ENV_IGNORE_GITIGNORE")
+                options["include_gitignore"] = ignores != "1"
+            runtime_env = upload(runtime_env, **options)
+    return runtime_env
 
 
 # -- pickles ----------------------------------------------------------------------------------

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from typing import Any, NamedTuple
 
 from paxos_ray.core import Entry
@@ -207,9 +207,10 @@ class Progress:
 
     `underway` says in words which citizens are being added or removed, and what that waits for.
     `news` numbers the changes: pass it to wait for the next one. `line` is where the coordinator
-    accepts lines. `samples` has the fields of each `Sample`, and `events` the story, if they were
-    asked for. `founder_error` is the error with which a new island's first citizen has failed to
-    start, else empty; releases up to 0.7 leave it None.
+    accepts lines. `samples` has the fields of each `Sample`, `events` the story, and `environment`
+    the fields of the coordinator's `Environment`, if they were asked for. `founder_error` is the
+    error with which a new island's first citizen has failed to start, else empty; releases up to
+    0.7 leave it None.
     """
 
     republic: str
@@ -224,6 +225,7 @@ class Progress:
     samples: tuple[tuple[Any, ...], ...] = ()
     events: Rows = ()
     founder_error: str | None = None
+    environment: tuple[Any, ...] = field(default=(), repr=False)
 
 
 @dataclass(frozen=True, slots=True)
@@ -244,6 +246,7 @@ class IslandReport:
     events: Rows = ()  # the last ones
     writes_held: str = ""  # why the coordinator holds writes back
     lost_values: int = 0  # large values of which no citizen has a copy
+    lost_environments: dict[str, list[str]] = field(default_factory=dict)  # names, by the group
 
     @property
     def stores(self) -> dict[str, BacklogCounts]:

@@ -35,6 +35,8 @@ class LocalHosts:
     """The `Hosts` of a local island, and their supervisor. `new_client` makes a client of it.
     `reload` is for `HostService`."""
 
+    environments = None
+
     def __init__(self, server: LocalServer, new_client: Callable[[], Client], reload: bool) -> None:
         self._server, self._new_client, self._reload = server, new_client, reload
         self._client: Client | None = None
