@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, TypeVar, overload
 
 from paxos_ray.client import feature_level
@@ -16,10 +16,12 @@ from paxos_ray.wire.errors import InvalidArgument
 
 if TYPE_CHECKING:
     from paxos_ray.durable.actors import Actors
-    from paxos_ray.durable.migrations import Migrations
     from paxos_ray.handles.messages import Messages
 
 T = TypeVar("T")
+
+_Migrate = Callable[[Any], Any]
+Migrations = _Migrate | Sequence[_Migrate] | Mapping[str, _Migrate]
 
 
 class IslandActors(IslandObjects):

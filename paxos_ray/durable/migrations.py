@@ -8,7 +8,7 @@ each generation, and a state has had those of all generations that have written 
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping
 from typing import Any, Final, NamedTuple
 
 from paxos_ray.durable.deployment_fields import (
@@ -29,8 +29,6 @@ from paxos_ray.wire.errors import InvalidArgument
 log = logging.getLogger("paxos_ray")
 
 Migrate = Callable[[Any], Any]
-Migrations = Migrate | Sequence[Migrate] | Mapping[str, Migrate]
-"""What users pass as `migrate`."""
 
 _NOT_DEPLOYED: Final = 0
 """In `Deployment.former`, for the digest of a migration that was passed, and has replaced none."""
