@@ -152,6 +152,9 @@ class Hosts(Protocol):
     def supervise(self) -> None:
         """Tell whoever starts hosts to look at the stores. For any thread; it does not wait."""
 
+    def knows_actor(self, handle: Any) -> bool:
+        """Whether the Ray actor of this handle is, or was, one of the hosts' cluster."""
+
     def now_ms(self) -> int:
         """The wall clock of hosts, in milliseconds since 1970."""
 

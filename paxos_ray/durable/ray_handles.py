@@ -12,6 +12,8 @@ from contextlib import suppress
 from importlib import import_module
 from typing import Any, Final
 
+from paxos_ray.client.home import home_client
+from paxos_ray.client.interfaces import Hosts
 from paxos_ray.durable.deployment_fields import Code
 from paxos_ray.machines.errors import HandleLost
 from paxos_ray.machines.pickling.by_value import Key
@@ -42,7 +44,7 @@ def has_other_handles(stored: Code, code: Code) -> bool:
 
 def load_handle(*arguments: Any) -> Any:
     """In place of `HANDLE_LOADER`."""
-    handle = _known_handle(arguments)
+    handle = _known_handle(arguments, home_client().link.hosts)
     return LostHandle(arguments) if handle is None else handle
 
 
@@ -50,10 +52,10 @@ class LostHandle:
     """A handle that could not be loaded. Each use tries again, and raises `HandleLost` if that
     fails. It is pickled as the handle was."""
 
-    __slots__ = ("__arguments",)
+    __slots__ = ("__arguments", "__hosts")
 
     def __init__(self, arguments: tuple[Any, ...]) -> None:
-        self.__arguments = arguments
+        self.__arguments, self.__hosts = arguments, home_client().link.hosts
 
     def __repr__(self) -> str:
         return "<a lost handle of a Ray actor>"
@@ -65,18 +67,18 @@ class LostHandle:
         if name.startswith("__") and not name.startswith("__ray_"):
             raise AttributeError(name)
         deadline = Deadline(_REGISTRATION_S)
-        while (handle := _known_handle(self.__arguments)) is None:
+        while (handle := _known_handle(self.__arguments, self.__hosts)) is None:
             if deadline.expired:
                 raise HandleLost(f"this cluster does not know the Ray actor. {HANDLE_ADVICE}")
             time.sleep(_REGISTRATION_S / 10)
         return getattr(handle, name)
 
 
-def _known_handle(arguments: tuple[Any, ...]) -> Any:
+def _known_handle(arguments: tuple[Any, ...], hosts: Hosts) -> Any:
     """The handle, or None unless this cluster knows its actor."""
     with suppress(Exception):  # Ray raises whatever its lookup of the class runs into
         handle = _loader()(*arguments)
-        if import_module("ray._private.state").actors(handle._actor_id.hex()):  # noqa: SLF001
+        if hosts.knows_actor(handle):
             return handle
     return None
 

@@ -17,6 +17,7 @@ from paxos_ray.transport.environments import RayEnvironments
 from paxos_ray.transport.line_rpc import Done
 from paxos_ray.transport.peer import Peer
 from paxos_ray.transport.ray_calls import call_ray, named
+from paxos_ray.transport.ray_internals import is_known_actor
 from paxos_ray.transport.starter import Connect
 from paxos_ray.wire.errors import InvalidArgument
 from paxos_ray.wire.settings import HOST
@@ -64,6 +65,10 @@ class RayHosts:
         """See `Hosts.supervise`, and `Coordinator.survey`."""
         survey = "survey", (False, _SURVEY_TIMEOUT_S), lambda *_: None
         shared_loop().call_soon_threadsafe(self._coordinator().ask, *survey)
+
+    def knows_actor(self, handle: Any) -> bool:
+        """See `Hosts.knows_actor`."""
+        return is_known_actor(handle)
 
     def now_ms(self) -> int:
         """See `Hosts.now_ms`."""

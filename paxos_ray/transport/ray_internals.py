@@ -15,7 +15,7 @@ from functools import update_wrapper
 from typing import Any, TypeVar
 
 import ray
-from ray._private.state import state
+from ray._private.state import actors, state
 from ray.util import client, client_connect
 
 from paxos_ray.wire.reports import RayAddress
@@ -61,6 +61,12 @@ def actor_id(handle: Any) -> str:
     attribute for it."""
     hex_id: str = handle._actor_id.hex()  # noqa: SLF001
     return hex_id
+
+
+def is_known_actor(handle: Any) -> bool:
+    """Whether this cluster has a record of the actor. Calls of any other wait for ever, and Ray's
+    public list of actors needs the dashboard."""
+    return bool(actors(actor_id(handle)))
 
 
 class _NoActor:

@@ -59,6 +59,10 @@ class LocalHosts:
         """See `Hosts.supervise`."""
         shared_loop().call_soon_threadsafe(self._start)
 
+    def knows_actor(self, handle: Any) -> bool:
+        """See `Hosts.knows_actor`. This island has no cluster that it could outlive."""
+        return True
+
     def now_ms(self) -> int:
         """See `Hosts.now_ms`. It moves with log time."""
         return self._server.now_ms
