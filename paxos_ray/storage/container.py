@@ -21,9 +21,6 @@ _PROOF = "proof"
 _ZLIB_LEVEL = 1  # higher levels take several times as long, for a few percent
 _READ_BYTES = 4 << 20
 
-_DAMAGE = BadZipFile, zlib.error, EOFError, LookupError, OSError, RuntimeError, ValueError
-"""The errors of `zipfile` for damage. A changed flag can even make it ask for a password."""
-
 
 class ContainerKind(NamedTuple):
     """A kind of container: its name in errors and signatures, the names of the members with the
@@ -94,7 +91,7 @@ class Container:
         self._url, self._kind = url, kind
         try:
             self._file = ZipFile(file)
-        except _DAMAGE as error:
+        except (BadZipFile, OSError) as error:
             reason = error.strerror if isinstance(error, OSError) else None
             reason = reason or f"this is not a {kind.name}, or it is truncated"
             raise StorageError(url, reason) from None
@@ -116,7 +113,7 @@ class Container:
             version = self.about["format"]
             if version <= kind.format:
                 self._describe()
-        except (*_DAMAGE, TypeError):
+        except (BadZipFile, zlib.error, EOFError, LookupError, TypeError, ValueError):
             self.fail()
         if version > kind.format:
             reason = f"the {kind.name} has format {version}, and this release reads formats up to "
@@ -144,7 +141,7 @@ class Container:
                 while part := content.read(_READ_BYTES):
                     digest.update(part)
                     yield part
-        except _DAMAGE:
+        except (BadZipFile, zlib.error, EOFError, LookupError):
             self.fail()
         if digest.hexdigest() != self.about.get(f"{self._kind.content}_sha256"):
             self.fail()

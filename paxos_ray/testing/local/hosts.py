@@ -32,13 +32,10 @@ _SETTLE_INTERVAL_S = 0.0005
 
 
 class LocalHosts:
-    """The `Hosts` of a local island, and their supervisor. `new_client` makes a client of it.
-    `reload` is for `HostService`."""
+    """The `Hosts` of a local island, and their supervisor. `new_client` makes a client of it."""
 
-    environments = None
-
-    def __init__(self, server: LocalServer, new_client: Callable[[], Client], reload: bool) -> None:
-        self._server, self._new_client, self._reload = server, new_client, reload
+    def __init__(self, server: LocalServer, new_client: Callable[[], Client]) -> None:
+        self._server, self._new_client = server, new_client
         self._client: Client | None = None
         self._tasks: dict[str, asyncio.Task[None]] = {}
         self._services: dict[str, HostService] = {}
@@ -58,14 +55,6 @@ class LocalHosts:
     def supervise(self) -> None:
         """See `Hosts.supervise`."""
         shared_loop().call_soon_threadsafe(self._start)
-
-    def knows_actor(self, handle: Any) -> bool:
-        """See `Hosts.knows_actor`. This island has no cluster that it could outlive."""
-        return True
-
-    def now_ms(self) -> int:
-        """See `Hosts.now_ms`. It moves with log time."""
-        return self._server.now_ms
 
     def check_options(self, options: Mapping[str, Any]) -> None:
         """Ray's options have no effect here."""
@@ -138,7 +127,7 @@ class LocalHosts:
         with suppress(PaxosError):  # the actors were retired, or the island was shut down
             try:
                 deployment = self._server.query(name, "actors.deployment", [])
-                self._services[id] = HostService(client, name, id, deployment, self._reload)
+                self._services[id] = HostService(client, name, id, deployment)
                 await self._services[id].run(CITIZEN, os.getpid())
             except InvalidClass as refused:
                 error = str(refused)
