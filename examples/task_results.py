@@ -2,15 +2,26 @@
 
     python examples/task_results.py
 
-If an argument of a call is an ObjectRef, the map stores its value. The value of an ObjectRef itself
-would be lost when this program ends.
+If an argument of a call is an ObjectRef, the map stores its value, and the call waits for that
+value before it is sent. So `ray.wait` picks the tasks that are done: a slow one then keeps no other
+result from being stored.
 """
+
+import time
 
 import ray
 
 import paxos_ray
 
 ARTICLES = {"rope": 3, "sail": 40, "mast": 700, "keel": 1_200}
+
+
+@ray.remote(num_cpus=0)
+def appraise_boat(prices: paxos_ray.Map) -> int:
+    """The slowest task: it ends only when the prices of three parts are stored."""
+    while prices.count() < 3:
+        time.sleep(0.1)
+    return sum(value["price"] for _, value, _ in prices.scan())
 
 
 @ray.remote
@@ -25,12 +36,15 @@ ray.init(include_dashboard=False)
 island = paxos_ray.launch("prices", citizens=3, progress=False)
 prices = island.map("prices")
 
-tasks = {article: appraise.remote(article, cost) for article, cost in ARTICLES.items()}
-responses = [prices.put.remote(article, task) for article, task in tasks.items()]
+running = {appraise_boat.remote(prices): "boat"}
+running |= {appraise.remote(article, cost): article for article, cost in ARTICLES.items()}
+responses = {}
+while running:
+    (task,), _ = ray.wait(list(running))
+    article = running.pop(task)
+    responses[article] = prices.put.remote(article, task)
 
-there, others = paxos_ray.wait(responses, num_returns=2, timeout_s=60)
-print("first:", len(there), "then:", len(others))
-versions = paxos_ray.gather(*responses, return_exceptions=True).result(timeout_s=60)
-for article, version in zip(ARTICLES, versions, strict=True):
+versions = paxos_ray.gather(*responses.values(), return_exceptions=True).result(timeout_s=60)
+for article, version in zip(responses, versions, strict=True):
     print(f"{article}: {version if isinstance(version, Exception) else prices.get(article)}")
 island.shutdown()

@@ -116,11 +116,14 @@ if TYPE_CHECKING:  # the names that `_WHERE` lists, for type checkers
     from paxos_ray.machines.errors import ClassNeeded as ClassNeeded
     from paxos_ray.machines.errors import ConfiguredOtherwise as ConfiguredOtherwise
     from paxos_ray.machines.errors import ConstantChanged as ConstantChanged
+    from paxos_ray.machines.errors import HandleLost as HandleLost
     from paxos_ray.machines.errors import HostCrashed as HostCrashed
     from paxos_ray.machines.errors import IdempotencyConflict as IdempotencyConflict
     from paxos_ray.machines.errors import InvalidArguments as InvalidArguments
     from paxos_ray.machines.errors import InvalidClass as InvalidClass
+    from paxos_ray.machines.errors import IslandHeld as IslandHeld
     from paxos_ray.machines.errors import MachineError as MachineError
+    from paxos_ray.machines.errors import MigrationChanged as MigrationChanged
     from paxos_ray.machines.errors import MigrationFailed as MigrationFailed
     from paxos_ray.machines.errors import NestedCall as NestedCall
     from paxos_ray.machines.errors import NoContext as NoContext
@@ -172,6 +175,7 @@ if TYPE_CHECKING:  # the names that `_WHERE` lists, for type checkers
     from paxos_ray.wire.errors import StorageError as StorageError
     from paxos_ray.wire.errors import Superseded as Superseded
     from paxos_ray.wire.errors import TimedOut as TimedOut
+    from paxos_ray.wire.errors import TimersPending as TimersPending
     from paxos_ray.wire.errors import UnknownIsland as UnknownIsland
     from paxos_ray.wire.errors import UpgradeNeeded as UpgradeNeeded
     from paxos_ray.wire.errors import ValueLost as ValueLost
@@ -234,7 +238,8 @@ _WHERE = {
         "IdempotencyConflict InvalidArguments InvalidClass MachineError NestedCall NoContext "
         "NotHeld OperationFailed OutOfRange QueryWrites QueueFull RemoteTraceback TooLarge "
         "TooManyKeys UnknownMethod UnknownObject WrongKind WrongValue "
-        "CircularCall HostCrashed MigrationFailed TooManyMessages"
+        "CircularCall HandleLost HostCrashed IslandHeld MigrationChanged MigrationFailed "
+        "TooManyMessages"
     ),
     "machines.replica.log_entries": "LogEntry LogOperation",
     "machines.classes.decorators": "query replicated",
@@ -247,7 +252,8 @@ _WHERE = {
         "IslandError IslandReplaced IslandShutDown MissingFiles NameTaken NoQuorum NotAdmitted "
         "NotDeterministic NotEnoughCitizens NotStored OutcomeUnknown Overloaded PaxosError "
         "ProcessForked RayNotInitialised RecoveryRefused SecretNeeded SharedDisk SharedNodes "
-        "StorageError Superseded TimedOut UnknownIsland UpgradeNeeded ValueLost ValuesMissing "
+        "StorageError Superseded TimedOut TimersPending UnknownIsland UpgradeNeeded ValueLost "
+        "ValuesMissing "
         "WrongSecret WrongVersion"
     ),
     "wire.reports": "Divergence",

@@ -138,6 +138,6 @@ def test_workflow() -> None:
 
 def test_task_results() -> None:
     out = run("task_results.py")
-    assert "first: 2 then: 2\n" in out
+    assert "boat: 1114\n" in out  # the first task, which waits until later ones are stored
     assert "mast: {'cost': 700, 'price': 1050}\n" in out
     assert "a keel is too dear" in out

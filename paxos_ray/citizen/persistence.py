@@ -75,6 +75,7 @@ class Persistence:
     def resume(self) -> None:
         """Restore the replica and the Legislator from the file. Raises `StorageError`."""
         state, disk, file = self._state, self.disk, self.disk.file
+        file.check_structure()
         file.head()  # raises an error if the log has lost its end
         owner, stored = file.owner(), read_with_applied(file, self.record)
         government = stored.government

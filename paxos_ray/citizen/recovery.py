@@ -52,7 +52,7 @@ class Recovery:
             if retire_from is not None:
                 self._retirements += 1
                 state.legislator.retire(state.clock.now())
-            view = state.legislator.inspect()
+            view, replica = state.legislator.inspect(), state.applied_log.replica
             return Holdings(
                 identity=state.identity,
                 pid=os.getpid(),
@@ -61,7 +61,7 @@ class Recovery:
                 target=state.target,
                 government=view.government,
                 top=view.top or Position(0, 0),
-                applied=state.applied_log.replica.applied,
+                applied=replica.applied,
                 stateful=view.stateful,
                 register=view.register,
                 seen=max(view.details["seen"], view.promised.number),
@@ -69,6 +69,8 @@ class Recovery:
                 in_pieces=True,
                 altered="" if self._persistence is None else self._persistence.altered,
                 restoring=self._restoring,
+                is_held=replica.is_held,
+                pending=tuple(replica.pending()) if self._restoring else (),
             )
 
     def committed_entries(self, since: Position) -> tuple[Entry, ...] | None:
@@ -96,6 +98,8 @@ def start_as_founder(state: CitizenState, initial: InitialState | None) -> None:
         return
     _restore(state, initial)
     replica = state.applied_log.replica
+    if initial.hold:
+        replica.hold()
     state.legislator.refound(
         now, republic, properties, replica.applied, replica.last_stamp, initial.number
     )

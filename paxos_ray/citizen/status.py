@@ -119,6 +119,7 @@ class StatusReporter:
             stuck_object=stuck_object,
             stuck_method=stuck_method,
             stuck_s=stuck_s,
+            is_held=applied_log.replica.is_held,
             stores={
                 REGISTRY: applied_log.replica.query(REGISTRY, "messages.backlog"),
                 **applied_log.replica.query(REGISTRY, "actors"),

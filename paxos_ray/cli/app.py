@@ -35,7 +35,7 @@ from paxos_ray.cli.commands import (
 from paxos_ray.cli.demo import command as demo
 from paxos_ray.cli.exit_codes import CommandError, Exit, exit_codes
 from paxos_ray.cli.options import TakesNumbers
-from paxos_ray.cli.output.render import say
+from paxos_ray.cli.output.render import escaped, say
 from paxos_ray.cli.signals import clean_exit
 
 TRACEBACK = "PAXOS_RAY_TRACEBACK"
@@ -81,6 +81,7 @@ registration.add(app, log.log, timeout="no entry was committed within --timeout"
 registration.add(app, recovery.recover)
 registration.add(app, backup.backup)
 registration.add(app, backup.restore)
+registration.add(app, backup.release)
 registration.add(app, backup.archive, on_ray=False, refused="the archive cannot be read")
 registration.add(
     app,
@@ -133,21 +134,21 @@ def main(arguments: Sequence[str] | None = None) -> NoReturn:
         raise
     except CommandError as error:
         _print_traceback(error.__cause__)
-        code = _report_error(str(error), error.code)
+        code = _report_error(error.code, *error.lines)
     except Exception as error:  # noqa: BLE001 - users get a message, not a traceback
-        expected = isinstance(error, paxos_ray.PaxosError)
-        code = (
-            _report_error(_with_address(str(error)), _exit_code(error))
-            if expected
-            else _unexpected(error)
-        )
+        if isinstance(error, paxos_ray.NoCluster):  # its line breaks are not from users' data
+            code = _report_error(Exit.NO_CLUSTER, *_with_address(str(error)).split("\n"))
+        elif isinstance(error, paxos_ray.PaxosError):
+            code = _report_error(_exit_code(error), _with_address(str(error)))
+        else:
+            code = _unexpected(error)
     raise SystemExit(code)
 
 
 def _exit_code(error: Exception) -> Exit:
     if isinstance(error, paxos_ray.TimedOut):
         return Exit.TIMEOUT
-    if isinstance(error, paxos_ray.NoCluster | paxos_ray.RayNotInitialised):
+    if isinstance(error, paxos_ray.RayNotInitialised):
         return Exit.NO_CLUSTER
     return Exit.REFUSED
 
@@ -160,19 +161,20 @@ def _with_address(message: str) -> str:
 
 def _print_traceback(error: BaseException | None) -> None:
     if error is not None and os.environ.get(TRACEBACK):
-        traceback.print_exception(error)
+        sys.stderr.write(escaped("".join(traceback.format_exception(error)), keep="\n"))
 
 
 def _unexpected(error: Exception) -> Exit:
     _print_traceback(error)
     summary = str(error).strip().partition("\n")[0]
     return _report_error(
+        Exit.BROKEN,
         f"unexpected {type(error).__name__}: {summary or 'no message'}. Set {TRACEBACK}=1 to see "
         "the traceback.",
-        Exit.BROKEN,
     )
 
 
-def _report_error(message: str, code: Exit) -> Exit:
-    say(f"paxos-ray: {message}", style="red")
+def _report_error(code: Exit, message: str, *more: str) -> Exit:
+    for line in (f"paxos-ray: {message}", *more):
+        say(line, style="red")
     return code

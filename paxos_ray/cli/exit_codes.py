@@ -45,8 +45,8 @@ def exit_codes(*, on_ray: bool = True, **own: str) -> str:
 
 
 class CommandError(Exception):
-    """A command has failed: the message for the user, and the exit code."""
+    """A command has failed: the message for the user, the exit code, and `more` lines."""
 
-    def __init__(self, message: str, code: Exit) -> None:
-        super().__init__(message)
-        self.code = code
+    def __init__(self, message: str, code: Exit, *more: str) -> None:
+        super().__init__("\n".join([message, *more]))
+        self.code, self.lines = code, (message, *more)

@@ -7,6 +7,7 @@ import sys
 import typer
 
 from paxos_ray.cli.exit_codes import CommandError, Exit
+from paxos_ray.cli.output.render import escaped
 
 
 def can_ask() -> bool:
@@ -16,7 +17,7 @@ def can_ask() -> bool:
 
 def confirm(question: str) -> None:
     """Ask on the terminal. Raises `CommandError` unless the answer is `y` or `yes`."""
-    typer.echo(f"{question} [y/N] ", nl=False, err=True)
+    typer.echo(f"{escaped(question)} [y/N] ", nl=False, err=True)
     answer = sys.stdin.readline()
     if not answer.endswith("\n"):  # Ctrl-D does not end the line
         typer.echo(err=True)

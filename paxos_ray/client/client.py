@@ -67,6 +67,9 @@ _NO_QUERIES = seal([])
 class Client:
     """Sends operations and queries; see `write` and `read`."""
 
+    is_in_host = False
+    """Whether hosts of durable actors use it. In a host's own process, this is set on the class."""
+
     def __init__(self, link: Link) -> None:
         self.island = link.island
         self.link = link
@@ -87,6 +90,8 @@ class Client:
         self.events = EventReader(self)
         self.callers: dict[str, Caller] = {}
         """The calls to durable actors, by the name of their group."""
+        self.recipients: dict[str, object] = {}
+        """The classes that it has sent messages to: see `handles.recipients`."""
         self.level = FIRST
         """The island's feature level, as of the last answer. See `feature_level.require`."""
         self.answered_at = float("-inf")

@@ -12,6 +12,7 @@ from threading import Event
 from typing import Any, Protocol
 
 from paxos_ray.released_names import keep_names
+from paxos_ray.wire.environments import Environment, Origin, RuntimeEnv
 from paxos_ray.wire.large_values import Content
 from paxos_ray.wire.messages import ReplicaRoster
 from paxos_ray.wire.signing import Credentials
@@ -109,8 +110,35 @@ class ValueStores(Protocol):
         """A piece from this citizen; None if it does not have the whole value."""
 
 
+class Environments(Protocol):
+    """The environments that hosts can have. Methods that wait at most `limit_s` seconds for another
+    process raise `CallFailed`."""
+
+    def own(self) -> Environment:
+        """That of this process."""
+
+    def of_launcher(self, limit_s: float) -> Environment | None:
+        """That of the coordinator; None if its release knows no starters."""
+
+    def origin(self, starter: str, limit_s: float) -> Origin | None:
+        """That of the starter with this id; None if it is gone."""
+
+    def portable(self, runtime_env: RuntimeEnv) -> RuntimeEnv:
+        """A `runtime_env` with its local requirements read, and its local files uploaded. Raises
+        `InvalidArgument`."""
+
+    def leave_starter(self, name: str, origin: Origin, override: RuntimeEnv, limit_s: float) -> str:
+        """Create a starter for the actors called `name`, and return its id, also if it is late.
+        `override` is the `runtime_env` of their `ray_options`. Raises `InvalidClass` if it cannot
+        start."""
+
+
 class Hosts(Protocol):
     """The hosts of an island's durable actors."""
+
+    @property
+    def environments(self) -> Environments | None:
+        """None if the hosts run in this process."""
 
     def ask(
         self,
@@ -123,6 +151,12 @@ class Hosts(Protocol):
 
     def supervise(self) -> None:
         """Tell whoever starts hosts to look at the stores. For any thread; it does not wait."""
+
+    def knows_actor(self, handle: Any) -> bool:
+        """Whether the Ray actor of this handle is, or was, one of the hosts' cluster."""
+
+    def now_ms(self) -> int:
+        """The wall clock of hosts, in milliseconds since 1970."""
 
     def check_options(self, options: Mapping[str, Any]) -> None:
         """Raises `InvalidArgument` if no host could be started with these options."""

@@ -182,13 +182,14 @@ class Coordinator:
         limit_s: float = 0.0,
         samples_since: float | None = None,
         events: Rows | None = None,
+        environment: bool = False,
     ) -> Progress:
         """The progress of the island. If nothing has changed since the number `news`, waits for a
         change, at most `limit_s` seconds.
 
         With `samples_since`, it has the samples after that wall time. With `events`, these are
-        added to the story, and it has the whole story. Neither has a method of its own, for the
-        reason given at `survey`."""
+        added to the story, and it has the whole story. With `environment`, it has that of this
+        process. None has a method of its own, for the reason given at `survey`."""
         await self._ready.wait()
         progress = self._progress(await self._router.changed.wait(news, limit_s))
         if events is not None:
@@ -197,6 +198,8 @@ class Coordinator:
                 self._router.events.merge(from_rows(events))
                 await self._router.events.share()
             progress = replace(progress, events=to_rows(self._router.events.story.events))
+        if environment:
+            progress = replace(progress, environment=tuple(self._hosts.environments.launcher))
         if samples_since is None:
             return progress
         return replace(progress, samples=tuple(map(tuple, self._poller.samples(samples_since))))
@@ -262,6 +265,7 @@ class Coordinator:
             events=to_rows(router.events.story.events[-EVENTS_IN_STATUS:]),
             writes_held=router.queue.held,
             lost_values=self._values.lost,
+            lost_environments=self._hosts.environments.lost.copy(),
         )
         if any(report.stores):  # those of durable actors have names
             self._hosts.wake()

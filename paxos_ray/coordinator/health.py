@@ -4,11 +4,12 @@ The status, the metrics and the events all use these definitions."""
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Literal
 
 from paxos_ray.core.government import Government
-from paxos_ray.durable.status import Alarm, alarms_of, status_of
+from paxos_ray.durable.status import Alarm, alarms_of, describe_lost_environment, status_of
 from paxos_ray.wire.reports import CitizenReport, Divergence, IslandReport
 from paxos_ray.wire.story import counted, sentence
 
@@ -88,10 +89,16 @@ def alarms_in(island: str, report: IslandReport) -> dict[str, str]:
         *_divergence_alarms(report.divergences),
         *_memory_alarms(citizens, report),
         *_archive_alarms(citizens),
+        *_hold_alarms(island, report),
         *(
             each
             for store in report.stores.items()
             for each in alarms_of(island, *store, limits.alarm)
+        ),
+        *(
+            (f"the lost environment of the actors {name!r}", describe_lost_environment(name, lost))
+            for name, lost in report.lost_environments.items()
+            if lost
         ),
     )
     return dict(alarms)
@@ -135,6 +142,16 @@ def _archive_alarms(citizens: Iterable[CitizenReport]) -> Iterator[Alarm]:
                 line = f"the archive is {lag_s:,.0f} s behind: it lacks the latest writes"
                 yield "the lag of the archive", line
             return
+
+
+def _hold_alarms(island: str, report: IslandReport) -> Iterator[Alarm]:
+    """An alarm while the island is held."""
+    if report.is_held:
+        line = (
+            "the island is held since its restore: no host runs, no timer fires, and no message is "
+            f"delivered. `paxos-ray release {shlex.quote(island)}` starts them"
+        )
+        yield "the hold of the island", line
 
 
 def _memory_alarms(citizens: Sequence[CitizenReport], report: IslandReport) -> Iterator[Alarm]:

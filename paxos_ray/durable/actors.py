@@ -13,7 +13,7 @@ from paxos_ray.durable.inspection import ActorInspection, inspection_of
 from paxos_ray.durable.protocol import DELETE
 from paxos_ray.durable.status import ActorsStatus, status_of
 from paxos_ray.handles.messages import Messages
-from paxos_ray.machines.errors import InvalidClass
+from paxos_ray.machines.errors import InvalidClass, island_held
 from paxos_ray.machines.standard.actor_answers import Inspection, Summary, start_error_in
 from paxos_ray.machines.standard.actor_keys import SLOTS, ActorKey, decode_key, encode_key
 from paxos_ray.machines.standard.actor_rows import DeadMail
@@ -112,8 +112,8 @@ class Actors(Messages, Generic[T]):
         """Set the number of hosts, and wait until they serve. No call is lost meanwhile.
 
         `progress` is as for `Island.scale`. Raises `TimedOut` after `timeout_s` seconds, and
-        scaling goes on; `Superseded`, `InvalidArgument`, and `InvalidClass` if a host cannot
-        start."""
+        scaling goes on; `Superseded`, `InvalidArgument`, `IslandHeld`, and `InvalidClass` if a host
+        cannot start."""
         hosts, limit_s = check_hosts(hosts), seconds("timeout_s", timeout_s)
         self._write("scale", hosts)
 
@@ -133,12 +133,15 @@ class Actors(Messages, Generic[T]):
         deadline: Deadline,
         progress: bool | None,
     ) -> None:
-        """For this package: wait until the store's summary `is_done`. Raises `TimedOut`, and
-        `InvalidClass` if a host of `version`, by default the current one, cannot start."""
+        """For this package: wait until the store's summary `is_done`. Raises `TimedOut`,
+        `IslandHeld`, and `InvalidClass` if a host of `version`, by default the current one, cannot
+        start."""
         next_reminder = Deadline(0)
         with display(f"hosts of {self.name!r}", progress) as show:
             while True:
                 summary: Summary = self._read("summary")
+                if summary.get("held"):
+                    raise island_held()
                 failed = start_error_in(summary)
                 if failed and failed.version == (version or summary["version"]):
                     is_current = failed.version == summary["version"]
@@ -155,7 +158,8 @@ class Actors(Messages, Generic[T]):
                 if deadline.expired:
                     raise TimedOut(
                         f"the hosts of {self.name!r} are still starting: {state}. Check that the "
-                        "cluster has free resources for their ray_options"
+                        "cluster has free resources for their ray_options, or raise timeout_s if "
+                        "Ray is still installing their runtime_env"
                     )
                 time.sleep(_POLL_INTERVAL_S)
 

@@ -26,6 +26,7 @@ from paxos_ray.durable.protocol import (
     SlotCalls,
     WireCall,
 )
+from paxos_ray.machines.errors import IslandHeld
 from paxos_ray.machines.operations import Operation
 from paxos_ray.machines.standard.actor_keys import SLOTS, slot_of
 from paxos_ray.retry import Backoff
@@ -264,6 +265,9 @@ class ActorCalls:
             self._caller = caller
             while self._new:
                 self._number(self._new.popleft())
+        elif isinstance(error, IslandHeld):  # messages are accepted meanwhile
+            refused, self._new = list(self._new), deque()
+            self._fail(refused, error)
         elif not isinstance(error, OutcomeUnknown):
             self.end(error)
 

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-import inspect
+import threading
 from collections.abc import Callable, Mapping
 from dataclasses import replace
-from datetime import datetime
+from datetime import UTC, datetime, timedelta
 from functools import lru_cache
 from hashlib import blake2b
 from math import ceil
@@ -15,13 +15,16 @@ from paxos_ray.client.response import Response
 from paxos_ray.durable.host.slots import Actor, Outgoing, TimerOrder, Turn
 from paxos_ray.durable.protocol import ActorName, Awaited, Origin
 from paxos_ray.durable.values import MESSAGE_BYTES, too_large
+from paxos_ray.handles.recipients import GENERATOR_ADVICE
 from paxos_ray.handles.sending import Message, too_many_messages
+from paxos_ray.machines.classes.call_shapes import is_generator
 from paxos_ray.machines.errors import (
     InvalidArguments,
     NoContext,
     TooLarge,
     UnknownMethod,
 )
+from paxos_ray.machines.pickling.annotations import signature_of
 from paxos_ray.machines.standard.actor_keys import ActorKey, decode_key
 from paxos_ray.machines.standard.actor_rows import AFTER, AT, CANCEL
 from paxos_ray.machines.values.checks import Duration, milliseconds, text
@@ -31,6 +34,7 @@ MAX_TIMERS: Final = 1_000
 """The most timers of one actor."""
 
 _ORDER_BYTES: Final = 100  # of a message or timer, besides its arguments
+_EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 
 
 class ActorGroup(Protocol):
@@ -42,19 +46,32 @@ class ActorGroup(Protocol):
     functions: Mapping[str, Callable[..., Any]]
     full: Callable[[], Mapping[str, int]]
 
+    def now_ms(self) -> int:
+        """See `Hosts.now_ms`."""
+
     def pack_arguments(self, method: str, args: tuple[Any, ...]) -> bytes:
         """The pickled arguments of a timer."""
+
+    def warn(self, text: str) -> None:
+        """Log a warning, unless this host has done so before. It never raises. A host logs only so
+        many different texts, so they should not contain keys or values."""
 
 
 class ActorContext:
     """The context of one run of a method. Its timers, messages and `delete` take effect together
-    with the new state, if the method succeeds. A query cannot use them."""
+    with the new state, if the method succeeds. A query cannot use them. Several threads can
+    use it at once."""
 
-    __slots__ = ("_bytes", "_calls", "_group", "_turn", "closed", "deletes", "messages", "timers")
+    __slots__ = (
+        *("_bytes", "_calls", "_group", "_lock", "_now", "_turn"),
+        *("closed", "deletes", "messages", "timers"),
+    )
 
     def __init__(self, group: ActorGroup, turn: Turn) -> None:
         self._group, self._turn = group, turn
         self._bytes = 0
+        self._lock = threading.RLock()  # a finalizer may send a message at any moment
+        self._now: datetime | None = None
         self._calls: dict[Response[Any], ActorName] = {}
         self.timers: dict[str, TimerOrder] = {}
         self.messages: list[Outgoing] = []
@@ -64,8 +81,8 @@ class ActorContext:
 
     def __getattr__(self, name: str) -> Any:
         raise AttributeError(
-            f"the context of a durable actor has no {name!r}. Its methods can use the clock, "
-            "random numbers and uuid4 directly"
+            f"the context of a durable actor has no {name!r}. Its methods can use random "
+            "numbers and uuid4 directly"
         )
 
     @property
@@ -87,6 +104,14 @@ class ActorContext:
         return self._turn.attempts + 1
 
     @property
+    def now(self) -> datetime:
+        """The host's wall clock in UTC, when this run of the method first read it. On a test
+        island, it stands still until `advance` moves it, as the timers do."""
+        with self._lock:
+            self._now = self._now or _EPOCH + timedelta(milliseconds=self._group.now_ms())
+            return self._now
+
+    @property
     def island(self) -> Any:
         """The actor's island, to get handles of its objects and of other actors."""
         return self._group.island
@@ -97,9 +122,11 @@ class ActorContext:
         return self._group.island.actors(self._group.name)
 
     def delete(self) -> None:
-        """Delete this actor and its timers. Another call or message creates a new one."""
-        self._check_open()
-        self.deletes = True
+        """Delete this actor and its timers when the method returns, also those that it sets later.
+        Another call or message creates a new one."""
+        with self._lock:
+            self._check_open()
+            self.deletes = True
 
     def after(
         self, ms: Duration, method: str | Callable[..., Any], /, *args: Any, name: str | None = None
@@ -132,16 +159,27 @@ class ActorContext:
         if not isinstance(time, datetime):
             raise InvalidArgument(f"at takes a datetime, not {time!r}")
         interval_ms = 0 if every_ms is None else milliseconds("every_ms", every_ms, 1)
-        return self._set_timer(name, AT, ceil(time.timestamp() * 1000), interval_ms, method, args)
+        time_ms = ceil(time.timestamp() * 1000)
+        # Only the clock of a test island is ahead of the real one.
+        if (
+            self._turn.timer
+            and datetime.now(UTC).timestamp() * 1000 < time_ms < self._group.now_ms()
+        ):
+            self._group.warn(
+                f"{self._turn.method} sets a timer for a time that `advance` has passed, so it "
+                "fires again at once. Use context().now instead of datetime.now()"
+            )
+        return self._set_timer(name, AT, time_ms, interval_ms, method, args)
 
     def cancel(self, name: str) -> None:
         """Cancel this actor's timer called `name`, if there is one. It does not run afterwards,
         even if it was due already."""
-        self._check_open()
-        name = text("a timer's name", name)
-        self.timers.pop(name, None)
-        if name in self._turn.actor.timers:
-            self.timers[name] = TimerOrder(name, CANCEL)
+        with self._lock:
+            self._check_open()
+            name = text("a timer's name", name)
+            self.timers.pop(name, None)
+            if name in self._turn.actor.timers:
+                self.timers[name] = TimerOrder(name, CANCEL)
 
     # -- for handles and the host -------------------------------------------------------------
 
@@ -157,8 +195,20 @@ class ActorContext:
         allowed_fullness = 1 if self._turn.stream is None else 0
         if self._group.full().get(message.store, 0) > allowed_fullness:
             raise too_many_messages(message.store)
-        self._count(message.size)
-        self.messages.append(Outgoing(message.operation, message.delay_ms, message.size))
+        with self._lock:
+            self._count(message.size)
+            self.messages.append(Outgoing(message.operation, message.delay_ms, message.size))
+
+    def _close(self) -> None:
+        """Refuse all further effects, so that no thread adds one that the commit would lack."""
+        with self._lock:
+            self.closed = "the method has returned"
+
+    @property
+    def _withdraws_own_timer(self) -> bool:
+        """Whether the timer of this turn was cancelled, replaced or deleted during it."""
+        timer = self._turn.timer
+        return timer is not None and (self.deletes or timer.name in self.timers)
 
     def _detach(self) -> None:
         """Stop referring to the actor in memory: the tasks in an event loop that it keeps have this
@@ -170,9 +220,10 @@ class ActorContext:
         """Note a call of another actor, for `waits_for`. Returns its origin."""
         if island != self._group.island.name:
             return None
-        if len(self._calls) % 64 == 63:
-            self._calls = {each: name for each, name in self._calls.items() if not each.done()}
-        self._calls[response] = target
+        with self._lock:
+            if len(self._calls) % 64 == 63:
+                self._calls = {each: name for each, name in self._calls.items() if not each.done()}
+            self._calls[response] = target
         return Origin(self._group.name, self._turn.actor.key, self._turn.id)
 
     def waits_for(self) -> Awaited:
@@ -194,19 +245,27 @@ class ActorContext:
         function = self._group.functions.get(method) if type(method) is str else None
         if function is None:
             raise UnknownMethod(f"a timer takes a method of this actor, not {method!r}")
+        if is_generator(function):
+            raise InvalidArgument(f"a timer cannot call {method}: it {GENERATOR_ADVICE}")
         try:
             _signature(function).bind(None, *args)
         except TypeError as error:
             raise InvalidArguments(f"a timer for {method}: {error}") from None
-        name = f"{self._turn.id}+{self._bytes}" if name is None else text("a timer's name", name)
-        earlier = self._turn.actor.timers
-        if len(earlier) + len(self.timers) >= MAX_TIMERS and self._timers_with(name) > MAX_TIMERS:
-            raise TooLarge(
-                f"an actor can have {MAX_TIMERS:,} timers: use more actors, or one timer"
+        payload, earlier = self._group.pack_arguments(method, args), self._turn.actor.timers
+        with self._lock:
+            name = f"{self._turn.id}+{self._bytes}" if name is None else name
+            name, most = text("a timer's name", name), len(earlier) + len(self.timers) + 1
+            if most > MAX_TIMERS and self._timers_with(name) > MAX_TIMERS:
+                raise TooLarge(
+                    f"an actor can have {MAX_TIMERS:,} timers: use more actors, or one timer"
+                )
+            self._count(len(payload) + len(name))
+            self.timers[name] = TimerOrder(name, action, time_ms, every_ms, method, payload)
+        if self.deletes:
+            self._group.warn(
+                f"{self._turn.method} sets a timer for {method} after context().delete(), so it "
+                "never fires. To create the actor again later, send it a message with delay_ms"
             )
-        payload = self._group.pack_arguments(method, args)
-        self._count(len(payload) + len(name))
-        self.timers[name] = TimerOrder(name, action, time_ms, every_ms, method, payload)
         return name
 
     def _timers_with(self, name: str) -> int:
@@ -215,6 +274,8 @@ class ActorContext:
         return len({*self._turn.actor.timers, *self.timers} - cancelled | {name})
 
     def _count(self, size: int) -> None:
+        """Count a message or timer that is about to be added. The caller holds the lock."""
+        self._check_open()
         size += self._bytes + _ORDER_BYTES
         if size > MESSAGE_BYTES:
             raise too_large("the messages and timers of this call have", size)
@@ -225,4 +286,4 @@ class ActorContext:
             raise NoContext(f"no message, timer or deletion is possible: {self.closed}")
 
 
-_signature = lru_cache(maxsize=1024)(inspect.signature)
+_signature = lru_cache(maxsize=1024)(signature_of)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 import secrets
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from typing import Any, NamedTuple, cast
 
 from paxos_ray.client import feature_level
@@ -12,8 +13,12 @@ from paxos_ray.client.client import Client
 from paxos_ray.client.home import AtHome
 from paxos_ray.durable import deployment
 from paxos_ray.durable.actors import Actors, check_hosts
-from paxos_ray.durable.deployment_fields import Deployment
+from paxos_ray.durable.class_warnings import warn_of_class
+from paxos_ray.durable.code_reader import unwrap
+from paxos_ray.durable.deployment_fields import Code, Deployment
+from paxos_ray.durable.environment import portable_options, with_environment
 from paxos_ray.durable.handles import about
+from paxos_ray.durable.migrations import Given
 from paxos_ray.durable.values import MESSAGE_BYTES
 from paxos_ray.handles.messages import TIMEOUT_S
 from paxos_ray.machines.errors import AlreadyDeployed, UnknownObject
@@ -61,71 +66,86 @@ def checked_settings(given: Mapping[str, Any]) -> dict[str, Any]:
     return settings
 
 
+class Wanted(NamedTuple):
+    """What a program passes to `IslandActors.actors`. `settings` are None where it passes none."""
+
+    cls: Any
+    args: Sequence[Any]
+    kwargs: Mapping[str, Any]
+    migrations: Given
+    downgrade: bool
+    adopt_environment: bool
+    settings: dict[str, Any]
+
+
 def deploy(
-    client: Client,
-    name: str,
-    marked: Any,
-    arguments: tuple[Sequence[Any], Mapping[str, Any]],
-    migrate: deployment.Migrate | None,
-    downgrade: bool,
-    given: dict[str, Any],
-    deadline: Deadline,
-    progress: bool | None,
+    client: Client, name: str, wanted: Wanted, deadline: Deadline, progress: bool | None
 ) -> Actors[Any]:
-    """Make the class and the `given` settings the current deployment, unless they are."""
-    cls, class_options = deployment.unwrap(marked)
+    """Make the class and the settings the current deployment, unless they are."""
+    cls, class_options = unwrap(wanted.cls)
+    given = dict(wanted.settings)
     if class_options and isinstance(given["ray_options"] or {}, Mapping):
         given["ray_options"] = {**class_options, **(given["ray_options"] or {})}
-    if migrate is not None and not callable(migrate):
-        raise InvalidArgument(f"migrate must be a function, not {migrate!r}")
-    settings = checked_settings(given)
-    hosts = settings.pop("hosts", None)
-    args, kwargs = arguments
+    given["ray_options"] = portable_options(client, given["ray_options"])
+    wanted = wanted._replace(cls=cls, settings=checked_settings(given))
     with AtHome(client):
-        code = deployment.describe_code(cls, tuple(args), dict(kwargs))
+        code = deployment.describe_code(cls, tuple(wanted.args), dict(wanted.kwargs))
+    warn_of_class(name, cls, code)
     feature_level.require(client, Feature.DURABLE_ACTORS)
     client.link.hosts.check_options(given["ray_options"] or {})
-    actors: Actors[Any] = Actors(client, name)
     while True:
-        group, changes = _read(client, name), False
-        id, version = (group.id, group.version) if group else (secrets.token_hex(4), 0)
-        if group and code["fingerprint"] != group.deployment["fingerprint"]:
-            stored = [group.deployment["fingerprint"], *reversed(group.deployment["former"])]
-            with AtHome(client):
-                code["fingerprint"] = deployment.stored_fingerprint(stored, cls, args, kwargs)
-        if group and not downgrade and deployment.is_outdated(group.deployment, code):
-            log.warning(
-                "the actors %r have newer code than this program's %s, and keep it. To go back to "
-                "this code, pass downgrade=True",
-                name,
-                cls.__qualname__,
-            )
+        # Another program may be faster, perhaps with the same code.
+        with suppress(AlreadyDeployed, OutcomeUnknown):
+            version, has_changed = _update(client, name, wanted, code, deadline)
             break
-        current = group.deployment if group else None
-        failed = group.summary["failed migrations"] if group else {}
-        with AtHome(client):
-            new = deployment.successor(current, cls, code, settings, migrate, failed)
-        # A program that passes the same number again does not undo a `scale`.
-        is_new_number = hosts is not None and not (group and hosts == group.summary["declared"])
-        changes = new is not None or is_new_number
-        try:
-            if new is not None:
-                wanted = group.summary["wanted"] if group else DEFAULT_HOSTS
-                deploying = id, version, new, hosts if is_new_number else wanted
-                version = client.write((name, "actors.deploy", deploying)).result(TIMEOUT_S)
-            if is_new_number:
-                client.write((name, "actors.scale", (hosts, True))).result(TIMEOUT_S)
-        except (AlreadyDeployed, OutcomeUnknown):
-            continue  # another program was faster, perhaps with the same code
-        break
 
     def is_done(summary: Summary) -> bool:
         versions = {host.version for host in hosts_in(summary) if host.slots}
-        return summary["settled"] or (not changes and versions == {summary["version"]})
+        return summary["settled"] or (not has_changed and versions == {summary["version"]})
 
+    actors: Actors[Any] = Actors(client, name)
     actors.await_hosts(is_done, version, deadline, progress)
     about(client, name, fresh=True)
     return actors
+
+
+def _update(
+    client: Client, name: str, wanted: Wanted, code: Code, deadline: Deadline
+) -> tuple[int, bool]:
+    """Write what differs from the store. Returns its version, and whether anything did. Raises
+    `AlreadyDeployed` if another program has deployed meanwhile."""
+    group, cls = _read(client, name), wanted.cls
+    id, version = (group.id, group.version) if group else (secrets.token_hex(4), 0)
+    if group:
+        with AtHome(client):
+            found = deployment.stored_version(
+                group.deployment, code, cls, wanted.args, wanted.kwargs
+            )
+        code = {**code, "fingerprint": found}
+    if group and not wanted.downgrade and deployment.is_outdated(group.deployment, code):
+        log.warning(
+            "the actors %r have newer code than this program's %s, and keep it. To go back to "
+            "this code, pass downgrade=True",
+            name,
+            cls.__qualname__,
+        )
+        return version, False
+    current = group.deployment if group else None
+    failed = group.summary["failed migrations"] if group else {}
+    settings = dict(wanted.settings)
+    hosts = settings.pop("hosts", None)
+    with AtHome(client):
+        new = deployment.successor(current, cls, code, settings, wanted.migrations, failed)
+    new = with_environment(client, name, current, new, wanted.adopt_environment, deadline)
+    # A program that passes the same number again does not undo a `scale`.
+    is_new_number = hosts is not None and not (group and hosts == group.summary["declared"])
+    if new is not None:
+        present_hosts = group.summary["wanted"] if group else DEFAULT_HOSTS
+        deploying = id, version, new, hosts if is_new_number else present_hosts
+        version = client.write((name, "actors.deploy", deploying)).result(TIMEOUT_S)
+    if is_new_number:
+        client.write((name, "actors.scale", (hosts, True))).result(TIMEOUT_S)
+    return version, new is not None or is_new_number
 
 
 def _read(client: Client, name: str) -> _Group | None:

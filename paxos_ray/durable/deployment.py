@@ -5,35 +5,41 @@ from __future__ import annotations
 import inspect
 import logging
 import pickle
-import random
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from contextlib import suppress
 from functools import partial
 from io import BytesIO
 from types import FunctionType
 from typing import Any, Final, cast
 
-from paxos_ray.durable.deployment_fields import (
-    Code,
-    Deployment,
-    LayoutChange,
-    Migration,
-    Withdrawal,
-    layouts_of,
-)
+from paxos_ray.durable.code_reader import RAY_OPTIONS, ActorCodeReader, digest_of
+from paxos_ray.durable.deployment_fields import Code, Deployment, LayoutChange, layouts_of
+from paxos_ray.durable.generators import reduce_unseeded
 from paxos_ray.durable.host.slots import HostSettings
+from paxos_ray.durable.migrations import Given, MigrationPlan
+from paxos_ray.durable.ray_handles import has_other_handles
+from paxos_ray.durable.reach import Reach
 from paxos_ray.durable.transient import transient_names
 from paxos_ray.durable.values import MESSAGE_BYTES
-from paxos_ray.handles.objects import Handle
+from paxos_ray.durable.versions import has_more_parts, version_of, with_code
 from paxos_ray.machines.classes.call_digest import describe_parameters
+from paxos_ray.machines.classes.call_shapes import shapes_of
 from paxos_ray.machines.classes.decorators import is_query
-from paxos_ray.machines.classes.deployed_class import PYTHON, companions_of
+from paxos_ray.machines.classes.deployed_class import PYTHON, companion_classes
 from paxos_ray.machines.errors import InvalidArguments, InvalidClass, TooLarge, format_error
-from paxos_ray.machines.pickling.by_value import Key, key_of, pack, pack_class, pack_function
-from paxos_ray.machines.pickling.fingerprint import CodeReader, fingerprints
+from paxos_ray.machines.pickling.annotations import signature_of
+from paxos_ray.machines.pickling.by_value import (
+    Key,
+    LimitedBuffer,
+    key_of,
+    pack,
+    pack_for_hosts,
+)
+from paxos_ray.machines.pickling.fingerprint import fingerprints
 from paxos_ray.machines.pickling.layouts import Layout, layout_of, layouts_in
 from paxos_ray.machines.pickling.structural_digest import examine_class
-from paxos_ray.machines.pickling.user_modules import including_package_of
-from paxos_ray.machines.standard.actor_rows import named, plain
+from paxos_ray.machines.pickling.user_modules import including_package_of, is_user_module
+from paxos_ray.machines.standard.actor_rows import plain
 from paxos_ray.machines.standard.backlog import MAX_WAITING
 from paxos_ray.wire.errors import InvalidArgument
 
@@ -54,24 +60,6 @@ _NOTHING_DEPLOYED: Final = {
     "withdrawn": [],
     "layouts": [],
 }
-
-RAY_OPTIONS: Final = (
-    *("num_cpus", "num_gpus", "memory", "resources", "accelerator_type", "label_selector"),
-    *("runtime_env", "scheduling_strategy"),
-)
-"""The options of Ray that users can set for hosts."""
-
-Migrate = Callable[[Any], Any]
-
-
-def unwrap(cls: Any) -> tuple[type, dict[str, Any]]:
-    """A plain class, and the options that `@ray.remote` has given it. Raises `InvalidClass`."""
-    options: Mapping[str, Any] = {}
-    if not isinstance(cls, type) and hasattr(cls, "__ray_actor_class__"):
-        cls, options = cls.__ray_actor_class__, getattr(cls, "_default_options", {})
-    if not isinstance(cls, type):
-        raise InvalidClass(f"durable actors need a class, not {cls!r}")
-    return cls, {name: options[name] for name in RAY_OPTIONS if options.get(name) is not None}
 
 
 def functions_of(cls: type) -> dict[str, FunctionType]:
@@ -94,7 +82,7 @@ def describe_code(cls: type, args: tuple[Any, ...], kwargs: dict[str, Any]) -> C
     if transient_names(cls) and not cls.__dictoffset__:
         raise InvalidClass(f"{name} has transient attributes: add '__dict__' to its __slots__")
     try:
-        inspect.signature(cls).bind(*args, **kwargs)
+        signature_of(cls).bind(*args, **kwargs)
     except TypeError as error:
         raise InvalidArguments(
             f"{name}(): {error}. Pass the constructor's arguments as args= and kwargs=; they are "
@@ -102,10 +90,15 @@ def describe_code(cls: type, args: tuple[Any, ...], kwargs: dict[str, Any]) -> C
         ) from None
     except ValueError:
         pass  # a base written in C has no signature
+    reader = ActorCodeReader(cyclic=True, deep=True)
     try:
-        code, arguments = pack_class(cls, BytesIO()), pack((args, kwargs))
+        code = pack_for_hosts(cls, BytesIO(), reduce_unseeded)
+        arguments = pack((args, kwargs), reduce=reduce_unseeded)
+        companions = companion_classes(cls)
         with including_package_of(cls):
-            fingerprint = digest_of((cls, args, kwargs))
+            fingerprint = examine_class((cls, args, kwargs), reader)[0]  # type: ignore[arg-type]
+            reach = Reach((cls, args, kwargs), companions)
+            parts = reach.parts()
     except Exception as error:
         raise InvalidClass(
             f"{name} cannot be pickled: {format_error(error)}. Create what it needs in a method "
@@ -117,8 +110,18 @@ def describe_code(cls: type, args: tuple[Any, ...], kwargs: dict[str, Any]) -> C
             f"arguments, and the limit is {MESSAGE_BYTES:,}: load large values in a method that is "
             "marked with @paxos_ray.transient"
         )
+    for user in sorted(reach.seeded):
+        log.warning(
+            "%s has a random generator that was seeded or used before %s was deployed, so every "
+            "host repeats its numbers. Use the functions of `random`, or give each actor a "
+            "generator of its own in __init__",
+            user,
+            name,
+        )
+    own = examine_class(cls)[1]
+    related = [each for each in reach.related if each not in (*own, *companions)]
     parameters = {
-        method: list(inspect.signature(function).parameters.values())[1:]
+        method: list(signature_of(function).parameters.values())[1:]
         for method, function in public.items()
     }
     return {
@@ -126,17 +129,28 @@ def describe_code(cls: type, args: tuple[Any, ...], kwargs: dict[str, Any]) -> C
         "methods": {method: is_query(function) for method, function in public.items()},
         "parameters": {method: [p.name for p in each] for method, each in parameters.items()},
         "signatures": {method: describe_parameters(each) for method, each in parameters.items()},
+        "shapes": {fingerprint: shapes_of(public)},
         "code": code,
-        "companions": [
-            (module, other, packed)
-            for module, other, packed in companions_of(cls)
-            if len(packed) < MESSAGE_BYTES // 16
-        ],
-        "names": [key_of(own) for own in examine_class(cls)[1]],
+        "companions": _packed(companions),
+        "related": _packed(each for each in related if is_user_module(each.__module__)),
+        "imports": sorted(reach.imports),
+        "parts": parts,
+        "names": list(map(key_of, own)),
         "arguments": arguments,
         "python": PYTHON,
         "fingerprint": fingerprint,
+        "ray_actors": list(reader.ray_actors),
     }
+
+
+def _packed(classes: Iterable[type]) -> list[tuple[str, str, bytes]]:
+    """Those of the classes that have a small pickle. Others arrive with their instances."""
+    packed = []
+    for cls in classes:
+        with suppress(Exception):  # many classes have nothing to do with the actors
+            buffer = LimitedBuffer(MESSAGE_BYTES // 16)
+            packed.append((*key_of(cls), pack_for_hosts(cls, buffer, reduce_unseeded)))
+    return packed
 
 
 def describe_ray_options(options: Mapping[str, Any]) -> dict[str, object]:
@@ -149,15 +163,14 @@ def describe_ray_options(options: Mapping[str, Any]) -> dict[str, object]:
     return {"ray_options": pack(dict(options)), "ray_digest": digest}
 
 
-def stored_fingerprint(
-    stored: Sequence[str], cls: type, args: Sequence[Any], kwargs: Mapping[str, Any]
+def stored_version(
+    current: Deployment, code: Code, cls: type, args: Sequence[Any], kwargs: Mapping[str, Any]
 ) -> str:
-    """The first of the `stored` fingerprints that some release has given this code; if there is
-    none, its present one."""
-    reader = partial(_ActorCodeReader, cyclic=True, deep=True)
+    """The fingerprint by which `current` knows this code, or is to know it: see `versions`."""
+    reader = partial(ActorCodeReader, cyclic=True, deep=True)
     with including_package_of(cls):
         own = list(fingerprints((cls, tuple(args), dict(kwargs)), reader))
-    return next((fingerprint for fingerprint in stored if fingerprint in own), own[0])
+    return version_of(current, own, code["parts"])
 
 
 def is_outdated(current: Deployment, code: Code) -> bool:
@@ -170,68 +183,36 @@ def successor(
     cls: type,
     code: Code,
     settings: Mapping[str, object],
-    migrate: Migrate | None,
+    migrations: Given,
     failed_migrations: Collection[str],
 ) -> Deployment | None:
     """The deployment that follows `current`, with these of its `Settings` changed; None if it would
-    be the same. Raises `InvalidClass` if `migrate` cannot be pickled."""
+    be the same. Raises `InvalidClass`, `MigrationChanged`."""
     new = cast(Deployment, {**_NOTHING_DEPLOYED, **(current or {}), **settings})
     generation = new["generation"] + 1
     is_new_code = current is None or code["fingerprint"] != current["fingerprint"]
     new["former"] = dict(new["former"])
     modules = {own.__module__ for own in examine_class(cls)[1]} - {"__main__"}
     new["modules"] = sorted(modules.union(new["modules"]))
-    if is_new_code:
-        new = {**new, **code}
-        if current is not None:
-            replaced_in = new["former"].pop(code["fingerprint"], generation)
-            _withdraw_migrations(new, replaced_in, generation)
+    replaced_in = None
+    if is_new_code or has_other_handles(new, code) or has_more_parts(new, code):
+        new = with_code(new, code)
+        if is_new_code and current is not None:
+            replaced_in = new["former"].pop(code["fingerprint"], None)
             new["former"][current["fingerprint"]] = generation
-        layouts, earlier = _layouts(cls, code), layouts_of(new)
+        layouts, earlier = _layouts(cls, new), layouts_of(new)
         if not earlier or earlier[-1].unpack() != layouts:
             new["layouts"] = plain([*earlier, LayoutChange.of(generation, layouts)])
-    if migrate is not None:
-        _add_migration(new, generation, migrate, failed_migrations if is_new_code else None)
-    new["migration digests"] = [known.digest for known in named(Migration, new["migrations"])]
+    plan = MigrationPlan(new, generation, failed_migrations, partial(digest_of, deep_classes=False))
+    if replaced_in is not None:
+        plan.return_to(replaced_in - 1)
+    plan.add(migrations)
+    if is_new_code and replaced_in is None:
+        plan.warn_of_withdrawn()
+    plan.store()
     if current is not None and {**new, "ray_options": b""} == {**current, "ray_options": b""}:
         return None
     return {**new, "generation": generation}
-
-
-def _withdraw_migrations(new: Deployment, since: int, generation: int) -> None:
-    """Withdraw the migrations from the generation `since` on: they are for later code."""
-    migrations = named(Migration, new["migrations"])
-    later = (Withdrawal(m.digest, m.since, generation) for m in migrations if m.since >= since)
-    new["withdrawn"] = new["withdrawn"] + plain(later)
-    new["migrations"] = plain(known for known in migrations if known.since < since)
-
-
-def _add_migration(
-    new: Deployment, generation: int, migrate: Migrate, failed: Collection[str] | None
-) -> None:
-    """Add a migration, unless it is known. It corrects the latest one of its name if that has
-    failed, was compiled by another Python, or if the class is the same: `failed` is None then."""
-    name = getattr(migrate, "__qualname__", type(migrate).__qualname__)
-    try:
-        digest, packed = digest_of(migrate, deep_classes=False), pack_function(migrate)
-    except Exception as error:
-        raise InvalidClass(f"migrate cannot be pickled: {format_error(error)}") from error
-    migrations = named(Migration, new["migrations"])
-    if digest in new["former"] or any(digest == known.digest for known in migrations):
-        return
-    added = Migration(generation, name, digest, PYTHON, packed)
-    earlier = next((known for known in reversed(migrations) if known.name == name), None)
-    if earlier and (failed is None or earlier.digest in failed or earlier.python != PYTHON):
-        log.warning(
-            "%s corrects the earlier migration of that name: it does not run for actors that "
-            "were migrated already. Give a further migration another name",
-            name,
-        )
-        new["former"][earlier.digest] = generation
-        migrations[migrations.index(earlier)] = added._replace(since=earlier.since)
-    else:
-        migrations.append(added)
-    new["migrations"] = plain(migrations)
 
 
 def _layouts(cls: type, code: Code) -> dict[Key, Layout]:
@@ -243,40 +224,3 @@ def _layouts(cls: type, code: Code) -> dict[Key, Layout]:
         for layout in list(layouts_in(packed).values())[:1]:
             layouts.setdefault((module, name), layout)
     return {key: layout for key, layout in layouts.items() if layout.form != "class"}
-
-
-def digest_of(value: Any, deep_classes: bool = True) -> str:
-    """A digest of code that is the same in each run of a program. Without `deep_classes`, classes
-    count by their names."""
-    reader = _ActorCodeReader(cyclic=True, deep=True)
-    reader.deep_classes = deep_classes
-    return examine_class(value, reader)[0]
-
-
-class _ActorCodeReader(CodeReader):
-    """The methods of durable actors use things whose inner state differs from run to run."""
-
-    deep_classes = True
-
-    def _lenient(self, value: Any) -> bytes:
-        kind = type(value)
-        if isinstance(value, Handle):
-            return self.of(("handle", value.__reduce__()[1][1]))
-        if isinstance(value, random.Random):
-            return self.of("random")
-        if kind.__module__.startswith("ray.") and kind.__name__ in (
-            "RemoteFunction",
-            "ActorHandle",
-        ):
-            return self.of((vars(value).get("_function"), vars(value).get("_default_options")))
-        if hasattr(kind, "__ray_actor_class__"):
-            return self.of(unwrap(value))
-        return super()._lenient(value)
-
-    def _state(self, state: Any) -> bytes:
-        if type(state) is dict:  # Ray adds it to the functions that it calls
-            state = {name: value for name, value in state.items() if name != "__signature__"}
-        return super()._state(state)
-
-    def _class(self, cls: type) -> bytes:
-        return super()._class(cls) if self.deep_classes else self.of(cls.__qualname__)

@@ -7,7 +7,8 @@ program keeps the fields that only a later release knows. `deployment` makes the
 from __future__ import annotations
 
 import pickle
-from typing import NamedTuple, TypedDict
+from collections.abc import Collection, Mapping
+from typing import Any, NamedTuple, NotRequired, TypedDict
 
 from paxos_ray.machines.classes.call_digest import Parameters
 from paxos_ray.machines.pickling.by_value import Key
@@ -16,27 +17,57 @@ from paxos_ray.machines.standard.actor_rows import named
 from paxos_ray.machines.values.paged_snapshot import Fields
 
 _Named = TypedDict("_Named", {"class": str})
-_Digests = TypedDict("_Digests", {"migration digests": list[str]})  # for the store's summary
+_Migrations = TypedDict(
+    "_Migrations",
+    {
+        "migration digests": list[str],  # of the active ones, for the store's summary
+        # These two exist once a migration was withdrawn, from release 0.8 on.
+        "withdrawn migrations": NotRequired[list[Fields]],  # of `Withdrawn`
+        "migration order": NotRequired[list[str]],  # the digests of all, withdrawn ones too
+    },
+)
+_Versions = TypedDict(
+    "_Versions",
+    {
+        # Both are missing before release 0.8, and outdated once an earlier one has deployed code.
+        "parts by version": "dict[str, Parts]",
+        "related to": str,  # the version that `related`, `imports` and `parts` are of
+    },
+    total=False,
+)
+
+Parts = dict[str, str]
+"""The digests of code that the fingerprint does not cover, by name: see `versions`. Code that may
+be unrelated has its digest in its name instead. So it is deployed once, and outdates no program."""
 
 
 class Description(_Named):
-    """What callers need to know of the class. `methods` says of each whether it is a query."""
+    """What callers need to know of the class. `methods` says of each whether it is a query.
+    `fingerprint` is the digest of the code."""
 
     methods: dict[str, bool]
     parameters: dict[str, list[str]]
     signatures: dict[str, Parameters]
+    fingerprint: str
+    shapes: NotRequired[dict[str, dict[str, Fields]] | None]
+    """The `CallShape` of each method, under the fingerprint of their code: a program of 0.7 or
+    earlier keeps this field when it deploys other code."""
 
 
 class Code(Description):
-    """The pickles of the class and of its constructor's `arguments`. `python` has compiled them,
-    and `fingerprint` is their digest."""
+    """The pickles of the class and of its constructor's `arguments`. `python` has compiled them."""
 
     code: bytes
     companions: list[tuple[str, str, bytes]]  # see `companions_of`
+    related: list[tuple[str, str, bytes]]  # see `Reach`; states have them with their code
+    imports: list[str]  # see `late_modules`
+    parts: Parts
     names: list[Key]  # of the classes in `code`, in full; their pickles only have the last part
     arguments: bytes
     python: str
-    fingerprint: str
+    ray_actors: NotRequired[list[bytes]]
+    """The ids of the Ray actors whose handles the pickles have; missing before release 0.8. They
+    are not in the fingerprint, or an old program with a new handle would seem to be new code."""
 
 
 class Settings(TypedDict):
@@ -57,18 +88,19 @@ class Layouts(_Named):
     layouts: list[Fields]
 
 
-class Deployment(Code, Settings, Layouts, _Digests):
+class Deployment(Code, Settings, Layouts, _Versions, _Migrations):
     """Code and settings, with all that is remembered of earlier ones."""
 
     generation: int
     """Counts the deployments. Each state is stored with the one that has written it."""
     former: dict[str, int]
-    """The fingerprints of earlier code, and the digests of migrations that were corrected, each
+    """The fingerprints of earlier code, and the digests of other versions of migrations, each
     with the generation that has replaced it."""
     modules: list[str]
     """The names that the modules of its classes have had in any program."""
     migrations: list[Fields]  # of `Migration`
     withdrawn: list[Fields]  # of `Withdrawal`
+    environment: NotRequired[Fields | None]  # see `environment_of`
 
 
 class _Identity(TypedDict):
@@ -87,7 +119,8 @@ class Deployed(Deployment, _Identity):
 
 
 class Migration(NamedTuple):
-    """A pickled function for the states of generations below `since`. `python` has compiled it."""
+    """A pickled function that is active from the generation `since` on. `python` has compiled
+    it."""
 
     since: int
     name: str
@@ -97,12 +130,20 @@ class Migration(NamedTuple):
 
 
 class Withdrawal(NamedTuple):
-    """A migration that was withdrawn by going back to earlier code. The states of the generations
-    from `since` on and below `until` have had it."""
+    """A migration was active in the generations from `since` on and below `until`, which went back
+    to code without it."""
 
     digest: str
     since: int
     until: int
+
+
+class Withdrawn(NamedTuple):
+    """A `migration` that is not active now, and whether it had failed for some actor."""
+
+    digest: str
+    has_failed: bool
+    migration: Fields
 
 
 class LayoutChange(NamedTuple):
@@ -119,6 +160,34 @@ class LayoutChange(NamedTuple):
     def unpack(self) -> dict[Key, Layout]:
         """The inverse of `of`."""
         return {key: Layout(*fields) for key, fields in pickle.loads(self.packed).items()}
+
+
+def active_in(deployment: Deployment, generation: int) -> set[str]:
+    """The digests of the migrations that were active in a generation."""
+    withdrawals = named(Withdrawal, deployment["withdrawn"])
+    migrations = named(Migration, deployment["migrations"])
+    withdrawn = {each.digest for each in withdrawals if each.since <= generation < each.until}
+    return withdrawn | {each.digest for each in migrations if each.since <= generation}
+
+
+class EnvironmentRecord(NamedTuple):
+    """The id of the `starter` that has the environment of the hosts, and the names of its `parts`.
+    The `own` ones differed from the launcher's. It has no values, and no digests of them either,
+    since values can often be guessed."""
+
+    starter: str
+    parts: list[str]
+    own: list[str]
+
+    def lost_with(self, launcher: Collection[str]) -> list[str]:
+        """The parts that hosts lack in the environment of a launcher that has these."""
+        return [name for name in self.parts if name in self.own or name not in launcher]
+
+
+def environment_of(deployment: Mapping[str, Any]) -> EnvironmentRecord | None:
+    """The environment of a deployment's hosts; None if it is the launcher's."""
+    fields = deployment.get("environment")
+    return None if fields is None else EnvironmentRecord._make(fields)
 
 
 def layouts_of(deployment: Layouts) -> list[LayoutChange]:

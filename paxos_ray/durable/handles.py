@@ -18,18 +18,20 @@ from paxos_ray.durable.values import pack_arguments
 from paxos_ray.handles.idempotency import IdempotencyKey
 from paxos_ray.handles.messages import TIMEOUT_S
 from paxos_ray.handles.objects import ClassHandle, ObjectMethod
+from paxos_ray.handles.recipients import Recipient
 from paxos_ray.handles.sending import Message
 from paxos_ray.machines.classes.running_method import in_replicated_method, refuse_nested_call
 from paxos_ray.machines.context import current_context
 from paxos_ray.machines.errors import UnknownMethod
 from paxos_ray.machines.level import FIRST
 from paxos_ray.machines.operations import KEYED, Operation, with_key
+from paxos_ray.machines.standard.actor_answers import hosts_in
 from paxos_ray.machines.standard.actor_keys import decode_key
 from paxos_ray.wire.errors import InvalidArgument
 
 T = TypeVar("T")
 
-ABOUT = ["class", "methods", "parameters", "signatures"]
+ABOUT = ["class", "methods", "parameters", "signatures", "fingerprint", "shapes"]
 """The fields of a deployment that callers need."""
 
 
@@ -42,8 +44,13 @@ def about(client: Client, name: str, fresh: bool = False) -> About:
         if caller.about is not None and caller.about["id"] != read["id"] and not caller.busy:
             # The actors were retired, and the new ones do not know this caller.
             caller = client.callers[name] = ActorCaller(client.core, name)
-        caller.about = read
+        caller.about, client.recipients[name] = read, _recipient_of(read)
     return caller.about
+
+
+def _recipient_of(about: About) -> Recipient:
+    shapes = (about.get("shapes") or {}).get(about["fingerprint"], {})
+    return Recipient(about["class"], {name: shapes.get(name) for name in about["methods"]})
 
 
 class ActorMethod(ObjectMethod):
@@ -119,6 +126,18 @@ class ActorMethod(ObjectMethod):
         trace(client.island, operation, response)
         ActorCaller.of(client, name).add(call)
         return response
+
+    @property
+    def _recipient_key(self) -> str:
+        return self._object
+
+    def _read_recipient(self, limit_s: float) -> Recipient | None:
+        described = self._client.read((self._object, "actors.deployment", (ABOUT,)), limit_s)
+        summary = self._client.read((self._object, "actors.summary", ()), limit_s).result(limit_s)
+        read: About = described.result(limit_s)
+        if any(host.version != read["version"] for host in hosts_in(summary)):
+            return None  # other code still runs, and stays if the new hosts cannot start
+        return _recipient_of(read)
 
     def _message(self, operation: Operation, size: int) -> Message:
         delivery = self._for_store("actors.deliver", operation, size)

@@ -20,6 +20,9 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
+_Migrate = Callable[[Any], Any]
+Migrations = _Migrate | Sequence[_Migrate] | Mapping[str, _Migrate]
+
 
 class IslandActors(IslandObjects):
     """Returns handles of durable actors, and of all objects."""
@@ -34,8 +37,10 @@ class IslandActors(IslandObjects):
         ray_options: Mapping[str, Any] | None = ...,
         args: Sequence[Any] = ...,
         kwargs: Mapping[str, Any] | None = ...,
-        migrate: Callable[[Any], Any] | None = ...,
+        migrate: Migrations | None = ...,
+        correction: bool = ...,
         downgrade: bool = ...,
+        adopt_environment: bool = ...,
         attempts: int | None = ...,
         max_waiting: int | None = ...,
         state_bytes: int | None = ...,
@@ -55,8 +60,10 @@ class IslandActors(IslandObjects):
         ray_options: Mapping[str, Any] | None = None,
         args: Sequence[Any] = (),
         kwargs: Mapping[str, Any] | None = None,
-        migrate: Callable[[Any], Any] | None = None,
+        migrate: Migrations | None = None,
+        correction: bool = False,
         downgrade: bool = False,
+        adopt_environment: bool = False,
         attempts: int | None = None,
         max_waiting: int | None = None,
         state_bytes: int | None = None,
@@ -71,14 +78,19 @@ class IslandActors(IslandObjects):
 
         `cls` is an ordinary class, or one with `@ray.remote`. If its code has changed, the hosts
         are replaced one by one. If it was replaced by newer code before, that stays, unless
-        `downgrade` is set; the migrations of the newer code then stop. The call returns when the
+        `downgrade` is set; it then gets the migrations that it had. The call returns when the
         hosts serve. A setting that is None stays as it is.
 
         - `hosts`: their number, at first 2. Passing the same number again does not undo a `scale`.
         - `ray_options`: what each host needs, such as `{"num_gpus": 1}` or a `runtime_env`.
+        - `adopt_environment`: gives the hosts this job's `runtime_env`, namespace and output, even
+          if the code and `ray_options` are known. Otherwise they keep those that they have.
         - `args`, `kwargs`: for the constructor of each actor.
         - `migrate`: a function that changes an actor with the attributes of earlier code. It runs
-          once for each existing actor, when that is next loaded.
+          once for each existing actor, when that is next loaded. It is known by its name, so pass
+          it again or not. Several are a list, or a dict by name, in the order in which they run.
+        - `correction`: says that a changed function replaces the migration of its name, for the
+          actors that have not had that yet.
         - `attempts`: of a message, before it is dead; at first 10.
         - `max_waiting`: the limit of waiting and dead messages; at first a million.
         - `state_bytes`: the limit of an actor's pickled state; at first 1 MiB, at most 8.
@@ -86,9 +98,9 @@ class IslandActors(IslandObjects):
           first 256 MiB, or were idle for this time, at first five minutes.
         - `timeout_s`, `progress`: as for `Actors.scale`.
 
-        Raises `InvalidClass`, also if a host cannot load the class; `InvalidArgument`,
-        `InvalidArguments`, `TooLarge`, `WrongKind`, `UnknownObject`, `UpgradeNeeded`,
-        `TimedOut`."""
+        Raises `InvalidClass`, also if a host cannot load the class; `MigrationChanged`,
+        `InvalidArgument`, `InvalidArguments`, `TooLarge`, `WrongKind`, `UnknownObject`,
+        `UpgradeNeeded`, `IslandHeld`, `TimedOut`."""
         from paxos_ray.durable.handles import about
 
         name, deadline = text("the name of actors", name), Deadline(seconds("timeout_s", timeout_s))
@@ -104,11 +116,16 @@ class IslandActors(IslandObjects):
         if not isinstance(args, list | tuple) or not isinstance(kwargs or {}, Mapping):
             raise InvalidArgument("args must be a tuple or a list, and kwargs a dict")
         if cls is not None:
-            from paxos_ray.durable.deploying import deploy
+            from paxos_ray.durable.deploying import Wanted, deploy
+            from paxos_ray.durable.migrations import Given
 
-            options = migrate, flag("downgrade", downgrade), settings, deadline, progress
-            return deploy(self._client, name, cls, (args, kwargs or {}), *options)
-        if args or kwargs or migrate or any(value is not None for value in settings.values()):
+            migrations = Given.checked(migrate, flag("correction", correction))
+            downgrade = flag("downgrade", downgrade)
+            adopt = flag("adopt_environment", adopt_environment)
+            wanted = Wanted(cls, args, kwargs or {}, migrations, downgrade, adopt, settings)
+            return deploy(self._client, name, wanted, deadline, progress)
+        has_settings = any(value is not None for value in settings.values())
+        if args or kwargs or migrate or adopt_environment or has_settings:
             raise InvalidArgument("settings need the class; to change only the hosts, use scale")
         feature_level.require(self._client, Feature.DURABLE_ACTORS)
         try:

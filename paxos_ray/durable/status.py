@@ -43,6 +43,7 @@ class ActorsStatus:
     - `timers`: the number of timers and delayed messages.
     - `error`: why the last host could not start, if so.
     - `failed_migrations`: the first error of each migration that has failed for some actor.
+    - `alarms`: the mistakes that hosts have found in the class. Another deployment ends them.
     """
 
     name: str
@@ -58,6 +59,7 @@ class ActorsStatus:
     timers: int
     error: str | None
     failed_migrations: tuple[str, ...]
+    alarms: tuple[str, ...] = ()
 
     @property
     def running_hosts(self) -> int:
@@ -91,6 +93,7 @@ def status_of(name: str, summary: Summary) -> ActorsStatus:
         timers=summary["timers"],
         error=None if failed is None else failed.error,
         failed_migrations=tuple(summary["failed migrations"].values()),
+        alarms=tuple(summary.get("alarms", ())),
     )
 
 
@@ -124,6 +127,15 @@ def alarms_of(island: str, name: str, summary: BacklogCounts, share: float) -> I
         yield f"the number of messages to {whose}", line
 
 
+def describe_lost_environment(name: str, lost: list[str]) -> str:
+    """The alarm and warning about the actors called `name`, whose hosts lack these parts."""
+    return (
+        f"the actors {name!r} have lost the environment of the job that deployed them, with "
+        f"{', '.join(lost)}. New hosts get that of the job that launched the island: deploy the "
+        "class with adopt_environment=True from a job that has the right one"
+    )
+
+
 def _host_alarms(whose: str, name: str, summary: Summary) -> Iterator[Alarm]:
     status, failed = status_of(name, summary), start_error_in(summary)
     if failed is not None:
@@ -133,13 +145,15 @@ def _host_alarms(whose: str, name: str, summary: Summary) -> Iterator[Alarm]:
             "ray_options, and deploy it again"
         )
         yield f"a host of {whose} that cannot start", line
-    if status.slots_without_host:
+    if status.slots_without_host and not summary.get("held"):
         line = (
             f"{status.slots_without_host} of the {SLOTS} slots of {whose} have no host, so their "
             "calls and messages wait. If this lasts, check that the cluster has free resources for "
             "the hosts' ray_options"
         )
         yield f"{whose} without a host", line
+    for number, text in enumerate(status.alarms, 1):
+        yield f"mistake {number} in the class of {whose}", f"in {whose}, {text}"
     for digest, error in summary["failed migrations"].items():
         line = (
             f"a migration of {whose} has failed: {error}. The actors concerned keep their states, "

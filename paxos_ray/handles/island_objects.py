@@ -14,7 +14,8 @@ from paxos_ray.core.errors import InvalidArgument
 from paxos_ray.core.position import Position
 from paxos_ray.handles.counter import Counter
 from paxos_ray.handles.log_stream import AHEAD_BYTES, Stream
-from paxos_ray.machines.values.checks import Duration, seconds, text
+from paxos_ray.handles.upgrade_rules import UpgradeRules
+from paxos_ray.machines.values.checks import Duration, flag, seconds, text
 
 T = TypeVar("T")
 
@@ -82,7 +83,13 @@ class IslandObjects:
         return handles.deploy(self._client, name, cls, args, kwargs)
 
     def upgrade(
-        self, name: str, cls: type[T], migrate: Callable[[Any], T | None] | None = None
+        self,
+        name: str,
+        cls: type[T],
+        migrate: Callable[[Any], T | None] | None = None,
+        *,
+        once: bool = False,
+        downgrade: bool = False,
     ) -> handles.Handle[T]:
         """Replace the class of the deployed object `name`, keep its state, and return a handle.
 
@@ -94,6 +101,11 @@ class IslandObjects:
         Declared fields and members of enums are matched by name. If a value or a waiting timer does
         not fit the new code, the upgrade is refused with `InvalidClass`, which names it.
 
+        A warning is logged if the object goes back to a former class, unless `downgrade` is set,
+        and if it has had a migration of this name. With `once`, the rules of durable actors apply
+        instead: a former class only comes back with `downgrade`, a migration of a known name does
+        not run again, and one with other code raises `MigrationChanged`.
+
         If `migrate` raises an exception, it is raised here, and the object keeps its old class and
         state. If the object has this class already, nothing happens. Raises `AlreadyDeployed` if
         another program upgrades the object to other code at the same time; `UnknownObject`,
@@ -101,7 +113,8 @@ class IslandObjects:
         `ClassNeeded`, `UpgradeNeeded`. Warns as `deploy` does, and checks `migrate`, too.
         """
         handles.warn_if_not_deterministic(cls, migrate)
-        return handles.upgrade(self._client, name, cls, migrate)
+        rules = UpgradeRules(flag("once", once), flag("downgrade", downgrade))
+        return handles.upgrade(self._client, name, cls, migrate, rules)
 
     def get(self, name: str, cls: type[T] | None = None) -> handles.Handle[T]:
         """The deployed object `name`. Raises `UnknownObject`, `WrongKind`.

@@ -15,7 +15,7 @@ from paxos_ray.client.live_iterator import limit_of
 from paxos_ray.client.reads.read_batches import Consistency, check_consistency
 from paxos_ray.client.response import Response
 from paxos_ray.handles.idempotency import IdempotencyKey, needs_session
-from paxos_ray.handles.sending import Message, Send, send_from_replicated
+from paxos_ray.handles.sending import Message, Send, outside_of_turn, send_from_replicated
 from paxos_ray.machines import FIRST, Operation
 from paxos_ray.machines.context import Context, Reading, current_context
 from paxos_ray.machines.errors import NoContext
@@ -222,11 +222,15 @@ class Method(Generic[T]):
         context = current_context.get()
         if type(context) is Reading:
             raise NoContext("a query cannot send messages")
-        if type(context) is not Context and self.references.among(args, kwargs):
-            try:
-                args, kwargs = self.references.resolved(args, kwargs, self.patience_s or None)
-            except ArgumentFailed as failed:
-                raise failed.error from None
+        if context is None and self._client.is_in_host:
+            raise outside_of_turn()
+        if type(context) is not Context:  # a replicated method can ask neither the island nor Ray
+            self._check_message(args, kwargs)
+            if self.references.among(args, kwargs):
+                try:
+                    args, kwargs = self.references.resolved(args, kwargs, self.patience_s or None)
+                except ArgumentFailed as failed:
+                    raise failed.error from None
         operation, _ = self._operation(args, kwargs)
         if needs_session(*operation[1:]):
             raise InvalidArgument(
@@ -248,6 +252,9 @@ class Method(Generic[T]):
         response: Response[None] = Response()
         response.set_result(None)
         return response
+
+    def _check_message(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> None:
+        """Raises the errors of a message that `_operation` does not find."""
 
     def _message(self, operation: Operation, size: int) -> Message:
         """The message that a method sends for this operation."""

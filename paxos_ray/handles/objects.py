@@ -13,6 +13,8 @@ from paxos_ray.client.interfaces import ArgumentFailed
 from paxos_ray.client.response import Response
 from paxos_ray.handles.idempotency import IdempotencyKey
 from paxos_ray.handles.methods import Method
+from paxos_ray.handles.recipients import Recipient, check_message
+from paxos_ray.handles.upgrade_rules import UpgradeRules, record_of
 from paxos_ray.handles.watch import Watchable
 from paxos_ray.machines import FIRST, Operation
 from paxos_ray.machines.classes.call_digest import signatures_of
@@ -30,6 +32,7 @@ from paxos_ray.machines.classes.deployed_class import (
 )
 from paxos_ray.machines.classes.running_method import in_replicated_method
 from paxos_ray.machines.classes.upgrade import Comparison, successor_of
+from paxos_ray.machines.classes.upgrade_history import UpgradeHistory
 from paxos_ray.machines.errors import (
     AlreadyDeployed,
     ClassNeeded,
@@ -132,6 +135,20 @@ class ObjectMethod(Method[Any]):
         if not in_replicated_method():
             self.references.warn_of_nested(self._qualified_name, payload, args, kwargs)
         return (self._object, self._method, (payload,)), FIRST
+
+    def _check_message(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> None:
+        key, read = self._recipient_key, self._read_recipient
+        check_message(self._client, key, read, self._method, args, kwargs, self.patience_s)
+
+    @property
+    def _recipient_key(self) -> str:
+        """The same for all objects of a class, so that it is read only once."""
+        return str(self._about["fingerprint"])
+
+    def _read_recipient(self, limit_s: float) -> Recipient | None:
+        """The deployed code; None if the island cannot tell which code would handle a message."""
+        response = self._client.read((REGISTRY, "shapes", (self._object,)), limit_s)
+        return Recipient._make(response.result(limit_s))
 
     def _with_key(
         self,
@@ -276,7 +293,11 @@ def deploy(
 
 
 def upgrade(
-    client: Client, name: str, cls: type[T], migrate: Callable[[Any], T | None] | None
+    client: Client,
+    name: str,
+    cls: type[T],
+    migrate: Callable[[Any], T | None] | None,
+    rules: UpgradeRules = UpgradeRules(),  # noqa: B008 - it is immutable
 ) -> Handle[T]:
     """See `Island.upgrade`."""
     name = check_name(name)
@@ -287,23 +308,45 @@ def upgrade(
         successor = successor._replace(fingerprint=current_fingerprint)
     feature_level.require(client, Feature.UPGRADES)
     comparison = _compare(client, name, successor.fingerprint, successor.packed)
+    is_checked = comparison == "same" or _reaches_level(
+        client, Feature.FIELDS_BY_NAME, 0.0 if comparison is None else _LEVEL_TIMEOUT_S
+    )
+    is_new_class, recorded = comparison not in ("same", "moved"), []
+    if (history := _history(client, name, rules)) is not None:
+        if is_new_class and rules.keeps_newer_code(name, cls, history):
+            return find(client, name, None)
+        if migrate is not None:
+            record = record_of(migrate)
+            rules.check_migration(name, record, history, is_new_class)
+            if is_new_class or history.migration(record.name) is None:
+                recorded = [tuple(record), rules.once]
     if comparison == "same":
+        if recorded:  # the state has the form that the migration gives it
+            noting = REGISTRY, "note_migration", (name, tuple(record))
+            client.write(noting).result(REGISTRY_TIMEOUT_S)
         return _handle_of(client, name, cls, current_fingerprint)
     if comparison == "moved":
         successor = successor._replace(migrate=b"")
-    checked = _reaches_level(
-        client, Feature.FIELDS_BY_NAME, 0.0 if comparison is None else _LEVEL_TIMEOUT_S
-    )
-    if not checked and current_fingerprint != successor.fingerprint:
+    if not is_checked and current_fingerprint != successor.fingerprint:
         log.warning(
             "upgrading %r on an island with citizens of an older release: changed fields, moved "
             "classes and the arguments of timers are not checked until the island is renewed",
             name,
         )
-    client.write((REGISTRY, "upgrade", (name, current_fingerprint, *successor))).result(
-        REGISTRY_TIMEOUT_S
-    )
+    upgrading = REGISTRY, "upgrade", (name, current_fingerprint, *successor, *recorded)
+    client.write(upgrading).result(REGISTRY_TIMEOUT_S)
     return _handle_of(client, name, cls, successor.fingerprint)
+
+
+def _history(client: Client, name: str, rules: UpgradeRules) -> UpgradeHistory | None:
+    """The object's history; None if the island keeps none. Raises `UpgradeNeeded` if the rules need
+    it."""
+    if not _reaches_level(client, Feature.UPGRADE_HISTORY, _LEVEL_TIMEOUT_S if rules.once else 0.0):
+        if not rules.once:
+            return None
+        feature_level.require(client, Feature.UPGRADE_HISTORY)
+    fields = client.read((REGISTRY, "upgrades", (name,))).result(REGISTRY_TIMEOUT_S)
+    return UpgradeHistory.parse(fields)
 
 
 def _reaches_level(client: Client, level: int, limit_s: float) -> bool:

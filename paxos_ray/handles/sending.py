@@ -6,7 +6,7 @@ from collections.abc import Callable
 from typing import Any, NamedTuple
 
 from paxos_ray.client.response import Response
-from paxos_ray.machines.context import Context
+from paxos_ray.machines.context import THREAD_ADVICE, Context
 from paxos_ray.machines.errors import NoContext, TooManyMessages
 from paxos_ray.machines.operations import Operation
 
@@ -30,7 +30,9 @@ class Send:
     In a program, `send(…)` returns when the message is in the log. In a method of a durable actor
     or a replicated class it returns at once, and the message is sent if the method succeeds.
 
-    Raises `TooManyMessages`, `InvalidArgument` for a query, and the errors of `remote`."""
+    Raises `TooManyMessages`; `InvalidArgument` for a query or a generator; `UnknownMethod` or
+    `InvalidArguments` if the deployed code could not handle the message; `NoContext` in a host's
+    thread that is not part of a turn; and the errors of `remote`."""
 
     __slots__ = ("_send",)
 
@@ -53,6 +55,14 @@ def send_from_replicated(context: Context, message: Message) -> None:
     if message.store in context.full:
         raise too_many_messages(message.store)
     context.orders.send(message.operation, message.delay_ms, message.size)
+
+
+def outside_of_turn() -> NoContext:
+    """The error for a message from a host that would not be part of a commit."""
+    return NoContext(
+        "the message was not sent: this thread is not part of a turn, so the message would leave "
+        f"even if the method failed or ran again. {THREAD_ADVICE}"
+    )
 
 
 def too_many_messages(store: str) -> TooManyMessages:

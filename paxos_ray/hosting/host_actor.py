@@ -90,11 +90,16 @@ class Host:
     async def _start(
         self, island: str, settings: Settings, name: str, id: str
     ) -> tuple[LineAddress | None, str | None]:
+        from paxos_ray.client.client import Client
+        from paxos_ray.durable.host.misuse import exit_actor
         from paxos_ray.durable.host.service import HostService, ask_island
         from paxos_ray.retry import spawn
         from paxos_ray.system import raise_file_limit
+        from paxos_ray.transport.ray_internals import replace_exit_actor
         from paxos_ray.transport.registry import connect
 
+        Client.is_in_host = True
+        replace_exit_actor(exit_actor)
         raise_file_limit()  # each `async` method that runs has an event loop
         client = await in_thread(connect, island, self._credentials)
         deployment = await ask_island(client, (name, "actors.deployment", ([],)), is_query=True)

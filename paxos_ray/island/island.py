@@ -11,12 +11,15 @@ import time
 from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
+from paxos_ray.client import feature_level
 from paxos_ray.client.client import Client
 from paxos_ray.client.live_iterator import seconds_of
 from paxos_ray.core.government import Government
 from paxos_ray.durable.island_actors import IslandActors
 from paxos_ray.island.control import ATTEMPT_TIMEOUT_S, RETRY_DELAY_S, Control, with_grace
 from paxos_ray.island.story import read_story, tell_coordinator
+from paxos_ray.machines.level import Feature
+from paxos_ray.machines.operations import REGISTRY
 from paxos_ray.machines.values.checks import Duration, flag, integer, native, text
 from paxos_ray.released_names import keep_names
 from paxos_ray.retry import Deadline
@@ -282,6 +285,18 @@ class Island(IslandActors):
         from paxos_ray.island.backup import write_backup
 
         return write_backup(self._client, target, seconds_of(timeout_s), progress)
+
+    def release(self, *, timeout_s: Duration = 30.0) -> bool:
+        """Start the hosts, timers and messages of an island that was restored with `hold=True`.
+        All that has become due meanwhile happens now; a periodic timer fires once for the times
+        that it has missed. This cannot be undone.
+
+        Returns whether the island was held. Raises `TimedOut`, `OutcomeUnknown`, `UpgradeNeeded`,
+        `IslandShutDown`, `InvalidArgument`."""
+        timeout_s = seconds_of(timeout_s)
+        feature_level.require(self._client, Feature.HOLD, timeout_s)
+        was_held: bool = self._client.write((REGISTRY, "release", ())).result(timeout_s)
+        return was_held
 
     def shutdown(self, timeout_s: Duration = 30.0, *, archive: bool = True) -> None:
         """Stop all actors of the island. Its state is lost, unless the island is stored: then

@@ -61,6 +61,7 @@ def launch(
     progress: bool | None = None,
     get_if_exists: bool = False,
     accept_loss: bool = False,
+    hold: bool | None = None,
 ) -> Island:
     """Create the island `name` with `citizens` replicas. Return it when all of them have caught up
     and the parliament (the citizens that vote) has reached its size.
@@ -101,6 +102,7 @@ def launch(
     - `at`: the moment of that archive to bring back.
     - `accept_loss`: restore that archive even if calls in its log fail that originally succeeded,
       for example because a module has changed. Otherwise that raises `StorageError`.
+    - `hold`: whether the restored island runs no hosts, timers and messages. See `restore`.
     - `timeout_s`: how long to wait, in seconds. A stored island waits that long for nodes that have
       its files.
     - `progress`: whether to show progress on stderr, by default if that is a terminal.
@@ -146,6 +148,10 @@ def launch(
         raise InvalidArgument("at needs from_backup, the archive that has the moment")
     if flag("accept_loss", accept_loss) and from_backup is None:
         raise InvalidArgument("accept_loss needs from_backup: for a stored island, use recover")
+    if hold is not None:
+        hold = flag("hold", hold)
+    if hold and from_backup is None:
+        raise InvalidArgument("hold needs from_backup: only a restored island can be held")
     if settings.storage is not None:
         settings = for_next_launch(settings, None)
     launcher = Launcher(
@@ -158,6 +164,7 @@ def launch(
         progress=progress,
         restore_from=None if from_backup is None else (source_of(from_backup), moment),
         accept_loss=bool(accept_loss),
+        hold=hold,
     )
     return launcher.run(default_cpus=num_cpus is None, get_if_exists=get_if_exists)
 
@@ -168,6 +175,7 @@ def restore(
     citizens: int = 3,
     *,
     at: datetime | Position | str | None = None,
+    hold: bool | None = None,
     **options: Any,
 ) -> Island:
     """Launch the island `name` with the state in `backup`: a file that `Island.backup` has written,
@@ -178,6 +186,11 @@ def restore(
     log. Both can be text, such as `"2026-01-31 15:00"` or `"5/17"`. `archived` lists the available
     moments.
 
+    With `hold=True`, durable actors get no hosts, no timer fires and no message is delivered until
+    `Island.release`. Use that to look at the past. If you pass neither True nor False, and timers
+    or messages are pending, `TimersPending` warns before any host starts. The backup of an island
+    that was held is held in any case.
+
     `options` are the other arguments of `launch`. With the same archive as `archive`, the new
     island continues it. The secret must be that of the island that was backed up. Its objects, log
     time and watched positions carry over; its locks are released when the sessions of their holders
@@ -187,7 +200,7 @@ def restore(
     Raises `StorageError` if the backup cannot be read or does not have that moment, and the errors
     of `launch`."""
     url_of(backup)  # with None, `launch` would create an empty island
-    return launch(name, citizens, from_backup=backup, at=at, **options)
+    return launch(name, citizens, from_backup=backup, at=at, hold=hold, **options)
 
 
 keep_names(__name__)

@@ -79,6 +79,7 @@ class Launcher:
     deadline: Deadline
     progress: bool | None
     accept_loss: bool
+    hold: bool | None
     restore_from: tuple[str, datetime | Position | None] | None
     """The backup to restore, or the archive and the moment in it; None if nothing is restored."""
 
@@ -178,11 +179,12 @@ class Launcher:
                 raise _name_taken(name, "runs on this cluster already")
             with restoring.marked_unfinished(name, settings, self.allow_shared):
                 state, folder = restoring.read_state(source, moment, self.secret, credentials)
+                state = state._replace(hold=bool(self.hold))
                 first = launch_first(
                     name, credentials, identity, settings, self.target, None, state, self.deadline
                 )
                 with killed_on_error(name, [first]):
-                    values = restoring.finish(name, first, folder)
+                    values = restoring.finish(name, first, folder, self.hold)
                     tell_citizens([first], [_restored(source, moment)])
             with killed_on_error(name, [first]):
                 self._create_coordinator(republic, credentials)

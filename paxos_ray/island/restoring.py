@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import contextlib
 import sys
+import warnings
 from collections.abc import Iterator
 from datetime import datetime
 from functools import partial
@@ -48,13 +49,17 @@ from paxos_ray.wire.errors import (
     SecretNeeded,
     StorageError,
     TimedOut,
+    TimersPending,
+    UpgradeNeeded,
     WrongSecret,
     error_line,
 )
 from paxos_ray.wire.large_values import Content
-from paxos_ray.wire.reports import InitialState
+from paxos_ray.wire.reports import Holdings, InitialState
 from paxos_ray.wire.settings import CITIZEN, RECOVERY, Settings
 from paxos_ray.wire.signing import Credentials, credentials_of
+
+_MAX_NAMED = 5  # objects in a warning
 
 
 def read_state(
@@ -141,11 +146,13 @@ def marked_unfinished(name: str, settings: Settings, shared: bool) -> Iterator[N
     run_on_nodes(mark_restore, directory, False)
 
 
-def finish(name: str, first: Member, folder: str) -> list[Content]:
+def finish(name: str, first: Member, folder: str, hold: bool | None) -> list[Content]:
     """Give the first citizen the large values in `folder`, and have it store its state. Returns
-    the values that it got. Raises `StorageError`, `TimedOut`."""
+    the values that it got. `hold` is as for `restore`. Raises `StorageError`, `UpgradeNeeded`,
+    `TimedOut`."""
     sent = []
     try:
+        _check_hold(name, first.citizen.testify.remote(None).get(), hold)
         _, contents, keys = first.citizen.lacking_values.remote(sys.maxsize).get()
         lacking = {
             Content(*fields): own_keys for fields, own_keys in zip(contents, keys, strict=True)
@@ -160,6 +167,27 @@ def finish(name: str, first: Member, folder: str) -> list[Content]:
             f"island {name!r}: its first citizen ended: {error_line(error, -1)}"
         ) from None
     return sent
+
+
+def _check_hold(name: str, holdings: Holdings, hold: bool | None) -> None:
+    """Raise `UpgradeNeeded` if the first citizen has ignored `hold`, and warn of timers and
+    messages if the caller has not decided on it. There is no coordinator yet, and so no host."""
+    if hold and not holdings.is_held:
+        raise UpgradeNeeded(
+            f"hold=True needs paxos_ray 0.8 or later on the nodes, so island {name!r} was not "
+            "restored: install it on every node"
+        )
+    if hold is None and holdings.pending and not holdings.is_held:
+        named = ", ".join(map(repr, holdings.pending[:_MAX_NAMED]))
+        more = ", …" if len(holdings.pending) > _MAX_NAMED else ""
+        warnings.warn(
+            f"the restored island {name!r} fires the timers and delivers the messages that wait "
+            f"for {named}{more}, even if the original has done so, too. To look at the past "
+            "without their effects, restore with hold=True (--hold). hold=False (--no-hold) "
+            "allows them without this warning",
+            TimersPending,
+            stacklevel=7,
+        )
 
 
 def kill_interrupted(name: str, credentials: Credentials) -> None:

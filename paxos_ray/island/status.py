@@ -161,7 +161,7 @@ class IslandStatus:
     - `limits`: the memory limits.
     - `alarms`: a line for each problem: a method that does not return, replicas that disagree, a
       memory limit that is nearly reached, an archive that is behind, dead messages, durable actors
-      without a host, a failed migration.
+      without a host, a failed migration, an island that is held.
     - `divergences`: differences between the states of citizens that audits have found recently, the
       oldest first.
     - `autoscale`: the rules by which `population` follows the rate of reads; None if it does not.
@@ -171,6 +171,7 @@ class IslandStatus:
     - `archive`: the state of the archive; None if there is none.
     - `actors`: each group of durable actors, by name, as the citizen with the latest state has it.
     - `waiting_messages`, `dead_messages`: the numbers of messages to objects.
+    - `held`: whether it was restored with `hold=True`, and is not released yet.
     """
 
     name: str
@@ -196,6 +197,7 @@ class IslandStatus:
     health: Health = "healthy"
     health_reason: str = ""
     events: tuple[IslandEvent, ...] = ()
+    held: bool = False
 
     @property
     def leader(self) -> CitizenStatus | None:
@@ -268,6 +270,7 @@ def status_from_report(name: str, report: IslandReport) -> IslandStatus:
         health=health,
         health_reason=health_reason,
         events=from_rows(report.events),
+        held=report.is_held,
     )
 
 
@@ -310,7 +313,7 @@ def _citizen(government: Government, id: str, report: CitizenReport | None) -> C
         node_id = government.citizens[id].properties.get("node")
         return CitizenStatus(id, own_seat, acclimated, alive=False, node_id=node_id)
     fields = {_STATUS_NAMES.get(name, name): value for name, value in report._asdict().items()}
-    del fields["stores"]
+    del fields["stores"], fields["is_held"]
     return CitizenStatus(seat=own_seat, acclimated=acclimated, alive=True, **fields)
 
 

@@ -30,6 +30,12 @@ MAX_EVENTS_PER_ENTRY = 100_000
 """Once the calls of one entry have published this many events, those of its later calls are
 replaced by `MISSED`, too."""
 
+THREAD_ADVICE = (
+    "In a durable actor, a thread gets the method's context from `await asyncio.to_thread(work)`, "
+    "or from `pool.submit(contextvars.copy_context().run, work)` with a new copy for each task. "
+    "Wait for the thread before the method returns"
+)
+
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 
 ClockSetting = tuple[int, bytes]
@@ -378,7 +384,9 @@ def context() -> Context:
     """
     current = current_context.get()
     if current is None:
-        raise NoContext("context() can only be called in a method of a replicated object")
+        error = NoContext("context() can only be called in a method of a replicated object")
+        error.add_note(THREAD_ADVICE)
+        raise error
     return current  # type: ignore[no-any-return]
 
 

@@ -129,12 +129,25 @@ class MigrationFailed(MachineError):
     """A durable actor's state cannot be loaded by its present code. It is stored as it was."""
 
 
+class MigrationChanged(MachineError, ValueError):
+    """A migration of this name was deployed before, with other code. Nothing was deployed."""
+
+
 class HostCrashed(MachineError):
     """The call was given up, because its host died each time while it ran."""
 
 
+class HandleLost(MachineError):
+    """A durable actor has used a stored handle of a Ray actor that this cluster does not know."""
+
+
 class CircularCall(MachineError):
     """The call was not run, because durable actors wait for each other. The message names them."""
+
+
+class IslandHeld(MachineError, RuntimeError):
+    """The island was restored with `hold=True`, so durable actors cannot be called, deployed or
+    scaled until `Island.release`."""
 
 
 _ERRORS_BY_NAME = {error.__name__: error for error in MachineError.__subclasses__()}
@@ -143,6 +156,15 @@ _ERRORS_BY_NAME = {error.__name__: error for error in MachineError.__subclasses_
 def unknown_object(name: str) -> UnknownObject:
     """The error for a call of an object that does not exist."""
     return UnknownObject(f"there is no object named {name!r} yet")
+
+
+def island_held() -> IslandHeld:
+    """The error for a call that needs a host while the island is held."""
+    return IslandHeld(
+        "the island is held since its restore, so durable actors have no hosts. Read their states "
+        "with `inspect`, or start the hosts, timers and messages with island.release() or "
+        "`paxos-ray release`"
+    )
 
 
 def format_error(error: BaseException) -> str:

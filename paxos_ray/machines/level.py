@@ -17,6 +17,7 @@ that needs the new level is refused at its caller, with `UpgradeNeeded`.
 | 8 | 0.4.0 | methods have the wall-clock time and UUIDs, and cannot call other objects; upgrades match fields by name and moved classes, and check the arguments of timers |
 | 9 | 0.5.0 | calls can have idempotency keys; items of queues can be removed by their id, and results kept for a time; a delivery that nobody received is no attempt |
 | 10 | 0.6.0 | durable actors; messages, also from methods of replicated objects |
+| 11 | 0.8.0 | objects remember their upgrades; hosts can raise alarms; a restored island can hold its hosts, timers and messages |
 """  # noqa: E501 - a table
 
 from __future__ import annotations
@@ -26,7 +27,7 @@ from typing import Final, final
 FIRST: Final = 1
 """The level of an island that was never raised, and of a citizen that reports no level."""
 
-LEVEL: Final = 10
+LEVEL: Final = 11
 """The highest level that this release knows."""
 
 
@@ -114,6 +115,13 @@ class Feature:
 
     DURABLE_ACTORS: Final = 10
     """There are stores of durable actors, and programs and methods can send messages."""
+
+    HOST_ALARMS: Final = 11
+    """Stores of durable actors have the method `note_alarm`."""
+    HOLD: Final = 11
+    """A restored island can be held: no host runs, no timer fires and no message is delivered."""
+    UPGRADE_HISTORY: Final = 11
+    """A deployed object remembers its former classes, and its migrations."""
 
 
 # Earlier releases have these names here.

@@ -56,6 +56,8 @@ def sends_to_code(operation: Operation) -> bool:
     match operation:
         case "", "messages.post", (str(name), str(method), tuple(arguments), 0, _):
             return runs_code(without_key((name, method, arguments)))
+        case "", "release", ():
+            return True
         case _, "actors.commit", (_, _, _, _, _, _, list(messages), _, _):
             return any(map(_is_sent_to_code, messages))
     return False

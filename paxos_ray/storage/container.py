@@ -21,6 +21,9 @@ _PROOF = "proof"
 _ZLIB_LEVEL = 1  # higher levels take several times as long, for a few percent
 _READ_BYTES = 4 << 20
 
+_DAMAGE = BadZipFile, zlib.error, EOFError, LookupError, OSError, RuntimeError, ValueError
+"""The errors of `zipfile` for damage. A changed flag can even make it ask for a password."""
+
 
 class ContainerKind(NamedTuple):
     """A kind of container: its name in errors and signatures, the names of the members with the
@@ -91,7 +94,7 @@ class Container:
         self._url, self._kind = url, kind
         try:
             self._file = ZipFile(file)
-        except (BadZipFile, OSError) as error:
+        except _DAMAGE as error:
             reason = error.strerror if isinstance(error, OSError) else None
             reason = reason or f"this is not a {kind.name}, or it is truncated"
             raise StorageError(url, reason) from None
@@ -113,7 +116,7 @@ class Container:
             version = self.about["format"]
             if version <= kind.format:
                 self._describe()
-        except (BadZipFile, zlib.error, EOFError, LookupError, TypeError, ValueError):
+        except (*_DAMAGE, TypeError):
             self.fail()
         if version > kind.format:
             reason = f"the {kind.name} has format {version}, and this release reads formats up to "
@@ -141,7 +144,7 @@ class Container:
                 while part := content.read(_READ_BYTES):
                     digest.update(part)
                     yield part
-        except (BadZipFile, zlib.error, EOFError, LookupError):
+        except _DAMAGE:
             self.fail()
         if digest.hexdigest() != self.about.get(f"{self._kind.content}_sha256"):
             self.fail()

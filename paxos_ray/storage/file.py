@@ -8,13 +8,15 @@ from __future__ import annotations
 import os
 import sqlite3
 from collections.abc import Iterator, Sequence
-from itertools import accumulate
+from contextlib import suppress
+from itertools import accumulate, pairwise
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, cast
 from zlib import crc32
 
 from paxos_ray.core.government import Government
 from paxos_ray.core.log import NOTHING, Entry, governments_in
+from paxos_ray.core.message_checks import is_ballot, is_position
 from paxos_ray.core.messages import Register
 from paxos_ray.core.position import NO_BALLOT, Ballot, Position
 from paxos_ray.storage.applied import describe_lost_end
@@ -22,7 +24,16 @@ from paxos_ray.storage.journal import DiskChange
 from paxos_ray.storage.large_values import delete_values
 from paxos_ray.storage.locations import make_directory
 from paxos_ray.storage.log_edits import LogEdits
-from paxos_ray.storage.rows import entry_of
+from paxos_ray.storage.rows import Row
+from paxos_ray.storage.tables import (
+    SCHEMA,
+    WITH_CHECKSUMS,
+    Checkpoint,
+    Vote,
+    entry_in,
+    has_tables_of,
+    with_checksum,
+)
 from paxos_ray.system import sync_to_disk
 from paxos_ray.wire.codec import VERSION, seal, unseal
 from paxos_ray.wire.errors import StorageError
@@ -35,47 +46,14 @@ USED = "another process uses it"
 """The reason why the file of a running citizen cannot be opened. Other releases compare this
 text."""
 
-FORMAT = 2
+FORMAT = len(SCHEMA)
 """The version of the tables, see `PRAGMA user_version`."""
 
 _APPLICATION_ID = 0x70786F73
 """Marks the files of this format, see `PRAGMA application_id`."""
 
-_SCHEMA = """
-CREATE TABLE citizen (
-    id TEXT NOT NULL, republic TEXT NOT NULL, cookie TEXT NOT NULL, island TEXT NOT NULL,
-    proof BLOB NOT NULL, about BLOB NOT NULL, starts INTEGER NOT NULL
-);
-CREATE TABLE vote (
-    start BLOB, committed INTEGER NOT NULL, promised_number INTEGER NOT NULL,
-    promised_id TEXT NOT NULL, ballot_number INTEGER, ballot_id TEXT
-);
-CREATE TABLE entry (
-    place INTEGER PRIMARY KEY, government INTEGER NOT NULL, number INTEGER NOT NULL,
-    previous_government INTEGER NOT NULL, previous_number INTEGER NOT NULL,
-    stamp INTEGER NOT NULL, body BLOB NOT NULL, sum INTEGER NOT NULL,
-    committed INTEGER NOT NULL DEFAULT 0
-);
-CREATE TABLE checkpoint (
-    number INTEGER PRIMARY KEY, government INTEGER NOT NULL, entry INTEGER NOT NULL
-);
-CREATE TABLE piece (
-    checkpoint INTEGER NOT NULL, number INTEGER NOT NULL, content BLOB NOT NULL,
-    sum INTEGER NOT NULL,
-    PRIMARY KEY (checkpoint, number)
-);
-INSERT INTO vote VALUES (NULL, 0, 0, '', NULL, NULL);
-"""
-
 _DELETE_BATCH_BYTES = 1 << 20
 """The most bytes of entries that one transaction deletes, unless it is a single entry."""
-
-_FROM_FORMAT_1 = """
-BEGIN;
-ALTER TABLE entry ADD COLUMN committed INTEGER NOT NULL DEFAULT 0;
-PRAGMA user_version = 2;
-COMMIT;
-"""
 
 
 def file_name(id: str, cookie: str) -> str:
@@ -169,7 +147,7 @@ class CitizenFile:
         seconds."""
         self.path = path
         self._name = bytes(path)
-        self._edits = LogEdits()
+        self._edits = LogEdits(Vote())
         self._last_checkpoint = 0  # the number of the latest checkpoint, whole or not
         self._first_needed = (
             0  # the place of the first entry that is still needed, as far as is known
@@ -207,8 +185,10 @@ class CitizenFile:
     def _create(self, owner: FileOwner) -> None:
         self._db.execute(f"PRAGMA application_id = {_APPLICATION_ID}")
         self._db.execute(f"PRAGMA user_version = {FORMAT}")
-        self._db.executescript(f"BEGIN; {_SCHEMA}")
-        self._db.execute("INSERT INTO citizen VALUES (?, ?, ?, ?, ?, ?, ?)", owner)
+        self._db.executescript(f"BEGIN; {''.join(SCHEMA)}")
+        self._format = FORMAT
+        self._replace_row("citizen", owner)
+        self._replace_row("vote", Vote())
         self._db.execute("COMMIT")
         sync_to_disk(self.path.parent)  # so that the file's name is on the disk, too
 
@@ -222,7 +202,21 @@ class CitizenFile:
             raise StorageError(
                 self.path, f"{reason}: install the release that wrote it, or a later one"
             )
+        if not has_tables_of(self._db, version):
+            raise StorageError(self.path, "the definitions of its tables are damaged")
         return int(version)
+
+    def _convert(self) -> None:
+        """Give the file the present format. A file that is just read stays as it is."""
+        owner, vote, checkpoint = self.owner(), self._vote(), self._checkpoint()
+        self._db.executescript(f"BEGIN; {''.join(SCHEMA[self._format :])}")
+        self._db.execute(f"PRAGMA user_version = {FORMAT}")
+        self._format = FORMAT
+        self._replace_row("citizen", owner)
+        self._replace_row("vote", vote)
+        if checkpoint is not None:
+            self._replace_row("checkpoint", checkpoint)
+        self._db.execute("COMMIT")
 
     def close(self) -> None:
         """Close the file."""
@@ -240,20 +234,24 @@ class CitizenFile:
         with _as_storage_error(self.path):
             if os.stat(self._name).st_ino != self._inode:
                 raise StorageError(self.path, "it was replaced while it was in use")
-            if self._format == 1:  # only now: a file that is just read stays as it is
-                self._db.executescript(_FROM_FORMAT_1)
-                self._format = 2
+            if self._format < FORMAT:
+                self._convert()
             for statement, values in self._edits.transaction(changes):
                 self._cursor.execute(statement, values)
 
     def store_options(self, settings: Settings, target: TargetSize) -> None:
         """Store these in `FileOwner.about`, unless the file has newer ones. A recovery from the
         files uses them."""
-        stored = decode_options(self.owner().about)
+        owner = self.owner()
+        stored = decode_options(owner.about)
         if stored is None or (stored[0].launch, stored[1]) < (settings.launch, target):
-            about = seal((settings, target), version=VERSION)
-            with _as_storage_error(self.path):
-                self._db.execute("UPDATE citizen SET about = ?", (about,))
+            self._store_owner(owner._replace(about=seal((settings, target), version=VERSION)))
+
+    def _store_owner(self, owner: FileOwner) -> None:
+        with _as_storage_error(self.path):
+            self._db.execute("BEGIN")
+            self._replace_row("citizen", owner)
+            self._db.execute("COMMIT")
 
     def truncate_wal(self) -> None:
         """Move all changes from SQLite's journal into the file itself."""
@@ -295,9 +293,11 @@ class CitizenFile:
                 min(reflected, minimum),
             ).fetchone() or (0,)
             self._first_needed = min(dropped + 1, self._edits.committed)
+            if self._format < FORMAT:
+                self._convert()
+            row = Checkpoint(checkpoint, *reflected, self._count_pieces(checkpoint))
             self._db.execute("BEGIN")
-            self._db.execute("DELETE FROM checkpoint")
-            self._db.execute("INSERT INTO checkpoint VALUES (?, ?, ?)", (checkpoint, *reflected))
+            self._replace_row("checkpoint", row)
             self._db.execute("COMMIT")
             return True
 
@@ -318,13 +318,13 @@ class CitizenFile:
                 if size <= _DELETE_BATCH_BYTES or place == rows[0][0]
             )
             start = self._db.execute(
-                "SELECT body FROM entry WHERE place <= ? AND number = 0 "
-                "ORDER BY place DESC LIMIT 1",
+                "SELECT * FROM entry WHERE place <= ? AND number = 0 ORDER BY place DESC LIMIT 1",
                 (first,),
             ).fetchone()
             self._db.execute("BEGIN")
             if start is not None:
-                self._db.execute("UPDATE vote SET start = ?", start)
+                sealed = seal(self._entry(start).body, version=VERSION)
+                self._db.execute(*self._edits.set_start(sealed))
             self._db.execute("DELETE FROM entry WHERE place < ?", (first,))
             self._db.execute("COMMIT")
             return True
@@ -347,7 +347,10 @@ class CitizenFile:
     def owner(self) -> FileOwner:
         """The citizen that this file belongs to."""
         with _as_storage_error(self.path):
-            return FileOwner(*self._db.execute("SELECT * FROM citizen").fetchone())
+            row = self._only_row("citizen") or ()
+            if tuple(map(type, row)) != (str, str, str, str, bytes, bytes, int):
+                raise self._damaged("citizen")
+            return FileOwner(*row)
 
     def unused_bytes(self) -> int:
         """How much can be written before the file has to grow."""
@@ -358,94 +361,162 @@ class CitizenFile:
 
     def start_again(self) -> FileOwner:
         """Count a start of the citizen's process. Returns the owner."""
-        with _as_storage_error(self.path):
-            self._db.execute("UPDATE citizen SET starts = starts + 1")
+        owner = self.owner()
+        self._store_owner(owner._replace(starts=owner.starts + 1))
         return self.owner()
 
     def read(self) -> StoredLog:
         """The votes and the log. An existing file must be read before changes are written."""
         with _as_storage_error(self.path):
             rows = self._db.execute("SELECT * FROM entry ORDER BY place").fetchall()
-            reflected = self._db.execute("SELECT government, entry FROM checkpoint").fetchone()
-            start, last, number, id, *ballot = self._vote()
-            committed = tuple(self._entry(row) for row in rows if row[0] <= last)
-            accepted = tuple(self._entry(row) for row in rows if row[0] > last)
-            self._edits = LogEdits(last, accepted)
+            entries, vote = tuple(map(self._entry, rows)), self._vote()
+            first = rows[0][0] if rows else 1
+            for (before, earlier), (after, later) in pairwise(zip(rows, entries, strict=True)):
+                if after[0] != before[0] + 1:
+                    gap = f"entries are missing between {earlier.position} and {later.position}"
+                    raise StorageError(self.path, gap)
+            count = vote.committed - first + 1
+            committed, accepted = entries[:count], entries[count:]
+            ballot = Ballot(vote.ballot_number or 0, vote.ballot_id or "")
+            if not 0 <= count <= len(entries) or (accepted and not is_ballot(ballot)):
+                raise self._damaged("vote")
+            self._edits = LogEdits(vote, accepted)
             return StoredLog(
-                None if start is None else unseal(start),
+                self._start(vote),
                 committed,
-                Register(Ballot(*ballot), accepted) if accepted else None,
-                Ballot(number, id) if id else NO_BALLOT,
-                None if reflected is None else Position(*reflected),
+                Register(ballot, accepted) if accepted else None,
+                Ballot(vote.promised_number, vote.promised_id) if vote.promised_id else NO_BALLOT,
+                self._reflected(),
             )
-
-    def _vote(self) -> tuple[Any, ...]:
-        """The row of the table `vote`, with the place up to which the log is really committed."""
-        start, committed, *ballots = self._db.execute("SELECT * FROM vote").fetchone()
-        if self._format > 1:
-            last = self._db.execute("SELECT committed FROM entry ORDER BY place DESC LIMIT 1")
-            committed = max([committed, *(place for (place,) in last)])
-        return start, committed, *ballots
 
     def head(self) -> FileSummary:
         """The ends of the log, and the last governments. Raises `StorageError` also if the log has
         lost its end."""
         with _as_storage_error(self.path):
-            start, committed, *_ = self._vote()
-            ends = "SELECT government, number FROM entry WHERE place <= ? ORDER BY place DESC"
-            top = self._db.execute(f"{ends} LIMIT 1", (committed,)).fetchone() or NOTHING
-            reach = self._db.execute(f"{ends} LIMIT 1", (1 << 62,)).fetchone() or NOTHING
-            if lost := describe_lost_end(self.path, Position(*reach)):
+            vote = self._vote()
+            top, reach = self._last_up_to(vote.committed), self._last_up_to(1 << 62)
+            if lost := describe_lost_end(self.path, reach):
                 raise StorageError(self.path, lost)
-            reflected = self._db.execute("SELECT government, entry FROM checkpoint").fetchone()
             rows = self._db.execute(
                 "SELECT * FROM entry WHERE number = 0 ORDER BY place"
             ).fetchall()
-            before = [self._entry(row).body for row in rows if row[0] <= committed]
-            pending = [self._entry(row).body for row in rows if row[0] > committed]
-            in_force = before[-1] if before else None if start is None else unseal(start)
-            return FileSummary(
-                Position(*top),
-                Position(*reach),
-                None if reflected is None else Position(*reflected),
-                () if in_force is None else (in_force, *pending),
-            )
+            before = [self._entry(row).body for row in rows if row[0] <= vote.committed]
+            pending = [self._entry(row).body for row in rows if row[0] > vote.committed]
+            in_force = before[-1] if before else self._start(vote)
+            governments = () if in_force is None else (in_force, *pending)
+            return FileSummary(top, reach, self._reflected(), governments)
 
     def pieces(self) -> Iterator[memoryview]:
         """The content of the current checkpoint."""
         with _as_storage_error(self.path):
-            rows = self._db.execute(
-                "SELECT rowid FROM piece WHERE checkpoint = (SELECT number FROM checkpoint) "
-                "ORDER BY number"
-            ).fetchall()
-        for row in rows:
+            checkpoint = self._checkpoint()
+        if checkpoint is None:
+            return
+        for number in range(checkpoint.pieces):
             with _as_storage_error(self.path):
                 content, expected = self._db.execute(
-                    "SELECT content, sum FROM piece WHERE rowid = ?", row
-                ).fetchone()
-                intact = crc32(content) == expected
-            if not intact:
-                raise StorageError(self.path, "the stored state is damaged")
+                    "SELECT content, sum FROM piece WHERE checkpoint = ? AND number = ?",
+                    (checkpoint.number, number),
+                ).fetchone() or (None, None)
+            if type(content) is not bytes or crc32(content) != expected:
+                raise self._damaged("state")
             yield memoryview(content)
 
-    def _entry(self, row: Sequence[Any]) -> Entry:
-        entry = entry_of(row[1:8])
-        if entry is None:
-            raise StorageError(self.path, "the stored log is damaged")
-        return entry
+    def check_structure(self) -> None:
+        """Have SQLite check all its pages. No checksum of a row shows that the row is missing."""
+        with _as_storage_error(self.path):
+            (verdict,) = self._db.execute("PRAGMA integrity_check(1)").fetchone()
+        if verdict != "ok":
+            raise StorageError(self.path, f"it is damaged: {' '.join(str(verdict).split())}")
 
     def damage(self) -> str | None:
         """Read the whole file, and describe its damage; None if there is none."""
         try:
-            with _as_storage_error(self.path):
-                (verdict,) = self._db.execute("PRAGMA integrity_check(1)").fetchone()
+            self.check_structure()
+            self.owner()
             self.head()
             self.read()
             for _ in self.pieces():
                 pass
         except StorageError as error:
             return error.why
-        return None if verdict == "ok" else str(verdict)
+        return None
+
+    # -- rows --------------------------------------------------------------------------------
+
+    def _only_row(self, table: str) -> Row | None:
+        """The row of a table that has at most one, without its checksum."""
+        rows: list[Row] = self._db.execute(f"SELECT * FROM {table}").fetchall()
+        if not rows or self._format < WITH_CHECKSUMS:
+            return rows[0] if rows else None
+        if rows != [with_checksum(rows[0][:-1])]:
+            raise self._damaged(table)
+        return rows[0][:-1]
+
+    def _replace_row(self, table: str, fields: Sequence[Any]) -> None:
+        """Write the only row of a table. The caller has begun a transaction."""
+        row = with_checksum(fields) if self._format >= WITH_CHECKSUMS else tuple(fields)
+        self._db.execute(f"DELETE FROM {table}")
+        self._db.execute(f"INSERT INTO {table} VALUES ({', '.join('?' * len(row))})", row)
+
+    def _vote(self) -> Vote:
+        """The row of the table `vote`, with the place up to which the log is really committed."""
+        row = self._only_row("vote")
+        vote = Vote(*row or ())
+        if row is None or not is_ballot(Ballot(vote.promised_number, vote.promised_id)):
+            raise self._damaged("vote")
+        last = self._db.execute("SELECT * FROM entry ORDER BY place DESC LIMIT 1").fetchone()
+        if last is None or self._format == 1:
+            return vote
+        self._entry(last)
+        return vote._replace(committed=max(vote.committed, last[-1]))
+
+    def _start(self, vote: Vote) -> Government | None:
+        """The government at the first entry."""
+        if self._format >= WITH_CHECKSUMS or not (vote.start or vote.committed):
+            return None if vote.start is None else cast(Government, unseal(vote.start))
+        # Without a checksum, it must at least obey its rules, and fit that entry.
+        first = self._db.execute("SELECT * FROM entry ORDER BY place LIMIT 1").fetchone()
+        number = self._entry(first).position.government
+        with suppress(Exception):  # a damaged pickle can raise nearly anything
+            start = unseal(vote.start or b"")
+            if type(start) is Government and Government(**dict(start)).number == number:
+                return start
+        raise self._damaged("vote")
+
+    def _checkpoint(self) -> Checkpoint | None:
+        row = self._only_row("checkpoint")
+        if row is None:
+            return None
+        if self._format < WITH_CHECKSUMS:
+            number, *reflected = row
+            row = (*row, pieces := self._count_pieces(number))
+            if not pieces or not is_position(Position(*reflected)):
+                raise self._damaged("checkpoint")
+        return Checkpoint(*row)
+
+    def _count_pieces(self, checkpoint: int) -> int:
+        counted = self._db.execute("SELECT count(*) FROM piece WHERE checkpoint = ?", (checkpoint,))
+        return int(counted.fetchone()[0])
+
+    def _reflected(self) -> Position | None:
+        checkpoint = self._checkpoint()
+        return None if checkpoint is None else Position(checkpoint.government, checkpoint.entry)
+
+    def _last_up_to(self, place: int) -> Position:
+        row = self._db.execute(
+            "SELECT * FROM entry WHERE place <= ? ORDER BY place DESC LIMIT 1", (place,)
+        ).fetchone()
+        return NOTHING if row is None else self._entry(row).position
+
+    def _entry(self, row: Row) -> Entry:
+        entry = entry_in(row)
+        if entry is None:
+            raise self._damaged("log")
+        return entry
+
+    def _damaged(self, part: str) -> StorageError:
+        return StorageError(self.path, f"the stored {part} is damaged")
 
 
 class _as_storage_error:  # noqa: N801 - used like a function

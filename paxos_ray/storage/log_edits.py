@@ -10,42 +10,55 @@ from collections.abc import Sequence
 from typing import Any
 
 from paxos_ray.core.log import Entry
-from paxos_ray.core.position import Ballot
 from paxos_ray.storage.journal import DiskChange
-from paxos_ray.storage.rows import row_of
+from paxos_ray.storage.tables import Vote, entry_row, with_checksum
 from paxos_ray.wire.codec import VERSION, seal
 
 Statement = tuple[str, tuple[Any, ...]]
 """The text of a statement, and the values of its parameters."""
 
 _INSERT = "INSERT INTO entry VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?)"
+_VOTE = (
+    "UPDATE vote SET start = ?, committed = ?, promised_number = ?, promised_id = ?, "
+    "ballot_number = ?, ballot_id = ?, sum = ?"
+)
 
 
 class LogEdits:
-    """Tracks the log and votes in one file. `committed` is the place of its last committed entry,
-    and `accepted` are the entries after that."""
+    """Tracks the log and votes in one file. `vote` has the place of its last committed entry, and
+    `accepted` are the entries after that."""
 
-    def __init__(self, committed: int = 0, accepted: tuple[Entry, ...] = ()) -> None:
-        self.committed = committed
+    def __init__(self, vote: Vote, accepted: tuple[Entry, ...] = ()) -> None:
+        self.committed = vote.committed
         self._accepted = accepted
-        self._promised: Ballot | None = None  # as they were written last
-        self._ballot: Ballot | None = None
+        self._start = vote.start
+        self._vote = vote  # as it was written last, except perhaps for `committed`
 
     def transaction(self, changes: Sequence[DiskChange]) -> list[Statement]:
         """The statements that write one or more changes, all or nothing."""
         statements: list[Statement] = []
         for change in changes:
             inserted = self._entries(change, statements)
-        if not inserted:
-            statements.append(("UPDATE vote SET committed = ?", (self.committed,)))
-        promised, register = changes[-1].promised, changes[-1].register
-        if promised != self._promised:
-            self._promised = promised
-            statements.append(("UPDATE vote SET promised_number = ?, promised_id = ?", promised))
-        if register is not None and register.ballot != self._ballot:
-            self._ballot = register.ballot
-            statements.append(("UPDATE vote SET ballot_number = ?, ballot_id = ?", register.ballot))
+        promised, register, vote = changes[-1].promised, changes[-1].register, self._vote
+        written = vote.ballot_number, vote.ballot_id
+        ballot = written if register is None else register.ballot
+        if (
+            not inserted
+            or self._start is not vote.start
+            or promised != (vote.promised_number, vote.promised_id)
+            or ballot != written
+        ):
+            statements.append(self._set_vote(Vote(self._start, self.committed, *promised, *ballot)))
         return statements if len(statements) == 1 else [("BEGIN", ()), *statements, ("COMMIT", ())]
+
+    def set_start(self, start: bytes) -> Statement:
+        """The statement that stores another sealed government as the one at the first entry."""
+        self._start = start
+        return self._set_vote(self._vote._replace(start=start, committed=self.committed))
+
+    def _set_vote(self, vote: Vote) -> Statement:
+        self._vote = vote
+        return _VOTE, with_checksum(vote)
 
     def _entries(self, change: DiskChange, statements: list[Statement]) -> bool:
         """Add the statements for the entries of a change. Returns whether the last row is new."""
@@ -56,7 +69,7 @@ class LogEdits:
         elif self.committed == 0 and committed:
             start = committed[0].body
         if start is not None:
-            statements.append(("UPDATE vote SET start = ?", (seal(start, version=VERSION),)))
+            self._start = seal(start, version=VERSION)
         self._accepted = () if change.register is None else change.register.entries
         entries, unchanged = committed + self._accepted, 0
         while (
@@ -71,5 +84,5 @@ class LogEdits:
         self.committed += len(committed)
         for entry in entries[unchanged:]:
             place += 1
-            statements.append((_INSERT, (place, *row_of(entry), self.committed)))
+            statements.append((_INSERT, entry_row(place, entry, self.committed)))
         return unchanged < len(entries)

@@ -11,6 +11,7 @@ from dataclasses import asdict
 from pathlib import Path
 from types import NoneType
 from typing import get_args
+from zlib import crc32
 
 from paxos_ray.wire.story import MAX_EVENTS, IslandEvent, Severity, completed
 
@@ -22,6 +23,7 @@ MAX_LINES = 2 * MAX_EVENTS
 """A longer file is written anew."""
 
 _HEADER = json.dumps({"format": "paxos_ray events", "version": VERSION}).encode()
+_SUM = b', "sum": '
 _MAX_BYTES = 16 << 20  # no more is read
 _MAX_SECONDS = 2.0**37  # later times have no date
 _TYPES_IN_1: dict[str, tuple[type, ...]] = {
@@ -63,7 +65,7 @@ class StoryFile:
         appends = self._lines + len(new) <= MAX_LINES
         events = new if appends else story
         # The line break comes first, so that it ends a line that a crash has cut off.
-        lines = b"".join(b"\n" + json.dumps(asdict(event)).encode() for event in events)
+        lines = b"".join(b"\n" + _line_of(event) for event in events)
         try:
             if self._citizen_file.exists():  # else the citizen has left the island
                 with open(self.path, "ab" if appends else "wb", opener=_open) as file:
@@ -80,11 +82,19 @@ def _open(path: str, flags: int) -> int:
     return os.open(path, flags | os.O_NONBLOCK, 0o600)
 
 
+def _line_of(event: IslandEvent) -> bytes:
+    fields = json.dumps(asdict(event)).encode().removesuffix(b"}")
+    return b"%b%b%d}" % (fields, _SUM, crc32(fields))
+
+
 def _parse(line: bytes) -> IslandEvent | None:
     """The event in a line; None if it is damaged."""
+    before, has_sum, checksum = line.rpartition(_SUM)
     try:
         stored = json.loads(line)
-        is_version_1 = "title" not in stored
+        is_version_1 = not has_sum and "title" not in stored
+        if not is_version_1 and checksum != b"%d}" % crc32(before):
+            return None
         fields = {name: stored[name] for name in (_TYPES_IN_1 if is_version_1 else _TYPES)}
     except (ValueError, LookupError, TypeError, RecursionError):
         return None

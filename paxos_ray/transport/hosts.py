@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import time
 from collections.abc import Callable, Mapping
 from typing import Any
 
@@ -12,9 +13,12 @@ from paxos_ray.client.event_loop import in_thread, shared_loop
 from paxos_ray.client.interfaces import ProcessEnded, ProcessLost
 from paxos_ray.retry import spawn
 from paxos_ray.transport.citizens import CitizenPeer
+from paxos_ray.transport.environments import RayEnvironments
 from paxos_ray.transport.line_rpc import Done
 from paxos_ray.transport.peer import Peer
 from paxos_ray.transport.ray_calls import call_ray, named
+from paxos_ray.transport.ray_internals import is_known_actor
+from paxos_ray.transport.starter import Connect
 from paxos_ray.wire.errors import InvalidArgument
 from paxos_ray.wire.settings import HOST
 
@@ -33,8 +37,11 @@ class HostPeer(CitizenPeer):
 class RayHosts:
     """The `Hosts` of an island of Ray actors."""
 
-    def __init__(self, island: str, coordinator: Callable[[], Peer]) -> None:
+    def __init__(
+        self, island: str, coordinator: Callable[[], Peer], connect: Connect | None
+    ) -> None:
         self._island, self._coordinator = island, coordinator
+        self.environments = RayEnvironments(island, coordinator, connect)
         self._peers: dict[str, HostPeer] = {}
         self._waiting: dict[str, list[tuple[str, tuple[Any, ...], Done]]] = {}
 
@@ -58,6 +65,14 @@ class RayHosts:
         """See `Hosts.supervise`, and `Coordinator.survey`."""
         survey = "survey", (False, _SURVEY_TIMEOUT_S), lambda *_: None
         shared_loop().call_soon_threadsafe(self._coordinator().ask, *survey)
+
+    def knows_actor(self, handle: Any) -> bool:
+        """See `Hosts.knows_actor`."""
+        return is_known_actor(handle)
+
+    def now_ms(self) -> int:
+        """See `Hosts.now_ms`."""
+        return time.time_ns() // 1_000_000
 
     def check_options(self, options: Mapping[str, Any]) -> None:
         """See `Hosts.check_options`."""

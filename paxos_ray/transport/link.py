@@ -78,7 +78,7 @@ class RayLink(RayConnection):
         self._citizen_peers = CitizenPeers() if citizens is None else citizens
         self._relay_lines = RelayLines(lambda: self.failover, lambda: self.end() is None)
         self.value_stores = RayValueStores(lambda: self.coordinator, self.citizen)
-        self.hosts = RayHosts(island, lambda: self.coordinator)
+        self.hosts = RayHosts(island, lambda: self.coordinator, reopen)
         self._use(coordinator)
 
     def _use(self, coordinator: Peer) -> None:

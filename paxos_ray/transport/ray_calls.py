@@ -14,12 +14,11 @@ import ray
 from paxos_ray.released_names import keep_names
 from paxos_ray.transport import ray_shutdown
 from paxos_ray.transport.ray_internals import actor_id, ray_client_id, without_auto_init
+from paxos_ray.wire.environments import NICENESS
 from paxos_ray.wire.errors import IslandShutDown, ProcessForked, RayNotInitialised, UnknownIsland
 from paxos_ray.wire.settings import island_of, namespace
 
 T = TypeVar("T")
-
-_NICENESS = "RAY_worker_niceness"
 
 
 def call_ray(function: Callable[..., T], *arguments: Any, **options: Any) -> T:
@@ -62,7 +61,7 @@ def normal_priority() -> dict[str, Any]:
     Ray's workers lower their own priority. On a busy node, each message would then wait for a core,
     and a write takes eight of them. Raises `RayNotInitialised`."""
     inherited = call_ray(ray.get_runtime_context).runtime_env.get("env_vars") or {}
-    return {"env_vars": {_NICENESS: inherited.get(_NICENESS, os.environ.get(_NICENESS, "0"))}}
+    return {"env_vars": {NICENESS: inherited.get(NICENESS, os.environ.get(NICENESS, "0"))}}
 
 
 def connection_id() -> str:

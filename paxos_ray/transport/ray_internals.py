@@ -6,12 +6,16 @@ undocumented behaviour that the package relies on.
 
 from __future__ import annotations
 
+import inspect
 import logging
+import os
+import tempfile
 from collections.abc import Callable, Collection
+from functools import update_wrapper
 from typing import Any, TypeVar
 
 import ray
-from ray._private.state import state
+from ray._private.state import actors, state
 from ray.util import client, client_connect
 
 from paxos_ray.wire.reports import RayAddress
@@ -59,6 +63,12 @@ def actor_id(handle: Any) -> str:
     return hex_id
 
 
+def is_known_actor(handle: Any) -> bool:
+    """Whether this cluster has a record of the actor. Calls of any other wait for ever, and Ray's
+    public list of actors needs the dashboard."""
+    return bool(actors(actor_id(handle)))
+
+
 class _NoActor:
     _actor_id = b""
 
@@ -72,6 +82,12 @@ def current_actor() -> Any | None:
     gives only a handle, and a shutdown hook must be set on the class."""
     worker = ray._private.worker.global_worker  # noqa: SLF001
     return worker.actors.get(worker.actor_id)
+
+
+def replace_exit_actor(replacement: Callable[[], None]) -> None:
+    """Replace `ray.actor.exit_actor` in this process. Catching its exception is not enough: it has
+    told the worker to end by then. The replacement takes its name, so it is pickled as Ray's."""
+    ray.actor.exit_actor = update_wrapper(replacement, ray.actor.exit_actor)
 
 
 def process_title() -> str:
@@ -105,6 +121,30 @@ def draining_nodes() -> Collection[str]:
     """The ids of the nodes that are about to be removed, so that citizens can leave them in time.
     `ray.nodes` does not show that. Empty under Ray Client, which cannot ask."""
     return () if RAY_CLIENT.is_connected() else state.get_draining_nodes()
+
+
+HEAD_RESOURCE = "node:__internal_head__"
+"""The resource that only the head node has. Nothing else in `ray.nodes` marks it."""
+
+
+# -- runtime environments ---------------------------------------------------------------------
+
+
+def upload_files(runtime_env: dict[str, Any]) -> dict[str, Any]:
+    """Upload a local `working_dir` and `py_modules` to the cluster, and replace them by their URIs.
+    Ray does that only for a job, in `ray.init`. It keeps them for ten minutes at least."""
+    from ray._private.runtime_env.py_modules import upload_py_modules_if_needed
+    from ray._private.runtime_env.working_dir import upload_working_dir_if_needed
+
+    uploads: list[Any] = [upload_py_modules_if_needed, upload_working_dir_if_needed]
+    with tempfile.TemporaryDirectory() as scratch_dir:
+        for upload in uploads:
+            options: dict[str, Any] = {"scratch_dir": scratch_dir}
+            if "include_gitignore" in inspect.signature(upload).parameters:  # not in Ray 2.49
+                ignores = os.environ.get("RAY_RUNTIME_ENV_IGNORE_GITIGNORE")
+                options["include_gitignore"] = ignores != "1"
+            runtime_env = upload(runtime_env, **options)
+    return runtime_env
 
 
 # -- pickles ----------------------------------------------------------------------------------

@@ -199,6 +199,11 @@ class ValuesMissing(UserWarning):
         self.keys = keys
 
 
+class TimersPending(UserWarning):
+    """A restored island is about to fire timers or deliver messages, which the original island may
+    have done, too. Pass `hold=True` to `restore` to prevent that, or `hold=False` to allow it."""
+
+
 class NotStored(UserWarning):
     """An island's state is less durable than the caller of `launch` expects. Either its files will
     be deleted with a container, or `get_if_exists` has returned a running island that lacks the

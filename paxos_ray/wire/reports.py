@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from typing import Any, NamedTuple
 
 from paxos_ray.core import Entry
@@ -54,7 +54,8 @@ class Holdings(NamedTuple):
     - `in_pieces`: whether it can send and receive snapshots in pieces.
     - `altered`: how its state differs from the acknowledged one, because a call had another
       outcome in the replay of its log; empty if none had.
-    - `restoring`: whether it is the first citizen of an unfinished restore or recovery."""
+    - `restoring`: whether it is the first citizen of an unfinished restore or recovery.
+    - `is_held`, `pending`: as in `Replica`; `pending` only while it is `restoring`."""
 
     identity: Identity
     pid: int
@@ -71,6 +72,8 @@ class Holdings(NamedTuple):
     in_pieces: bool = False
     altered: str = ""
     restoring: bool = False
+    is_held: bool = False
+    pending: tuple[str, ...] = ()
 
     @property
     def has_state(self) -> bool:
@@ -89,7 +92,8 @@ class InitialState(NamedTuple):
     government, and the position of the last entry that it must have.
 
     `outcomes` has the failed calls of those entries, as far as they are known. With `restoring`, it
-    gets its large values next, and is complete only after `finish_restore`."""
+    gets its large values next, and is complete only after `finish_restore`. With `hold`, it
+    calls `Replica.hold` after those entries."""
 
     snapshot: list[Any]
     entries: tuple[Entry, ...]
@@ -97,6 +101,7 @@ class InitialState(NamedTuple):
     upto: Position = NOTHING
     outcomes: FailuresByEntry | None = None
     restoring: bool = False
+    hold: bool = False
 
 
 class Introduction(NamedTuple):
@@ -178,6 +183,7 @@ class CitizenReport(NamedTuple):
     stores: dict[str, BacklogCounts] | None = None
     writes: int | None = None
     linearizable_reads: int | None = None
+    is_held: bool = False
 
 
 class Sample(NamedTuple):
@@ -201,9 +207,10 @@ class Progress:
 
     `underway` says in words which citizens are being added or removed, and what that waits for.
     `news` numbers the changes: pass it to wait for the next one. `line` is where the coordinator
-    accepts lines. `samples` has the fields of each `Sample`, and `events` the story, if they were
-    asked for. `founder_error` is the error with which a new island's first citizen has failed to
-    start, else empty; releases up to 0.7 leave it None.
+    accepts lines. `samples` has the fields of each `Sample`, `events` the story, and `environment`
+    the fields of the coordinator's `Environment`, if they were asked for. `founder_error` is the
+    error with which a new island's first citizen has failed to start, else empty; releases up to
+    0.7 leave it None.
     """
 
     republic: str
@@ -218,6 +225,7 @@ class Progress:
     samples: tuple[tuple[Any, ...], ...] = ()
     events: Rows = ()
     founder_error: str | None = None
+    environment: tuple[Any, ...] = field(default=(), repr=False)
 
 
 @dataclass(frozen=True, slots=True)
@@ -238,12 +246,19 @@ class IslandReport:
     events: Rows = ()  # the last ones
     writes_held: str = ""  # why the coordinator holds writes back
     lost_values: int = 0  # large values of which no citizen has a copy
+    lost_environments: dict[str, list[str]] = field(default_factory=dict)  # names, by the group
 
     @property
     def stores(self) -> dict[str, BacklogCounts]:
         """The `stores` of the citizen that has applied the most."""
         known = {report.applied: report.stores for report in self.citizen_reports if report.stores}
         return known[max(known)] if known else {}
+
+    @property
+    def is_held(self) -> bool:
+        """Whether the island is held, according to the citizen that has applied the most."""
+        known = {report.applied: report.is_held for report in self.citizen_reports}
+        return bool(known) and known[max(known)]
 
     @property
     def groups(self) -> dict[str, Summary]:

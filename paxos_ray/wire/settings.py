@@ -17,6 +17,7 @@ COORDINATOR = "coordinator"
 DEPUTY = "deputy"
 CITIZEN = "citizen/"
 HOST = "host/"
+STARTER = "starter/"
 RECOVERY = "recovery"
 DEFAULT_CPUS = 0.1
 """CPUs that a citizen requests by default on a cluster of several nodes, and that a coordinator or

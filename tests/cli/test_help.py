@@ -21,7 +21,7 @@ ON_RAY = [
     "log",
     "recover",
 ]
-ON_RAY += ["top", "ui"]
+ON_RAY += ["top", "ui", "release"]
 ON_RAY += ["backup", "restore", "chaos", "counter", "counter increment", "counter value"]
 ON_RAY += ["objects", "call", "lock", "map", "map get", "map put", "map delete", "map ls"]
 ON_RAY += ["map watch", "queue", "queue put", "queue take", "queue size"]

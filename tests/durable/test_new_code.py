@@ -54,14 +54,14 @@ def program(monkeypatch: pytest.MonkeyPatch) -> Program:
 
 @pytest.fixture
 def deploy(island: LocalIsland, program: Program) -> Program:
-    """Deploys a version of a class, with a migration that has this body."""
+    """Deploys a version of a class, with a migration that has this body and name."""
 
-    def deploy(version: int, body: str = "", **options: Any) -> Any:
+    def deploy(version: int, body: str = "", name: str = "migrate", **options: Any) -> Any:
         module = program(
             f"class Cart(Base):\n def version(self): return {version}\n"
-            f"def migrate(cart): {body or 'pass'}"
+            f"def {name}(cart): {body or 'pass'}"
         )
-        migrate = module.migrate if body else None
+        migrate = getattr(module, name) if body else None
         return island.actors("carts", module.Cart, migrate=migrate, hosts=1, **options)
 
     return deploy
@@ -81,8 +81,8 @@ def test_each_migration_runs_once_for_each_older_actor(
     deploy(2, "cart.steps.append(2)")
     carts["new"].set(steps=[])
     assert carts["busy"].get() == {"steps": [2]}
-    deploy(3, "cart.steps.append(3)")
-    deploy(4, "cart.steps.append(3)")  # the program still has it
+    deploy(3, "cart.steps.append(3)", "third")
+    deploy(4, "cart.steps.append(3)", "third")  # the program still has it
     for _ in range(2):
         assert [carts[key].get()["steps"] for key in carts] == [[2, 3], [2, 3], [3]]
         island.kill_hosts()

@@ -60,6 +60,7 @@ def test_the_latest_state_counts_and_earlier_releases_report_none() -> None:
         ("carts", {"error": (2, "no torch")}, "cannot start: no torch. Correct", None),
         ("carts", {"hosts": [("h-2", 2, "", 0, 0)]}, "128 of the 128", "actor_hosts_missing"),
         ("carts", {"failed migrations": {"d": "f raised"}}, "f raised", "actor_migrations_failed"),
+        ("carts", {"alarms": ["a call has changed x"]}, "'carts', a call has changed x", None),
     ],
 )
 def test_each_problem_has_one_alarm(name: str, change: Any, says: str, metric: str | None) -> None:

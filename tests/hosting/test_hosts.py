@@ -8,6 +8,7 @@ import threading
 import time
 import uuid
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 
 import pytest
@@ -15,7 +16,8 @@ import ray
 
 import paxos_ray
 from paxos_ray import HostCrashed, InvalidArgument, InvalidClass, Island, UnknownObject
-from paxos_ray.transport.ray_calls import names
+from paxos_ray.transport.ray_calls import named, names
+from paxos_ray.wire.settings import HOST
 from tests.support.soon import PAUSE_S, SOON_S, await_status, is_whole, until
 
 KEYS = range(40)
@@ -42,6 +44,23 @@ def tally_class(version: int = 0) -> type:
 
         def ask_back(self, key):
             return paxos_ray.context().actors[key].ask(paxos_ray.context().key)
+
+        def leave(self):
+            ray.actor.exit_actor()
+
+        async def leave_async(self):
+            ray.actor.exit_actor()
+
+        def send_from_thread(self):
+            def send():
+                paxos_ray.attach(name, secret="sixteen bytes or more").counter("c").increment.send()
+
+            name = paxos_ray.context().island.name
+            with ThreadPoolExecutor() as pool:
+                pool.submit(send).result()
+
+        def clock(self):
+            return paxos_ray.context().now.timestamp()
 
         def crash(self):
             os._exit(1)
@@ -118,6 +137,29 @@ def test_a_circle_of_calls_between_hosts_raises(tallies: paxos_ray.Actors) -> No
         paxos_ray.CircularCall, match=r"tallies\[1\] -> tallies\[2\] -> tallies\[1\]"
     ):
         tallies[1].ask_back(2, timeout_s=SOON_S)
+
+
+def test_a_method_cannot_end_its_host(island: Island, tallies: paxos_ray.Actors) -> None:
+    until(lambda: tallies.status().settled)
+    hosts = tallies.status().hosts
+    for method in (tallies["ann"].leave, tallies["ann"].leave_async):
+        with pytest.raises(paxos_ray.OperationFailed, match=r"context\(\).delete\(\)"):
+            method(timeout_s=SOON_S)
+    # Ray would end the process after its next call.
+    for host in hosts:
+        actor = named(HOST + host.id, island.name)
+        for _ in range(3):
+            ray.get(actor.__ray_ready__.remote(), timeout=SOON_S)
+    assert tallies.status().hosts == hosts
+
+
+def test_no_client_in_a_host_sends_outside_of_a_turn(tallies: paxos_ray.Actors) -> None:
+    with pytest.raises(paxos_ray.NoContext, match="not part of a turn"):
+        tallies["ann"].send_from_thread(timeout_s=SOON_S)
+
+
+def test_a_host_has_the_real_time(tallies: paxos_ray.Actors) -> None:
+    assert time.time() - 0.001 <= tallies["ann"].clock() <= time.time()
 
 
 def test_bad_options_change_nothing(island: Island) -> None:

@@ -60,7 +60,7 @@ def test_timers_go_on_after_a_crash_and_a_restore(name: str, tmp_path: Path) -> 
     island.shutdown()
 
     for suffix, source in (("b", tmp_path / "backup"), ("a", tmp_path / "archive")):
-        with pytest.warns(paxos_ray.FewCitizens):
+        with pytest.warns(paxos_ray.FewCitizens), pytest.warns(paxos_ray.TimersPending):
             island = paxos_ray.restore(name + suffix, source, 1, parliament_floor=1, secret=SECRET)
         ticks_on(island)
         clocks = island.actors("clocks")

@@ -30,6 +30,7 @@ from paxos_ray.coordinator.deputy import Deputy, DeputyActor
 from paxos_ray.machines import encode_open
 from paxos_ray.transport.ray_calls import names
 from paxos_ray.transport.rpc import UNGUARDED, pack
+from paxos_ray.transport.starter import StarterActor
 from paxos_ray.wire.settings import CITIZEN, COORDINATOR, DEPUTY, namespace
 from paxos_ray.wire.signing import NO_SECRET, SECRET_VARIABLE, Credentials, credentials_of
 from tests.support.soon import await_status, is_whole, until
@@ -102,7 +103,7 @@ def test_each_method_refuses_unsigned_and_forged_calls(
 
 
 def test_each_method_verifies_signatures() -> None:
-    for actor in (CitizenActor, CoordinatorActor, DeputyActor):
+    for actor in (CitizenActor, CoordinatorActor, DeputyActor, StarterActor):
         for name, method in inspect.getmembers(actor, inspect.isfunction):
             if not name.startswith("_") and name not in UNGUARDED:
                 assert name in actor.__dict__, f"{actor.__name__}.{name} is as it was inherited"

@@ -16,6 +16,7 @@ import paxos_ray
 from paxos_ray import InvalidArgument, Position, RecoveryRefused, StorageError, UnknownIsland
 from paxos_ray.island import stored_islands
 from paxos_ray.storage.file import CitizenFile
+from paxos_ray.storage.tables import with_checksum
 from paxos_ray.wire.large_values import digest_of
 from paxos_ray.wire.reports import Node
 from tests.support.damage import flip
@@ -119,7 +120,7 @@ def lose_an_entry(path: Path) -> None:
 
 def lose_the_log(path: Path) -> None:
     with sqlite3.connect(path) as base:
-        base.execute("INSERT INTO checkpoint VALUES (1, 9, 7)")
+        base.execute("INSERT INTO checkpoint VALUES (?, ?, ?, ?, ?)", with_checksum((1, 9, 7, 0)))
     base.close()
 
 

@@ -16,9 +16,11 @@ from typing import Any
 import paxos_ray
 from paxos_ray.core.log import Entry
 from paxos_ray.core.position import Position
-from paxos_ray.machines import LEVEL, STANDARD, Replica, encode_pass, encode_raise
-from paxos_ray.machines.classes.deployed_class import PYTHON
-from paxos_ray.machines.operations import encode_clock, with_key
+from paxos_ray.machines import LEVEL, STANDARD, Replica, encode_pass, encode_raise, value_of
+from paxos_ray.machines.classes.deployed_class import PYTHON, pack_for_deployment
+from paxos_ray.machines.classes.upgrade import Successor
+from paxos_ray.machines.level import Feature
+from paxos_ray.machines.operations import REGISTRY, encode_clock, with_key
 from paxos_ray.machines.pickling.by_value import pack
 from paxos_ray.simulation.workloads.object_schedule import STATE_QUERIES
 from tests.machines.classes.test_deployed_object import Shop
@@ -64,6 +66,15 @@ class Visits:
         self.visits.append((paxos_ray.context().now, paxos_ray.context().uuid()))
 
 
+@paxos_ray.replicated
+class Notebook:
+    """The successor of `Diary`."""
+
+    def note(self, what: str) -> None:
+        """Keep only the last note."""
+        self.last = what
+
+
 def standard(shop: Shop) -> None:
     """Have something of everything in each standard object."""
     shop.send(("visits", "increment", (5,)))
@@ -101,6 +112,24 @@ def actors(shop: Shop) -> None:
     Store(shop).fill()
 
 
+def histories(shop: Shop) -> None:
+    """Upgrade an object with a migration, and let a host raise an alarm."""
+    actors(shop)
+    Store(shop).change("note_alarm", 2, "a problem")
+    timers(shop)
+    present = shop.replica.query(REGISTRY, "describe", ("diary",))["fingerprint"]
+    successor = Successor(*pack_for_deployment(_without_path(Notebook)))
+    migration = "shorten", PYTHON, "digest"
+    value_of(*shop.send((REGISTRY, "upgrade", ("diary", present, *successor, migration, True))))
+
+
+def held(shop: Shop) -> None:
+    """Hold an island with timers and messages."""
+    actors(shop)
+    timers(shop)
+    shop.replica.hold()
+
+
 def _without_path(cls: type) -> type:
     """The class, without the path of this checkout."""
     globals()["__file__"] = "states.py"  # goes with the class, as other globals do
@@ -125,9 +154,14 @@ def pass_time(replica: Replica) -> None:
 
 
 def answers(replica: Replica) -> list[str]:
-    """What the standard objects answer."""
+    """What the standard objects answer, and the histories of upgrades."""
     queries = {**STATE_QUERIES, "actors": ACTOR_QUERIES}
-    return [
+    upgrades = [
+        f"{name} upgrades: {replica.deployed(name).upgrades.plain()!r}"
+        for name, kind in replica.objects().items()
+        if kind == "object" and replica.level >= Feature.UPGRADE_HISTORY
+    ]
+    return upgrades + [
         f"{kind}.{method}: {replica.query(kind, method, tuple(given))!r}"
         for kind, present in replica.objects().items()
         for method, *given in queries.get(present, ())
@@ -137,7 +171,7 @@ def answers(replica: Replica) -> list[str]:
 def main() -> None:
     """Write the file."""
     written = {}
-    for fill in (standard, timers, clock, keys, actors):
+    for fill in (standard, timers, clock, keys, actors, histories, held):
         shop = Shop(ScriptedLog())
         shop.log.append(encode_raise(LEVEL, ()))
         fill(shop)

@@ -39,10 +39,12 @@ def test_the_island_goes_on(release: Path, form: str, name: str, tmp_path: Path)
         shutil.copytree(stored / "shop", tmp_path / name)
         island = paxos_ray.launch(name, 1, storage=tmp_path)
     elif has_values:
-        island = paxos_ray.restore(name, stored / "shop.backup" if form == "backup" else stored, 1)
+        source = stored / "shop.backup" if form == "backup" else stored
+        island = paxos_ray.restore(name, source, 1, hold=True)
+        assert island.status().held and island.release()
     else:
         with pytest.warns(paxos_ray.ValuesMissing, match="'logo'"):
-            island = paxos_ray.restore(name, stored, 1)
+            island = paxos_ray.restore(name, stored, 1, hold=False)
     assert island.get("orders").summary() == SUMMARY
     assert island.counter("sold").value() == 6
     files = island.large_map("files")

@@ -49,10 +49,10 @@ from paxos_ray.cli.options import (
 )
 from paxos_ray.cli.output.advice import on_timeout, quoted_command
 from paxos_ray.cli.output.render import (
-    on_one_line,
     print_json,
+    print_row,
     print_table,
-    print_text,
+    print_value,
     say,
     to_json,
 )
@@ -134,8 +134,8 @@ def keys(
         for key in islice(
             scan(find_actors(name, group, timeout), start), count and min(count, sys.maxsize)
         ):
-            line = on_one_line(key) if isinstance(key, str) else f"{key}\t{type_of(key)}"
-            print_text(to_json(key_json(key)) if as_json else line)
+            row = [key] if isinstance(key, str) else [key, type_of(key)]
+            print_row(*([to_json(key_json(key))] if as_json else row))
 
 
 def inspect(
@@ -160,7 +160,7 @@ def inspect(
         print_json({"island": name, "group": group, **inspection_json(found)})
     else:
         for line in inspection_lines(group, found):
-            print_text(on_one_line(line))
+            print_row(line)
 
 
 def call(
@@ -190,7 +190,7 @@ def call(
     if as_json:
         print_json({**_actor_json(name, group, key), "method": method, **value_json(value)})
     elif value is not None:
-        print_text(value_text(value))
+        print_value(value_text(value))
 
 
 def send(

@@ -1,4 +1,4 @@
-"""`paxos-ray backup` and `restore`: the state of an island in a file."""
+"""`paxos-ray backup`, `archive`, `restore` and `release`: the state of an island in a file."""
 
 from __future__ import annotations
 
@@ -109,6 +109,15 @@ def restore(
             "because a module has changed.",
         ),
     ] = False,
+    hold: Annotated[
+        bool | None,
+        typer.Option(
+            "--hold/--no-hold",
+            show_default=False,
+            help="Start no hosts, timers or messages until `release`, to look at the past. "
+            "Without either option they start, with a warning if any are pending.",
+        ),
+    ] = None,
 ) -> None:
     """Launch an island from a backup or an archive.
 
@@ -119,6 +128,7 @@ def restore(
         "from_backup": source,
         "at": at,
         "accept_loss": accept_loss,
+        "hold": hold,
         "record": record,
         "storage": storage,
         "storage_sync": storage_sync,
@@ -128,3 +138,20 @@ def restore(
         "timeout_s": timeout,
     }
     islands.run(name, citizens, options, address, as_json)
+
+
+def release(
+    name: IslandName, address: Address = None, timeout: Timeout = 30.0, as_json: Json = False
+) -> None:
+    """Start the hosts, timers and messages of an island that was restored with --hold.
+
+    All that has become due meanwhile happens at once. This cannot be undone.
+    """
+    with cluster.running(address):
+        was_held = secret.attach(name).release(timeout_s=timeout)
+    if as_json:
+        print_json({"island": name, "was_held": was_held})
+    elif was_held:
+        say(f"The island {name} is released: its hosts, timers and messages start now.")
+    else:
+        say(f"The island {name} is not held.")

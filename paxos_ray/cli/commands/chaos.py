@@ -105,7 +105,7 @@ def chaos(
     if not schedule:
         cluster.choose(address)
     # Imported here, because it imports Ray, which takes a second.
-    from paxos_ray.chaos import HOST_KINDS, KINDS, Chaos, Plan, Program, page
+    from paxos_ray.chaos import HOST_KINDS, KINDS, Chaos, FaultRefused, Plan, Program, page
 
     chosen = secrets.randbelow(_SEEDS) if seed is None else seed
     listed = tuple(filter(None, map(str.strip, faults.split(","))))
@@ -124,7 +124,11 @@ def chaos(
     )
     say(f"To repeat these faults, use --seed {chosen}.")
     with _writable(html), cluster.running(address):
-        findings = Chaos(secret.attach(name), plan, lambda message: say(message, "dim")).run()
+        try:
+            findings = Chaos(secret.attach(name), plan, lambda message: say(message, "dim")).run()
+        except FaultRefused as error:  # it has a line for each fault
+            first, *more = str(error).split("\n")
+            raise CommandError(first, Exit.REFUSED, *more) from None
     if as_json:
         print_json(findings_json(findings))
     else:

@@ -14,7 +14,15 @@ from paxos_ray.cli.exact import decode, encode, is_json
 from paxos_ray.cli.exit_codes import CommandError, Exit, exit_codes
 from paxos_ray.cli.options import Address, IslandName, Json, TakesNumbers, Timeout, number
 from paxos_ray.cli.output.advice import quoted_command
-from paxos_ray.cli.output.render import cell, print_json, print_table, print_text, table, to_json
+from paxos_ray.cli.output.render import (
+    cell,
+    print_json,
+    print_row,
+    print_table,
+    print_value,
+    table,
+    to_json,
+)
 from paxos_ray.cli.signals import until_pipe_closes
 
 if TYPE_CHECKING:
@@ -113,7 +121,7 @@ def get(
             {"island": name, "map": map, "key": key, "version": version, **value_json(value)}
         )
     else:
-        print_text(value_text(value))
+        print_value(value_text(value))
 
 
 def put(
@@ -171,7 +179,7 @@ def ls(
     with cluster.running(address):
         for key, value, version in secret.attach(name).map(map).scan(prefix, timeout_s=timeout):
             row = {"key": key, "version": version, **value_json(value)}
-            print_text(to_json(row) if as_json else f"{key}\t{value_text(value)}")
+            print_row(*([to_json(row)] if as_json else [key, value_text(value)]))
 
 
 def watch(
@@ -201,18 +209,18 @@ def watch(
             raise CommandError(f"{map!r} are durable actors, not a map", Exit.REFUSED)
         with island.map(map).watch(prefix=prefix, timeout_s=timeout) as changes:
             for printed, change in enumerate(changes, 1):
-                print_text(_change_line(change, as_json))
+                print_row(*_change_row(change, as_json))
                 if printed == count:
                     return
 
 
-def _change_line(change: Change, as_json: bool) -> str:
+def _change_row(change: Change, as_json: bool) -> list[object]:
     event, *rest = change.event
     values = rest[:1] if event == "put" else []
     if as_json:
         fields = {"position": str(change.position), "key": change.key, "event": event}
-        return to_json({**fields, **(value_json(values[0]) if values else {})})
-    return "\t".join([str(change.position), change.key, event, *map(value_text, values)])
+        return [to_json({**fields, **(value_json(values[0]) if values else {})})]
+    return [change.position, change.key, event, *map(value_text, values)]
 
 
 # -- queues ----------------------------------------------------------------------------------
@@ -260,7 +268,7 @@ def take(
             details = {"id": taken.id, "priority": taken.priority, "attempts": taken.attempts}
             print_json({"island": name, "queue": queue, **details, **value_json(taken.value)})
         else:
-            print_text(value_text(taken.value))
+            print_value(value_text(taken.value))
         found.acknowledge(taken.delivery, timeout_s=timeout)
 
 
@@ -295,10 +303,10 @@ def dead(
     for id, value, priority, attempts, reason in found:
         row = {"id": id, "priority": priority, "attempts": attempts, **value_json(value)}
         if as_json:
-            print_text(to_json({**row, "reason": reason if is_json(reason) else repr(reason)}))
+            print_row(to_json({**row, "reason": reason if is_json(reason) else repr(reason)}))
             continue
-        why = "" if reason is None else f"\t{value_text(reason)}"
-        print_text(f"{id}\t{attempts}\t{value_text(value)}{why}")
+        why = [] if reason is None else [value_text(reason)]
+        print_row(id, attempts, value_text(value), *why)
 
 
 def revive(
@@ -356,7 +364,7 @@ def call(
     if as_json:
         print_json({"island": name, "object": object, "method": method, **value_json(value)})
     elif value is not None:
-        print_text(value_text(value))
+        print_value(value_text(value))
 
 
 def result_of(response: Response[Any], method: str, timeout: float, got_text: bool) -> Any:
@@ -408,7 +416,7 @@ def print_result(as_json: bool, plain: object, **fields: Any) -> None:
     if as_json:
         print_json(fields)
     else:
-        print_text(str(plain))
+        print_row(plain)
 
 
 for _command in (get, delete, ls):

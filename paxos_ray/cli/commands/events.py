@@ -13,7 +13,7 @@ import paxos_ray
 from paxos_ray.cli import cluster, secret
 from paxos_ray.cli.options import Address, IslandName, Timeout
 from paxos_ray.cli.output.events import show_event
-from paxos_ray.cli.output.render import fields_json, print_text, say, to_json
+from paxos_ray.cli.output.render import fields_json, print_row, say, to_json
 from paxos_ray.cli.signals import until_pipe_closes
 
 if TYPE_CHECKING:
@@ -42,7 +42,7 @@ def events(
         island = secret.attach(name)
         for event in _follow(island, timeout) if follow else island.events(timeout_s=timeout):
             if as_json:
-                print_text(to_json(fields_json(event)))
+                print_row(to_json(fields_json(event)))
             else:
                 show_event(event)
 

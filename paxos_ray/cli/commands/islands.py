@@ -151,7 +151,12 @@ def run(
     is_embedded = not cluster.is_available(address)
     with cluster.embedded() if is_embedded else cluster.running(address) as ray_cluster:
         with warnings.catch_warnings(record=True) as warned:
-            for category in (paxos_ray.FewCitizens, paxos_ray.SharedDisk, paxos_ray.NotStored):
+            for category in (
+                paxos_ray.FewCitizens,
+                paxos_ray.SharedDisk,
+                paxos_ray.NotStored,
+                paxos_ray.TimersPending,
+            ):
                 warnings.simplefilter("always", category)
             with advice.on_timeout(lambda: advice.launching(name, address)):
                 island = paxos_ray.launch(name, citizens, secret=secret.current(), **options)
@@ -250,7 +255,8 @@ def status(
         if as_json:
             print_json({"islands": names})
         elif names:
-            print_line("\n".join(names))
+            for each in names:
+                print_line(each)
         else:
             say(f"There is no island on the Ray cluster at {ray_cluster.address}.")
         return

@@ -12,7 +12,7 @@ from paxos_ray import Position
 from paxos_ray.cli import cluster, secret
 from paxos_ray.cli.exact import encode, is_json
 from paxos_ray.cli.options import Address, IslandName, number
-from paxos_ray.cli.output.render import government_json, on_one_line, print_text, results, to_json
+from paxos_ray.cli.output.render import government_json, print_row, results, to_json
 from paxos_ray.cli.signals import until_pipe_closes
 
 if TYPE_CHECKING:
@@ -58,8 +58,9 @@ def log(
             begin = _earliest(island)
         with island.log(begin, timeout_s=timeout) as stream:
             for number, entry in enumerate(stream, 1):
+                head = [] if as_json else [entry.position, f"{entry.stamp_ms / 1000:.3f}"]
                 for line in _as_json(entry) if as_json else _as_text(entry, short):
-                    print_text(line)
+                    print_row(*head, line)
                 if number == count:
                     return
 
@@ -107,19 +108,18 @@ def _operation_json(operation: LogOperation) -> dict[str, Any]:
 
 
 def _as_text(entry: LogEntry, short: bool) -> Iterator[str]:
-    """The lines for an entry, one for each operation. If `short`, long values are cut."""
+    """The descriptions of an entry, one for each operation. If `short`, long values are cut."""
     show = _short if short else repr
-    head = f"{entry.position}\t{entry.stamp_ms / 1000:.3f}\t"
     if entry.government is not None:
-        yield head + _government(entry.government)
+        yield _government(entry.government)
     elif entry.session == entry.position:
-        yield f"{head}session {entry.session} opens"
+        yield f"session {entry.session} opens"
     elif entry.raw is not None:
-        yield f"{head}unreadable: {show(entry.raw)}"
+        yield f"unreadable: {show(entry.raw)}"
     elif entry.session is None:
-        yield head + "time passes"
+        yield "time passes"
     elif not entry.operations:
-        yield f"{head}session {entry.session} is alive"
+        yield f"session {entry.session} is alive"
     for operation in entry.operations:
         arguments = ", ".join(map(show, operation.arguments))
         outcome = (
@@ -127,7 +127,7 @@ def _as_text(entry: LogEntry, short: bool) -> Iterator[str]:
             if operation.error is None
             else f"raises {type(operation.error).__name__}: {operation.error}"
         )
-        yield head + on_one_line(f"{operation.object}.{operation.method}({arguments}) {outcome}")
+        yield f"{operation.object}.{operation.method}({arguments}) {outcome}"
 
 
 def _government(government: Government) -> str:

@@ -15,7 +15,7 @@ from paxos_ray.cli.commands.actor_output import message_json, message_text
 from paxos_ray.cli.commands.data import print_result
 from paxos_ray.cli.exit_codes import exit_codes
 from paxos_ray.cli.options import Address, IslandName, Json, JsonLines, Timeout
-from paxos_ray.cli.output.render import on_one_line, print_text, say, to_json
+from paxos_ray.cli.output.render import print_row, say, to_json
 from paxos_ray.cli.signals import until_pipe_closes
 
 if TYPE_CHECKING:
@@ -61,19 +61,19 @@ def dead(
         found = _messages(name, group, timeout)
         while page := within(timeout, partial(found.dead, after=last)):
             for message in page:
-                print_text(_dead_line(message, group, as_json))
+                print_row(*_dead_row(message, group, as_json))
             last = page[-1].id
     if not last and group is None and not as_json:
         say("No message to an object is dead. For those to durable actors, pass --actors.")
 
 
-def _dead_line(message: DeadMessage, group: str | None, as_json: bool) -> str:
+def _dead_row(message: DeadMessage, group: str | None, as_json: bool) -> list[object]:
     id, target, error = message.id, message.target, message.error
     if as_json:
         receiver = {"object": target} if group is None else key_json(target)
-        return to_json({"id": id, **receiver, **message_json(message), "error": error})
+        return [to_json({"id": id, **receiver, **message_json(message), "error": error})]
     call = f"{target if group is None else f'{group}[{target!r}]'}.{message_text(message)}"
-    return f"{id}\t{message.attempts}\t{on_one_line(call)}\t{on_one_line(last_exception(error))}"
+    return [id, message.attempts, call, last_exception(error)]
 
 
 def last_exception(traceback: str) -> str:

@@ -12,12 +12,11 @@ from rich.cells import cell_len
 from rich.console import Group
 from rich.live import Live
 from rich.table import Table
-from rich.text import Text
 
 from paxos_ray.cli import cluster, secret
 from paxos_ray.cli.options import Address, IslandName, number
 from paxos_ray.cli.output.events import STYLES
-from paxos_ray.cli.output.render import cell, on_one_line, out
+from paxos_ray.cli.output.render import cell, out
 from paxos_ray.cli.output.status_table import COLUMNS, cells_of, notes
 from paxos_ray.cli.signals import until_pipe_closes
 
@@ -78,13 +77,13 @@ class StatusSample:
     def view(self) -> Group:
         """The health, the rates, a row for each citizen, and the notes."""
         status = self.status
-        health = f"{status.health}: {on_one_line(status.health_reason)}"
+        health = f"{status.health}: {status.health_reason}"
         return Group(
-            Text(health, f"bold {STYLES[status.health]}"),
-            Text(self.title, "bold"),
-            Text(self.activity()),
+            cell(health, f"bold {STYLES[status.health]}"),
+            cell(self.title, "bold"),
+            cell(self.activity()),
             self.citizens(),
-            *(Text(on_one_line(note)) for note in notes(status)),
+            *map(cell, notes(status)),
         )
 
     @property

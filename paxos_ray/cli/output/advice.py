@@ -28,7 +28,7 @@ def on_timeout(advise: Callable[[], str]) -> Iterator[None]:
     try:
         yield
     except paxos_ray.TimedOut as error:
-        raise CommandError(f"{error}\n{advise()}", Exit.TIMEOUT) from None
+        raise CommandError(str(error), Exit.TIMEOUT, advise()) from None
 
 
 def scaling(island: paxos_ray.Island, citizens: int, address: str | None) -> str:

@@ -1,4 +1,8 @@
-"""Prints the output of the commands: JSON for programs, tables and sentences for people."""
+"""Prints the output of the commands: JSON for programs, tables and sentences for people.
+
+Keys, names, values and errors may contain line breaks and terminal escape sequences. The functions
+of this module escape them, so commands print through nothing else.
+"""
 
 from __future__ import annotations
 
@@ -29,7 +33,10 @@ if TYPE_CHECKING:
 
 MINUTE_S = 60.0
 _UNLIMITED_WIDTH = 1 << 30  # columns
-_CONTROL = re.compile(r"[\x00-\x1f\x7f-\x9f]")
+_RAW_IN_JSON = r"\x7f-\x9f\u2028-\u202e\u2066-\u2069\ud800-\udfff"
+_CONTROL = re.compile(rf"[\x00-\x1f{_RAW_IN_JSON}]")
+"""Characters that break a line, command a terminal, reorder text, or cannot be encoded."""
+_CONTROL_IN_JSON = re.compile(f"[{_RAW_IN_JSON}]")
 
 
 _output: TextIO | None = None  # standard output, while that is redirected
@@ -84,10 +91,9 @@ def beginning(text: str, length: int) -> str:
     return text[:length] if out.file.isatty() else text
 
 
-def on_one_line(text: str) -> str:
-    """The text with escaped control characters: names and messages may have line breaks or terminal
-    escape sequences."""
-    return _CONTROL.sub(lambda match: repr(match[0])[1:-1], text)
+def escaped(text: str, keep: str = "") -> str:
+    """The text with its control characters written as in Python, except those in `keep`."""
+    return _CONTROL.sub(lambda found: found[0] if found[0] in keep else repr(found[0])[1:-1], text)
 
 
 def say(message: str, style: str = "") -> None:
@@ -97,12 +103,12 @@ def say(message: str, style: str = "") -> None:
 
 def print_line(line: str, style: str = "", console: Console = out) -> None:
     """Print a line without interpreting markup in it. The terminal wraps it if it is long."""
-    console.print(line, style=style, markup=False, highlight=False, soft_wrap=True)
+    console.print(escaped(line), style=style, markup=False, highlight=False, soft_wrap=True)
 
 
 def print_prose(text: str, style: str = "") -> None:
     """Print sentences as one line, which on a terminal is wrapped between words."""
-    out.print(cell(on_one_line(text), style))
+    out.print(cell(text, style))
 
 
 def table(*columns: str, right: Collection[int] = ()) -> Table:
@@ -132,25 +138,37 @@ def print_table(title: str, rows: Table, notes: Iterable[str] = (), console: Con
 
 
 def cell(text: str, style: str = "") -> Text:
-    """A cell with exactly this text. In a `str`, rich would interpret brackets as markup."""
-    return Text(text, style=style, overflow="fold")
+    """A cell with this text, on one line. In a `str`, rich would interpret brackets as markup."""
+    return Text(escaped(text), style=style, overflow="fold")
 
 
 def to_json(value: Any, indent: int | None = None) -> str:
     """Valid JSON, with only characters that standard output can encode."""
     encoding = getattr(results(), "encoding", None) or "utf-8"
     ascii_only = not encoding.lower().startswith("utf")
-    return json.dumps(value, indent=indent, ensure_ascii=ascii_only, allow_nan=False)
+    text = json.dumps(value, indent=indent, ensure_ascii=ascii_only, allow_nan=False)
+    return _CONTROL_IN_JSON.sub(lambda found: f"\\u{ord(found[0]):04x}", text)
 
 
 def print_json(value: dict[str, Any]) -> None:
     """Print `value` as one JSON object on standard output."""
-    print_text(to_json(value, indent=2))
+    _write(to_json(value, indent=2))
 
 
-def print_text(text: str) -> None:
-    """Print exactly this text, tabs included, and a line break. Characters that standard output
-    cannot encode are escaped. The output is flushed."""
+def print_row(*fields: object) -> None:
+    """Print one line of a list: its fields with tabs between them, or the result of `to_json`."""
+    _write("\t".join(escaped(str(field)) for field in fields))
+
+
+def print_value(text: str) -> None:
+    """Print a single value. Files and pipes get it exactly. A terminal gets its tabs and line
+    breaks, but no other control characters."""
+    _write(escaped(text, keep="\t\n") if results().isatty() else text)
+
+
+def _write(text: str) -> None:
+    """Print a text and a line break, and flush. Characters that standard output cannot encode are
+    escaped."""
     output = results()
     encoding = output.encoding or "utf-8"
     output.write(text.encode(encoding, "backslashreplace").decode(encoding) + "\n")

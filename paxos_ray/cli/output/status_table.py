@@ -49,7 +49,7 @@ def status_json(status: IslandStatus) -> dict[str, Any]:
         "nodes": [fields_json(node) for node in status.nodes],
         "citizens": [fields_json(citizen) for citizen in status.citizens],
         "actors": [actors_json(group) for group in status.actors],
-        **fields_json(status, "waiting_messages", "dead_messages"),
+        **fields_json(status, "waiting_messages", "dead_messages", "held"),
         "events": [fields_json(event) for event in status.events],
     }
 

@@ -15,13 +15,18 @@ from functools import partial
 from typing import Any
 
 import ray
-from ray.exceptions import ActorDiedError, RayError, RuntimeEnvSetupError
+from ray.exceptions import RayError
 
 from paxos_ray.client.interfaces import ProcessEnded
+from paxos_ray.coordinator.maintenance.host_environments import (
+    FIELDS,
+    CannotStart,
+    HostEnvironments,
+)
 from paxos_ray.coordinator.maintenance.host_events import HostEvents
 from paxos_ray.coordinator.membership import placement
 from paxos_ray.coordinator.relaying.router import Router
-from paxos_ray.hosting.host_actor import HostActor, HostIntroduction
+from paxos_ray.hosting.host_actor import HostIntroduction
 from paxos_ray.machines import OK, decode_replies
 from paxos_ray.machines.operations import REGISTRY, Operation
 from paxos_ray.machines.pickling.by_value import unpack
@@ -30,10 +35,9 @@ from paxos_ray.retry import Backoff, spawn
 from paxos_ray.transport import registry
 from paxos_ray.transport.hosts import HostPeer
 from paxos_ray.transport.probes import process_answers
-from paxos_ray.transport.ray_calls import as_remote, find_named, normal_priority
+from paxos_ray.transport.ray_calls import find_named
 from paxos_ray.wire import messages
 from paxos_ray.wire.codec import seal, unseal
-from paxos_ray.wire.errors import error_line
 from paxos_ray.wire.settings import HOST, namespace
 
 log = logging.getLogger("paxos_ray")
@@ -66,6 +70,8 @@ class HostSupervisor:
     def __init__(self, router: Router, nodes: placement.Nodes) -> None:
         self._router, self._nodes = router, nodes
         self._events = HostEvents(router, nodes)
+        self.environments = HostEnvironments(router)
+        self._versions: dict[str, int] = {}  # of each group, when its starter was looked for
         self._changed = asyncio.Event()
         self._tasks: dict[str, asyncio.Task[None]] = {}  # by the id of their host
         self._homes: dict[str, tuple[str, str]] = {}  # the group and the node of each host
@@ -87,8 +93,9 @@ class HostSupervisor:
                 await asyncio.sleep(POLL_INTERVAL_S)
                 continue
             self._follow(groups)
+            self._follow_versions(groups)
             self._events.on_summaries(groups)
-            is_settled = all(group["settled"] for group in groups.values())
+            is_settled = all(group["settled"] or group.get("held") for group in groups.values())
             interval_s = POLL_INTERVAL_S if is_settled else UNSETTLED_POLL_INTERVAL_S
             with contextlib.suppress(TimeoutError):
                 await asyncio.wait_for(self._changed.wait(), interval_s if groups else None)
@@ -116,6 +123,22 @@ class HostSupervisor:
             if id not in self._tasks or self._tasks[id].done():
                 self._tasks[id] = spawn(self._keep(name, id, host.version, bool(host.node)))
 
+    def _follow_versions(self, groups: dict[str, Summary]) -> None:
+        """Look for the starter of each new deployment, so that the alarms say which are lost."""
+        for name in [name for name in self._versions if name not in groups]:
+            del self._versions[name]
+            self.environments.forget(name)
+        for name, group in groups.items():
+            if self._versions.get(name) != group["version"]:
+                self._versions[name] = group["version"]
+                spawn(self._look_for_starter(name))
+
+    async def _look_for_starter(self, name: str) -> None:
+        try:
+            await self.environments.find_starter(name, await self._read_deployment(name))
+        except Exception:  # noqa: BLE001 - the next poll tries again
+            self._versions[name] = 0
+
     async def _keep(self, name: str, id: str, version: int, has_joined: bool) -> None:
         """Start a host if it is new, and report when it has died."""
         backoff, error = self._backoffs[name, version], None
@@ -125,7 +148,11 @@ class HostSupervisor:
                 await asyncio.sleep(
                     backoff.delay_s(backoff.failures - 1) if backoff.failures else 0
                 )
-                actor = await self._create(name, id)
+                try:
+                    actor = await self._create(name, id)
+                except CannotStart as refused:
+                    backoff.next_s()
+                    error = str(refused)
             if actor is not None:
                 error = await self._watch(name, id, actor, backoff, has_joined)
             elif has_joined:
@@ -166,12 +193,7 @@ class HostSupervisor:
             if has_joined:
                 self._events.on_lost(name, id, "Ray cannot reach its process")
             backoff.next_s()
-            if not isinstance(error, ActorDiedError) or isinstance(error, RuntimeEnvSetupError):
-                return (
-                    None
-                    if isinstance(error, ray.exceptions.RayActorError)
-                    else error_line(error, -1)
-                )
+            return self.environments.explain(name, error)
         finally:
             introducing.cancel()
             peer.close()
@@ -179,31 +201,31 @@ class HostSupervisor:
 
     async def _create(self, name: str, id: str) -> Any:
         router, settings = self._router, self._router.settings
-        query = name, "actors.deployment", (["ray_options"],)
-        options = unpack((await self._ask(query, is_query=True))["ray_options"])
+        deployment = await self._read_deployment(name)
+        options = unpack(deployment["ray_options"])
         if _RESOURCES.isdisjoint(options):
             occupied = [node for group, node in self._homes.values() if group == name]
             node = placement.choose(self._nodes.eligible, occupied, None, self._nodes.shunned())
             self._homes[id] = name, node or ""
             options.setdefault("scheduling_strategy", placement.strategy(node))
-        environment = dict(options.get("runtime_env") or {})
-        variables = {**normal_priority()["env_vars"], **environment.get("env_vars", {})}
-        configured = as_remote(HostActor).options(
-            **{
-                "num_cpus": settings.relay_cpus,
-                "scheduling_strategy": "SPREAD",
-                **options,
-                "runtime_env": {**environment, "env_vars": variables},
-            },
-            name=HOST + id,
-            namespace=namespace(router.island),
-            lifetime="detached",
-            get_if_exists=True,
-            max_concurrency=10_000,
-            enable_task_events=False,
-        )
+        options = {
+            "num_cpus": settings.relay_cpus,
+            "scheduling_strategy": "SPREAD",
+            **options,
+            "name": HOST + id,
+            "namespace": namespace(router.island),
+            "lifetime": "detached",
+            "get_if_exists": True,
+            "max_concurrency": 10_000,
+            "enable_task_events": False,
+        }
         arguments = router.island, router.republic, settings, router.credentials, name, id
-        return await asyncio.to_thread(lambda: configured.remote(*arguments))
+        starter = await self.environments.find_starter(name, deployment)
+        return await self.environments.create_host(name, starter, options, arguments)
+
+    async def _read_deployment(self, name: str) -> dict[str, Any]:
+        fields: dict[str, Any] = await self._ask((name, "actors.deployment", (FIELDS,)), True)
+        return fields
 
     def _kill(self, id: str) -> None:
         with contextlib.suppress(RayError, OSError, RuntimeError, ValueError):  # it ends by itself

@@ -14,8 +14,19 @@ from typing import Any
 
 from paxos_ray.client.client import Client
 from paxos_ray.client.home import AtHome
+from paxos_ray.durable.class_survey import survey_of
 from paxos_ray.durable.deployment import ACTOR_CLASS, functions_of
-from paxos_ray.durable.deployment_fields import Deployment, Migration, Withdrawal, layouts_of
+from paxos_ray.durable.deployment_fields import Deployment, Migration, layouts_of
+from paxos_ray.durable.host.class_table import ClassTable
+from paxos_ray.durable.host.state_pickling import (
+    StateLoader,
+    StateReducer,
+    attributes_of,
+    has_finalizer,
+    named_functions,
+    without_finalizer,
+)
+from paxos_ray.durable.shared_values import SharedValueWatch
 from paxos_ray.durable.transient import transient_names
 from paxos_ray.durable.values import plain_pickle
 from paxos_ray.machines.classes.deployed_class import PYTHON
@@ -25,17 +36,14 @@ from paxos_ray.machines.errors import (
     InvalidClass,
     format_error,
 )
-from paxos_ray.machines.level import LEVEL
 from paxos_ray.machines.pickling.by_value import (
     Catalogue,
     Key,
     key_of,
-    load_class,
     pack,
-    resolve,
     unpack,
+    using,
 )
-from paxos_ray.machines.pickling.changed_classes import FieldMatcher, unpack_arguments
 from paxos_ray.machines.pickling.layouts import layout_of
 from paxos_ray.machines.pickling.structural_digest import examine_class
 
@@ -43,9 +51,10 @@ _PICKLING = ("__getstate__", "__reduce__", "__reduce_ex__", "__getnewargs__", "_
 
 
 class ActorClass:
-    """The code of a deployment, loaded. Raises `InvalidClass` if that fails."""
+    """The code of a deployment, loaded. Raises `InvalidClass` if that fails. `warn` is told of
+    values in states that will change their meaning."""
 
-    def __init__(self, client: Client, deployment: Deployment) -> None:
+    def __init__(self, client: Client, deployment: Deployment, warn: Callable[[str], None]) -> None:
         self._client, self._deployment = client, deployment
         self.name = deployment["class"]
         self.generation = deployment["generation"]
@@ -54,13 +63,20 @@ class ActorClass:
                 f"{self.name} was compiled by Python {deployment['python']}, and the cluster runs "
                 f"{PYTHON}: deploy it again with island.actors. The states are kept"
             )
+        has_related = deployment.get("related to") == deployment["fingerprint"]
+        table = self._table = ClassTable(deployment["imports"] if has_related else (), warn)
         try:
             with AtHome(client):
-                self.cls: Any = load_class(deployment["code"])
+                self.cls: Any = table.load(deployment["code"])
                 own = _named(examine_class(self.cls)[1], deployment["names"])
+                table.classes.update(own)
                 for module, name, packed in deployment["companions"]:
                     with suppress(Exception):  # most have nothing to do with the actors
-                        own.setdefault((module, name), load_class(packed, own.get))
+                        key = module, name
+                        table.classes[key] = own.setdefault(key, table.load(packed))
+                for _, _, packed in deployment["related"] if has_related else ():
+                    with suppress(Exception):  # then it arrives with its instances
+                        table.load(packed)
         except BaseException as error:  # noqa: BLE001 - unpickling can raise anything
             raise InvalidClass(f"{self.name} cannot be loaded: {format_error(error)}") from None
         self.functions = functions_of(self.cls)
@@ -76,14 +92,19 @@ class ActorClass:
             and all(base.__module__ != "builtins" for base in self.cls.__mro__[:-1])
         )
         self._layouts = [(change.since, change.unpack()) for change in layouts_of(deployment)]
+        survey = survey_of(self.cls)
+        self.shared = SharedValueWatch(survey)
+        self._reducer = StateReducer(survey, warn)
+        self._named_functions = named_functions(survey.functions)
+        self._has_finalizers = any(map(has_finalizer, table.classes.values()))
 
     def arguments(self, payload: bytes) -> tuple[tuple[Any, ...], dict[str, Any]]:
         """The arguments of a call. Raises `InvalidArguments`."""
         try:
-            if b"paxos_ray" not in payload:  # no handle, no user's class
+            if not _needs_loader(payload):
                 return pickle.loads(payload)  # type: ignore[no-any-return]
             with AtHome(self._client):
-                args, kwargs = unpack_arguments(payload, self.catalogue, None, LEVEL)
+                args, kwargs = StateLoader(self.catalogue, {}).load_complete(payload)
         except BaseException as error:  # noqa: BLE001 - unpickling can raise anything
             raise InvalidArguments(f"the arguments cannot be read: {format_error(error)}") from None
         return args, kwargs
@@ -99,14 +120,12 @@ class ActorClass:
 
     def pack(self, instance: Any) -> bytes:
         """The state of an actor. Raises `CannotSnapshot` unless it can be loaded again."""
-        attributes = getattr(instance, "__dict__", {})
+        attributes = attributes_of(instance)
         aside = {name: attributes.pop(name) for name in self.transients if name in attributes}
         try:
             state = plain_pickle(attributes) if self._is_simple else None
             if state is None:
-                with AtHome(self._client):
-                    state = pack(instance, self.catalogue, self._reduce)
-                    unpack(state, self.catalogue)  # now, while the call can still be undone
+                state = self._checked_pickle(instance)
         except BaseException as error:  # noqa: BLE001 - pickling can raise anything
             why = f"the state of {self.name} cannot be stored: {format_error(error)}"
             raise CannotSnapshot(why + self._advice(attributes)) from None
@@ -114,27 +133,34 @@ class ActorClass:
             attributes.update(aside)
         return state
 
-    def migrations(self, version: int) -> list[Migration]:
-        """The migrations that a state of this version has yet to get."""
-        withdrawn = map(Withdrawal._make, self._deployment["withdrawn"])
-        had = {each.digest for each in withdrawn if each.since <= version < each.until}
-        migrations = map(Migration._make, self._deployment["migrations"])
-        return [each for each in migrations if each.since > version and each.digest not in had]
-
-    def load(self, state: bytes, version: int, migrate: Callable[[Any], Any] | None = None) -> Any:
+    def load(
+        self,
+        state: bytes,
+        version: int,
+        migrate: Callable[[Any], Any] | None = None,
+        *,
+        is_copy: bool = False,
+    ) -> Any:
         """The actor of a state. Fields and members of enums are matched by name, and `migrate` gets
-        it before they must be complete. Raises whatever unpickling raises."""
-        if b"paxos_ray" not in state:
-            instance = self._instance_of(pickle.loads(state))
+        it before they must be complete. No `__del__` runs for one that `is_copy`. Raises whatever
+        unpickling raises."""
+        if not _needs_loader(state):
+            instance = self._instance_of(pickle.loads(state), is_copy)
             return instance if migrate is None else migrate(instance)
         layouts = next(known for since, known in reversed(self._layouts) if since <= version)
-        matcher = FieldMatcher(self.catalogue, before=layouts.get)
+        loader = StateLoader(
+            self.catalogue,
+            self._named_functions,
+            layouts.get,
+            is_copy=is_copy,
+            has_finalizers=self._has_finalizers,
+        )
         with AtHome(self._client):
-            value = matcher.load_complete(state) if migrate is None else matcher.load(state)
+            value = loader.load_complete(state) if migrate is None else loader.load(state)
         if migrate is None:
-            return self._instance_of(value)
-        instance = migrate(self._instance_of(value))
-        matcher.check_complete()
+            return self._instance_of(value, is_copy)
+        instance = migrate(self._instance_of(value, is_copy))
+        loader.check_complete()
         return instance
 
     def load_migration(self, migration: Migration) -> Callable[[Any], Any]:
@@ -143,52 +169,67 @@ class ActorClass:
             raise InvalidClass(
                 f"it was compiled by Python {migration.python}: pass it to island.actors again"
             )
-        with AtHome(self._client):
-            function: Callable[[Any], Any] = unpack(migration.packed, self.catalogue)
+        with AtHome(self._client), using(self.catalogue):
+            function: Callable[[Any], Any] = self._table.load(migration.packed)
         return function
 
-    def _instance_of(self, value: Any) -> Any:
+    def _instance_of(self, value: Any, is_copy: bool) -> Any:
+        """The actor, for the value of a state: that is either the actor or its attributes."""
         if type(value) is not dict:
             return value
-        instance = self.cls.__new__(self.cls)
-        if hasattr(instance, "__setstate__") and layout_of(self.cls).form == "class":
+        cls: Any = without_finalizer(self.cls) if is_copy and has_finalizer(self.cls) else self.cls
+        try:
+            instance = cls.__new__(cls)
+        except TypeError:  # it takes the constructor's arguments
+            instance = object.__new__(cls)
+        if hasattr(cls, "__setstate__") and layout_of(self.cls).form == "class":
             instance.__setstate__(value)
         elif self._is_simple:
-            vars(instance).update(value)
+            attributes_of(instance).update(value)
         else:
             for name, attribute in value.items():
                 object.__setattr__(instance, name, attribute)
         return instance
 
-    def _reduce(self, value: Any) -> tuple[Any, ...] | None:
-        if value is self.cls:
-            return resolve, (*ACTOR_CLASS, b"")
-        if type(value).__name__ == "ObjectRef":
-            raise TypeError("the value of an ObjectRef is lost with its owner, so store the value")
-        return None
+    def _checked_pickle(self, value: Any) -> bytes:
+        """The pickle of a value. It is loaded on trial now, while the call can still be undone."""
+        with AtHome(self._client):
+            packed = pack(value, self.catalogue, self._reducer.reduce)
+            if self._reducer.needs_loader:
+                StateLoader(self.catalogue, {}, is_copy=True).load(packed)
+            else:
+                unpack(packed, self.catalogue)
+        return packed
 
-    def _find_class(self, key: Key, packed: bytes) -> type | None:
+    def _find_class(self, key: Key, packed: bytes) -> type:
         """The present class for one in a state or in arguments. A module can have another name in
         the next program, such as `__main__`."""
         module, name = key
         cls = self.cls if key == ACTOR_CLASS else self.catalogue.get(key)
-        if cls is None:
-            cls = self._by_last_name.get(name)
-            if cls is not None and packed:  # another module may have another class of that name
-                is_moved = module in self._former_modules or cls.__module__ == "__main__"
-                return cls if is_moved else None
-            if cls is None and not packed:
-                raise LookupError(f"the module of {self.name} no longer has the class {name}")
-        return cls
+        if cls is not None:
+            return cls
+        cls = self._by_last_name.get(name)
+        # Another module may have another class of that name.
+        if cls and (not packed or module in self._former_modules or cls.__module__ == "__main__"):
+            return cls
+        cls = self._table.find(key)
+        if cls is None and not packed:
+            raise LookupError(f"the module of {self.name} no longer has the class {name}")
+        return cls or self._table.add(key, packed)
 
     def _advice(self, attributes: Mapping[str, Any]) -> str:
         for name, attribute in attributes.items():
             try:
-                with AtHome(self._client):
-                    unpack(pack(attribute, self.catalogue, self._reduce), self.catalogue)
+                self._checked_pickle(attribute)
             except BaseException:  # noqa: BLE001 - pickling can raise anything
                 return f". The cause is `self.{name}`: declare it with @paxos_ray.transient"
         return ""
+
+
+def _needs_loader(packed: bytes) -> bool:
+    """Whether a pickle may have a user's class or a handle. It spells out the module of each
+    function that it calls, so this errs only towards the slower way, as for such a string."""
+    return b"paxos_ray" in packed or b"ray._private" in packed
 
 
 def _named(classes: list[type], names: list[Key]) -> dict[Key, type]:

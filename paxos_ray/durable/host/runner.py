@@ -20,7 +20,11 @@ from paxos_ray.durable.context import ActorContext
 from paxos_ray.durable.deployment_fields import Deployed, Migration
 from paxos_ray.durable.host.actor_class import ActorClass
 from paxos_ray.durable.host.loops import Loops, discard
+from paxos_ray.durable.host.misuse import explain_exit, refuse_generator
+from paxos_ray.durable.host.notices import Notices
 from paxos_ray.durable.host.slots import Actor, Outcome, Turn
+from paxos_ray.durable.host.state_pickling import attributes_of
+from paxos_ray.durable.host.writers import Writers
 from paxos_ray.durable.island_actors import HostIsland
 from paxos_ray.durable.protocol import NO_RESULT, encode_error, encode_failure
 from paxos_ray.durable.values import MESSAGE_BYTES, pack_arguments, plain_pickle, too_large
@@ -38,6 +42,7 @@ from paxos_ray.machines.errors import (
 from paxos_ray.machines.pickling.by_value import pack
 from paxos_ray.machines.pickling.exceptions import reduction
 from paxos_ray.machines.pickling.structural_digest import structural_digest
+from paxos_ray.machines.values.scalar_types import ATOMS
 
 MAX_KEPT_LOOPS = 1_000
 """The most actors that keep an event loop between their turns: each takes three file descriptors.
@@ -47,6 +52,11 @@ _GLOBALS_NOTE = (
     "A durable actor only has the global variables that existed when its class was deployed. Its "
     "own group is paxos_ray.context().actors, and its island paxos_ray.context().island."
 )
+_OBJECT_REF_WARNING = (
+    "a method has returned an ObjectRef. Ray cannot count the references in a stored reply, so the "
+    "object is not freed while this host lives, and is lost with it. Return the value, or put it "
+    "into a large_map and return its key"
+)
 _ATTRIBUTE_NOTE = (
     "If earlier code has created this actor, it only has the attributes of that code. To add "
     "others, pass a function as migrate= to island.actors."
@@ -55,13 +65,15 @@ _ATTRIBUTE_NOTE = (
 
 class _Instance:
     """An actor in memory: the `object` of the user's class, and its pickle after the last turn,
-    which has this `version`. One that is new or migrated `is_stored` after its first success."""
+    which has this `version`. One that is new or migrated `is_stored` after its first success. The
+    `suffix` is stored after the pickle: see `Writers`."""
 
-    __slots__ = ("__weakref__", "is_stored", "loop", "object", "state", "version")
+    __slots__ = ("__weakref__", "is_stored", "loop", "object", "state", "suffix", "version")
 
     def __init__(self) -> None:
         self.object: Any = None
         self.state, self.version, self.is_stored = b"", 0, False
+        self.suffix = b""
         self.loop: asyncio.AbstractEventLoop | None = None
 
 
@@ -81,14 +93,15 @@ class Runner:
         full: Callable[[], Mapping[str, int]],
         on_failed_migration: Callable[[str, str], None],
     ) -> None:
-        self._class = ActorClass(client, deployment)
+        self._notices = Notices(client, name, deployment["version"])
+        self._class = ActorClass(client, deployment, self.warn)
         self._client, self._on_failed_migration = client, on_failed_migration
-        self._state_bytes = deployment["state_bytes"]
+        self._deployment, self._state_bytes = deployment, deployment["state_bytes"]
         self._loops = Loops()
         # the loops that actors keep between their turns
         self._kept: dict[asyncio.AbstractEventLoop, weakref.finalize[Any, Any]] = {}
         self.name, self.id, self.full = name, deployment["id"], full
-        self.island = HostIsland(client)
+        self.island, self.now_ms = HostIsland(client), client.link.hosts.now_ms
         self.functions: Mapping[str, Callable[..., Any]] = self._class.functions
         self.running: dict[Actor, ActorContext] = {}
         """The contexts of the turns that run now."""
@@ -96,6 +109,10 @@ class Runner:
     def pack_arguments(self, method: str, args: tuple[Any, ...]) -> bytes:
         """See `ActorGroup.pack_arguments`."""
         return pack_arguments(self._client, method, args, {})
+
+    def warn(self, text: str) -> None:
+        """See `ActorGroup.warn`."""
+        self._notices.warn(text)
 
     def run(self, turn: Turn) -> Outcome:
         """Run a turn."""
@@ -116,9 +133,12 @@ class Runner:
             )
             return Outcome(encode_error(known), format_error(known))
         finally:
-            context.closed = "the method has returned"
+            context._close()  # noqa: SLF001 - not for users
             current_context.reset(token)
             del self.running[actor]
+            if self._class.shared.checks:
+                for text in self._class.shared.alarms():
+                    self._notices.alarm(text)
             if instance.loop is not None:
                 context._detach()  # noqa: SLF001 - not for users
                 self._leave_loop(instance, instance.loop)
@@ -131,13 +151,16 @@ class Runner:
 
     def _run(self, turn: Turn, instance: _Instance, context: ActorContext) -> Outcome:
         code, method = self._class, turn.method
-        function = code.functions.get(method)
+        # A migration may cancel the timer that loads the actor, and its method may be gone.
+        is_new = bool(turn.timer) and instance.object is None and self._load(turn.actor, instance)
+        is_withdrawn = is_new and context._withdraws_own_timer  # noqa: SLF001 - not for users
+        function = (lambda _: None) if is_withdrawn else code.functions.get(method)
         if function is None:
             public = ", ".join(name for name in code.functions if name[0] != "_")
             raise UnknownMethod(f"{code.name} has no public method {method!r}, but {public}")
-        args, kwargs = code.arguments(turn.payload)
-        is_new = instance.object is None and self._load(turn.actor, instance)
-        if is_query := method in code.queries:
+        args, kwargs = ((), {}) if is_withdrawn else code.arguments(turn.payload)
+        is_new = is_new or (instance.object is None and self._load(turn.actor, instance))
+        if is_query := method in code.queries and not is_withdrawn:
             context.closed = f"{method} is a query"
             if is_new:  # creating or migrating it is no change by the query
                 instance.state, instance.version = code.pack(instance.object), code.generation
@@ -147,6 +170,8 @@ class Runner:
                 result = self._complete(instance, result)
         except BaseException as error:  # noqa: BLE001 - the caller gets it, whatever it is
             raise _UserError(error) from None
+        if type(result) not in ATOMS:
+            refuse_generator(method, function, result)
         reply = NO_RESULT if result is None or turn.stream is None else self._pack_result(result)
         if context.deletes:
             turn.actor.instance = None
@@ -169,7 +194,8 @@ class Runner:
         instance.state, instance.version, instance.is_stored = state, code.generation, True
         if is_read:
             return Outcome(reply, is_query=True)
-        new_state = state if is_new or is_changed else None
+        new_state = state + instance.suffix if is_new or is_changed else None
+        context._close()  # noqa: SLF001 - not for users
         timers = tuple(context.timers.values())
         return Outcome(reply, None, new_state, code.generation, timers, context.messages)
 
@@ -177,10 +203,12 @@ class Runner:
         """Create or load the object. Returns whether it has a state that is not stored yet."""
         code, migrations = self._class, []
         if actor.state:
-            migrations = code.migrations(actor.version)
+            state, writers = Writers.split(actor.state, actor.version)
+            migrations = writers.due(self._deployment)
+            instance.suffix = writers.suffix(self._deployment)
             migrate = partial(self._migrate, instance, migrations) if migrations else None
             try:
-                instance.object = code.load(actor.state, actor.version, migrate)
+                instance.object = code.load(state, actor.version, migrate)
             except MigrationFailed:
                 raise
             except BaseException as error:  # noqa: BLE001 - unpickling can raise anything
@@ -190,7 +218,7 @@ class Runner:
                     f"this {code.name} cannot be loaded: {format_error(error)}. Its state is kept: "
                     "deploy code that can load it, or delete the actor"
                 ) from None
-            instance.state, instance.version = actor.state, actor.version
+            instance.state, instance.version = state, actor.version
         else:
             try:
                 instance.object = code.create(partial(self._complete, instance))
@@ -220,7 +248,8 @@ class Runner:
     def _is_same(self, instance: _Instance, state: bytes) -> bool:
         """Whether a new pickle has the same value as the last one. Its bytes may differ."""
         code = self._class
-        old, new = code.load(instance.state, instance.version), code.load(state, code.generation)
+        old = code.load(instance.state, instance.version, is_copy=True)
+        new = code.load(state, code.generation, is_copy=True)
         with AtHome(self._client):
             return structural_digest(old) == structural_digest(new)
 
@@ -229,13 +258,18 @@ class Runner:
             reply = plain_pickle(result)
             if reply is None:
                 with AtHome(self._client):
-                    reply = pack(result, reduce=reduction)
+                    reply = pack(result, reduce=self._reduce_result)
         except BaseException as error:  # noqa: BLE001 - pickling can raise anything
             why = f"the call was undone: its result cannot be pickled: {format_error(error)}"
             raise OperationFailed(why) from None
         if len(reply) > MESSAGE_BYTES:
             raise too_large("the call was undone: its result has", len(reply))
         return reply
+
+    def _reduce_result(self, value: Any) -> tuple[Any, ...] | None:
+        if type(value).__name__ == "ObjectRef":
+            self.warn(_OBJECT_REF_WARNING)
+        return reduction(value)
 
     def _drop(self, instance: _Instance) -> None:
         """Drop an object after a failure. Transient values can refer to its parts, so they go with
@@ -248,7 +282,7 @@ class Runner:
         instance.object, instance.is_stored = None, False
 
     def _has_transients(self, instance: _Instance) -> bool:
-        attributes = getattr(instance.object, "__dict__", ())
+        attributes = attributes_of(instance.object)
         return any(name in attributes for name in self._class.transients)
 
     def _complete(self, instance: _Instance, coroutine: Any) -> Any:
@@ -291,4 +325,4 @@ def _for_user(error: BaseException, actor: Any) -> BaseException:
         error.add_note(_GLOBALS_NOTE)
     if type(error) is AttributeError and actor is not None and error.obj is actor:
         error.add_note(_ATTRIBUTE_NOTE)
-    return error.with_traceback(trace)
+    return explain_exit(error).with_traceback(trace)

@@ -16,7 +16,7 @@ from paxos_ray.durable.deployment_fields import Deployed
 from paxos_ray.durable.host.circles import SUSPECT_AFTER_S, circle_error, find_circle
 from paxos_ray.durable.host.host import Host
 from paxos_ray.durable.host.runner import Runner
-from paxos_ray.durable.host.slots import HostSettings, Turn
+from paxos_ray.durable.host.slots import HostSettings, Outcome, Turn
 from paxos_ray.durable.host.workers import Workers
 from paxos_ray.durable.port import ClientPort
 from paxos_ray.durable.protocol import ActorName, Awaited, HostResponse, Request
@@ -42,12 +42,16 @@ async def ask_island(client: Client, operation: Operation, is_query: bool = Fals
 
 class HostService:
     """The host `id` of the actors called `name`. It loads the code of `deployment`, in any thread,
-    and raises `InvalidClass` if that fails. Its methods are for the clients' event loop."""
+    and raises `InvalidClass` if that fails. With `reload`, it keeps no actor after a turn. Its
+    methods are for the clients' event loop."""
 
-    def __init__(self, client: Client, name: str, id: str, deployment: Deployed) -> None:
+    def __init__(
+        self, client: Client, name: str, id: str, deployment: Deployed, reload: bool = False
+    ) -> None:
         self._client, self._name, self._version = client, name, deployment["version"]
         # A method's call may have to wait for that of another method, which needs capacity, too.
         client.flow_control.close()
+        client.is_in_host = True
         client.events.prefers_leader = True  # messages arrive as events
         self._loop = shared_loop()
         self._lock = threading.Lock()
@@ -64,7 +68,8 @@ class HostService:
         self._runner = Runner(
             client, name, deployment, lambda: host.full, self._on_failed_migration
         )
-        self._workers = Workers(host.turns, self._lock, self._runner.run, self._wake)
+        run = self._run_and_unload if reload else self._runner.run
+        self._workers = Workers(host.turns, self._lock, run, self._wake)
         self._has_joined = False
 
     async def run(self, node: str, pid: int) -> None:
@@ -112,6 +117,11 @@ class HostService:
             owned = self.host.slots
             seen = all(index in owned and owned[index].cursor >= n for index, n in slots.items())
             return seen and self.host.idle
+
+    def _run_and_unload(self, turn: Turn) -> Outcome:
+        outcome = self._runner.run(turn)
+        turn.actor.instance = None
+        return outcome
 
     def _flush(self) -> None:
         if self._has_joined:

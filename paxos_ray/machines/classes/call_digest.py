@@ -7,10 +7,11 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
 from hashlib import blake2b
-from inspect import Parameter, signature
+from inspect import Parameter
 from typing import Any
 
 from paxos_ray.machines.classes.decorators import methods_of
+from paxos_ray.machines.pickling.annotations import signature_of
 from paxos_ray.machines.pickling.structural_digest import DIGEST_BYTES, StructureReader, read_with
 from paxos_ray.machines.values.scalar_types import ATOMS
 
@@ -34,7 +35,7 @@ def describe_parameters(parameters: Iterable[Parameter]) -> Parameters:
 def signatures_of(cls: type) -> dict[str, Parameters]:
     """The parameters of each public method of a user's class, without `self`."""
     return {
-        name: describe_parameters(list(signature(getattr(cls, name)).parameters.values())[1:])
+        name: describe_parameters(list(signature_of(getattr(cls, name)).parameters.values())[1:])
         for name in methods_of(cls)
     }
 

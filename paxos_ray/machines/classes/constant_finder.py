@@ -66,7 +66,7 @@ class Constant(NamedTuple):
 def find_constants(cls: type, functions: Iterable[Any] = ()) -> tuple[list[Constant], bool]:
     """All values outside of `self` that methods of the class, and these functions, can change; and
     whether there may be more, see `blind_spots`."""
-    finder = _ConstantFinder()
+    finder = ConstantFinder()
     for value in (cls, *functions):
         finder.visit(value, cls.__qualname__, None)
     return finder.finish(), finder.has_blind_spots()
@@ -75,7 +75,7 @@ def find_constants(cls: type, functions: Iterable[Any] = ()) -> tuple[list[Const
 def unpicklable(cls: type) -> str | None:
     """The name of a value that the class refers to and that cannot be pickled; None if none is
     found."""
-    finder = _ConstantFinder()
+    finder = ConstantFinder()
     finder.visit(cls, cls.__qualname__, None)
     for value, name in finder.visited_values():
         try:
@@ -85,7 +85,9 @@ def unpicklable(cls: type) -> str | None:
     return None
 
 
-class _ConstantFinder:
+class ConstantFinder:
+    """Examines values, and collects the constants among them."""
+
     def __init__(self) -> None:
         self._constants: list[Constant] = []
         self._seen: dict[int, tuple[Any, str]] = {}  # kept alive, as ids are used again
@@ -150,7 +152,7 @@ class _ConstantFinder:
             return
         self._classes.append(cls)
         for name, value in vars(cls).items():
-            if _is_data(cls, name) or isinstance(value, _CODE):
+            if is_data(cls, name) or isinstance(value, _CODE):
                 self.visit(value, f"`{cls.__qualname__}.{name}`", partial(setattr, cls, name))
             elif isinstance(value, list | dict | set):
                 self._special_names.add(name)
@@ -175,9 +177,7 @@ class _ConstantFinder:
         self._functions.append(function)
         self._assignments.append(assignments(code))
         label = f"`{function.__qualname__}`"
-        parameters, defaults = code.co_varnames[: code.co_argcount], function.__defaults__ or ()
-        named = dict(zip(parameters[len(parameters) - len(defaults) :], defaults, strict=True))
-        for name, value in (named | (function.__kwdefaults__ or {})).items():
+        for name, value in defaults_of(function).items():
             self.visit(value, f"the default of `{name}` in {label}", None)
         for name, cell in variables.items():
             setter = partial(setattr, cell, _CONTENT)
@@ -314,7 +314,7 @@ class _ConstantFinder:
         for cls in self._classes:
             names = attributes | {item for item in of_locals if _has_data(cls, item)}
             if any_name:
-                names |= {item for item in vars(cls) if _is_data(cls, item)}
+                names |= {item for item in vars(cls) if is_data(cls, item)}
             for name in sorted(names):
                 self._watch_attribute(cls, name, f"`{cls.__qualname__}.{name}`")
         for module in self._modules.values():
@@ -400,7 +400,7 @@ def _hash_method(cls: type) -> Any:
     return cls.__hash__
 
 
-def _is_data(cls: type, name: str) -> bool:
+def is_data(cls: type, name: str) -> bool:
     """Whether a class's attribute is a constant, and not code or something that Python itself
     adds."""
     if name.startswith("__") and name.endswith("__"):
@@ -416,11 +416,19 @@ def _is_data(cls: type, name: str) -> bool:
 
 
 def _has_data(cls: type, name: str) -> bool:
-    return any(name in vars(base) and _is_data(base, name) for base in cls.__mro__)
+    return any(name in vars(base) and is_data(base, name) for base in cls.__mro__)
 
 
 def _global_name(name: str, module: str) -> str:
     return f"global `{name}` of module `{module}`"
+
+
+def defaults_of(function: FunctionType) -> dict[str, Any]:
+    """The default arguments of a function, by name."""
+    code = function.__code__
+    parameters, defaults = code.co_varnames[: code.co_argcount], function.__defaults__ or ()
+    named = dict(zip(parameters[len(parameters) - len(defaults) :], defaults, strict=True))
+    return named | (function.__kwdefaults__ or {})
 
 
 def cells(function: FunctionType) -> dict[str, Any]:

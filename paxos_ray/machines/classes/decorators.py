@@ -20,6 +20,7 @@ from types import FunctionType
 from typing import Any, NamedTuple, TypeVar, overload
 
 from paxos_ray.machines.errors import InvalidClass, UnknownMethod
+from paxos_ray.machines.pickling.annotations import signature_of
 from paxos_ray.machines.values.checks import native
 from paxos_ray.released_names import keep_names
 
@@ -146,7 +147,7 @@ def parameters_of(cls: type) -> dict[str, list[str]]:
     named = (Parameter.POSITIONAL_OR_KEYWORD, Parameter.KEYWORD_ONLY)
     names = {}
     for name in methods_of(cls):
-        parameters = list(inspect.signature(getattr(cls, name)).parameters.values())[1:]
+        parameters = list(signature_of(getattr(cls, name)).parameters.values())[1:]
         names[name] = [parameter.name for parameter in parameters if parameter.kind in named]
     return names
 

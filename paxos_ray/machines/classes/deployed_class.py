@@ -208,17 +208,23 @@ def are_aliases(cls: type, one: str, other: str) -> bool:
     return {one, other} <= (with_package if one in with_package else set(fingerprints(cls)))
 
 
-def companions_of(cls: type) -> tuple[tuple[str, str, bytes], ...]:
-    """The user's other classes that the module of `cls` names, each as module, name and pickle.
-    Instances of them may be in the state of an object, though `cls` does not refer to them."""
+def companion_classes(cls: type) -> list[type]:
+    """The user's other classes that the module of `cls` names. Instances of them may be in the
+    state of an object, though `cls` does not refer to them."""
     known = examine_class(cls)[1]
+    return [
+        other
+        for other in list(vars(sys.modules.get(cls.__module__, object)).values())
+        if isinstance(other, type) and other not in known and is_user_module(other.__module__)
+    ]
+
+
+def companions_of(cls: type) -> tuple[tuple[str, str, bytes], ...]:
+    """The `companion_classes`, each as module, name and pickle."""
     companions = []
-    for other in list(vars(sys.modules.get(cls.__module__, object)).values()):
-        if isinstance(other, type) and other not in known and is_user_module(other.__module__):
-            with suppress(Exception):  # many classes have nothing to do with the object
-                companions.append(
-                    (*key_of(other), pack_class(other, LimitedBuffer(ARGUMENT_BYTES)))
-                )
+    for other in companion_classes(cls):
+        with suppress(Exception):  # many classes have nothing to do with the object
+            companions.append((*key_of(other), pack_class(other, LimitedBuffer(ARGUMENT_BYTES))))
     return tuple(companions)
 
 

@@ -25,6 +25,7 @@ from paxos_ray.machines.classes.state_migration import migrate_timers
 from paxos_ray.machines.classes.timers import MESSAGE, Timers
 from paxos_ray.machines.classes.undo import ReplayUndo
 from paxos_ray.machines.classes.upgrade import Successor
+from paxos_ray.machines.classes.upgrade_history import UpgradeHistory
 from paxos_ray.machines.context import Context, Reading
 from paxos_ray.machines.errors import (
     CannotSnapshot,
@@ -43,7 +44,7 @@ class DeployedObject:
 
     __slots__ = (
         *("_host", "_muted", "_pinned", "_runner", "_state"),
-        *("checkpoints", "code", "failures", "name", "sent", "timers"),
+        *("checkpoints", "code", "failures", "name", "sent", "timers", "upgrades"),
     )
 
     def __init__(self, name: str, code: DeployedClass, host: ObjectHost) -> None:
@@ -52,6 +53,8 @@ class DeployedObject:
         self.code = code
         self.checkpoints = Checkpoints(large=code.options.checks_first)
         self.timers = Timers()
+        self.upgrades = UpgradeHistory()
+        """The registry keeps it."""
         self.failures: Failures | None = None
         """Records the calls that fail; None until the object is part of a replica."""
         self.sent: MutableSequence[Any] = []

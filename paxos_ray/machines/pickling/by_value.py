@@ -23,12 +23,17 @@ from contextvars import ContextVar
 from importlib import import_module
 from io import BytesIO
 from operator import getitem
-from types import CodeType
+from types import CodeType, FunctionType, ModuleType
 from typing import Any
 from weakref import WeakKeyDictionary
 
 import cloudpickle
 
+from paxos_ray.machines.pickling.annotations import (
+    holds_scope,
+    reduce_reference,
+    with_evaluated_annotations,
+)
 from paxos_ray.machines.pickling.class_loader import CLASS_MAKERS as CLASS_MAKERS
 from paxos_ray.machines.pickling.class_loader import ClassLoader
 from paxos_ray.machines.pickling.class_loader import Key as Key
@@ -249,10 +254,10 @@ def makes_code(module: str, name: str) -> bool:
     return module.endswith("cloudpickle.cloudpickle") and name.startswith("_make_")
 
 
-def pack_function(function: Callable[..., Any]) -> bytes:
+def pack_function(function: Callable[..., Any], reduce: Reduce | None = None) -> bytes:
     """The pickle of a function, with the code of all of the user's own code that it refers to."""
     with _by_value():
-        return pack(function)
+        return pack(function, reduce=reduce)
 
 
 class LimitedBuffer(BytesIO):
@@ -283,6 +288,17 @@ def pack_class(cls: type, new_buffer: BytesIO | None = None) -> bytes:
     return packed
 
 
+def pack_for_hosts(cls: type, buffer: BytesIO, reduce: Reduce) -> bytes:
+    """As `pack_class`, but all classes keep their qualified names. That is not for replicated
+    classes, whose states and digests have only the last part. `reduce` is as for `pack`."""
+    _class_pickles.pop(cls, None)  # a notebook may have changed it
+    with _by_value():
+        packer = _class_packer(buffer, protocol=5)
+        packer.reduce_for_hosts = reduce
+        packer.dump(cls)
+    return buffer.getvalue()
+
+
 _class_pickles: WeakKeyDictionary[type, bytes] = WeakKeyDictionary()
 _caller_classes: dict[Key, type] = {}
 _catalogue: ContextVar[Catalogue | None] = ContextVar("paxos_ray catalogue", default=None)
@@ -302,6 +318,18 @@ def pack_in_parts(value: Any, keep: Callable[[pickle.PickleBuffer], object]) -> 
     copied into the pickle."""
     packed: bytes = _pickling.dumps(value, protocol=5, buffer_callback=keep)
     return packed
+
+
+def _reduce_annotated(reduce: Callable[[Any], Any], value: Any) -> Any:
+    """The result of cloudpickle's `reduce`, which fails for some annotations of Python 3.14."""
+    if holds_scope(value):
+        return reduce_reference(value)
+    try:
+        return reduce(value)
+    except NameError:
+        if type(value) is not FunctionType:
+            raise
+        return reduce(with_evaluated_annotations(value))
 
 
 def _packer_of(pickling: Any) -> Any:
@@ -328,17 +356,21 @@ def _packer_of(pickling: Any) -> Any:
                 # Release 0.2 does not know an object's own classes if their package is installed.
                 by_name = known and is_user_module(value.__module__)
                 return resolve, (*key_of(value), b"" if by_name else pack_class(value))
-            return super().reducer_override(value)
+            return _reduce_annotated(super().reducer_override, value)
 
     return Packer
 
 
 def _class_packer_of(pickling: Any) -> Any:
     class ClassPacker(pickling.Pickler):  # type: ignore[misc]
+        reduce_for_hosts: Reduce | None = None
+
         def reducer_override(self, value: Any) -> Any:
             """See `pickle.Pickler`. Needed for functions that functools wraps, which pickle
             refuses, or writes by name, so that they would have to be installed everywhere; and for
             `itertools.count` in Python 3.14."""
+            if self.reduce_for_hosts and (reduced := self.reduce_for_hosts(value)):
+                return reduced
             if type(value) is functools.cached_property:
                 attributes = {
                     name: attribute for name, attribute in vars(value).items() if name != "lock"
@@ -358,7 +390,15 @@ def _class_packer_of(pickling: Any) -> Any:
                 cache_args = (value.__wrapped__, args["maxsize"], args["typed"], information)
                 attributes = {**vars(value), "cache_parameters": functools.partial(dict, args)}
                 return _LRU_WRAPPER, cache_args, attributes
-            return super().reducer_override(value)
+            result = _reduce_annotated(super().reducer_override, value)
+            if self.reduce_for_hosts and isinstance(value, type) and type(result) is tuple:
+                if result[0].__name__ == "_make_skeleton_class":
+                    result[1][3]["__qualname__"] = value.__qualname__
+            if self.reduce_for_hosts and type(value) is ModuleType:
+                _, (name, *members) = self.dispatch_table[ModuleType](value)
+                if members:  # as its state, since a package and its modules refer to each other
+                    return ModuleType, (name,), members[0]
+            return result
 
     return ClassPacker
 

@@ -58,8 +58,9 @@ class FieldMatcher:
         """The value of the pickle. Instances may lack fields that have no default (see
         `missing_field`), and still have those that were removed (see `drop_removed`). Raises
         `Mismatch`, and whatever unpickling raises."""
-        with suppress(_LayoutChanged):
-            return unpack(packed, self._catalogue, self._find_class)
+        if self._fast:
+            with suppress(_LayoutChanged):
+                return unpack(packed, self._catalogue, self._find_class)
         self._fast = False
         try:
             with using(self._catalogue):
@@ -118,8 +119,11 @@ class FieldMatcher:
     def _compare(self, cls: type, old: Layout | None) -> None:
         if old is not None and old != layout_of(cls):
             self._old[cls] = old
-            if self._fast:
-                raise _LayoutChanged
+            self._leave_fast_attempt()
+
+    def _leave_fast_attempt(self) -> None:
+        if self._fast:
+            raise _LayoutChanged
 
     def _arguments(self, cls: Any, args: tuple[Any, ...]) -> tuple[Any, ...]:
         """The arguments with which to create an instance, for those that were pickled."""

@@ -64,7 +64,10 @@ class ClassLoader(pickle.Unpickler):
 
 
 CLASS_MAKERS: dict[str, Callable[[tuple[Any, ...]], Key]] = {
-    "_make_skeleton_class": lambda args: (args[3].get("__module__", ""), args[1]),
+    "_make_skeleton_class": lambda args: (
+        args[3].get("__module__", ""),
+        args[3].get("__qualname__", args[1]),
+    ),
     "_make_skeleton_enum": lambda args: (args[4], args[2]),
 }
 """The functions with which cloudpickle makes classes; how to get the name from the arguments."""

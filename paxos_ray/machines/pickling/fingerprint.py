@@ -14,6 +14,7 @@ from enum import Flag
 from types import CodeType, FunctionType
 from typing import Any
 
+from paxos_ray.machines.pickling.annotations import holds_scope
 from paxos_ray.machines.pickling.structural_digest import (
     StructureReader,
     examine_class,
@@ -105,6 +106,8 @@ class CodeReader(StructureReader):
         kind = type(value)
         if (kind.__module__, kind.__name__) == ("pydantic.type_adapter", "TypeAdapter"):
             return self.of((kind, _schema(value.core_schema), vars(value).get("_config")))
+        if holds_scope(value):
+            return self.of((kind, value.__forward_arg__))
         if isinstance(value, set | frozenset):  # a subclass, which is reduced to a list
             return self.of((kind, frozenset(value), getattr(value, "__dict__", None)))
         return super()._lenient(value)

@@ -30,12 +30,13 @@ Message = tuple[Operation, int, int]
 class MessageRouter:
     """The messages of one replica. It is also the `IslandServices` of its stores of actors."""
 
-    __slots__ = ("_keys", "clock", "extra_calls", "sent", "stores", "waiting")
+    __slots__ = ("_keys", "clock", "extra_calls", "is_held", "sent", "stores", "waiting")
 
     def __init__(self, keys: IdempotencyKeys) -> None:
         self._keys = keys
         self.clock: ClockSetting | None = None
         self.extra_calls = 0
+        self.is_held = False
         self.sent: deque[Message] = deque()
         """The messages of the present entry. It is empty between entries."""
         self.stores: dict[str, ActorStore] = {}
@@ -64,9 +65,12 @@ class MessageRouter:
         self._keys.store(name, key, until, digest, result)
 
     def deliver(self, stamp: int, apply: Callable[[Operation], Reply]) -> None:
-        """Deliver the messages that were sent in this entry, and those that are due."""
+        """Deliver the messages that were sent in this entry, and those that are due. While the
+        island is held, all of them wait."""
         waiting, steps = self.waiting, 0
-        while True:
+        while self.is_held and self.sent:
+            waiting.add(stamp, *self.sent.popleft())
+        while not self.is_held:
             if self.sent:
                 operation, delay_ms, size = self.sent.popleft()
                 is_method = runs_code(without_key(operation))

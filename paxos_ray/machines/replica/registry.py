@@ -9,6 +9,7 @@ from functools import partial
 from typing import Any
 
 from paxos_ray.core.position import Position
+from paxos_ray.machines.classes.call_shapes import shapes_of
 from paxos_ray.machines.classes.class_cache import ClassCache
 from paxos_ray.machines.classes.deployed_class import DeployedClass
 from paxos_ray.machines.classes.deployed_object import DeployedObject
@@ -16,6 +17,7 @@ from paxos_ray.machines.classes.host import ObjectHost
 from paxos_ray.machines.classes.missing_class import ObjectWithoutClass, restored
 from paxos_ray.machines.classes.recorded_failures import Failures
 from paxos_ray.machines.classes.upgrade import Successor, compare, moved_classes, other_code
+from paxos_ray.machines.classes.upgrade_history import MigrationRecord, UpgradeHistory
 from paxos_ray.machines.context import ClockSetting, Context, Reading
 from paxos_ray.machines.errors import (
     AlreadyDeployed,
@@ -24,6 +26,7 @@ from paxos_ray.machines.errors import (
     UnknownMethod,
     WrongKind,
     describe,
+    island_held,
     unknown_object,
 )
 from paxos_ray.machines.level import Feature
@@ -145,6 +148,36 @@ class ObjectRegistry:
         for name in self.messages.stores:
             self._set_alarm(name)
 
+    def hold(self) -> None:
+        """See `Replica.hold`."""
+        for store in self.messages.stores.values():
+            store.drop_hosts()
+        self._set_held(True)
+
+    def _release(self, context: Context) -> bool:
+        """Undo `hold`. Returns whether the island was held."""
+        if not self.messages.is_held:
+            return False
+        for name, store in sorted(self.messages.stores.items()):
+            with context.about(name):
+                store.plan_hosts(context)
+        self._set_held(False)
+        return True
+
+    def _set_held(self, is_held: bool) -> None:
+        self.messages.is_held = is_held
+        for name in sorted([*self._deployed, *self.messages.stores]):
+            self._set_alarm_of(name)
+
+    def pending(self) -> list[str]:
+        """See `Replica.pending`."""
+        names = self.messages.waiting.targets()
+        names += [
+            name for name, each in self._deployed.items() if each.timers or each.due() is not None
+        ]
+        names += [name for name, store in self.messages.stores.items() if store.has_pending]
+        return sorted(set(names))
+
     def _apply_keyed(self, context: Context, operation: Operation) -> Reply:
         replies: list[Reply] = []
         context.keyed = True
@@ -166,6 +199,8 @@ class ObjectRegistry:
             kind = "counter" if kind is None else kind
             machine = new(kind, context.level)
             value = machine.apply(method, arguments, context)
+            if self.messages.is_held and isinstance(machine, ActorStore):
+                raise island_held()
         except (MemoryError, RecursionError):
             raise
         except Exception as error:  # noqa: BLE001 - it is the reply, whatever it is
@@ -220,6 +255,25 @@ class ObjectRegistry:
                 return Reply(OK, self._create(name, kind, context.level))
             case "deploy", (str(name), str(fingerprint), bytes(packed), bytes(payload)) if name:
                 return self._deploy(name, fingerprint, packed, payload, context)
+            case "upgrade", (
+                str(name),
+                str(present),
+                *successor,
+                (str(), str(), str()) as migration,
+                bool(once),
+            ) if context.level >= Feature.UPGRADE_HISTORY:
+                checked, record = Successor.checked(tuple(successor)), MigrationRecord(*migration)
+                if once and self._existing_deployed(name).upgrades.migration(record.name):
+                    checked = checked._replace(migrate=b"")
+                reply = self._upgrade(name, present, checked, context)
+                if reply.status is OK:
+                    self._note_migration(name, record)
+                return reply
+            case "note_migration", (str(name), (str(), str(), str()) as migration) if (
+                context.level >= Feature.UPGRADE_HISTORY
+            ):
+                self._note_migration(name, MigrationRecord(*migration))
+                return Reply(OK, None)
             case "upgrade", (str(name), str(present), *successor) if (
                 context.level >= Feature.UPGRADES
             ):
@@ -230,6 +284,8 @@ class ObjectRegistry:
                 with context.about(name):
                     context.publish(RETIRED)
                 return Reply(OK, None)
+            case "release", () if context.level >= Feature.HOLD:
+                return Reply(OK, self._release(context))
             case (("create" | "deploy" | "retire"), _):
                 raise InvalidArguments(f"the registry's {method} takes other arguments")
         raise UnknownMethod(f"the registry has no method {method!r} that changes it")
@@ -284,9 +340,15 @@ class ObjectRegistry:
         code = load(successor.fingerprint, successor.packed, guarded=True)
         upgraded, reply = existing.upgraded(code, successor, context)
         if upgraded is not None:
+            if context.level >= Feature.UPGRADE_HISTORY:
+                upgraded.upgrades = existing.upgrades.with_class(fingerprint, successor.fingerprint)
             self._retire(name)
             self._add(name, DEPLOYED, upgraded)
         return reply
+
+    def _note_migration(self, name: str, record: MigrationRecord) -> None:
+        deployed = self._existing_deployed(name)
+        deployed.upgrades = deployed.upgrades.with_migration(record)
 
     def _existing_deployed(self, name: str) -> DeployedObject:
         """The deployed object of that name. Raises `UnknownObject`, `WrongKind`."""
@@ -330,7 +392,15 @@ class ObjectRegistry:
             case "compare", (str(name), str(fingerprint), bytes(packed)):
                 existing = self._existing_deployed(name)
                 return compare(existing.code, existing.catalogue, fingerprint, packed)
-            case (("objects" | "describe" | "compare"), _):
+            case "upgrades", (str(name),):
+                existing = self._existing_deployed(name)
+                if isinstance(existing, ObjectWithoutClass):  # it needs any code of this Python
+                    return existing.upgrades._replace(former=()).plain()
+                return existing.upgrades.plain()
+            case "shapes", (str(name),):
+                code = self.deployed(name).code
+                return code.name, {**dict.fromkeys(code.methods), **shapes_of(code.functions)}
+            case (("objects" | "describe" | "compare" | "shapes"), _):
                 raise InvalidArguments(f"the registry's {method} takes other arguments")
         raise UnknownMethod(f"the registry has no method {method!r} that reads it")
 
@@ -443,7 +513,8 @@ class ObjectRegistry:
         """The least stamp at which there is something to do, or None."""
         if self._pending_ends:
             return 0
-        alarm, message = self._alarms.next(), self.messages.waiting.due()
+        alarm = self._alarms.next()
+        message = None if self.messages.is_held else self.messages.waiting.due()
         return alarm if message is None else message if alarm is None else min(alarm, message)
 
     def tick(self, stamp: int, contexts: HookContexts) -> None:
@@ -472,7 +543,9 @@ class ObjectRegistry:
             self._set_alarm(name)
 
     def _set_alarm(self, name: str) -> None:
-        self._alarms.set(name, self._machine(name).due())
+        # The leases and delays of standard objects follow log time even then, as sessions do.
+        is_held = self.messages.is_held and (name in self._deployed or name in self.messages.stores)
+        self._alarms.set(name, None if is_held else self._machine(name).due())
 
     def snapshot(self) -> dict[str, dict[str, Any]]:
         """The state of each object, in plain values: `{kind: {name: state}}`."""
@@ -481,6 +554,8 @@ class ObjectRegistry:
             state = self._machine(name).snapshot()
             if kind == DEPLOYED and self._alarms.due.get(name) is not None:
                 state.setdefault("due", self._alarms.due[name])
+            if kind == DEPLOYED and any(upgrades := self._deployed[name].upgrades):
+                state["upgrades"] = upgrades.plain()
             objects.setdefault(kind, {})[name] = state
         if self._pending_ends:
             objects[PENDING_ENDS] = {
@@ -499,7 +574,9 @@ class ObjectRegistry:
                     )
                     continue
                 if kind == DEPLOYED:
-                    self._add(name, kind, restored(name, state, self._classes, self.host))
+                    deployed = restored(name, state, self._classes, self.host)
+                    deployed.upgrades = UpgradeHistory.parse(state.get("upgrades", ((), ())))
+                    self._add(name, kind, deployed)
                     continue
                 if kind not in KINDS:
                     raise InvalidSnapshot(f"there is no kind {kind!r}")
@@ -515,6 +592,8 @@ class ObjectRegistry:
     def missed_by(self, stamp: int) -> bool:
         """Whether a timer, a `tick` or a message was due at this stamp, for an object whose code
         cannot run here."""
+        if self.messages.is_held:  # and a release counts as a call of code, see `sends_to_code`
+            return False
         waiting = [
             deployed
             for deployed in self._deployed.values()

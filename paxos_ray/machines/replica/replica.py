@@ -195,6 +195,24 @@ class Replica:
                     elif isinstance(decoded, Batch):
                         _check_code(decoded.operations, python)
 
+    def hold(self) -> None:
+        """Until the registry's method `release`: give durable actors no hosts, fire no timers of
+        them or of deployed objects, and deliver no messages.
+
+        This is no entry of the log, since timers that are due fire before the next entry. So it is
+        only for the first citizen of a restored island, before others can have its state."""
+        self._raise_level(Feature.HOLD)
+        self._objects.hold()
+
+    @property
+    def is_held(self) -> bool:
+        """See `hold`."""
+        return self._objects.messages.is_held
+
+    def pending(self) -> list[str]:
+        """The names of the objects and groups of actors for which timers or messages wait."""
+        return self._objects.pending()
+
     def renew(self) -> None:
         """Make new checkpoints of all deployed objects, so that another Python can read the next
         snapshot."""
@@ -274,6 +292,7 @@ class Replica:
             "level": self.level,
             "python": self.python,
             **({} if self.clock is None else {"clock": self.clock}),
+            **({"held": True} if self.is_held else {}),
             **keys,
             **messages,
         }
@@ -307,6 +326,7 @@ class Replica:
             restored._citizens = _ids(snapshot["citizens"])
             restored._acclimated = _ids(snapshot["acclimated"])
             restored._objects.set_clock(restored.clock)
+            restored._objects.messages.is_held = bool(snapshot.get("held"))
             restored._objects.restore(snapshot["objects"])
             if "messages" in snapshot:
                 restored._objects.messages.waiting.restore(snapshot["messages"])
@@ -362,6 +382,8 @@ class Replica:
             rest["timers"] = self._objects.timers()
         if self.clock is not None:
             rest["clock"] = self.clock
+        if self.is_held:
+            rest["held"] = True
         if self._objects.keys:
             rest["keys"] = self._objects.keys.snapshot()[0]
         rest.update(self._messages())

@@ -6,7 +6,7 @@ They are sent as plain values, as the rows of `actor_rows` are. Those that conta
 
 from __future__ import annotations
 
-from typing import Final, NamedTuple, Self, TypedDict, cast
+from typing import Final, NamedTuple, NotRequired, Self, TypedDict, cast
 
 from paxos_ray.machines.standard.actor_rows import Mail, StoredReplies, TurnName, named, plain
 from paxos_ray.machines.standard.backlog import BacklogCounts
@@ -200,8 +200,14 @@ _Contents = TypedDict(
 )
 
 
-class Summary(HostsSummary, BacklogCounts, _Contents):
+class _Hold(TypedDict, total=False):
+    held: bool  # whether the island is held; releases up to 0.7 leave it out
+
+
+class Summary(HostsSummary, BacklogCounts, _Contents, _Hold):
     """A group of actors: `ActorsStatus` describes its fields."""
+
+    alarms: NotRequired[list[str]]  # from release 0.8 on
 
 
 def group_summary(name: str, backlog: BacklogCounts) -> Summary | None:

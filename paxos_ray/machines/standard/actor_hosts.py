@@ -211,6 +211,18 @@ class ActorHosts:
             hosts[outdated[0]] = hosts[outdated[0]]._replace(evicted=True)
             self._plan(context)
 
+    # -- for an island that is held -----------------------------------------------------------
+
+    def drop_all(self) -> None:
+        """Give up all hosts. They have not died, so no message becomes suspicious."""
+        self._hosts.clear()
+        for slot in self.slots:
+            slot.host, slot.assigned, slot.epoch = "", "", slot.epoch + 1
+
+    def resume(self, context: Context) -> None:
+        """Ask for hosts again, after `drop_all`."""
+        self._plan(context)
+
     # -- for hosts ----------------------------------------------------------------------------
 
     def join(self, context: Context, host: str, version: int, node: str, pid: int) -> bool:

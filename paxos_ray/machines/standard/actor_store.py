@@ -13,7 +13,7 @@ from typing import Any, Final, Protocol, TypeVar
 
 from paxos_ray.core.position import Position
 from paxos_ray.machines.context import ClockSetting, Context
-from paxos_ray.machines.errors import InvalidArguments, UnknownMethod, UnknownObject
+from paxos_ray.machines.errors import InvalidArguments, UnknownMethod, UnknownObject, island_held
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.operations import Operation
 from paxos_ray.machines.paging.paged_map import Pages
@@ -52,6 +52,7 @@ from paxos_ray.machines.standard.actor_rows import (
 from paxos_ray.machines.standard.backlog import Backlog, BacklogCounts
 from paxos_ray.machines.standard.base import BySession, Standard, first
 from paxos_ray.machines.standard.method_spec import MethodSpec, change, query
+from paxos_ray.machines.standard.method_spec import since as since_level
 from paxos_ray.machines.values.argument_kinds import (
     BYTES,
     DELAY,
@@ -69,8 +70,14 @@ from paxos_ray.machines.values.paged_snapshot import Fields, Frozen, load_rows
 LOAD_BYTES: Final = 1 << 20
 """An answer of `fetch` ends after about this size."""
 
+MAX_ALARMS: Final = 10
+"""The most alarms that hosts can raise about one deployment."""
+
 _ROW_BYTES: Final = 100
 _LISTED: Final = 100  # the most messages and timers in the answer of `inspect`
+
+_WHILE_HELD: Final = frozenset({"post", "deliver", "revive", "drop"})
+"""The changes that neither need a host nor ask for one."""
 
 _HOSTS = ArgumentKind(
     f"an integer from 1 to {SLOTS}", lambda value: type(value) is int and 0 < value <= SLOTS
@@ -88,6 +95,9 @@ class IslandServices(Protocol):
     extra_calls: int
     """The turns that this process has applied, less the commits that had them. It is only for
     statistics, and no part of the state."""
+
+    is_held: bool
+    """See `Replica.hold`."""
 
     def send(self, operation: Operation, delay_ms: int, size: int) -> None:
         """Deliver a message after the present operation."""
@@ -107,7 +117,7 @@ class ActorStore(Standard):
 
     __slots__ = (
         *("_backlog", "_callers", "_failed_migrations", "_hosts", "_mail", "_states"),
-        *("island", "name"),
+        *("_alarms", "_alarms_version", "island", "name"),
     )
 
     kind = "actors"
@@ -119,6 +129,8 @@ class ActorStore(Standard):
         self.island, self.name = None, ""  # type: ignore[assignment]
         self._states: Pages[str, Fields] = Pages()  # `StoredState` by key
         self._failed_migrations: dict[str, str] = {}  # the first error, by the function's digest
+        self._alarms: list[str] = []
+        self._alarms_version = 0  # of the deployment that they are about
         self._hosts = ActorHosts()
         self._backlog = Backlog()
         self._mail = ActorMail(self._hosts, self._backlog)
@@ -180,6 +192,30 @@ class ActorStore(Standard):
         """Remember that the migration with this digest has failed for some actor."""
         self._failed_migrations.setdefault(digest, error)
 
+    def drop_hosts(self) -> None:
+        """The island is held from now on."""
+        self._hosts.drop_all()
+
+    def plan_hosts(self, context: Context) -> None:
+        """The island is released."""
+        self._hosts.resume(context)
+
+    @property
+    def _is_held(self) -> bool:
+        island: IslandServices | None = self.island  # a new store has none yet
+        return island is not None and island.is_held
+
+    @since_level(Feature.HOST_ALARMS)
+    @change(version=POSITIVE, text=TEXT)
+    def note_alarm(self, context: Context, version: int, text: str) -> None:
+        """Remember a problem that a host has found in its code, until another deployment."""
+        if version != self._hosts.version:
+            return
+        if version != self._alarms_version:
+            self._alarms, self._alarms_version = [], version
+        if text not in self._alarms and len(self._alarms) < MAX_ALARMS:
+            self._alarms.append(text)
+
     # -- messages and timers ------------------------------------------------------------------
 
     @change(key=TEXT, method=TEXT, payload=BYTES, delay_ms=DELAY, size=NATURAL)
@@ -229,6 +265,11 @@ class ActorStore(Standard):
     def drop(self, context: Context, id: int | None = None) -> int:
         """See `Backlog.drop_dead`."""
         return self._backlog.drop_dead(id)
+
+    @property
+    def has_pending(self) -> bool:
+        """Whether any timer is set, or any message waits."""
+        return bool(self._mail.timer_count or self.backlog()["waiting"])
 
     def due(self) -> int | None:
         """See `Alarmed.due`."""
@@ -429,13 +470,18 @@ class ActorStore(Standard):
             "actors": len(self._states),
             "timers": self._mail.timer_count,
             "failed migrations": failed,
+            "held": self._is_held,
+            "alarms": self._alarms.copy() if self._alarms_version == self._hosts.version else [],
         }
 
     # -- calls: below all uses of the decorator `query`, which the method would hide -------------
 
     def apply(self, method: str, arguments: tuple[Any, ...], context: Context) -> Any:
         """See `Standard.apply`."""
-        self._check_deployed(self._changes.get(method))
+        spec = self._changes.get(method)
+        self._check_deployed(spec)
+        if self._is_held and spec is not None and spec.name not in _WHILE_HELD:
+            raise island_held()
         return super().apply(method, arguments, context)
 
     def query(self, method: str, arguments: tuple[Any, ...]) -> Any:
@@ -458,6 +504,7 @@ class ActorStore(Standard):
             "states": Frozen(self._states),
             **self._callers.snapshot(),
             "failed migrations": self._failed_migrations.copy(),
+            **({"alarms": (self._alarms_version, self._alarms.copy())} if self._alarms else {}),
         }
 
     def load(self, snapshot: Any) -> None:
@@ -466,6 +513,8 @@ class ActorStore(Standard):
             part.load(snapshot)
         self._states = load_rows(snapshot["states"], len(StoredState._fields))
         self._failed_migrations = dict(snapshot["failed migrations"])
+        self._alarms_version, alarms = snapshot.get("alarms", (0, []))
+        self._alarms = list(alarms)
 
 
 def _take(values: Iterable[T], size_of: Callable[[T], int], left: int) -> tuple[list[T], bool, int]:

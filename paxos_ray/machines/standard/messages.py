@@ -165,6 +165,10 @@ class ObjectMessages(Standard):
         else:
             self._timers.cancel((name, _NEXT_ATTEMPT))
 
+    def targets(self) -> list[str]:
+        """The objects for which a message waits, some perhaps repeatedly."""
+        return [name for (name, _), _ in self._timers.rows()]
+
     def targets_by(self, stamp: int) -> list[str]:
         """The objects to which a message is due by this stamp."""
         if not self._timers.is_due(stamp):

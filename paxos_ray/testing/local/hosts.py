@@ -32,10 +32,13 @@ _SETTLE_INTERVAL_S = 0.0005
 
 
 class LocalHosts:
-    """The `Hosts` of a local island, and their supervisor. `new_client` makes a client of it."""
+    """The `Hosts` of a local island, and their supervisor. `new_client` makes a client of it.
+    `reload` is for `HostService`."""
 
-    def __init__(self, server: LocalServer, new_client: Callable[[], Client]) -> None:
-        self._server, self._new_client = server, new_client
+    environments = None
+
+    def __init__(self, server: LocalServer, new_client: Callable[[], Client], reload: bool) -> None:
+        self._server, self._new_client, self._reload = server, new_client, reload
         self._client: Client | None = None
         self._tasks: dict[str, asyncio.Task[None]] = {}
         self._services: dict[str, HostService] = {}
@@ -55,6 +58,14 @@ class LocalHosts:
     def supervise(self) -> None:
         """See `Hosts.supervise`."""
         shared_loop().call_soon_threadsafe(self._start)
+
+    def knows_actor(self, handle: Any) -> bool:
+        """See `Hosts.knows_actor`. This island has no cluster that it could outlive."""
+        return True
+
+    def now_ms(self) -> int:
+        """See `Hosts.now_ms`. It moves with log time."""
+        return self._server.now_ms
 
     def check_options(self, options: Mapping[str, Any]) -> None:
         """Ray's options have no effect here."""
@@ -127,7 +138,7 @@ class LocalHosts:
         with suppress(PaxosError):  # the actors were retired, or the island was shut down
             try:
                 deployment = self._server.query(name, "actors.deployment", [])
-                self._services[id] = HostService(client, name, id, deployment)
+                self._services[id] = HostService(client, name, id, deployment, self._reload)
                 await self._services[id].run(CITIZEN, os.getpid())
             except InvalidClass as refused:
                 error = str(refused)

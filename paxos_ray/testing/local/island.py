@@ -16,7 +16,7 @@ from paxos_ray.client.client import Client
 from paxos_ray.core.government import Government
 from paxos_ray.durable.island_actors import HostIsland, IslandActors
 from paxos_ray.machines.classes.results import unreported_errors
-from paxos_ray.machines.values.checks import Duration, milliseconds, text
+from paxos_ray.machines.values.checks import Duration, flag, milliseconds, text
 from paxos_ray.retry import Deadline
 from paxos_ray.testing.errors import UnheardError
 from paxos_ray.testing.local.hosts import LocalHosts
@@ -36,10 +36,16 @@ class LocalIsland(IslandActors):
     Log time stands still until `advance` is called. Use it in a `with`, or end it with
     `shutdown`."""
 
-    def __init__(self, name: str, server: LocalServer, hosts: LocalHosts | None = None) -> None:
+    def __init__(
+        self, name: str, server: LocalServer, hosts: LocalHosts | None = None, reload: bool = False
+    ) -> None:
         self.name = name
         self._server = server
-        self._hosts: LocalHosts = hosts or LocalHosts(server, lambda: self.another_client()._client)  # noqa: SLF001
+        self._hosts: LocalHosts = hosts or LocalHosts(
+            server,
+            lambda: self.another_client()._client,  # noqa: SLF001
+            reload,
+        )
         self._client = Client(LocalLink(name, server, self._hosts))
         server.clients.append(self._client)
 
@@ -135,10 +141,19 @@ def _warn_of_errors(work: Callable[[], None]) -> None:
 
 
 def island(
-    name: str = "test", *, session_ms: Duration = SESSION_MS, limits: Limits | None = None
+    name: str = "test",
+    *,
+    session_ms: Duration = SESSION_MS,
+    limits: Limits | None = None,
+    reload: bool = False,
 ) -> LocalIsland:
     """A new, empty island in this process. It needs no Ray, and starts in milliseconds. Sessions
     expire after `session_ms` of log time without use, and `limits` are as for `paxos_ray.launch`.
-    Raises `InvalidArgument`."""
+    With `reload`, each durable actor is loaded from its stored state for every turn. Raises
+    `InvalidArgument`."""
     session_ms = milliseconds("session_ms", session_ms, least=1)
-    return LocalIsland(text("name", name), LocalServer(session_ms, limits or Limits()))
+    return LocalIsland(
+        text("name", name),
+        LocalServer(session_ms, limits or Limits()),
+        reload=flag("reload", reload),
+    )

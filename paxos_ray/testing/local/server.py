@@ -109,6 +109,11 @@ class LocalServer:
         """The end of the log."""
         return self._log.top
 
+    @property
+    def now_ms(self) -> int:
+        """The island's wall clock."""
+        return self._began_ms + self._replica.last_stamp
+
     def query(self, name: str, method: str, *arguments: Any) -> Any:
         """Ask a standard object, or the registry."""
         with self._lock:

@@ -28,9 +28,12 @@ def test_an_island_is_written_and_restored(
     ran = program(*restore)
     assert (ran.code, "runs on this cluster already" in ran.err) == (4, True)
     attach(name).shutdown()
-    ran = program(*restore, "--json")
-    assert ran.code == 0, ran.err
+    ran = program(*restore, "--hold", "--json")
+    assert (ran.code, json.loads(ran.out)["held"]) == (0, True), ran.err
     assert attach(name).counter("visits").value() == 3
+    for said in ("is released", "is not held"):
+        ran = program("release", name, "--address", cluster)
+        assert (ran.code, said in ran.err) == (0, True), ran.err
 
     ran = program("backup", name, "/proc/nowhere/", "--address", cluster)
     assert (ran.code, "/proc/nowhere" in ran.err) == (4, True)

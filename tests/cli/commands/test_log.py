@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from paxos_ray import LogEntry, LogOperation, Position
 from paxos_ray.cli.commands.log import _as_text
+from paxos_ray.cli.output.render import escaped
 
 
 def entry(*operations: LogOperation) -> LogEntry:
@@ -13,7 +14,7 @@ def entry(*operations: LogOperation) -> LogEntry:
 def test_an_operation_is_one_line_even_if_it_contains_line_breaks() -> None:
     failed = LogOperation(1, "a\nb", "put", ("x\ny",), None, ValueError("no\n\x1b[2Jway"))
     (line,) = _as_text(entry(failed), short=False)
-    assert line == "1/4\t1.500\ta\\nb.put('x\\ny') raises ValueError: no\\n\\x1b[2Jway"
+    assert escaped(line) == "a\\nb.put('x\\ny') raises ValueError: no\\n\\x1b[2Jway"
 
 
 def test_long_values_are_cut_on_a_terminal_only() -> None:

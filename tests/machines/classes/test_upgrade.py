@@ -329,3 +329,29 @@ def test_a_snapshot_of_the_last_release_is_read(shop: Shop) -> None:
     shop.replica.restore(snapshot)
     upgrade(shop, program(SECOND).Stall)
     assert shop.call("add", "a", 1) == 30
+
+
+def test_the_history_is_part_of_the_state_and_stops_a_second_run(shop: Shop) -> None:
+    """Another program may have gone forward and back since this one has read the history."""
+    first, second = program(FIRST).Stall, program(SECOND).Stall
+    shop.deploy(first)
+    old, new = successor_of(first).fingerprint, successor_of(second).fingerprint
+    record = "double", "3.11", "digest"
+    shop.send(("", "note_migration", ("x", record)))
+    fails = successor_of(second, lambda _: 1 / 0)
+    (reply,) = shop.send(("", "upgrade", ("x", old, *fails, record, True)))
+    assert value_of(reply) is True
+    restored = Replica()
+    restored.restore(shop.replica.snapshot())
+    assert restored.query("", "upgrades", ("x",)) == ((old,), (record,)) and old != new
+
+
+def test_no_history_is_kept_below_its_level(log: Any) -> None:
+    log.append(encode_raise(Feature.UPGRADE_HISTORY - 1, ()))
+    shop = Shop(log)
+    shop.deploy(program(FIRST).Stall)
+    upgrade(shop, program(SECOND).Stall)
+    (reply,) = shop.send(("", "note_migration", ("x", ("double", "3.11", "digest"))))
+    with pytest.raises(UnknownMethod):
+        value_of(reply)
+    assert shop.replica.query("", "upgrades", ("x",)) == ((), ())

@@ -340,3 +340,17 @@ def test_a_snapshot_without_one_of_its_parts_is_refused(full: Store) -> None:
         snapshot["objects"]["actors"][NAME] = {**whole, part: None}
         with pytest.raises(InvalidSnapshot):
             Replica().restore(snapshot)
+
+
+def test_alarms_are_few_survive_a_snapshot_and_end_with_their_deployment(store: Store) -> None:
+    store.deploy(1)
+    for text in ("0", *map(str, range(20))):
+        store.change("note_alarm", 1, text)
+    copy = Replica()
+    copy.restore(store.shop.replica.snapshot())
+    assert copy.query(NAME, "actors.summary", ())["alarms"] == list(map(str, range(10)))
+    store.deploy(1, replaces=1)
+    store.change("note_alarm", 1, "late")
+    assert store.ask("summary")["alarms"] == []
+    store.change("note_alarm", 2, "new")
+    assert store.ask("summary")["alarms"] == ["new"]

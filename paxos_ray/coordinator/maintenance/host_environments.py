@@ -1,0 +1,105 @@
+"""Creates hosts in the environment of the job that has deployed them: see `transport.starter`."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import pickle
+from collections.abc import Mapping
+from typing import Any
+
+from ray.exceptions import ActorDiedError, RayActorError, RayError, RuntimeEnvSetupError
+
+from paxos_ray.coordinator.relaying.router import Router
+from paxos_ray.durable.deployment_fields import environment_of
+from paxos_ray.durable.status import describe_lost_environment
+from paxos_ray.hosting.host_actor import HostActor
+from paxos_ray.machines.pickling.by_value import unpack
+from paxos_ray.transport.environments import cause_of, own_environment
+from paxos_ray.transport.peer import Peer
+from paxos_ray.transport.ray_calls import find_named
+from paxos_ray.transport.starter import create_actor
+from paxos_ray.wire.environments import Origin
+from paxos_ray.wire.settings import STARTER
+
+log = logging.getLogger("paxos_ray")
+
+FIELDS = ["ray_options", "environment"]
+"""The fields of a deployment that are needed here."""
+
+_MIN_HIDDEN_LENGTH = 4  # a shorter value is part of most texts by chance
+
+
+class CannotStart(Exception):
+    """A host cannot be created, and another one could not be either."""
+
+
+class HostEnvironments:
+    """The environments of the hosts of an island's groups."""
+
+    def __init__(self, router: Router) -> None:
+        self._router = router
+        self.launcher = own_environment()
+        """That of this process. Hosts get it if they have no starter."""
+        self.lost: dict[str, list[str]] = {}
+        """The names of what new hosts lack because their starter is gone, by their group."""
+        self._variables: dict[str, Mapping[str, str]] = {}  # of the latest starter of each group
+
+    async def find_starter(self, name: str, deployment: Mapping[str, Any]) -> Peer | None:
+        """The starter of a group, if it has one. Notes what is `lost` without it."""
+        record, actor, lost = environment_of(deployment), None, []
+        if record is not None:
+            island = self._router.island
+            actor = await asyncio.to_thread(find_named, STARTER + record.starter, island)
+            if actor is None:
+                override = unpack(deployment["ray_options"]).get("runtime_env") or {}
+                lost = record.lost_with(self.launcher.parts(override))
+        if lost and lost != self.lost.get(name):
+            log.warning("island %s: %s", self._router.island, describe_lost_environment(name, lost))
+        self.lost[name] = lost
+        return None if actor is None else Peer(actor, self._router.credentials)
+
+    def forget(self, name: str) -> None:
+        """The group was deleted."""
+        self.lost.pop(name, None)
+        self._variables.pop(name, None)
+
+    async def create_host(
+        self, name: str, starter: Peer | None, options: dict[str, Any], arguments: tuple[Any, ...]
+    ) -> Any:
+        """The handle of a new host. Raises `CannotStart`, and errors that may pass."""
+        try:
+            if starter is None:
+                return await asyncio.to_thread(create_actor, HostActor, options, arguments)
+            origin: Origin = await starter.origin.remote()
+            self._variables[name] = origin.environment.runtime_env.get("env_vars", {})
+            handle = await starter.create.remote(HostActor, options, arguments)
+            return await asyncio.to_thread(pickle.loads, handle)
+        except RuntimeEnvSetupError:  # its text may have values that only the starter knew
+            raise CannotStart(
+                "the runtime_env of the job that deployed it cannot be set up: see Ray's "
+                "runtime_env_setup logs"
+            ) from None
+        except (TypeError, ValueError) as error:  # such as a path that release 0.7 has stored
+            raise CannotStart(f"Ray refuses its ray_options: {self._cause(name, error)}") from None
+
+    def explain(self, name: str, error: RayError) -> str | None:
+        """Why a host has not started, if another one would fail, too."""
+        if isinstance(error, RuntimeEnvSetupError):
+            return f"its runtime_env cannot be set up: {self._cause(name, error)}"
+        has_raised = isinstance(error, ActorDiedError) and error.actor_init_failed
+        is_lasting = has_raised or not isinstance(error, RayActorError)
+        return self._cause(name, error) if is_lasting else None
+
+    def _cause(self, name: str, error: Exception) -> str:
+        """The cause of an error, for the log. So the values of variables are replaced by their
+        names: pip shows those that it finds in requirements."""
+        text = str(error)
+        variables = [
+            *self._variables.get(name, {}).items(),
+            *self.launcher.runtime_env.get("env_vars", {}).items(),
+        ]
+        for variable, value in sorted(variables, key=lambda each: -len(each[1])):
+            if len(value) >= _MIN_HIDDEN_LENGTH:
+                text = text.replace(value, f"${variable}")
+        return cause_of(text)

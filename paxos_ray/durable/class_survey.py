@@ -1,0 +1,56 @@
+"""Finds all code and values that the class of durable actors refers to."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import suppress
+from types import FunctionType
+from typing import Any, NamedTuple
+
+from paxos_ray.machines.classes.constant_finder import ConstantFinder, Setter
+from paxos_ray.machines.pickling.user_modules import including_package_of
+
+
+class NamedValue(NamedTuple):
+    """A value, and the words by which warnings name it."""
+
+    value: Any
+    name: str
+
+
+class Survey(NamedTuple):
+    """The actor's class `cls`, and the user's classes, functions and values that it refers to."""
+
+    cls: type
+    classes: list[type]
+    functions: list[FunctionType]
+    values: list[NamedValue]
+
+
+def survey_of(cls: type) -> Survey:
+    """The survey of a class. It is incomplete if a value raises when it is examined."""
+    finder = _Surveyor()
+    with including_package_of(cls), suppress(Exception):
+        finder.visit(cls, cls.__qualname__, None)
+        finder.finish()
+    return finder.survey(cls)
+
+
+def methods_in(cls: type) -> Iterator[FunctionType]:
+    """The functions in the body of a class, without their decorators."""
+    for member in vars(cls).values():
+        function = member.__func__ if isinstance(member, staticmethod | classmethod) else member
+        seen = []
+        while isinstance(function, FunctionType) and function not in seen:
+            seen.append(function)
+            function = vars(function).get("__wrapped__")
+        yield from seen[-1:]
+
+
+class _Surveyor(ConstantFinder):
+    def survey(self, cls: type) -> Survey:
+        values = list(map(NamedValue._make, self.visited_values()))
+        return Survey(cls, self._classes, self._functions, values)
+
+    def _watch_pickle(self, value: Any, name: str, setter: Setter) -> None:
+        """Make no copies."""

@@ -1,0 +1,34 @@
+"""Warns of all in a class that means something else in a durable actor than in a plain object."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Iterator
+
+from paxos_ray.durable.class_survey import survey_of
+from paxos_ray.durable.deployment_fields import Code
+from paxos_ray.durable.host.state_pickling import finalizer_warning, has_finalizer
+from paxos_ray.durable.identity import comparison_warnings
+from paxos_ray.durable.ray_handles import HANDLE_ADVICE
+from paxos_ray.durable.shared_values import mutable_value_warnings
+
+log = logging.getLogger("paxos_ray")
+
+
+def warn_of_class(name: str, cls: type, code: Code) -> None:
+    """Log the warnings for deploying this class as the actors called `name`."""
+    for text in dict.fromkeys(_warnings(cls, code)):
+        log.warning("the actors %r: %s", name, text)
+
+
+def _warnings(cls: type, code: Code) -> Iterator[str]:
+    survey = survey_of(cls)
+    yield from mutable_value_warnings(survey)
+    yield from comparison_warnings(survey)
+    if has_finalizer(cls):
+        yield finalizer_warning(cls)
+    if code["ray_actors"]:
+        yield (
+            f"the arguments or the global variables of {cls.__qualname__} have a handle of a Ray "
+            f"actor. {HANDLE_ADVICE}"
+        )

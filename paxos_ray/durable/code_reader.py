@@ -1,0 +1,71 @@
+"""Reads the code of durable actors for its digests."""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Mapping
+from typing import Any, Final
+
+from paxos_ray.durable.generators import reduce_unseeded
+from paxos_ray.durable.ray_handles import is_ray_handle
+from paxos_ray.handles.objects import Handle
+from paxos_ray.machines.errors import InvalidClass
+from paxos_ray.machines.pickling.fingerprint import CodeReader
+from paxos_ray.machines.pickling.structural_digest import examine_class
+
+RAY_OPTIONS: Final = (
+    *("num_cpus", "num_gpus", "memory", "resources", "accelerator_type", "label_selector"),
+    *("runtime_env", "scheduling_strategy"),
+)
+"""The options of Ray that users can set for hosts."""
+
+
+def unwrap(cls: Any) -> tuple[type, dict[str, Any]]:
+    """A plain class, and the options that `@ray.remote` has given it. Raises `InvalidClass`."""
+    options: Mapping[str, Any] = {}
+    if not isinstance(cls, type) and hasattr(cls, "__ray_actor_class__"):
+        cls, options = cls.__ray_actor_class__, getattr(cls, "_default_options", {})
+    if not isinstance(cls, type):
+        raise InvalidClass(f"durable actors need a class, not {cls!r}")
+    return cls, {name: options[name] for name in RAY_OPTIONS if options.get(name) is not None}
+
+
+def digest_of(value: Any, deep_classes: bool = True) -> str:
+    """A digest of code that is the same in each run of a program. Without `deep_classes`, classes
+    count by their names."""
+    reader = ActorCodeReader(cyclic=True, deep=True)
+    reader.deep_classes = deep_classes
+    return examine_class(value, reader)[0]
+
+
+class ActorCodeReader(CodeReader):
+    """The methods of durable actors use things whose inner state differs from run to run."""
+
+    deep_classes = True
+    ray_actors: tuple[bytes, ...] = ()
+    """The ids in the handles that were read."""
+
+    def _lenient(self, value: Any) -> bytes:
+        kind = type(value)
+        if isinstance(value, Handle):
+            return self.of(("handle", value.__reduce__()[1][1]))
+        if isinstance(value, random.Random) or reduce_unseeded(value):
+            return self.of("random")
+        if is_ray_handle(kind):
+            self.ray_actors += (getattr(value, "_actor_id").binary(),)  # noqa: B009 - see CONTRIBUTING.md
+        if kind.__module__.startswith("ray.") and kind.__name__ in (
+            "RemoteFunction",
+            "ActorHandle",
+        ):
+            return self.of((vars(value).get("_function"), vars(value).get("_default_options")))
+        if hasattr(kind, "__ray_actor_class__"):
+            return self.of(unwrap(value))
+        return super()._lenient(value)
+
+    def _state(self, state: Any) -> bytes:
+        if type(state) is dict:  # Ray adds it to the functions that it calls
+            state = {name: value for name, value in state.items() if name != "__signature__"}
+        return super()._state(state)
+
+    def _class(self, cls: type) -> bytes:
+        return super()._class(cls) if self.deep_classes else self.of(cls.__qualname__)

@@ -1,0 +1,157 @@
+"""Decides whether a program that deploys durable actors gives its environment to their hosts.
+
+It does so with new code or new `ray_options`, or if it is asked to. Otherwise it only warns of
+differences: any program may pass the same class again, and must not change what the hosts see.
+"""
+
+from __future__ import annotations
+
+import logging
+import time
+from collections.abc import Mapping
+from typing import Any, Final
+
+from paxos_ray.client.client import Client
+from paxos_ray.client.interfaces import CallFailed, Environments, ProcessEnded
+from paxos_ray.durable.deployment_fields import Deployment, EnvironmentRecord, environment_of
+from paxos_ray.durable.status import describe_lost_environment
+from paxos_ray.machines.pickling.by_value import unpack
+from paxos_ray.machines.values.paged_snapshot import Fields
+from paxos_ray.retry import Deadline
+from paxos_ray.wire.environments import Environment, Origin, RuntimeEnv, has_uploads
+from paxos_ray.wire.errors import TimedOut
+
+log = logging.getLogger("paxos_ray")
+
+ANSWER_TIMEOUT_S: Final = 5.0
+"""If the coordinator or a starter takes longer, a program does not compare environments."""
+
+_RETRY_DELAY_S: Final = 0.05
+
+
+def portable_options(client: Client, options: Any) -> Any:
+    """The `ray_options` that a user has given, without paths on this machine."""
+    environments = client.link.hosts.environments
+    runtime_env = options.get("runtime_env") if isinstance(options, Mapping) else None
+    if environments is None or not isinstance(runtime_env, Mapping):
+        return options
+    return {**options, "runtime_env": environments.portable(runtime_env)}
+
+
+def with_environment(
+    client: Client,
+    name: str,
+    current: Deployment | None,
+    new: Deployment | None,
+    adopt: bool,
+    deadline: Deadline,
+) -> Deployment | None:
+    """The deployment that follows `current`, which is `new` apart from the environment; None if
+    nothing changes. Raises `InvalidClass` if the environment cannot be set up, and `TimedOut`."""
+    environments, following = client.link.hosts.environments, new or current
+    if environments is None or following is None:
+        return new
+    override = unpack(following["ray_options"]).get("runtime_env") or {}
+    group = _GroupEnvironment(client, environments, name, override)
+    is_same = current is not None and (
+        (current["fingerprint"], current["ray_digest"])
+        == (following["fingerprint"], following["ray_digest"])
+    )
+    if is_same and not group.must_change(environment_of(following), adopt):
+        return new
+    record = group.capture(deadline, adopt)
+    if new is None and record is None and environment_of(following) is None:
+        return None
+    generation = following["generation"] + (new is None)
+    return {**following, "environment": record, "generation": generation}
+
+
+class _GroupEnvironment:
+    """The environment of the hosts of the actors called `name`, and that of this program.
+    `override` is the `runtime_env` of their `ray_options`."""
+
+    def __init__(
+        self, client: Client, environments: Environments, name: str, override: RuntimeEnv
+    ) -> None:
+        self._client, self._environments, self._name = client, environments, name
+        self._override = override
+        self._own = environments.own()
+
+    def must_change(self, record: EnvironmentRecord | None, adopt: bool) -> bool:
+        """Whether the hosts, which have the same code as this program, need its environment. Warns
+        if they keep another one."""
+        lost: list[str] = []
+        try:
+            origin = record and self._environments.origin(record.starter, ANSWER_TIMEOUT_S)
+            needs_files = not origin and record is not None and has_uploads(self._override)
+            if not origin:
+                launcher = self._environments.of_launcher(ANSWER_TIMEOUT_S)
+                if launcher is None:
+                    return adopt
+                origin = Origin(launcher, launcher)
+                lost = [] if record is None else record.lost_with(launcher.parts(self._override))
+        except CallFailed:
+            return adopt
+        hosts = origin.environment
+        differences = self._own.over(origin.launcher).differences(hosts, self._override)
+        if adopt:
+            return bool(differences or lost or needs_files) or hosts.job != self._own.job
+        if lost and needs_files:  # no host can start until a starter has the files again
+            log.warning(
+                "the actors %r have lost the environment of the job that deployed them, with %s. "
+                "They now get that of this job, with the files of their ray_options",
+                self._name,
+                ", ".join(lost),
+            )
+        elif lost:
+            log.warning("%s", describe_lost_environment(self._name, lost))
+        elif differences and not needs_files:
+            log.warning(
+                "the hosts of the actors %r keep the environment of another job, which differs "
+                "from this one's in %s. To give them this one, pass adopt_environment=True",
+                self._name,
+                ", ".join(differences),
+            )
+        return needs_files
+
+    def capture(self, deadline: Deadline, adopt: bool) -> Fields | None:
+        """Leave this program's environment on the cluster, and return its record. None if the hosts
+        are to have the launcher's."""
+        launcher = self._launcher(deadline)
+        if launcher is None:
+            if adopt or self._own.parts({}):
+                log.warning(
+                    "the hosts of the actors %r get the environment of the job that launched the "
+                    "island, as its coordinator runs an earlier release. Run `paxos-ray renew %s`, "
+                    "and then pass adopt_environment=True",
+                    self._name,
+                    self._client.island,
+                )
+            return None
+        origin = Origin(launcher, self._own)
+        environment = origin.environment
+        if environment.job == launcher.job and not (
+            environment.parts({}) or has_uploads(self._override)
+        ):
+            return None  # a starter would have nothing to keep
+        limit_s = deadline.left_s()
+        starter = self._environments.leave_starter(self._name, origin, self._override, limit_s)
+        parts = list(environment.parts(self._override))
+        own = [name for name in environment.differences(launcher, self._override) if name in parts]
+        return tuple(EnvironmentRecord(starter, parts, own))
+
+    def _launcher(self, deadline: Deadline) -> Environment | None:
+        """See `Environments.of_launcher`. Waits while Ray restarts the coordinator."""
+        while True:
+            try:
+                return self._environments.of_launcher(ANSWER_TIMEOUT_S)
+            except CallFailed as error:
+                if isinstance(error, ProcessEnded):
+                    self._client.follow()
+                self._client.check()
+                if deadline.expired:
+                    raise TimedOut(
+                        f"the actors {self._name!r} were not deployed: the coordinator of island "
+                        f"{self._client.island!r} does not answer"
+                    ) from None
+            time.sleep(_RETRY_DELAY_S)

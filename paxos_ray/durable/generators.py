@@ -1,0 +1,66 @@
+"""Random generators in the code of durable actors. A pickle has a generator's state, so all hosts
+would draw the same numbers."""
+
+from __future__ import annotations
+
+import random
+import sys
+from collections.abc import Sequence
+from pkgutil import resolve_name
+from typing import Any, Final
+
+_WORDS: Final = 624
+"""The size of the state of a `random.Random`, and of the seed that it takes from the system."""
+
+_NUMPY_SEED_BITS: Final = 96
+"""A longer seed is taken to be numpy's own, which has 128 random bits."""
+
+
+def is_generator(value: Any) -> bool:
+    """Whether this is a random generator of Python or of numpy."""
+    numpy = sys.modules.get("numpy.random")
+    kinds = (numpy.Generator, numpy.RandomState, numpy.BitGenerator) if numpy else ()
+    return issubclass(type(value), (random.Random, *kinds))
+
+
+def reduce_unseeded(value: Any) -> tuple[Any, ...] | None:
+    """The reduction of a generator that is fresh wherever it is loaded. None for other values, and
+    for generators that may have a seed of the user."""
+    if not is_generator(value):
+        return None
+    kind, numpy = type(value), sys.modules.get("numpy.random")
+    for function in ("random:random", *(["numpy.random:rand"] if numpy else [])):
+        if value is resolve_name(function).__self__:  # the generator of the whole process
+            return resolve_name, (f"{function}.__self__",)
+    if kind is random.SystemRandom:
+        return kind, ()
+    if isinstance(value, random.Random):
+        return (kind, ()) if kind is random.Random and _is_unseeded(value.getstate()[1]) else None
+    bits = getattr(value, "_bit_generator", value)
+    entropy = getattr(getattr(bits, "seed_seq", None), "entropy", None)
+    if type(entropy) is not int or entropy.bit_length() <= _NUMPY_SEED_BITS:
+        return None
+    return kind, () if bits is value else (bits,)
+
+
+def _is_unseeded(state: Sequence[int]) -> bool:
+    """Whether a Mersenne Twister is unused, and has its seed from the system.
+
+    `Random` does not record that. But the two passes that mix a seed into the state can be undone:
+    a user's seed is short and repeats, while the words from the system all differ."""
+    if state[0] != 1 << 31:
+        return False
+
+    def spread(word: int, factor: int) -> int:
+        return (word ^ word >> 30) * factor
+
+    initial = [19650218]
+    for i in range(1, _WORDS):
+        initial.append((spread(initial[-1], 1812433253) + i) % 2**32)
+    mixed = {
+        i: ((state[i] + i) ^ spread(state[i - 1], 1566083941)) % 2**32 for i in range(3, _WORDS)
+    }
+    seed = {
+        (mixed[i] - (initial[i] ^ spread(mixed[i - 1], 1664525))) % 2**32 for i in range(4, _WORDS)
+    }
+    return len(seed) > _WORDS - 16

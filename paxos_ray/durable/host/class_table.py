@@ -1,0 +1,142 @@
+"""The users' classes in a host: one for each name, however it gets there."""
+
+from __future__ import annotations
+
+import builtins
+import sys
+from collections.abc import Callable, Collection
+from contextlib import suppress
+from functools import reduce
+from importlib import import_module
+from types import CodeType, FunctionType, ModuleType
+from typing import Any
+
+from paxos_ray.durable.host.state_pickling import DeployedClassLoader
+from paxos_ray.durable.late_imports import imported_by
+from paxos_ray.machines.pickling.by_value import Key, key_of
+from paxos_ray.machines.pickling.structural_digest import examine_class
+from paxos_ray.machines.pickling.user_modules import is_user_module
+
+_READ_IN_FULL = (type, FunctionType, dict, list, tuple, set, frozenset)
+
+
+class ClassTable:
+    """Loads the code of a deployment, whose functions import the modules `imports` in their bodies.
+    Such an import gives the class that the host has already. `sys.modules` is left alone, since the
+    hosts of a test island share it with the user's program."""
+
+    def __init__(self, imports: Collection[str], warn: Callable[[str], None]) -> None:
+        self.classes: dict[Key, type] = {}
+        self.builtins = {**vars(builtins), "__import__": self._import}
+        """Those of the functions that import a module of the user."""
+        self._imports, self._warn = imports, warn
+        self._checked: set[Key] = set()
+        self._views: dict[ModuleType, Any] = {}
+
+    def load(self, packed: bytes) -> Any:
+        """The value of a pickle with code, whose classes are those of the table."""
+        loader = _Loader(packed, self)
+        value = loader.load()
+        for scope in loader.importing:  # cloudpickle has reset them, and inner functions read them
+            scope["__builtins__"] = self.builtins
+        for cls in loader.identified:
+            self.classes.setdefault(key_of(cls), cls)
+        return value
+
+    def find(self, key: Key) -> type | None:
+        """The class of this name. One that a method may import later is imported now."""
+        module, name = key
+        if key not in self.classes and module in self._imports:
+            with suppress(Exception):  # the method gets the error, when it imports the module
+                cls: Any = reduce(getattr, name.split("."), import_module(module))
+                if isinstance(cls, type) and key_of(cls) == key:
+                    self.member(sys.modules[module], name, cls)
+        return self.classes.get(key)
+
+    def add(self, key: Key, packed: bytes) -> type:
+        """The class that has arrived with a value, unless another thread was faster."""
+        cls: type = self.load(packed)
+        return self.classes.setdefault(key, cls)
+
+    def member(self, module: ModuleType, name: str, value: Any) -> Any:
+        """What the code of the actors gets for a member of an imported module."""
+        if isinstance(value, ModuleType):
+            return self._view(value)
+        if isinstance(value, type) and self._class(value) is not value:
+            return self._class(value)
+        if (module.__name__, name) not in self._checked and not name.startswith("__"):
+            self._checked.add((module.__name__, name))
+            with suppress(Exception):  # the reductions of users' values can raise anything
+                read: Any = value if isinstance(value, _READ_IN_FULL) else type(value)
+                for cls in examine_class(read)[1]:
+                    if self._class(cls) is not cls:
+                        self._warn(
+                            f"`{module.__name__}.{name}` is imported inside a function, so it uses "
+                            f"a second class `{cls.__qualname__}`, whose values do not equal those "
+                            "of the deployed one. Import it at the top of the module"
+                        )
+        return value
+
+    def _class(self, cls: type) -> type:
+        if "<" in cls.__qualname__ or not is_user_module(cls.__module__):
+            return cls
+        return self.classes.setdefault(key_of(cls), cls)
+
+    def _import(self, *args: Any, **kwargs: Any) -> Any:
+        return self._view(builtins.__import__(*args, **kwargs))
+
+    def _view(self, module: ModuleType) -> Any:
+        if not is_user_module(getattr(module, "__name__", "builtins")):
+            return module
+        return self._views.get(module) or self._views.setdefault(module, _ModuleView(module, self))
+
+
+class _ModuleView:
+    """Stands for a module, and gives its members as `ClassTable.member` does."""
+
+    def __init__(self, module: ModuleType, table: ClassTable) -> None:
+        object.__setattr__(self, "parts", (module, table))
+
+    def __getattribute__(self, name: str) -> Any:
+        module, table = object.__getattribute__(self, "parts")
+        if name == "__reduce_ex__":
+            return lambda _: (import_module, (module.__name__,))
+        return table.member(module, name, getattr(module, name))
+
+    def __setattr__(self, name: str, value: Any) -> None:
+        setattr(object.__getattribute__(self, "parts")[0], name, value)
+
+    def __delattr__(self, name: str) -> None:
+        delattr(object.__getattribute__(self, "parts")[0], name)
+
+
+class _Loader(DeployedClassLoader):
+    def __init__(self, packed: bytes, table: ClassTable) -> None:
+        super().__init__(packed, table.classes.get)
+        self._table = table
+        self.importing: list[dict[str, Any]] = []
+        """The global variables of the functions that import a module of the user."""
+        self.identified: list[type] = []
+        """The new classes that their names identify. Before release 0.8, most had only the last
+        part of their names in pickles."""
+
+    def find_class(self, module: str, name: str) -> Any:
+        found = super().find_class(module, name)
+        if name != "_make_function":
+            return found
+
+        def make(code: CodeType, scope: dict[str, Any], *rest: Any) -> FunctionType:
+            if not any(imported_by(code, scope.get("__package__"))):
+                return found(code, scope, *rest)  # type: ignore[no-any-return]
+            self.importing.append(scope)
+            scope["__builtins__"] = self._table.builtins  # a function keeps those that it finds
+            return FunctionType(code, scope, *rest)
+
+        return make
+
+    def _make_class(self, key: Key, make: Callable[..., type], args: tuple[Any, ...]) -> type:
+        cls = super()._make_class(key, make, args)
+        has_full_name = make.__name__ == "_make_skeleton_enum" or "__qualname__" in args[3]
+        if has_full_name and "<" not in key[1]:
+            self.identified.append(cls)
+        return cls

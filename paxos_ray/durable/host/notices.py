@@ -1,0 +1,43 @@
+"""Tells users of mistakes that a host finds while it runs their code."""
+
+from __future__ import annotations
+
+import logging
+from contextlib import suppress
+from typing import Final
+
+from paxos_ray.client import feature_level
+from paxos_ray.client.client import Client
+from paxos_ray.machines.level import Feature
+
+log = logging.getLogger("paxos_ray")
+
+MAX_NOTICES: Final = 100
+"""The most different texts that one host logs."""
+
+MAX_NOTICE_LENGTH: Final = 1_000
+
+_ALARM_TIMEOUT_S: Final = 5.0
+
+
+class Notices:
+    """The warnings and alarms of a host with this `version` of the actors called `name`."""
+
+    def __init__(self, client: Client, name: str, version: int) -> None:
+        self._client, self._name, self._version = client, name, version
+        self._logged: dict[str, object] = {}
+
+    def warn(self, text: str) -> None:
+        """See `ActorGroup.warn`."""
+        text, mine = text[:MAX_NOTICE_LENGTH], object()
+        if len(self._logged) < MAX_NOTICES and self._logged.setdefault(text, mine) is mine:
+            with suppress(Exception):  # users can add filters and handlers
+                log.warning("the actors %r: %s", self._name, text)
+
+    def alarm(self, text: str) -> None:
+        """Warn, and wait until the island's status has the text. It never raises."""
+        self.warn(text)
+        note = self._name, "actors.note_alarm", (self._version, text[:MAX_NOTICE_LENGTH])
+        with suppress(Exception):  # an island of an earlier level keeps no alarms
+            feature_level.require(self._client, Feature.HOST_ALARMS, _ALARM_TIMEOUT_S)
+            self._client.write(note).result(_ALARM_TIMEOUT_S)

@@ -1,0 +1,219 @@
+"""The cases in which pickle alone would not give an actor back as it was.
+
+All of them are solved without a new form of state, so earlier releases read the same pickles.
+"""
+
+from __future__ import annotations
+
+import gc
+import sys
+from abc import ABCMeta
+from collections import Counter, OrderedDict
+from collections.abc import Callable, Iterable, Mapping
+from enum import Enum
+from functools import lru_cache, partial
+from types import CodeType, FunctionType, MappingProxyType
+from typing import Any, Final
+
+from paxos_ray.durable.class_survey import Survey
+from paxos_ray.durable.deployment import ACTOR_CLASS
+from paxos_ray.durable.identity import unequal_copies
+from paxos_ray.durable.ray_handles import (
+    HANDLE_ADVICE,
+    HANDLE_LOADER,
+    LostHandle,
+    is_ray_handle,
+    load_handle,
+)
+from paxos_ray.machines.pickling.by_value import Catalogue, Key, resolve
+from paxos_ray.machines.pickling.changed_classes import FieldMatcher
+from paxos_ray.machines.pickling.class_loader import ClassLoader
+from paxos_ray.machines.pickling.exceptions import reduction
+from paxos_ray.machines.pickling.layouts import Layout
+
+_VIEWS: Final[dict[type, Callable[[Any], Any]]] = {
+    MappingProxyType: MappingProxyType,
+    **{
+        type(make(cls())): make
+        for cls in (dict, OrderedDict)
+        for make in (cls.keys, cls.values, cls.items)
+    },
+}
+"""The functions that make views of a mapping, by their type. Cloudpickle would store a view of a
+copy."""
+
+
+class StateReducer:
+    """Is asked about each value in a state that is not plain: see `by_value.Reduce`."""
+
+    def __init__(self, survey: Survey, warn: Callable[[str], None]) -> None:
+        self._survey, self._warn = survey, warn  # it keeps the constants alive, and so their ids
+        self._constants = unequal_copies(survey)
+        self._ordinary: set[type] = set()
+        self.needs_loader = False
+        """Whether any state has had a value that only a `StateLoader` may load."""
+
+    def reduce(self, value: Any) -> tuple[Any, ...] | None:
+        """The reduction of a value; None for its own. Warns of one that will change its meaning."""
+        if value is self._survey.cls:
+            return resolve, (*ACTOR_CLASS, b"")
+        if id(value) in self._constants:
+            self._warn(self._constants[id(value)])
+        cls = type(value)
+        if cls in self._ordinary:
+            return None
+        if cls in _VIEWS:
+            return _VIEWS[cls], tuple(gc.get_referents(value))
+        if cls.__name__ == "ObjectRef":
+            raise TypeError("the value of an ObjectRef is lost with its owner, so store the value")
+        self._examine(cls)
+        if issubclass(cls, BaseException):
+            return reduction(value)
+        self._ordinary.add(cls)
+        return None
+
+    def _examine(self, cls: type) -> None:
+        if is_ray_handle(cls):
+            self._warn(f"a state has a handle of a Ray actor. {HANDLE_ADVICE}")
+        elif has_finalizer(cls):
+            if cls is not self._survey.cls:  # of which the deployment has warned
+                self._warn(finalizer_warning(cls))
+        elif cls is not LostHandle and not _intercepts_attributes(cls):
+            return
+        self.needs_loader = True
+
+
+class StateLoader(FieldMatcher):
+    """Loads one state, or the arguments of one call."""
+
+    def __init__(
+        self,
+        catalogue: Catalogue,
+        functions: Mapping[Key, FunctionType],
+        before: Callable[[Key], Layout | None] = lambda _: None,
+        *,
+        is_copy: bool = False,
+        has_finalizers: bool = False,
+    ) -> None:
+        """`functions` replace those of their names. The result `is_copy` if it is only examined:
+        no `__del__` runs for its objects. If classes of the deployment have finalizers, there is no
+        fast attempt, whose objects might be dropped."""
+        super().__init__(catalogue, None, before)
+        self._functions, self._is_copy = functions, is_copy
+        self._fast = not has_finalizers
+
+    def _find_class(self, module: str, name: str) -> Any:
+        if (module, name) == HANDLE_LOADER:
+            return (lambda *arguments: LostHandle(arguments)) if self._is_copy else load_handle
+        found = getattr(sys.modules.get(module), name, None)
+        if module.endswith("cloudpickle.cloudpickle") and found is not None:
+            if name == "_make_function":
+                return partial(self._make_function, found)
+            if name == "_function_setstate":
+                return partial(self._fill_function, found)
+        if self._is_copy and isinstance(found, type) and has_finalizer(found):
+            return without_finalizer(found)
+        return super()._find_class(module, name)
+
+    def _make_function(self, make: Any, code: CodeType, namespace: Any, *rest: Any) -> Any:
+        known = self._functions.get((namespace.get("__name__"), code.co_qualname))
+        return known or make(code, namespace, *rest)
+
+    def _fill_function(self, fill: Any, function: FunctionType, state: Any) -> None:
+        if self._functions.get(_function_key(function)) is not function:
+            fill(function, state)
+
+    def _resolve(self, module: str, name: str, packed: bytes) -> type:
+        cls = super()._resolve(module, name, packed)
+        if _intercepts_attributes(cls):
+            self._leave_fast_attempt()
+        if not (self._is_copy and has_finalizer(cls)):
+            return cls
+        if cls in self._old:
+            self._old[without_finalizer(cls)] = self._old[cls]
+        return without_finalizer(cls)
+
+    def _build(self, instance: Any, state: Any) -> bool:
+        if super()._build(instance, state):
+            return True
+        cls: type = type(instance)
+        if not _intercepts_attributes(cls):
+            return False
+        attributes, slots = state if type(state) is tuple else (state, {})
+        attributes_of(instance).update(attributes or {})
+        for name, value in slots.items():
+            object.__setattr__(instance, name, value)
+        return True
+
+
+class DeployedClassLoader(ClassLoader):
+    """Loads a class whose global variables may have handles of Ray actors."""
+
+    def find_class(self, module: str, name: str) -> Any:
+        """See `pickle.Unpickler`."""
+        return load_handle if (module, name) == HANDLE_LOADER else super().find_class(module, name)
+
+
+def named_functions(functions: Iterable[FunctionType]) -> dict[Key, FunctionType]:
+    """Those of the functions that their names identify. A state has the code of each function and
+    method in it, which would otherwise be outdated, and unequal to the deployed one."""
+    keyed = [(_function_key(function), function) for function in functions]
+    counts = Counter(key for key, _ in keyed)
+    return {key: function for key, function in keyed if counts[key] == 1 and "<" not in key[1]}
+
+
+def _function_key(function: FunctionType) -> Key:
+    return function.__globals__.get("__name__", ""), function.__code__.co_qualname
+
+
+def attributes_of(instance: Any) -> dict[str, Any]:
+    """The `__dict__` of an object, or an empty one. Its `__getattr__` is not asked."""
+    try:
+        attributes: dict[str, Any] = object.__getattribute__(instance, "__dict__")
+    except AttributeError:
+        return {}
+    return attributes
+
+
+@lru_cache(maxsize=1024)
+def _intercepts_attributes(cls: type) -> bool:
+    """Whether pickle would run a hook of the class on an instance that is still empty: it asks the
+    instance for `__setstate__`, and assigns to its slots."""
+    names = {name for base in cls.__mro__ for name in vars(base)}
+    hooks = ["__getattribute__", *(["__setattr__"] if "__slots__" in names else [])]
+    return "__setstate__" not in names and (
+        "__getattr__" in names or any(type(getattr(cls, name)) is FunctionType for name in hooks)
+    )
+
+
+def has_finalizer(cls: type) -> bool:
+    """Whether the class has a `__del__` in Python, and unpickling makes new instances of it."""
+    return type(getattr(cls, "__del__", None)) is FunctionType and not issubclass(cls, Enum)
+
+
+def finalizer_warning(cls: type) -> str:
+    """The warning for storing instances of a class that `has_finalizer`."""
+    return (
+        f"`{cls.__qualname__}.__del__` runs whenever an actor leaves a host's memory, although the "
+        "actor lives on. Clean up in the method that calls context().delete(), or keep the "
+        "resource in an attribute that is marked with @paxos_ray.transient"
+    )
+
+
+class _NoFinalizer:
+    __slots__ = ()
+
+    def __init_subclass__(cls) -> None:
+        """Hide the subclass from that of the user, which may register it."""
+
+    def __del__(self) -> None:
+        pass
+
+
+@lru_cache(maxsize=1024)
+def without_finalizer(cls: type) -> type:
+    """A subclass of the same name whose `__del__` does nothing. A user's metaclass is not run."""
+    namespace = {"__module__": cls.__module__, "__qualname__": cls.__qualname__}
+    base: Any = ABCMeta if isinstance(cls, ABCMeta) else type
+    subclass: type = base.__new__(type(cls), cls.__name__, (_NoFinalizer, cls), namespace)
+    return subclass

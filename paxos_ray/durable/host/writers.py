@@ -1,0 +1,43 @@
+"""The record of the migrations that a stored state has had."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from paxos_ray.durable.deployment_fields import Deployment, Migration, active_in
+from paxos_ray.machines.standard.actor_rows import named
+
+
+class Writers(NamedTuple):
+    """Generations that have written a state. It has had the migrations that were active in any.
+
+    The last one is stored beside the state, and nearly always says it all. But code that went back
+    lacks migrations of `earlier` ones. These then follow the pickle, as digits and commas. Readers
+    of pickles ignore them, as they stop at the full stop that ends each."""
+
+    last: int
+    earlier: tuple[int, ...] = ()
+
+    @classmethod
+    def split(cls, state: bytes, last: int) -> tuple[bytes, Writers]:
+        """The pickle in a stored state, and its writers."""
+        end = state.rindex(b".") + 1
+        return state[:end], cls(last, tuple(map(int, state[end:].split(b",")[:-1])))
+
+    def due(self, deployment: Deployment) -> list[Migration]:
+        """The migrations that the state has yet to get, in their order."""
+        migrations = named(Migration, deployment["migrations"])
+        if not (later := [each for each in migrations if each.since > self.last]):
+            return []
+        had = set().union(*(active_in(deployment, each) for each in (*self.earlier, self.last)))
+        return [migration for migration in later if migration.digest not in had]
+
+    def suffix(self, deployment: Deployment) -> bytes:
+        """What follows the pickle when the code of this deployment writes the state."""
+        if not deployment["withdrawn"]:
+            return b""
+        known, suffix = active_in(deployment, deployment["generation"]), b""
+        for generation in (*self.earlier, self.last):
+            if not (active := active_in(deployment, generation)) <= known:
+                known, suffix = known | active, suffix + b"%d," % generation
+        return suffix

@@ -1,0 +1,99 @@
+"""A state has a copy of each constant in it. So after an actor was loaded again, `self.state is
+OPEN` is False, and `self.state == OPEN`, too, if the constant's class has no `__eq__`.
+
+Storing the constant's name would not help for long: arguments, results and migrations have copies
+as well. So users are warned, by the deployment if the code shows it, and else by the host.
+"""
+
+from __future__ import annotations
+
+import dis
+from collections import defaultdict
+from collections.abc import Iterator
+from enum import Enum
+from types import FunctionType, ModuleType
+from typing import Any, Final
+
+from paxos_ray.durable.class_survey import Survey
+from paxos_ray.machines.pickling.bytecode import nested_code
+
+_REMEDY: Final = "Make it a member of an Enum, or store a string and compare it with =="
+
+_COPIED_TYPES: Final = (object, str, bytes, float, tuple, frozenset, list, dict, set)
+
+
+def unequal_copies(survey: Survey) -> dict[int, str]:
+    """By the `id` of each constant that differs from its copies, the warning for storing it."""
+    return {
+        id(value): _warning(name, "`==` and `is`")
+        for value, name in survey.values
+        if _is_copied(value, survey) and _equals_only_itself(value)
+    }
+
+
+def comparison_warnings(survey: Survey) -> Iterator[str]:
+    """A warning for each constant that the code assigns to an attribute, and compares in a way
+    that fails for a copy."""
+    uses: dict[str, set[str]] = defaultdict(set)
+    values: dict[str, Any] = {}
+    for function in survey.functions:
+        for name, use in _uses(function):
+            uses[name].add(use)
+            for namespace in _namespaces(function, survey):
+                if name in namespace:
+                    values.setdefault(name, namespace[name])
+    for name, value in values.items():
+        if "STORE_ATTR" in uses[name] and _is_copied(value, survey):
+            if _equals_only_itself(value) and uses[name] & {"IS_OP", "COMPARE_OP"}:
+                yield _warning(f"`{name}`", "`==` and `is`")
+            elif "IS_OP" in uses[name]:
+                yield _warning(f"`{name}`", "`is`")
+
+
+def _warning(name: str, operators: str) -> str:
+    return (
+        f"{name} is stored as a copy, so comparing with it by {operators} gives False after an "
+        f"actor was loaded again. {_REMEDY}"
+    )
+
+
+def _is_copied(value: Any, survey: Survey) -> bool:
+    """Whether unpickling is sure to make another object. A class can see to it that it does not."""
+    cls = type(value)
+    if cls in _COPIED_TYPES:
+        return True
+    return (
+        cls in survey.classes
+        and not isinstance(value, Enum | type)
+        and all(
+            getattr(cls, name) is getattr(object, name)
+            for name in ("__new__", "__reduce__", "__reduce_ex__")
+        )
+    )
+
+
+def _equals_only_itself(value: Any) -> bool:
+    cls: Any = type(value)
+    return cls.__eq__ is object.__eq__
+
+
+def _uses(function: FunctionType) -> Iterator[tuple[str, str]]:
+    """Each global name or attribute that is compared or assigned to an attribute, with the name of
+    that instruction."""
+    for code in nested_code(function.__code__):
+        steps = [each for each in dis.get_instructions(code) if each.opname != "EXTENDED_ARG"]
+        for load, first, second in zip(steps, steps[1:], steps[2:], strict=False):
+            if load.opname not in ("LOAD_GLOBAL", "LOAD_ATTR"):
+                continue
+            if first.opname in ("IS_OP", "COMPARE_OP"):
+                yield load.argval, first.opname
+            elif first.argval == "self" and second.opname == "STORE_ATTR":
+                yield load.argval, second.opname
+
+
+def _namespaces(function: FunctionType, survey: Survey) -> Iterator[Any]:
+    """The places in which a function may find a constant."""
+    yield function.__globals__
+    yield from map(vars, survey.classes)
+    used = (function.__globals__.get(name) for name in function.__code__.co_names)
+    yield from (vars(module) for module in used if isinstance(module, ModuleType))

@@ -1,0 +1,88 @@
+"""Handles of Ray's own actors in states, arguments and deployments.
+
+A handle works only on the cluster that has made it. On any other, Ray either fails to load it, or
+lets its calls wait for ever. A `LostHandle` takes its place there, so that the durable actor can
+still be loaded and migrated.
+"""
+
+from __future__ import annotations
+
+import time
+from contextlib import suppress
+from importlib import import_module
+from typing import Any, Final
+
+from paxos_ray.client.home import home_client
+from paxos_ray.client.interfaces import Hosts
+from paxos_ray.durable.deployment_fields import Code
+from paxos_ray.machines.errors import HandleLost
+from paxos_ray.machines.pickling.by_value import Key
+from paxos_ray.retry import Deadline
+
+HANDLE_LOADER: Final[Key] = ("ray._private.serialization", "_actor_handle_deserializer")
+"""The function that the pickle of a handle calls."""
+
+HANDLE_ADVICE: Final = (
+    "Such a handle works only as long as its actor and its cluster. Create the actor, or find it "
+    "with ray.get_actor, in a method that is marked with @paxos_ray.transient"
+)
+
+_REGISTRATION_S: Final = 1.0  # Ray registers a new actor in the background
+
+
+def is_ray_handle(cls: type) -> bool:
+    """Whether this is Ray's class of actor handles."""
+    return cls.__name__ == "ActorHandle" and cls.__module__.startswith("ray.")
+
+
+def has_other_handles(stored: Code, code: Code) -> bool:
+    """Whether two descriptions with the same fingerprint refer to different actors."""
+    if "ray_actors" in stored:
+        return stored["ray_actors"] != code["ray_actors"]
+    return any(id not in stored["code"] + stored["arguments"] for id in code["ray_actors"])
+
+
+def load_handle(*arguments: Any) -> Any:
+    """In place of `HANDLE_LOADER`."""
+    handle = _known_handle(arguments, home_client().link.hosts)
+    return LostHandle(arguments) if handle is None else handle
+
+
+class LostHandle:
+    """A handle that could not be loaded. Each use tries again, and raises `HandleLost` if that
+    fails. It is pickled as the handle was."""
+
+    __slots__ = ("__arguments", "__hosts")
+
+    def __init__(self, arguments: tuple[Any, ...]) -> None:
+        self.__arguments, self.__hosts = arguments, home_client().link.hosts
+
+    def __repr__(self) -> str:
+        return "<a lost handle of a Ray actor>"
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return _loader(), self.__arguments
+
+    def __getattr__(self, name: str) -> Any:
+        if name.startswith("__") and not name.startswith("__ray_"):
+            raise AttributeError(name)
+        deadline = Deadline(_REGISTRATION_S)
+        while (handle := _known_handle(self.__arguments, self.__hosts)) is None:
+            if deadline.expired:
+                raise HandleLost(f"this cluster does not know the Ray actor. {HANDLE_ADVICE}")
+            time.sleep(_REGISTRATION_S / 10)
+        return getattr(handle, name)
+
+
+def _known_handle(arguments: tuple[Any, ...], hosts: Hosts) -> Any:
+    """The handle, or None unless this cluster knows its actor."""
+    with suppress(Exception):  # Ray raises whatever its lookup of the class runs into
+        handle = _loader()(*arguments)
+        if hosts.knows_actor(handle):
+            return handle
+    return None
+
+
+def _loader() -> Any:
+    module, name = HANDLE_LOADER
+    return getattr(import_module(module), name)

@@ -1,0 +1,187 @@
+"""Finds the code that hosts run although the fingerprint of the actors' class does not cover it:
+classes that arrive as arguments, members of modules, and modules that methods import."""
+
+from __future__ import annotations
+
+import re
+import sys
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
+from functools import partial
+from types import BuiltinFunctionType, CodeType, FunctionType, ModuleType
+from typing import Any, ForwardRef, get_args, get_origin
+
+from paxos_ray.durable.code_reader import ActorCodeReader, digest_of
+from paxos_ray.durable.deployment_fields import Parts
+from paxos_ray.durable.generators import is_generator, reduce_unseeded
+from paxos_ray.durable.late_imports import late_modules
+from paxos_ray.machines.pickling.annotations import annotations_of
+from paxos_ray.machines.pickling.bytecode import nested_code
+from paxos_ray.machines.pickling.layouts import layout_of
+from paxos_ray.machines.pickling.user_modules import is_user_module
+
+_DOTTED_NAME = re.compile(r"[^\W\d][\w.]*")
+
+
+class Reach(ActorCodeReader):
+    """Reads the `roots` of a deployment, and all that their code can reach.
+
+    A class or a member of a module is in use if an annotation has it, or if code in use names it or
+    one of its attributes. It then counts with all that it refers to. Any other may be unrelated,
+    and have values that differ in each run, so only its own code counts."""
+
+    def __init__(self, roots: tuple[Any, ...], companions: Iterable[type]) -> None:
+        super().__init__(cyclic=True, deep=True)
+        self.related: dict[type, None] = {}
+        """The classes that annotations name, and their subclasses."""
+        self.seeded: set[str] = set()
+        """The functions and classes that use a random generator which stays as it is."""
+        self._functions: list[FunctionType] = []
+        self._names: set[str] = set()
+        self._modules: dict[ModuleType, None] = {}
+        self._owner, self._has_unseeded = "args=", False
+        self._used: dict[int, Any] = {}
+        self.of(roots)
+        self._covered = set(self.classes)
+        self._companions = list(companions)
+        while found := [v for name, v in self._candidates() if self._is_newly_used(name, v)]:
+            for value in found:
+                with suppress(Exception):  # the reductions of users' values can raise anything
+                    self.of(value)
+        self.imports = late_modules(self._functions)
+        """The user's modules that functions import in their bodies."""
+
+    def parts(self) -> Parts:
+        """The digests of all that the roots do not cover."""
+        digests: dict[str, set[str]] = {}
+        marks = ["fresh generators"] if self._has_unseeded else []
+        for name, value in self._candidates():
+            with suppress(Exception):  # the reductions of users' values can raise anything
+                if id(value) in self._used:
+                    digests.setdefault(name, set()).add(digest_of(value))
+                elif isinstance(value, type | FunctionType):
+                    marks.append(f"{name} {digest_of(_own_code(value))[:16]}")
+        for module, code in self.imports.items():
+            digests[f"import {module}"] = {digest_of(code)}
+        parts = {name: digest_of(sorted(each))[:16] for name, each in digests.items()}
+        return dict(sorted({**parts, **dict.fromkeys(marks, "")}.items()))
+
+    def _candidates(self) -> Iterator[tuple[str, Any]]:
+        """Classes have no module in their names: it is `__main__` in one program only."""
+        for cls in (*self._companions, *self.related):
+            if cls not in self._covered:
+                yield cls.__qualname__, cls
+        for module in list(self._modules):
+            for name, value in list(vars(module).items()):
+                if not name.startswith("__"):
+                    yield f"{module.__name__}:{name}", value
+
+    def _is_newly_used(self, name: str, value: Any) -> bool:
+        names = {name.partition(":")[2]}
+        if isinstance(value, type) and is_user_module(value.__module__):
+            names |= {*dir(value), *layout_of(value).fields} - {*dir(object), "__dict__"}
+        is_related = isinstance(value, type) and value in self.related
+        if id(value) in self._used or not (is_related or names & self._names):
+            return False
+        self._used[id(value)] = value
+        return True
+
+    def _parts(self, value: Any) -> bytes:
+        if type(value) is ModuleType and is_user_module(value.__name__):
+            self._modules[value] = None
+        elif is_generator(value):
+            if reduce_unseeded(value):
+                self._has_unseeded = True
+            else:
+                self.seeded.add(self._owner)
+            return b""
+        return super()._parts(value)
+
+    def of(self, value: Any) -> bytes:
+        """See `StructureReader`. It takes a method that is written in C for a mere name."""
+        if type(value) is BuiltinFunctionType and is_generator(value.__self__):
+            value = value.__self__
+        return super().of(value)
+
+    def _function(self, function: FunctionType) -> bytes:
+        if not is_user_module(function.__module__):
+            return b""
+        self._functions.append(function)
+        self._names.update(n for code in nested_code(function.__code__) for n in code.co_names)
+        return self._within(function, function.__globals__, partial(super()._function, function))
+
+    def _class(self, cls: type) -> bytes:
+        if not is_user_module(cls.__module__):
+            return b""
+        scope = getattr(sys.modules.get(cls.__module__), "__dict__", {})
+        return self._within(cls, scope, partial(super()._class, cls))
+
+    def _within(
+        self, owner: type | FunctionType, scope: dict[str, Any], read: Callable[[], bytes]
+    ) -> bytes:
+        with suppress(Exception):  # evaluating annotations runs the user's code
+            for annotation in annotations_of(owner).values():
+                self._relate(annotation, scope, set())
+        outer, self._owner = self._owner, owner.__qualname__
+        try:
+            return read()
+        finally:
+            self._owner = outer
+
+    def _relate(self, annotation: Any, scope: dict[str, Any], seen: set[str]) -> None:
+        """Add the user's classes in an annotation to `related`."""
+        if isinstance(annotation, ForwardRef):
+            annotation = annotation.__forward_arg__
+        inner: list[Any] = []
+        if isinstance(annotation, str):
+            names = [name for name in _DOTTED_NAME.findall(annotation) if name not in seen]
+            seen.update(names)
+            inner = [value for name in names for value in _values_named(name, scope)]
+        elif isinstance(annotation, list):
+            inner = annotation
+        elif get_origin(annotation) is not None:
+            inner = [get_origin(annotation), *get_args(annotation)]
+        elif type(annotation).__name__ == "TypeAliasType":
+            inner = [annotation.__value__]
+        elif isinstance(annotation, type) and is_user_module(annotation.__module__):
+            if annotation not in self.related:
+                self.related[annotation] = None
+                inner = list(filter(_is_current, type.__subclasses__(annotation)))
+        for each in inner:
+            self._relate(each, scope, seen)
+
+
+def _values_named(dotted: str, scope: dict[str, Any]) -> list[Any]:
+    """What a name in an annotation stands for. If it is imported only for type checkers, these are
+    the classes of that name in the loaded modules of the same package."""
+    first, *rest = dotted.split(".")
+    if first in scope:
+        value = scope[first]
+        for name in rest:
+            value = getattr(value, name, None)
+        return [value]
+    last, package = (first, *rest)[-1], (scope.get("__package__") or "").partition(".")[0]
+    if not last[:1].isupper():
+        return []
+    names = (n for n in list(sys.modules) if n.startswith(package) and is_user_module(n))
+    found = (getattr(sys.modules.get(name), "__dict__", {}).get(last) for name in names)
+    return [value for value in found if isinstance(value, type)]
+
+
+def _is_current(cls: type) -> bool:
+    """Whether its module has the class, and not another one of its name."""
+    return getattr(sys.modules.get(cls.__module__), cls.__qualname__, None) is cls
+
+
+def _own_code(value: Any) -> list[CodeType | tuple[Any, ...]]:
+    """The code of a function, or the layout and the code of a class, without any variables."""
+    if isinstance(value, type):
+        bases = [base for base in value.__mro__ if is_user_module(base.__module__)]
+        members = [vars(base)[name] for base in bases for name in sorted(vars(base))]
+        inner = (getattr(m, "fget" if type(m) is property else "__func__", m) for m in members)
+        functions = [each for each in inner if type(each) is FunctionType]
+        return [tuple(layout_of(value)), *(code for f in functions for code in _own_code(f))]
+    code = value.__code__  # code that a library has generated can differ in each run
+    return (
+        [code] if is_user_module(value.__module__) and "generated" not in code.co_filename else []
+    )

@@ -1,0 +1,135 @@
+"""Class attributes and default arguments look like parts of an actor, but all actors of a host
+share them, and they are not stored. A deployment warns of mutable ones, and a host watches them."""
+
+from __future__ import annotations
+
+import re
+from collections import deque
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from random import Random
+from types import FunctionType
+from typing import Any, Final
+
+from paxos_ray.durable.class_survey import NamedValue, Survey, methods_in
+from paxos_ray.machines.classes.constant_finder import (
+    MAX_COST,
+    Constant,
+    ConstantFinder,
+    Setter,
+    defaults_of,
+    is_data,
+)
+from paxos_ray.machines.pickling.annotations import annotations_of
+from paxos_ray.machines.pickling.bytecode import assignments
+from paxos_ray.machines.pickling.user_modules import including_package_of
+
+_REMEDY: Final = (
+    "all actors of a host share it, and it is not stored. Set it in __init__, as an attribute of "
+    "self. If sharing is intended, make it a class attribute that is marked as ClassVar"
+)
+
+_MARK: Final = re.compile(r"\b(ClassVar|Final)\b")
+
+
+def mutable_value_warnings(survey: Survey) -> Iterator[str]:
+    """A warning for each shared value that is a mutable collection."""
+    for value, name in _shared_values(survey):
+        if isinstance(value, list | dict | set | deque | bytearray):
+            yield f"{name} is a mutable {type(value).__name__}: {_REMEDY}"
+
+
+class SharedValueWatch:
+    """Compares the shared values with those at its creation, at the cost that `constant_guard`
+    describes. It undoes nothing, since other turns use them meanwhile."""
+
+    def __init__(self, survey: Survey) -> None:
+        finder = _DataFinder()
+        with including_package_of(survey.cls), suppress(Exception):  # it copies users' values
+            finder.watch(survey)
+        self.checks: dict[Callable[[], bool], str] = {}
+        """Whether a value is unchanged, and its name. Most classes have none."""
+        budget = MAX_COST
+        for constant in finder.constants:
+            if constant.cost <= budget or constant.looks_unchanged is None:
+                budget -= constant.cost
+                self.checks[constant.is_unchanged] = constant.name
+            else:
+                self.checks[constant.looks_unchanged] = constant.name
+
+    def alarms(self) -> list[str]:
+        """An alarm for each value that has changed, which is then watched no longer."""
+        checks, changed = self.checks, []
+        for is_unchanged, name in checks.items():
+            try:
+                if not is_unchanged():
+                    changed.append(name)
+            except Exception:  # noqa: BLE001 - only a new or changed value is asked to compare
+                changed.append(name)
+        if not changed:
+            return changed
+        self.checks = {check: name for check, name in checks.items() if name not in changed}
+        return [f"a call has changed {name}: {_REMEDY}" for name in changed]
+
+
+class _DataFinder(ConstantFinder):
+    """Follows no code: that would lead to global variables, which may be caches."""
+
+    @property
+    def constants(self) -> list[Constant]:
+        return self._constants
+
+    def watch(self, survey: Survey) -> None:
+        for value, name in _shared_values(survey):
+            self.visit(value, name, lambda _: None)
+        assigned = [assignments(function.__code__) for function in survey.functions]
+        names = {name for each in assigned for name in each.attributes | each.of_locals}
+        for cls in survey.classes:
+            for name in _class_attributes(cls, survey):
+                # One that begins as None is filled at its first use, as with a model for each host.
+                if name in names and vars(cls)[name] is not None:
+                    for heir in (each for each in survey.classes if cls in each.__mro__):
+                        self._watch_attribute(heir, name, _attribute_name(heir, name))
+
+    def _class(self, cls: type) -> None:
+        pass
+
+    def _function(self, function: FunctionType) -> None:
+        pass
+
+    def _watch_cache(self, function: Any, name: str) -> None:
+        pass
+
+    def _watch_pickle(self, value: Any, name: str, setter: Setter) -> None:
+        if not isinstance(value, Random):
+            super()._watch_pickle(value, name, setter)
+
+
+def _shared_values(survey: Survey) -> Iterator[NamedValue]:
+    for cls in survey.classes:
+        methods = list(methods_in(cls))
+        if not methods and cls not in survey.cls.__mro__:
+            continue  # it only holds settings, as an inner class `Config` does
+        for name in _class_attributes(cls, survey):
+            yield NamedValue(vars(cls)[name], _attribute_name(cls, name))
+        for method in methods:
+            for name, value in defaults_of(method).items():
+                yield NamedValue(value, f"the default of `{name}` in `{method.__qualname__}`")
+
+
+def _attribute_name(cls: type, name: str) -> str:
+    return f"the class attribute `{cls.__qualname__}.{name}`"
+
+
+def _class_attributes(cls: type, survey: Survey) -> list[str]:
+    """The names of the data in a class's body, unless it or a base marks them as shared, or they
+    configure an installed base, as pydantic's `model_config` does."""
+    marked = {name for base in cls.__mro__ for name in _marked(base)}
+    marked.update(*(vars(base) for base in cls.__mro__ if base not in survey.classes))
+    return [name for name in vars(cls) if is_data(cls, name) and name not in marked]
+
+
+def _marked(cls: type) -> list[str]:
+    with suppress(Exception):  # from Python 3.14 on, this evaluates the annotations
+        return [name for name, hint in annotations_of(cls).items() if _MARK.search(str(hint))]
+    return []

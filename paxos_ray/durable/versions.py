@@ -1,0 +1,81 @@
+"""Tells which version of their code a program has for durable actors.
+
+The fingerprint covers the class and all that it refers to directly, as in every release. Hosts also
+run other code, the *parts*: see `reach`. Which of them a program has depends on what it has
+imported, so two programs are compared only in those that both have. A version is known by its
+fingerprint, with a suffix if an earlier version differs from it only in parts.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from hashlib import blake2b
+from typing import Final
+
+from paxos_ray.durable.deployment_fields import Code, Deployment, Parts
+
+_SUFFIX: Final = "+"
+
+
+def version_of(current: Deployment, fingerprints: list[str], parts: Parts) -> str:
+    """The stored version that has this code, else a new one. `fingerprints` are those that any
+    release gives the class, the present one first."""
+    recorded = current.get("parts by version", {})
+    stored = [current["fingerprint"], *reversed(current["former"])]
+    stored = [version for version in stored if _fingerprint(version) in fingerprints]
+    if not stored:
+        return fingerprints[0]
+    is_current = stored[0] == current["fingerprint"]
+    changed = _differences(recorded.get(stored[0], {}), parts) if is_current else set()
+    for version in stored:
+        known = recorded.get(version, {})
+        if changed <= known.keys() and not _differences(known, parts):
+            return version
+    if not is_current:
+        return stored[0]  # other parts do not make a class new that was replaced
+    suffix = blake2b(repr(sorted(parts.items())).encode(), digest_size=8).hexdigest()
+    return _fingerprint(stored[0]) + _SUFFIX + suffix
+
+
+def has_more_parts(current: Deployment, code: Code) -> bool:
+    """Whether code of the current version has parts that the deployment lacks."""
+    known = current.get("parts by version", {}).get(current["fingerprint"], {})
+    return not code["parts"].keys() <= known.keys()
+
+
+def with_code(current: Deployment, code: Code) -> Deployment:
+    """The deployment with this code. If the class is the same, it keeps the parts that only other
+    programs have, or these programs would replace each other's hosts at every start."""
+    new: Deployment = {**current, **code}
+    version, recorded = code["fingerprint"], current.get("parts by version", {})
+    parts, before = code["parts"], current.get("fingerprint", "")
+    if _fingerprint(before) == _fingerprint(version) and current["python"] == code["python"]:
+        parts = {**recorded.get(before, {}), **parts}
+        names = {name for _, name, _ in code["companions"] + code["related"]}
+        names.update(name for _, name in code["names"])
+        new["companions"] = code["companions"] + _without(current["companions"], names)
+        if current.get("related to") == before:
+            new["related"] = code["related"] + _without(current["related"], names)
+    # Parts are needed only to tell versions of one class apart.
+    needed = {_fingerprint(each) for each in recorded if _SUFFIX in each} | {_fingerprint(version)}
+    kept = {each: _digests(recorded[each]) for each in recorded if _fingerprint(each) in needed}
+    new["parts by version"], new["related to"] = {**kept, version: parts}, version
+    return new
+
+
+def _fingerprint(version: str) -> str:
+    return version.partition(_SUFFIX)[0]
+
+
+def _differences(one: Mapping[str, str], other: Mapping[str, str]) -> set[str]:
+    return {name for name in one.keys() & other.keys() if one[name] != other[name]}
+
+
+def _digests(parts: Parts) -> Parts:
+    return {name: digest for name, digest in parts.items() if digest}
+
+
+def _without(
+    classes: Iterable[tuple[str, str, bytes]], names: set[str]
+) -> list[tuple[str, str, bytes]]:
+    return [(module, name, packed) for module, name, packed in classes if name not in names]

@@ -1,0 +1,69 @@
+"""Checks an upgrade against the classes and migrations that its object has had."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Any, NamedTuple
+
+from paxos_ray.machines.classes.deployed_class import PYTHON, fingerprints_of
+from paxos_ray.machines.classes.upgrade_history import MigrationRecord, UpgradeHistory
+from paxos_ray.machines.errors import MigrationChanged
+from paxos_ray.machines.pickling.migration_identity import migration_name, own_code
+from paxos_ray.machines.pickling.structural_digest import structural_digest
+
+log = logging.getLogger("paxos_ray")
+
+
+class UpgradeRules(NamedTuple):
+    """The options of `Island.upgrade`."""
+
+    once: bool = False
+    downgrade: bool = False
+
+    def keeps_newer_code(self, name: str, cls: type, history: UpgradeHistory) -> bool:
+        """Whether the object is to keep its class, which has replaced `cls`. Warns if it has."""
+        if self.downgrade or set(history.former).isdisjoint(fingerprints_of(cls)):
+            return False
+        if self.once:
+            outcome = "and keeps it. To go back to this code, pass downgrade=True"
+        else:
+            outcome = (
+                "and goes back to this code. Pass once=True to keep newer code, or downgrade=True "
+                "if this is intended"
+            )
+        log.warning("%r has newer code than this program's %s, %s", name, cls.__qualname__, outcome)
+        return self.once
+
+    def check_migration(
+        self, name: str, new: MigrationRecord, history: UpgradeHistory, is_new_class: bool
+    ) -> None:
+        """Warn if a migration runs again, or never. Raises `MigrationChanged`."""
+        known = history.migration(new.name)
+        if known is None:
+            if self.once and not is_new_class:
+                log.warning(
+                    "%r has this class already, so the migration %s counts as done without "
+                    "running. If it has to run, change the class, and give it another name",
+                    *(name, new.name),
+                )
+        elif self.once and known.python == new.python and known.digest != new.digest:
+            raise MigrationChanged(
+                f"{name!r} has had a migration called {new.name}, with other code. Nothing was "
+                "upgraded. If this is a further migration, give it another name; else leave it out"
+            )
+        elif not self.once and is_new_class:
+            log.warning(
+                "an earlier upgrade of %r has had a migration called %s, and this one runs, too. "
+                "Pass once=True to run each name only once, and give each migration its own name",
+                *(name, new.name),
+            )
+
+
+def record_of(migrate: Callable[[Any], Any]) -> MigrationRecord:
+    """The record of a migration."""
+    digest = ""
+    with suppress(Exception):  # a bound value may have no digest; then only the name counts
+        digest = structural_digest(own_code(migrate)).hex()
+    return MigrationRecord(migration_name(migrate), PYTHON, digest)

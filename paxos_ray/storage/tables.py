@@ -1,0 +1,111 @@
+"""The tables of a citizen's file in each format, and the checksums of their rows."""
+
+from __future__ import annotations
+
+import sqlite3
+from collections.abc import Sequence
+from contextlib import closing
+from functools import cache
+from typing import Any, NamedTuple
+from zlib import crc32
+
+from paxos_ray.core.log import Entry
+from paxos_ray.storage.rows import Row, entry_of, row_of
+
+SCHEMA = (
+    """
+    CREATE TABLE citizen (
+        id TEXT NOT NULL, republic TEXT NOT NULL, cookie TEXT NOT NULL, island TEXT NOT NULL,
+        proof BLOB NOT NULL, about BLOB NOT NULL, starts INTEGER NOT NULL
+    );
+    CREATE TABLE vote (
+        start BLOB, committed INTEGER NOT NULL, promised_number INTEGER NOT NULL,
+        promised_id TEXT NOT NULL, ballot_number INTEGER, ballot_id TEXT
+    );
+    CREATE TABLE entry (
+        place INTEGER PRIMARY KEY, government INTEGER NOT NULL, number INTEGER NOT NULL,
+        previous_government INTEGER NOT NULL, previous_number INTEGER NOT NULL,
+        stamp INTEGER NOT NULL, body BLOB NOT NULL, sum INTEGER NOT NULL
+    );
+    CREATE TABLE checkpoint (
+        number INTEGER PRIMARY KEY, government INTEGER NOT NULL, entry INTEGER NOT NULL
+    );
+    CREATE TABLE piece (
+        checkpoint INTEGER NOT NULL, number INTEGER NOT NULL, content BLOB NOT NULL,
+        sum INTEGER NOT NULL,
+        PRIMARY KEY (checkpoint, number)
+    );
+    """,
+    "ALTER TABLE entry ADD COLUMN committed INTEGER NOT NULL DEFAULT 0;",
+    """
+    ALTER TABLE citizen ADD COLUMN sum INTEGER;
+    ALTER TABLE vote ADD COLUMN sum INTEGER;
+    ALTER TABLE checkpoint ADD COLUMN pieces INTEGER;
+    ALTER TABLE checkpoint ADD COLUMN sum INTEGER;
+    """,
+)
+"""For each format, the statements that make it from the one before. None of them rewrites rows."""
+
+WITH_CHECKSUMS = 3
+"""The first format in which all rows have a checksum."""
+
+_TABLES = "citizen", "vote", "entry", "checkpoint", "piece"
+
+
+class Vote(NamedTuple):
+    """The row of the table `vote`. `start` is a sealed government."""
+
+    start: bytes | None = None
+    committed: int = 0
+    promised_number: int = 0
+    promised_id: str = ""
+    ballot_number: int | None = None
+    ballot_id: str | None = None
+
+
+class Checkpoint(NamedTuple):
+    """The row of the table `checkpoint`: its number, its position, and how many pieces it has."""
+
+    number: int
+    government: int
+    entry: int
+    pieces: int
+
+
+def with_checksum(fields: Sequence[Any]) -> Row:
+    """A row of `citizen`, `vote` or `checkpoint`. The checksum also covers the fields' types."""
+    return (*fields, crc32(ascii(tuple(fields)).encode()))
+
+
+def entry_row(place: int, entry: Entry, committed: int) -> Row:
+    """A row of `entry`."""
+    *fields, checksum = row_of(entry)
+    return place, *fields, checksum ^ _checksum_of_places(place, committed), committed
+
+
+def entry_in(row: Row) -> Entry | None:
+    """The entry in a row of `entry`; None if it is damaged. A converted file still has rows of its
+    earlier format, whose checksums leave the two places out."""
+    place, *fields, checksum = row[:8]
+    places = _checksum_of_places(place, row[8]) if len(row) > 8 else 0
+    return entry_of((*fields, checksum ^ places)) or entry_of((*fields, checksum))
+
+
+def _checksum_of_places(place: int, committed: int) -> int:
+    return crc32(b"%r %r" % (place, committed))
+
+
+def has_tables_of(database: sqlite3.Connection, version: int) -> bool:
+    """Whether the columns are those of this format. Their definitions can be damaged, too."""
+    return version >= 1 and _columns(database) == _expected_columns(version)
+
+
+@cache
+def _expected_columns(version: int) -> list[list[Row]]:
+    with closing(sqlite3.connect(":memory:")) as database:
+        database.executescript("".join(SCHEMA[:version]))
+        return _columns(database)
+
+
+def _columns(database: sqlite3.Connection) -> list[list[Row]]:
+    return [database.execute(f"PRAGMA table_info({table})").fetchall() for table in _TABLES]

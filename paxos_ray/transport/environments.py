@@ -1,0 +1,134 @@
+"""Finds out the environments of jobs, and leaves one behind for hosts: see `starter`."""
+
+from __future__ import annotations
+
+import re
+import secrets
+from collections.abc import Callable, Mapping
+from typing import Any
+
+import ray
+from ray.exceptions import RayError, RuntimeEnvSetupError
+from ray.runtime_env import RuntimeEnv as RayRuntimeEnv
+from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
+
+from paxos_ray.client.interfaces import CallFailed, NoAnswer, ProcessLost
+from paxos_ray.machines.errors import InvalidClass
+from paxos_ray.transport.peer import Peer
+from paxos_ray.transport.ray_calls import as_remote, call_ray, create_named, find_named
+from paxos_ray.transport.ray_internals import HEAD_RESOURCE, upload_files
+from paxos_ray.transport.starter import Connect, StarterActor
+from paxos_ray.wire import legacy_texts
+from paxos_ray.wire.environments import FILES, PACKAGES, Environment, Origin, RuntimeEnv, layered
+from paxos_ray.wire.errors import InvalidArgument
+from paxos_ray.wire.reports import Progress
+from paxos_ray.wire.settings import STARTER, namespace
+
+_ANONYMOUS = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
+"""The namespace that Ray makes up for a job that has none."""
+
+_MAX_CAUSE_LENGTH = 500
+
+
+def own_environment() -> Environment:
+    """The environment of this process. Raises `RayNotInitialised`."""
+
+    def read() -> Environment:
+        context = ray.get_runtime_context()
+        space = "" if _ANONYMOUS.fullmatch(context.namespace) else context.namespace
+        return Environment(context.get_job_id(), space, dict(context.runtime_env))
+
+    return call_ray(read)
+
+
+def cause_of(error: BaseException | str) -> str:
+    """The line of a long error that says what went wrong: pip's last complaint, or the last
+    line."""
+    lines = [line.strip() for line in str(error).splitlines() if line.strip()]
+    complaints = [line for line in lines if line.startswith("ERROR: ")]
+    return (complaints or lines or [type(error).__name__])[-1][:_MAX_CAUSE_LENGTH]
+
+
+class RayEnvironments:
+    """The `Environments` of an island of Ray actors. `connect` is for its starters."""
+
+    def __init__(
+        self, island: str, coordinator: Callable[[], Peer], connect: Connect | None
+    ) -> None:
+        self._island, self._coordinator, self._connect = island, coordinator, connect
+
+    def own(self) -> Environment:
+        """See `Environments.own`."""
+        return own_environment()
+
+    def of_launcher(self, limit_s: float) -> Environment | None:
+        """See `Environments.of_launcher`."""
+        try:
+            call = self._coordinator().progress.remote(-1, 0.0, None, None, True)
+            progress: Progress = call.wait(limit_s)
+        except CallFailed as error:
+            if legacy_texts.is_about_unknown_arguments(error):
+                return None
+            raise
+        return Environment._make(progress.environment)
+
+    def origin(self, starter: str, limit_s: float) -> Origin | None:
+        """See `Environments.origin`."""
+        try:
+            actor = find_named(STARTER + starter, self._island)
+        except (RayError, OSError) as error:  # Ray's control service is away
+            raise ProcessLost(str(error)) from None
+        return None if actor is None else self._ask_origin(actor, limit_s)
+
+    def portable(self, runtime_env: RuntimeEnv) -> RuntimeEnv:
+        """See `Environments.portable`. All else stays as it is, and so keeps its digest."""
+        fields = dict(runtime_env)
+        try:
+            if any(fields.get(name) for name in FILES):
+                fields = call_ray(upload_files, fields)
+            for name in PACKAGES:
+                if isinstance(fields.get(name), str):
+                    fields[name] = RayRuntimeEnv(**{name: fields[name]}).get(name)
+        except (TypeError, ValueError, OSError, RuntimeEnvSetupError) as error:
+            raise InvalidArgument(f"the runtime_env of ray_options: {cause_of(error)}") from None
+        return runtime_env if fields == runtime_env else fields
+
+    def leave_starter(self, name: str, origin: Origin, override: RuntimeEnv, limit_s: float) -> str:
+        """See `Environments.leave_starter`."""
+        id = secrets.token_hex(4)
+        # It has the files so that Ray keeps them. The packages may only suit the nodes of hosts.
+        files = {field: override.get(field) for field in FILES}
+        configured = as_remote(StarterActor).options(
+            name=STARTER + id,
+            namespace=namespace(self._island),
+            lifetime="detached",
+            num_cpus=0,
+            max_restarts=-1,
+            enable_task_events=False,
+            runtime_env=layered(origin.environment.runtime_env, files),
+            scheduling_strategy=_on_head(),
+        )
+        arguments = self._island, self._coordinator().credentials, self._connect, name, id, origin
+        actor = call_ray(create_named, configured, *arguments)
+        try:
+            self._ask_origin(actor, limit_s)
+        except (NoAnswer, ProcessLost):
+            pass  # the coordinator waits for it
+        except CallFailed as error:
+            raise InvalidClass(
+                f"a host of {name!r} cannot start in the runtime_env of this job and the files of "
+                f"its ray_options: {cause_of(error)}"
+            ) from error
+        return id
+
+    def _ask_origin(self, actor: Any, limit_s: float) -> Origin:
+        origin: Origin = Peer(actor, self._coordinator().credentials).origin.remote().wait(limit_s)
+        return origin
+
+
+def _on_head() -> Any:
+    """The scheduling strategy of a starter. While the head is away, Ray creates no actors anyway.
+    On another node that hangs, a starter would hold up the replacement of hosts."""
+    nodes: list[Mapping[str, Any]] = call_ray(ray.nodes)
+    heads = [node for node in nodes if node["Alive"] and HEAD_RESOURCE in node["Resources"]]
+    return NodeAffinitySchedulingStrategy(heads[0]["NodeID"], soft=True) if heads else "DEFAULT"

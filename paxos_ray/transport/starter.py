@@ -1,0 +1,108 @@
+"""The starter of a group of durable actors: a Ray actor that creates the group's hosts.
+
+A Ray actor belongs to the job of the process that creates it, and so gets that job's `runtime_env`
+and namespace, and sends its output there. So the job that deploys a group leaves this actor behind,
+and the coordinator asks it for each host. It also keeps Ray from deleting the job's uploaded files.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import pickle
+from collections.abc import Callable, Mapping
+from typing import Any
+
+import ray
+
+from paxos_ray.machines.errors import UnknownObject, WrongKind
+from paxos_ray.machines.standard.actor_answers import hosts_in
+from paxos_ray.retry import Deadline, spawn
+from paxos_ray.transport.ray_calls import as_remote, call_ray, names, normal_priority
+from paxos_ray.transport.rpc import signed_methods
+from paxos_ray.wire.environments import Origin, layered
+from paxos_ray.wire.errors import IslandReplaced, IslandShutDown
+from paxos_ray.wire.settings import STARTER
+from paxos_ray.wire.signing import Credentials
+
+Connect = Callable[[str, Credentials], Any]
+"""Returns a client of an island: see `registry.connect`."""
+
+CHECK_INTERVAL_S = 2.0
+"""How often a starter checks whether it is still needed."""
+
+GRACE_S = 150.0
+"""How long a new starter waits for a deployment to name it."""
+
+
+def create_actor(cls: type, options: Mapping[str, Any], arguments: tuple[Any, ...]) -> Any:
+    """Create an actor in the environment of this process, and return its handle."""
+    given = options.get("runtime_env") or {}
+    runtime_env = normal_priority()
+    if given.get("py_modules"):  # Ray would drop those of this process
+        runtime_env["py_modules"] = ray.get_runtime_context().runtime_env.get("py_modules")
+    configured = as_remote(cls).options(**{**options, "runtime_env": layered(runtime_env, given)})
+    return configured.remote(*arguments)
+
+
+class Starter:
+    """The starter `id` of the actors called `name`. It ends by itself when they no longer need it,
+    so a program that is killed while it deploys leaves nothing behind."""
+
+    async def __init__(  # type: ignore[misc]  # Ray awaits it
+        self,
+        island: str,
+        credentials: Credentials,
+        connect: Connect,
+        name: str,
+        id: str,
+        origin: Origin,
+    ) -> None:
+        self._island, self._credentials, self._name, self._id = island, credentials, name, id
+        self._connect, self._origin = connect, origin
+        self._grace = Deadline(GRACE_S)
+        spawn(self._end_when_unused())
+
+    async def origin(self) -> Origin:
+        """The environments from which its own was made."""
+        return self._origin
+
+    async def create(
+        self, cls: type, options: Mapping[str, Any], arguments: tuple[Any, ...]
+    ) -> bytes:
+        """See `create_actor`. The handle is pickled, since loading it waits for Ray."""
+        return await asyncio.to_thread(lambda: pickle.dumps(create_actor(cls, options, arguments)))
+
+    async def _end_when_unused(self) -> None:
+        actor = ray.get_runtime_context().current_actor
+        while True:
+            with contextlib.suppress(Exception):  # the island or Ray's control service is away
+                if not await asyncio.to_thread(self._is_needed):
+                    await asyncio.to_thread(call_ray, ray.kill, actor)
+            await asyncio.sleep(CHECK_INTERVAL_S)
+
+    def _is_needed(self) -> bool:
+        from paxos_ray.durable.deployment_fields import environment_of  # clients need not load it
+
+        client = self._connect(self._island, self._credentials)
+        try:
+            fields = client.read((self._name, "actors.deployment", (["environment"],))).result()
+            record = environment_of(fields)
+            if record is not None and record.starter == self._id:
+                self._grace = Deadline(0)
+                return True
+            summary = client.read((self._name, "actors.summary", ())).result()
+        except (UnknownObject, WrongKind):
+            return not self._grace.expired
+        except IslandReplaced:
+            return False
+        except IslandShutDown:  # it can be recovered while it has citizens
+            return any(not name.startswith(STARTER) for name in names(self._island))
+        # Until a host of a new deployment has joined, the earlier one can become current again.
+        joined = [host.version for host in hosts_in(summary) if host.node]
+        return fields["version"] not in joined or not self._grace.expired
+
+
+@signed_methods
+class StarterActor(Starter):
+    """The Ray actor: a `Starter` that checks the signature of each call."""

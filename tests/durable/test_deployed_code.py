@@ -1,0 +1,294 @@
+"""Which code the hosts of durable actors run."""
+
+from __future__ import annotations
+
+import importlib
+import random
+import sys
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from textwrap import dedent
+from typing import Any
+
+import pytest
+
+from paxos_ray.durable import deployment
+from paxos_ray.durable.generators import reduce_unseeded
+from paxos_ray.testing import LocalIsland
+
+Program = Callable[..., Any]
+
+
+@pytest.fixture
+def program(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Program]:
+    """Writes modules of the package `mall`, and imports `mall.cart` as a new program would."""
+
+    def forget() -> None:
+        for name in [name for name in sys.modules if name.partition(".")[0] == "mall"]:
+            del sys.modules[name]
+
+    def start(**sources: str) -> Any:
+        forget()
+        for name, source in {"__init__": "", **sources}.items():
+            (tmp_path / "mall" / f"{name}.py").write_text(dedent(source))
+        importlib.invalidate_caches()
+        return importlib.import_module("mall.cart")
+
+    (tmp_path / "mall").mkdir()
+    monkeypatch.syspath_prepend(tmp_path)
+    monkeypatch.setattr(sys, "dont_write_bytecode", True)
+    yield start
+    forget()
+
+
+def models() -> Any:
+    return importlib.import_module("mall.models")
+
+
+def warnings(caplog: pytest.LogCaptureFixture) -> list[str]:
+    return [record.getMessage() for record in caplog.records if record.name == "paxos_ray"]
+
+
+def deploy(island: LocalIsland, module: Any, **options: Any) -> Any:
+    return island.actors("carts", module.Cart, hosts=1, **options)
+
+
+# -- versions -----------------------------------------------------------------------------------
+
+PRICES = """
+RATE = {}
+class Item: pass
+class Line(Item):
+    def gross(self): return 100 + RATE
+def gross(): return 100 + RATE
+"""
+
+CART = """
+{}
+class Cart:
+    def add(self, line{}):
+        self.line = line
+        return self.total()
+    def total(self): {}
+"""
+
+CARTS = {
+    "companion": ("from mall.models import Line", "", "return self.line.gross()"),
+    "annotation": ("from mall.models import Line", ": Line", "return self.line.gross()"),
+    "string": ("import mall.models as m", ": 'list[m.Line] | None'", "return self.line.gross()"),
+    "subclass": ("from mall.models import Item", ": Item", "return self.line.gross()"),
+    "for type checkers": ("", ": 'Line'", "return self.line.gross()"),
+    "module": ("from mall import models", "", "return models.gross()"),
+    "package": ("import mall.models", "", "return mall.models.gross()"),
+    "constant": ("from mall import models", "", "return 100 + models.RATE"),
+    "late import": ("", "", "from .models import gross; return gross()"),
+}
+
+
+@pytest.mark.parametrize("way", CARTS)
+def test_all_code_that_hosts_run_is_in_the_version(
+    island: LocalIsland, program: Program, way: str, caplog: pytest.LogCaptureFixture
+) -> None:
+    def start(rate: int, **options: Any) -> Any:
+        cart = program(models=PRICES.format(rate), cart=CART.format(*CARTS[way]))
+        models()
+        return deploy(island, cart, **options)
+
+    assert start(7)["a"].add(models().Line()) == 107
+    carts = start(19)
+    assert carts["a"].total() == carts["b"].add(models().Line()) == 119
+    assert start(19).status().version == 2 and not warnings(caplog)
+    assert start(7).status().version == 2 and "downgrade=True" in caplog.text
+    assert start(7, downgrade=True)["a"].total() == 107
+    assert start(19).status().version == 3
+
+
+def test_code_that_is_called_by_a_computed_name_is_deployed(
+    island: LocalIsland, program: Program
+) -> None:
+    cart = CART.format("from mall import models", "", "return getattr(models, self.line)()")
+    for price in (1, 2):
+        module = program(models=f"def price(): return {price}", cart=cart)
+        assert deploy(island, module)["a"].add("price") == price
+
+
+def test_programs_with_other_unrelated_code_share_their_hosts(
+    island: LocalIsland, program: Program, caplog: pytest.LogCaptureFixture
+) -> None:
+    cart = CART.format("import mall.models, uuid", "", "return self.admin, mall.models.gross()")
+    unrelated = "class {}:\n    run_id = uuid.uuid4()\n    def report(self): return {}\n"
+
+    def start(number: int) -> int:
+        others = unrelated.format("Job", number) + unrelated.format(f"Job{number}", 0)
+        module = program(models=PRICES.format(7), admin="", cart=cart + others)
+        if number == 2:
+            importlib.import_module("mall.admin")
+        return int(deploy(island, module).status().version)
+
+    assert [start(number) for number in (1, 2, 1, 2, 1)] == [1, 2, 2, 2, 2]
+    assert not warnings(caplog)
+
+
+def test_a_state_keeps_the_classes_that_only_another_program_has(
+    island: LocalIsland, program: Program
+) -> None:
+    cart = CART.format("", "", "return type(self.line).__name__")
+    first = program(cart=cart + "class Rope: pass")
+    deploy(island, first)["a"].add(first.Rope())
+    assert deploy(island, program(cart=cart + "class Sail: pass"))["a"].total() == "Rope"
+
+
+def test_a_deployment_of_release_0_7_is_renewed_once(
+    island: LocalIsland, program: Program, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def start(rate: int) -> Any:
+        cart = CART.format(*CARTS["annotation"])
+        return deploy(island, program(models=PRICES.format(rate), cart=cart))
+
+    def as_in_0_7(current: Any, code: Any) -> Any:
+        return {**current, **{k: code[k] for k in code.keys() - {"parts", "related", "imports"}}}
+
+    def history() -> Any:
+        return island._server.query("carts", "actors.deployment", ["fingerprint", "former"])
+
+    with monkeypatch.context() as patch:
+        patch.setattr(deployment, "with_code", as_in_0_7)
+        start(7)["a"].add(models().Line())
+    before = history()
+    assert start(19)["a"].total() == 119
+    assert start(19).status().version == 2
+    assert (history()["fingerprint"], history()["former"]) == (before["fingerprint"], {})
+
+
+# -- one class for each name --------------------------------------------------------------------
+
+STATUS = """
+import enum
+class Status(enum.Enum):
+    PAID = 1
+def is_paid(status): return status == Status.PAID
+"""
+
+ORDER = """
+{}
+class Cart:
+    def set(self, status): self.status = status
+    def pay(self):
+        {}
+        self.status = {status}.PAID
+    def check(self):
+        def inner():
+            {}
+            return self.status == {status}.PAID
+        return inner()
+"""
+
+
+@pytest.mark.parametrize("top", ["", "from mall.models import Status", "from mall import models"])
+@pytest.mark.parametrize(
+    ("late", "status"),
+    [
+        ("from mall.models import Status", "Status"),
+        ("from . import models", "models.Status"),
+        ("import mall.models", "mall.models.Status"),
+    ],
+)
+def test_an_import_in_a_method_gives_the_class_of_the_state(
+    island: LocalIsland,
+    program: Program,
+    top: str,
+    late: str,
+    status: str,
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    module = program(models=STATUS, cart=ORDER.format(top, late, late, status=status))
+    carts, own = deploy(island, module), models().Status
+    carts["given"].set(own.PAID)
+    carts["made"].pay()
+    for _ in range(2):
+        assert carts["given"].check() and carts["made"].check()
+        island.kill_hosts()
+    assert models().Status is own and not warnings(caplog)
+
+
+def test_a_class_of_a_module_is_the_class_of_the_state(
+    island: LocalIsland, program: Program
+) -> None:
+    source = ORDER.format("from mall import models", "", "", status="models.Status")
+    cart = deploy(island, program(models=STATUS, cart=source))["a"]
+    cart.pay()
+    island.kill_hosts()
+    assert cart.check()
+
+
+def test_companions_refer_to_each_other(island: LocalIsland, program: Program) -> None:
+    others = "class Line:\n    def fits(self): return type(self.tax) is Tax\nclass Tax: pass"
+    module = program(cart=CART.format(others, "", "return self.line.fits()"))
+    line = module.Line()
+    line.tax = module.Tax()
+    assert deploy(island, module)["a"].add(line)
+
+
+@pytest.mark.parametrize("top", ["", "from mall.models import Status"])
+def test_an_imported_function_has_the_same_class_or_warns(
+    island: LocalIsland, program: Program, top: str, caplog: pytest.LogCaptureFixture
+) -> None:
+    cart = CART.format(top, "", "from mall.rules import is_paid; return is_paid(self.line)")
+    module = program(models=STATUS, rules="from mall.models import is_paid", cart=cart)
+    assert deploy(island, module)["a"].add(models().Status.PAID) == (not top)
+    assert ("`mall.rules.is_paid` is imported inside a function" in caplog.text) == bool(top)
+
+
+def test_deploying_does_not_run_a_late_import(island: LocalIsland, program: Program) -> None:
+    cart = CART.format("", "", "from mall.models import lock; return lock.locked()")
+    carts = deploy(island, program(models="import threading; lock = threading.Lock()", cart=cart))
+    assert "mall.models" not in sys.modules
+    assert carts["a"].add(1) is False
+
+
+# -- random generators --------------------------------------------------------------------------
+
+
+def draw_in_two_hosts(island: LocalIsland, program: Program, head: str, draw: str) -> set[Any]:
+    source = CART.format(f"import random, numpy\n{head}", "", f"return {draw}")
+    cart = deploy(island, program(cart=source))["a"]
+    first = cart.total()
+    island.kill_hosts()
+    assert deploy(island, program(cart=source)).status().version == 1
+    return {first, cart.total()}
+
+
+@pytest.mark.parametrize(
+    ("head", "draw"),
+    [
+        ("from random import randint", "randint(0, 2**60)"),
+        ("from random import random", "random()"),
+        ("from secrets import randbits", "randbits(60)"),
+        ("dice = [random.Random()]", "dice[0].random()"),
+        ("from numpy.random import rand", "rand()"),
+        ("dice = numpy.random.default_rng()", "dice.random()"),
+        ("dice = numpy.random.RandomState()", "dice.rand()"),
+    ],
+)
+def test_a_generator_without_a_seed_is_fresh_in_each_host(
+    island: LocalIsland, program: Program, head: str, draw: str, caplog: pytest.LogCaptureFixture
+) -> None:
+    assert len(draw_in_two_hosts(island, program, head, draw)) == 2
+    assert not warnings(caplog)
+
+
+@pytest.mark.parametrize(
+    "dice",
+    ["random.Random(7)", "numpy.random.default_rng(7)", "numpy.random.RandomState(7)"],
+)
+def test_a_generator_with_a_seed_stays_and_warns(
+    island: LocalIsland, program: Program, dice: str, caplog: pytest.LogCaptureFixture
+) -> None:
+    assert len(draw_in_two_hosts(island, program, f"draw = {dice}.random", "draw()")) == 1
+    assert "Cart.total has a random generator that was seeded" in caplog.text
+
+
+def test_seeds_of_users_are_told_from_those_of_the_system() -> None:
+    assert all(reduce_unseeded(random.Random()) for _ in range(20))
+    seeds: list[Any] = [0, 1, 2**200, 0.5, "text" * 100, b"bytes"]
+    assert not any(reduce_unseeded(random.Random(seed)) for seed in seeds)

@@ -1,0 +1,12 @@
+"""A few seeds of `drawn_classes`."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.durable.drawn_classes import TRAITS, check
+
+
+@pytest.mark.parametrize("seed", range(len(TRAITS)))
+def test_a_drawn_class_keeps_its_meaning(seed: int) -> None:
+    check(seed)

@@ -1,0 +1,82 @@
+"""An object remembers its former classes and its migrations."""
+
+from __future__ import annotations
+
+import pytest
+
+import paxos_ray
+from paxos_ray import testing
+
+
+def release(number):
+    @paxos_ray.replicated
+    class Account:
+        def __init__(self):
+            self.balance = 5
+
+        @paxos_ray.query
+        def read(self):
+            return number, self.balance
+
+    return Account
+
+
+def to_cents(account):
+    account.balance *= 100
+
+
+@pytest.fixture
+def island():
+    with testing.island() as made:
+        made.deploy("account", release(1))
+        yield made
+
+
+def test_a_downgrade_and_a_repeated_migration_are_warned_of(island, caplog):
+    for _ in range(2):
+        assert island.upgrade("account", release(2), to_cents).read() == (2, 500)
+    assert not caplog.text
+    assert island.upgrade("account", release(1)).read() == (1, 500)
+    assert "goes back to this code" in caplog.text
+    caplog.clear()
+    assert island.upgrade("account", release(2), to_cents, downgrade=True).read() == (2, 50_000)
+    (warning,) = caplog.messages
+    assert "to_cents, and this one runs, too" in warning
+
+
+def test_once_keeps_newer_code_and_repeats_nothing(island, caplog):
+    island.upgrade("account", release(2), to_cents)
+    assert island.upgrade("account", release(1), once=True).read() == (2, 500)
+    assert "pass downgrade=True" in caplog.text
+    assert island.upgrade("account", release(1), once=True, downgrade=True).read() == (1, 500)
+    assert island.upgrade("account", release(3), to_cents, once=True).read() == (3, 500)
+
+
+def test_once_refuses_other_code_under_a_known_name(island):
+    def to_cents(account):
+        account.balance = account.balance * 100
+
+    island.upgrade("account", release(2), globals()["to_cents"], once=True)
+    with pytest.raises(paxos_ray.MigrationChanged, match="another name"):
+        island.upgrade("account", release(3), to_cents, once=True)
+    assert island.get("account").read() == (2, 500)
+
+
+def test_a_migration_that_comes_with_the_present_class_counts_as_done(island, caplog):
+    island.upgrade("account", release(1), to_cents, once=True)
+    assert "counts as done" in caplog.text
+    assert island.upgrade("account", release(2), to_cents, once=True).read() == (2, 5)
+
+
+def test_a_migration_that_has_failed_does_not_count(island):
+    with pytest.raises(ZeroDivisionError):
+        island.upgrade("account", release(2), lambda account: account.balance / 0, once=True)
+    upgraded = island.upgrade("account", release(2), lambda it: to_cents(it), once=True)
+    assert upgraded.read() == (2, 500)
+
+
+def test_a_new_object_of_the_name_has_no_history(island):
+    island.upgrade("account", release(2), to_cents, once=True)
+    island.retire("account")
+    island.deploy("account", release(1))
+    assert island.upgrade("account", release(2), to_cents, once=True).read() == (2, 500)

@@ -1,0 +1,60 @@
+"""Classes with annotations that only Python 3.14 and later accept."""
+
+from __future__ import annotations
+
+import sys
+from types import ModuleType
+from typing import Any
+
+import pytest
+
+from paxos_ray import testing
+from paxos_ray.machines.pickling.fingerprint import fingerprint
+
+pytestmark = pytest.mark.skipif(sys.version_info < (3, 14), reason="it needs deferred annotations")
+
+PROGRAM = """
+import dataclasses, threading, typing
+import attrs, paxos_ray, pydantic
+
+lock, run = threading.Lock(), {run}
+
+{line}
+
+class Cart:
+    def add(self, line: Line, note: OnlyForTypeCheckers = None) -> Line:
+        self.line = Line(part_of=line)
+        return self.line
+
+@paxos_ray.replicated
+class Till(Cart):
+    pass
+"""
+
+FIELD = "\n    part_of: Line | None = None"
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "@dataclasses.dataclass\nclass Line:" + FIELD,
+        "@dataclasses.dataclass(frozen=True, slots=True)\nclass Line:" + FIELD,
+        "@dataclasses.dataclass\nclass Line:\n    part_of: list[OnlyForTypeCheckers] = None",
+        "@attrs.define\nclass Line:" + FIELD,
+        "class Line(typing.NamedTuple):" + FIELD,
+        "class Line(pydantic.BaseModel):" + FIELD,
+    ],
+)
+def test_a_class_may_name_itself(line: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    def start(run: int) -> Any:
+        module = ModuleType("shop")
+        monkeypatch.setitem(sys.modules, "shop", module)
+        source = PROGRAM.format(line=line, run=run)
+        exec(compile(source, "shop", "exec", dont_inherit=True), vars(module))
+        return module
+
+    before, shop = fingerprint(start(1).Till), start(2)
+    assert fingerprint(shop.Till) == before
+    with testing.island() as island:
+        for handle in (island.actors("carts", shop.Cart)["a"], island.deploy("till", shop.Till)):
+            assert handle.add(shop.Line()) == shop.Line(part_of=shop.Line())
