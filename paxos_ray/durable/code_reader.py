@@ -52,7 +52,7 @@ class ActorCodeReader(CodeReader):
         if isinstance(value, random.Random) or reduce_unseeded(value):
             return self.of("random")
         if is_ray_handle(kind):
-            self.ray_actors += (getattr(value, "_actor_id").binary(),)  # noqa: B009 - see CONTRIBUTING.md
+            self.ray_actors += (getattr(value, "_actor_id").binary(),)  # noqa: B009 - private in Ray
         if kind.__module__.startswith("ray.") and kind.__name__ in (
             "RemoteFunction",
             "ActorHandle",

@@ -6,6 +6,7 @@ import asyncio
 import logging
 import pickle
 from collections.abc import Mapping
+from functools import cached_property
 from typing import Any
 
 from ray.exceptions import ActorDiedError, RayActorError, RayError, RuntimeEnvSetupError
@@ -19,7 +20,7 @@ from paxos_ray.transport.environments import cause_of, own_environment
 from paxos_ray.transport.peer import Peer
 from paxos_ray.transport.ray_calls import find_named
 from paxos_ray.transport.starter import create_actor
-from paxos_ray.wire.environments import Origin
+from paxos_ray.wire.environments import Environment, Origin
 from paxos_ray.wire.settings import STARTER
 
 log = logging.getLogger("paxos_ray")
@@ -39,11 +40,14 @@ class HostEnvironments:
 
     def __init__(self, router: Router) -> None:
         self._router = router
-        self.launcher = own_environment()
-        """That of this process. Hosts get it if they have no starter."""
         self.lost: dict[str, list[str]] = {}
         """The names of what new hosts lack because their starter is gone, by their group."""
         self._variables: dict[str, Mapping[str, str]] = {}  # of the latest starter of each group
+
+    @cached_property
+    def launcher(self) -> Environment:
+        """That of this process. Hosts get it if they have no starter."""
+        return own_environment()
 
     async def find_starter(self, name: str, deployment: Mapping[str, Any]) -> Peer | None:
         """The starter of a group, if it has one. Notes what is `lost` without it."""
