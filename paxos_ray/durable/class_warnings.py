@@ -3,28 +3,33 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 
 from paxos_ray.durable.class_survey import survey_of
 from paxos_ray.durable.deployment_fields import Code
+from paxos_ray.durable.early_variables import early_variable_warnings
 from paxos_ray.durable.host.state_pickling import finalizer_warning, has_finalizer
 from paxos_ray.durable.identity import comparison_warnings
+from paxos_ray.durable.late_imports import second_copy_warnings
 from paxos_ray.durable.ray_handles import HANDLE_ADVICE
 from paxos_ray.durable.shared_values import mutable_value_warnings
 
 log = logging.getLogger("paxos_ray")
 
 
-def warn_of_class(name: str, cls: type, code: Code) -> None:
-    """Log the warnings for deploying this class as the actors called `name`."""
-    for text in dict.fromkeys(_warnings(cls, code)):
+def warn_of_class(name: str, cls: type, code: Code, variables: Collection[str]) -> None:
+    """Log the warnings for deploying this class as the actors called `name`, whose hosts get these
+    environment `variables` from a `runtime_env`."""
+    for text in dict.fromkeys(_warnings(cls, code, variables)):
         log.warning("the actors %r: %s", name, text)
 
 
-def _warnings(cls: type, code: Code) -> Iterator[str]:
+def _warnings(cls: type, code: Code, variables: Collection[str]) -> Iterator[str]:
     survey = survey_of(cls)
     yield from mutable_value_warnings(survey)
     yield from comparison_warnings(survey)
+    yield from second_copy_warnings(survey)
+    yield from early_variable_warnings(survey, variables)
     if has_finalizer(cls):
         yield finalizer_warning(cls)
     if code["ray_actors"]:

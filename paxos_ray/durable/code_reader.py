@@ -6,7 +6,7 @@ import random
 from collections.abc import Mapping
 from typing import Any, Final
 
-from paxos_ray.durable.generators import reduce_unseeded
+from paxos_ray.durable.process_values import reduce_fresh
 from paxos_ray.durable.ray_handles import is_ray_handle
 from paxos_ray.handles.objects import Handle
 from paxos_ray.machines.errors import InvalidClass
@@ -49,7 +49,7 @@ class ActorCodeReader(CodeReader):
         kind = type(value)
         if isinstance(value, Handle):
             return self.of(("handle", value.__reduce__()[1][1]))
-        if isinstance(value, random.Random) or reduce_unseeded(value):
+        if isinstance(value, random.Random) or reduce_fresh(value):
             return self.of("random")
         if is_ray_handle(kind):
             self.ray_actors += (getattr(value, "_actor_id").binary(),)  # noqa: B009 - private in Ray

@@ -90,9 +90,9 @@ def deploy(
     wanted = wanted._replace(cls=cls, settings=checked_settings(given))
     with AtHome(client):
         code = deployment.describe_code(cls, tuple(wanted.args), dict(wanted.kwargs))
-    warn_of_class(name, cls, code)
     feature_level.require(client, Feature.DURABLE_ACTORS)
     client.link.hosts.check_options(given["ray_options"] or {})
+    warn_of_class(name, cls, code, _variables_of_hosts(client, given["ray_options"] or {}))
     while True:
         # Another program may be faster, perhaps with the same code.
         with suppress(AlreadyDeployed, OutcomeUnknown):
@@ -107,6 +107,13 @@ def deploy(
     actors.await_hosts(is_done, version, deadline, progress)
     about(client, name, fresh=True)
     return actors
+
+
+def _variables_of_hosts(client: Client, ray_options: Mapping[str, Any]) -> set[str]:
+    """The names of the environment variables that this program sets for hosts."""
+    environments = client.link.hosts.environments
+    layers = environments and environments.own().runtime_env, ray_options.get("runtime_env")
+    return {n for each in layers if isinstance(each, Mapping) for n in each.get("env_vars") or ()}
 
 
 def _update(

@@ -14,9 +14,9 @@ from typing import Any, Final, cast
 
 from paxos_ray.durable.code_reader import RAY_OPTIONS, ActorCodeReader, digest_of
 from paxos_ray.durable.deployment_fields import Code, Deployment, LayoutChange, layouts_of
-from paxos_ray.durable.generators import reduce_unseeded
 from paxos_ray.durable.host.slots import HostSettings
 from paxos_ray.durable.migrations import Given, MigrationPlan
+from paxos_ray.durable.process_values import reduce_fresh
 from paxos_ray.durable.ray_handles import has_other_handles
 from paxos_ray.durable.reach import Reach
 from paxos_ray.durable.transient import transient_names
@@ -77,23 +77,11 @@ def describe_code(cls: type, args: tuple[Any, ...], kwargs: dict[str, Any]) -> C
     `TooLarge`."""
     name = cls.__qualname__
     public = {method: each for method, each in functions_of(cls).items() if method[0] != "_"}
-    if not public:
-        raise InvalidClass(f"{name} has no public method")
-    if transient_names(cls) and not cls.__dictoffset__:
-        raise InvalidClass(f"{name} has transient attributes: add '__dict__' to its __slots__")
-    try:
-        signature_of(cls).bind(*args, **kwargs)
-    except TypeError as error:
-        raise InvalidArguments(
-            f"{name}(): {error}. Pass the constructor's arguments as args= and kwargs=; they are "
-            "the same for all actors, and paxos_ray.context().key has each one's key"
-        ) from None
-    except ValueError:
-        pass  # a base written in C has no signature
+    _check_class(cls, public, args, kwargs)
     reader = ActorCodeReader(cyclic=True, deep=True)
     try:
-        code = pack_for_hosts(cls, BytesIO(), reduce_unseeded)
-        arguments = pack((args, kwargs), reduce=reduce_unseeded)
+        code = pack_for_hosts([cls], BytesIO(), reduce_fresh)
+        arguments = pack((args, kwargs), reduce=reduce_fresh)
         companions = companion_classes(cls)
         with including_package_of(cls):
             fingerprint = examine_class((cls, args, kwargs), reader)[0]  # type: ignore[arg-type]
@@ -110,16 +98,14 @@ def describe_code(cls: type, args: tuple[Any, ...], kwargs: dict[str, Any]) -> C
             f"arguments, and the limit is {MESSAGE_BYTES:,}: load large values in a method that is "
             "marked with @paxos_ray.transient"
         )
-    for user in sorted(reach.seeded):
-        log.warning(
-            "%s has a random generator that was seeded or used before %s was deployed, so every "
-            "host repeats its numbers. Use the functions of `random`, or give each actor a "
-            "generator of its own in __init__",
-            user,
-            name,
-        )
+    _warn_of_seeded(name, reach.seeded)
     own = examine_class(cls)[1]
-    related = [each for each in reach.related if each not in (*own, *companions)]
+    unnamed = (each for each in reach.related if each not in (*own, *companions))
+    named, related = (
+        _packed(companions),
+        _packed(c for c in unnamed if is_user_module(c.__module__)),
+    )
+    in_use = [each for each in (*named, *related) if reach.is_in_use(each)]
     parameters = {
         method: list(signature_of(function).parameters.values())[1:]
         for method, function in public.items()
@@ -130,9 +116,9 @@ def describe_code(cls: type, args: tuple[Any, ...], kwargs: dict[str, Any]) -> C
         "parameters": {method: [p.name for p in each] for method, each in parameters.items()},
         "signatures": {method: describe_parameters(each) for method, each in parameters.items()},
         "shapes": {fingerprint: shapes_of(public)},
-        "code": code,
-        "companions": _packed(companions),
-        "related": _packed(each for each in related if is_user_module(each.__module__)),
+        "code": pack_for_hosts([cls, *in_use], BytesIO(), reduce_fresh) if in_use else code,
+        "companions": [(*key_of(each), packed) for each, packed in named.items()],
+        "related": [(*key_of(each), packed) for each, packed in related.items()],
         "imports": sorted(reach.imports),
         "parts": parts,
         "names": list(map(key_of, own)),
@@ -143,13 +129,43 @@ def describe_code(cls: type, args: tuple[Any, ...], kwargs: dict[str, Any]) -> C
     }
 
 
-def _packed(classes: Iterable[type]) -> list[tuple[str, str, bytes]]:
+def _check_class(
+    cls: type, public: Collection[str], args: tuple[Any, ...], kwargs: dict[str, Any]
+) -> None:
+    name = cls.__qualname__
+    if not public:
+        raise InvalidClass(f"{name} has no public method")
+    if transient_names(cls) and not cls.__dictoffset__:
+        raise InvalidClass(f"{name} has transient attributes: add '__dict__' to its __slots__")
+    try:
+        signature_of(cls).bind(*args, **kwargs)
+    except TypeError as error:
+        raise InvalidArguments(
+            f"{name}(): {error}. Pass the constructor's arguments as args= and kwargs=; they are "
+            "the same for all actors, and paxos_ray.context().key has each one's key"
+        ) from None
+    except ValueError:
+        pass  # a base written in C has no signature
+
+
+def _warn_of_seeded(name: str, users: Iterable[str]) -> None:
+    for user in sorted(users):
+        log.warning(
+            "%s has a random generator that was seeded or used before %s was deployed, so every "
+            "host repeats its numbers. Use the functions of `random`, or give each actor a "
+            "generator of its own in __init__",
+            user,
+            name,
+        )
+
+
+def _packed(classes: Iterable[type]) -> dict[type, bytes]:
     """Those of the classes that have a small pickle. Others arrive with their instances."""
-    packed = []
+    packed = {}
     for cls in classes:
         with suppress(Exception):  # many classes have nothing to do with the actors
             buffer = LimitedBuffer(MESSAGE_BYTES // 16)
-            packed.append((*key_of(cls), pack_for_hosts(cls, buffer, reduce_unseeded)))
+            packed[cls] = pack_for_hosts([cls], buffer, reduce_fresh)
     return packed
 
 

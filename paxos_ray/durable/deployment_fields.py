@@ -57,7 +57,7 @@ class Description(_Named):
 class Code(Description):
     """The pickles of the class and of its constructor's `arguments`. `python` has compiled them."""
 
-    code: bytes
+    code: bytes  # the class, and from release 0.8 on those in use after it: see `pack_for_hosts`
     companions: list[tuple[str, str, bytes]]  # see `companions_of`
     related: list[tuple[str, str, bytes]]  # see `Reach`; states have them with their code
     imports: list[str]  # see `late_modules`

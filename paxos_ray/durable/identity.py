@@ -9,12 +9,13 @@ from __future__ import annotations
 
 import dis
 from collections import defaultdict
-from collections.abc import Iterator
+from collections.abc import Hashable, Iterator
 from enum import Enum
 from types import FunctionType, ModuleType
 from typing import Any, Final
 
 from paxos_ray.durable.class_survey import Survey
+from paxos_ray.durable.process_values import is_generator, reduce_singleton
 from paxos_ray.machines.pickling.bytecode import nested_code
 
 _REMEDY: Final = "Make it a member of an Enum, or store a string and compare it with =="
@@ -24,11 +25,22 @@ _COPIED_TYPES: Final = (object, str, bytes, float, tuple, frozenset, list, dict,
 
 def unequal_copies(survey: Survey) -> dict[int, str]:
     """By the `id` of each constant that differs from its copies, the warning for storing it."""
-    return {
-        id(value): _warning(name, "`==` and `is`")
-        for value, name in survey.values
-        if _is_copied(value, survey) and _equals_only_itself(value)
-    }
+    warnings = {}
+    for value, name in survey.values:
+        if is_generator(value) and not reduce_singleton(value):
+            warnings[id(value)] = (
+                f"{name} is stored as a copy, so actors repeat each other's random numbers after "
+                "they were loaded again. Give each actor a generator of its own"
+            )
+        elif _is_copied(value, survey) and _equals_only_itself(value):
+            warnings[id(value)] = _warning(name, "`==` and `is`")
+    return warnings
+
+
+def differs_from_copies(value: Any, survey: Survey) -> bool:
+    """Whether a value is unequal to its copies, or can become so."""
+    is_mutable = not isinstance(value, Hashable)
+    return _is_copied(value, survey) and (is_mutable or _equals_only_itself(value))
 
 
 def comparison_warnings(survey: Survey) -> Iterator[str]:

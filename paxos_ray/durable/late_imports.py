@@ -3,29 +3,18 @@ own files, and the program that deploys the class need not be able to."""
 
 from __future__ import annotations
 
-import dis
 import sys
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from importlib.machinery import ModuleSpec, PathFinder
-from importlib.util import find_spec, resolve_name
+from importlib.util import find_spec
 from types import CodeType, FunctionType
 
-from paxos_ray.machines.pickling.bytecode import nested_code
-from paxos_ray.machines.pickling.user_modules import is_user_module
-
-
-def imported_by(code: CodeType, package: str | None) -> Iterator[str]:
-    """The names that code in this package imports from the user's modules, and these modules."""
-    for inner in nested_code(code):
-        instructions = [e for e in dis.get_instructions(inner) if e.opname != "EXTENDED_ARG"]
-        for index, instruction in enumerate(instructions):
-            if instruction.opname == "IMPORT_NAME":
-                level, names = (each.argval for each in instructions[index - 2 : index])
-                with suppress(ImportError):  # a relative import outside any package
-                    module = resolve_name("." * level + instruction.argval, package)
-                    if is_user_module(module.partition(".")[0]):
-                        yield from (module, *(f"{module}.{name}" for name in names or ()))
+from paxos_ray.durable.class_survey import Survey
+from paxos_ray.durable.code_reader import digest_of
+from paxos_ray.durable.deployment_fields import Parts
+from paxos_ray.durable.identity import differs_from_copies
+from paxos_ray.machines.pickling.bytecode import imported_by, nested_code
 
 
 def late_modules(functions: Iterable[FunctionType]) -> dict[str, CodeType]:
@@ -42,11 +31,54 @@ def late_modules(functions: Iterable[FunctionType]) -> dict[str, CodeType]:
             seen.add(name)
             waiting.append(name.rpartition(".")[0])
             with suppress(Exception):  # it is no module, has no source, or cannot be compiled
-                spec = _spec(name)
-                source = spec.loader.get_source(name)  # type: ignore[union-attr]
-                modules[name] = compile(source, name, "exec", dont_inherit=True)
-                waiting += imported_by(modules[name], spec.parent)  # type: ignore[union-attr]
+                modules[name] = _compiled(name)
+                waiting += imported_by(modules[name], _spec(name).parent)  # type: ignore[union-attr]
     return modules
+
+
+def import_part(module: str, code: CodeType) -> tuple[str, str]:
+    """The name and the digest of an imported module, as one of the `Parts`."""
+    return f"import {module}", digest_of(code)[:16]
+
+
+def changed_file_alarms(modules: Iterable[str], parts: Parts) -> Iterator[str]:
+    """For a host: an alarm for each of these modules that has other code here than in `parts`."""
+    for module in modules:
+        with suppress(Exception):  # the method gets the error, when it imports the module
+            name, digest = import_part(module, _compiled(module))
+            if digest != parts[name]:
+                yield (
+                    f"a host's file of `{module}` differs from the one that was deployed, and a "
+                    "function imports it in its body. Deploy the class again, or give the hosts "
+                    "the deployed files with a working_dir"
+                )
+
+
+def second_copy_warnings(survey: Survey) -> Iterator[str]:
+    """A warning for each function that gets from a host's own file what is also deployed."""
+    modules = {cls.__module__ for cls in survey.classes}
+    values = {id(value) for value, _ in survey.values if differs_from_copies(value, survey)}
+    for function in survey.functions:
+        user = f"`{function.__qualname__}`"
+        for name in imported_by(function.__code__, function.__globals__.get("__package__")):
+            module, _, member = name.rpartition(".")
+            if id(getattr(sys.modules.get(module), "__dict__", {}).get(member)) in values:
+                yield (
+                    f"{user} imports `{name}` in its body, and so gets another object than the "
+                    "code that was deployed with it. Import it at the top of the module"
+                )
+        for code in nested_code(function.__code__):
+            if {"import_module", "modules"}.intersection(code.co_names):
+                for module in sorted(modules.intersection(code.co_consts)):
+                    yield (
+                        f"{user} finds the module `{module}` by its name, and so gets other "
+                        "classes than the deployed ones. Use an import statement"
+                    )
+
+
+def _compiled(module: str) -> CodeType:
+    source: str = _spec(module).loader.get_source(module)  # type: ignore[union-attr]
+    return compile(source, module, "exec", dont_inherit=True)
 
 
 def _spec(name: str) -> ModuleSpec | None:

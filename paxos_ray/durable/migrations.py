@@ -18,7 +18,7 @@ from paxos_ray.durable.deployment_fields import (
     Withdrawn,
     active_in,
 )
-from paxos_ray.durable.generators import reduce_unseeded
+from paxos_ray.durable.process_values import reduce_fresh
 from paxos_ray.machines.classes.deployed_class import PYTHON
 from paxos_ray.machines.errors import InvalidClass, MigrationChanged, format_error
 from paxos_ray.machines.pickling.by_value import pack_function, unpack
@@ -99,7 +99,7 @@ class MigrationPlan:
         """Have these migrations. Raises `InvalidClass`, `MigrationChanged`."""
         for name, function in given.functions.items():
             try:
-                digest, packed = self._digest_of(function), pack_function(function, reduce_unseeded)
+                digest, packed = self._digest_of(function), pack_function(function, reduce_fresh)
             except Exception as error:
                 raise InvalidClass(f"migrate cannot be pickled: {format_error(error)}") from error
             if name != migration_name(function):  # or one function could not be two migrations

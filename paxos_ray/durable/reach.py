@@ -13,8 +13,8 @@ from typing import Any, ForwardRef, get_args, get_origin
 
 from paxos_ray.durable.code_reader import ActorCodeReader, digest_of
 from paxos_ray.durable.deployment_fields import Parts
-from paxos_ray.durable.generators import is_generator, reduce_unseeded
-from paxos_ray.durable.late_imports import late_modules
+from paxos_ray.durable.late_imports import import_part, late_modules
+from paxos_ray.durable.process_values import is_generator, reduce_fresh
 from paxos_ray.machines.pickling.annotations import annotations_of
 from paxos_ray.machines.pickling.bytecode import nested_code
 from paxos_ray.machines.pickling.layouts import layout_of
@@ -44,6 +44,9 @@ class Reach(ActorCodeReader):
         self.of(roots)
         self._covered = set(self.classes)
         self._companions = list(companions)
+        if "__subclasses__" in self._names:
+            for cls in self.classes:
+                self._relate(cls, {}, set())
         while found := [v for name, v in self._candidates() if self._is_newly_used(name, v)]:
             for value in found:
                 with suppress(Exception):  # the reductions of users' values can raise anything
@@ -51,19 +54,22 @@ class Reach(ActorCodeReader):
         self.imports = late_modules(self._functions)
         """The user's modules that functions import in their bodies."""
 
+    def is_in_use(self, value: Any) -> bool:
+        """Whether a class or a member of a module that the roots do not cover is in use."""
+        return id(value) in self._used
+
     def parts(self) -> Parts:
         """The digests of all that the roots do not cover."""
         digests: dict[str, set[str]] = {}
         marks = ["fresh generators"] if self._has_unseeded else []
         for name, value in self._candidates():
             with suppress(Exception):  # the reductions of users' values can raise anything
-                if id(value) in self._used:
+                if self.is_in_use(value):
                     digests.setdefault(name, set()).add(digest_of(value))
                 elif isinstance(value, type | FunctionType):
                     marks.append(f"{name} {digest_of(_own_code(value))[:16]}")
-        for module, code in self.imports.items():
-            digests[f"import {module}"] = {digest_of(code)}
         parts = {name: digest_of(sorted(each))[:16] for name, each in digests.items()}
+        parts.update(import_part(*each) for each in self.imports.items())
         return dict(sorted({**parts, **dict.fromkeys(marks, "")}.items()))
 
     def _candidates(self) -> Iterator[tuple[str, Any]]:
@@ -81,7 +87,7 @@ class Reach(ActorCodeReader):
         if isinstance(value, type) and is_user_module(value.__module__):
             names |= {*dir(value), *layout_of(value).fields} - {*dir(object), "__dict__"}
         is_related = isinstance(value, type) and value in self.related
-        if id(value) in self._used or not (is_related or names & self._names):
+        if self.is_in_use(value) or not (is_related or names & self._names):
             return False
         self._used[id(value)] = value
         return True
@@ -90,7 +96,7 @@ class Reach(ActorCodeReader):
         if type(value) is ModuleType and is_user_module(value.__name__):
             self._modules[value] = None
         elif is_generator(value):
-            if reduce_unseeded(value):
+            if reduce_fresh(value):
                 self._has_unseeded = True
             else:
                 self.seeded.add(self._owner)

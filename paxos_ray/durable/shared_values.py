@@ -1,5 +1,6 @@
 """Class attributes and default arguments look like parts of an actor, but all actors of a host
-share them, and they are not stored. A deployment warns of mutable ones, and a host watches them."""
+share them, and they are not stored. A deployment warns of mutable ones, and a host watches them.
+It watches global variables, too, but only warns of those, since sharing them is often intended."""
 
 from __future__ import annotations
 
@@ -7,6 +8,8 @@ import re
 from collections import deque
 from collections.abc import Callable, Iterator
 from contextlib import suppress
+from functools import partial
+from itertools import count
 from random import Random
 from types import FunctionType
 from typing import Any, Final
@@ -21,7 +24,7 @@ from paxos_ray.machines.classes.constant_finder import (
     is_data,
 )
 from paxos_ray.machines.pickling.annotations import annotations_of
-from paxos_ray.machines.pickling.bytecode import assignments
+from paxos_ray.machines.pickling.bytecode import assignments, global_names
 from paxos_ray.machines.pickling.user_modules import including_package_of
 
 _REMEDY: Final = (
@@ -31,22 +34,28 @@ _REMEDY: Final = (
 
 _MARK: Final = re.compile(r"\b(ClassVar|Final)\b")
 
+_COLLECTIONS: Final = (list, dict, set, deque, bytearray)
+
+_CHECKED_TURNS: Final = 100
+"""Many classes use a global table. So globals are compared after each of a host's first turns, up
+to this number, and then at this interval."""
+
 
 def mutable_value_warnings(survey: Survey) -> Iterator[str]:
     """A warning for each shared value that is a mutable collection."""
     for value, name in _shared_values(survey):
-        if isinstance(value, list | dict | set | deque | bytearray):
+        if isinstance(value, _COLLECTIONS):
             yield f"{name} is a mutable {type(value).__name__}: {_REMEDY}"
 
 
-class SharedValueWatch:
-    """Compares the shared values with those at its creation, at the cost that `constant_guard`
-    describes. It undoes nothing, since other turns use them meanwhile."""
+class _Watch:
+    """Compares the values that `find` collects with those at its creation, at the cost that
+    `constant_guard` describes. It undoes nothing, since other turns use them meanwhile."""
 
-    def __init__(self, survey: Survey) -> None:
+    def __init__(self, survey: Survey, find: Callable[[_DataFinder, Survey], None]) -> None:
         finder = _DataFinder()
         with including_package_of(survey.cls), suppress(Exception):  # it copies users' values
-            finder.watch(survey)
+            find(finder, survey)
         self.checks: dict[Callable[[], bool], str] = {}
         """Whether a value is unchanged, and its name. Most classes have none."""
         budget = MAX_COST
@@ -57,8 +66,8 @@ class SharedValueWatch:
             else:
                 self.checks[constant.looks_unchanged] = constant.name
 
-    def alarms(self) -> list[str]:
-        """An alarm for each value that has changed, which is then watched no longer."""
+    def _changed(self) -> list[str]:
+        """The names of the values that have changed, which are then watched no longer."""
         checks, changed = self.checks, []
         for is_unchanged, name in checks.items():
             try:
@@ -66,20 +75,62 @@ class SharedValueWatch:
                     changed.append(name)
             except Exception:  # noqa: BLE001 - only a new or changed value is asked to compare
                 changed.append(name)
-        if not changed:
-            return changed
-        self.checks = {check: name for check, name in checks.items() if name not in changed}
-        return [f"a call has changed {name}: {_REMEDY}" for name in changed]
+        if changed:
+            self.checks = {check: name for check, name in checks.items() if name not in changed}
+        return changed
+
+
+class SharedValueWatch(_Watch):
+    """Watches class attributes and default arguments."""
+
+    def __init__(self, survey: Survey) -> None:
+        super().__init__(survey, _DataFinder.watch_shared)
+
+    def alarms(self) -> list[str]:
+        """After a turn: an alarm for each value that has changed."""
+        return [f"a call has changed {name}: {_REMEDY}" for name in self._changed()]
+
+
+class GlobalValueWatch(_Watch):
+    """Watches global variables. One that begins as None or as an empty dict counts as a cache."""
+
+    def __init__(self, survey: Survey) -> None:
+        super().__init__(survey, _DataFinder.watch_globals)
+        self._turns = count()
+
+    def warnings(self) -> list[str]:
+        """After a turn: a warning for each variable that has changed, perhaps in an earlier one."""
+        turn = next(self._turns)
+        if turn > _CHECKED_TURNS and turn % _CHECKED_TURNS:
+            return []
+        return [
+            f"a call has changed {name}. Each host has its own copy, which is not stored: keep it "
+            "in an attribute of self, or in an object of the island. For a cache, use "
+            "functools.cache"
+            for name in self._changed()
+        ]
 
 
 class _DataFinder(ConstantFinder):
-    """Follows no code: that would lead to global variables, which may be caches."""
+    """Follows no code, which would lead to all other values."""
 
     @property
     def constants(self) -> list[Constant]:
         return self._constants
 
-    def watch(self, survey: Survey) -> None:
+    def watch_globals(self, survey: Survey) -> None:
+        for function in survey.functions:
+            scope, assigned = function.__globals__, assignments(function.__code__).globals
+            for name in global_names(function.__code__):
+                value, label = scope.get(name), f"global `{name}` of module `{function.__module__}`"
+                if value is None or (isinstance(value, dict) and not value):
+                    continue
+                if isinstance(value, (*_COLLECTIONS, count)):
+                    self.visit(value, label, lambda _: None)
+                if name in assigned and type(value) is not bool:  # such as `is_loaded`
+                    self._watch_binding(label, partial(scope.get, name), lambda _: None)
+
+    def watch_shared(self, survey: Survey) -> None:
         for value, name in _shared_values(survey):
             self.visit(value, name, lambda _: None)
         assigned = [assignments(function.__code__) for function in survey.functions]

@@ -14,12 +14,12 @@ import warnings
 from collections.abc import Iterator
 from contextlib import suppress
 from functools import cached_property, partial
-from itertools import takewhile
+from itertools import islice, takewhile
 from types import CodeType, FunctionType, ModuleType
 from typing import Any, NamedTuple
 
 from paxos_ray.machines.classes.decorators import hooks_of, methods_of, options_of
-from paxos_ray.machines.pickling.bytecode import nested_code
+from paxos_ray.machines.pickling.bytecode import imported_by, nested_code
 from paxos_ray.machines.pickling.structural_digest import cell_content, examine_class
 from paxos_ray.machines.pickling.user_modules import including_package_of, is_user_module
 from paxos_ray.wire.errors import NotDeterministic
@@ -27,6 +27,7 @@ from paxos_ray.wire.errors import NotDeterministic
 _CLOCK = "use context().now"
 _RANDOM = "use context().random"
 _REMOTE = "every citizen makes this call, and the island waits meanwhile; leave it to the caller"
+_IMPORT = "each citizen runs its own file, with classes of its own; import it at the module's top"
 
 _ADVICE = {
     r"time\.(time|monotonic|perf_counter|process_time|thread_time|clock_gettime)(_ns)?": _CLOCK,
@@ -123,6 +124,8 @@ class _Scanner:
             defaults = *(function.__defaults__ or ()), *(function.__kwdefaults__ or {}).values()
             for default in defaults:
                 yield from self._uses_in(default, [], f"{code.co_filename}:{code.co_firstlineno}")
+            for module in islice(imported_by(code, function.__globals__.get("__package__")), 1):
+                yield f"an import of {module}", f"{code.co_filename}:{code.co_firstlineno}", _IMPORT
             variables = dict(function.__globals__)
             cells = map(cell_content, function.__closure__ or ())
             variables.update(zip(code.co_freevars, cells, strict=True))

@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 from paxos_ray.durable import deployment
-from paxos_ray.durable.generators import reduce_unseeded
+from paxos_ray.durable.process_values import reduce_fresh
 from paxos_ray.testing import LocalIsland
 
 Program = Callable[..., Any]
@@ -289,6 +289,155 @@ def test_a_generator_with_a_seed_stays_and_warns(
 
 
 def test_seeds_of_users_are_told_from_those_of_the_system() -> None:
-    assert all(reduce_unseeded(random.Random()) for _ in range(20))
+    assert all(reduce_fresh(random.Random()) for _ in range(20))
     seeds: list[Any] = [0, 1, 2**200, 0.5, "text" * 100, b"bytes"]
-    assert not any(reduce_unseeded(random.Random(seed)) for seed in seeds)
+    assert not any(reduce_fresh(random.Random(seed)) for seed in seeds)
+
+
+@pytest.mark.parametrize("draw", ["random.random", "numpy.random.rand"])
+def test_a_state_has_no_copy_of_the_generator_of_its_process(
+    island: LocalIsland, program: Program, draw: str
+) -> None:
+    source = CART.format("import random, numpy", "", "return self.draw()")
+    carts = deploy(island, program(cart=f"{source}    def keep(self): self.draw = {draw}"))
+    for key in "ab":
+        carts[key].keep()
+    island.kill_hosts()
+    assert carts["a"].total() != carts["b"].total()
+
+
+# -- global variables ---------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("head", ["from os import environ", "import os; environ = os.environ"])
+def test_the_variables_of_the_process_are_not_deployed(
+    island: LocalIsland, program: Program, monkeypatch: pytest.MonkeyPatch, head: str
+) -> None:
+    source = CART.format(head, "", "self.variables = environ; return environ['DATABASE']")
+    monkeypatch.setenv("DATABASE", "staging")
+    cart = deploy(island, program(cart=source))["a"]
+    monkeypatch.setenv("DATABASE", "production")
+    assert cart.total() == "production"
+    assert deploy(island, program(cart=source)).status().version == 1
+    assert b"staging" not in island._server.query("carts", "actors.deployment", [])["code"]
+
+
+SHARED = """
+MISSING, model = object(), None
+def load():
+    global model
+    model = "loaded"
+def loaded(): return model
+class Rule: pass
+class Discount(Rule): pass
+class Line:
+    def find(self): return MISSING
+    def loaded(self): return model
+"""
+
+
+@pytest.mark.parametrize(
+    ("head", "body"),
+    [
+        ("from mall import models", "models.load(); return models.model == 'loaded'"),
+        ("from mall import models", "models.model = 1; return models.loaded() == 1"),
+        ("from mall.models import Line, load", "load(); return self.line.loaded() == 'loaded'"),
+        ("from mall.models import Line, MISSING", "return self.line.find() is MISSING"),
+        ("from mall.models import Rule", "return len(Rule.__subclasses__()) == 1"),
+    ],
+)
+def test_all_code_of_a_host_has_the_same_global_variables(
+    island: LocalIsland, program: Program, head: str, body: str, caplog: pytest.LogCaptureFixture
+) -> None:
+    carts = deploy(island, program(models=SHARED, cart=CART.format(head, "", body)))
+    assert carts["a"].add(models().Line()) is True and not warnings(caplog)
+
+
+def test_a_class_that_hosts_cannot_load_harms_no_other(
+    island: LocalIsland, program: Program
+) -> None:
+    head = (
+        "class Local:\n    def __reduce__(self): return int, ('only here',)\n"
+        "class Report: local = Local()\n"
+        "from mall.models import Line"
+    )
+    for rate in (7, 19):
+        cart = CART.format(head, "", "return self.line.gross()")
+        actor = deploy(island, program(models=PRICES.format(rate), cart=cart))["a"]
+        assert (actor.add(models().Line()) if rate == 7 else actor.total()) == 100 + rate
+
+
+@pytest.mark.parametrize(
+    ("head", "body", "warning"),
+    [
+        (
+            "from mall.models import MISSING as FIRST",
+            "from mall.models import MISSING; return MISSING is FIRST",
+            "`Cart.total` imports `mall.models.MISSING`",
+        ),
+        (
+            "import importlib; from mall.models import Line",
+            "return importlib.import_module('mall.models').Line is Line",
+            "`Cart.total` finds the module `mall.models` by its name",
+        ),
+        (
+            "import sys; from mall.models import Line",
+            "return sys.modules['mall.models'].Line is Line",
+            "`Cart.total` finds the module `mall.models` by its name",
+        ),
+        ("from mall import models", "self.models = models", "the module `mall.models`"),
+        ("made = 0", "global made; made += 1", "a call has changed global `made`"),
+        ("import itertools; ids = itertools.count()", "next(ids)", "changed global `ids`"),
+        ("STOCK = {'rope': 5}", "STOCK['rope'] -= 1", "changed global `STOCK`"),
+        ("import random; DICE = random.Random()", "self.dice = DICE", "global `DICE`"),
+    ],
+)
+def test_a_second_copy_of_a_global_value_is_pointed_out(
+    island: LocalIsland,
+    program: Program,
+    head: str,
+    body: str,
+    warning: str,
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    carts = deploy(island, program(models=SHARED, cart=CART.format(head, "", body)))
+    carts["a"].total()
+    (logged,) = warnings(caplog)
+    assert warning in logged and not carts.status().alarms
+
+
+def test_a_host_says_that_it_has_another_file_than_was_deployed(
+    island: LocalIsland, program: Program
+) -> None:
+    cart = CART.format(*CARTS["late import"])
+    carts = deploy(island, program(models=PRICES.format(7), cart=cart))
+    assert carts["a"].total() == 107 and not carts.status().alarms
+    program(models=PRICES.format(19))
+    island.kill_hosts()
+    carts["a"].total()
+    (alarm,) = carts.status().alarms
+    assert "`mall.models` differs from the one that was deployed" in alarm
+
+
+@pytest.mark.parametrize(
+    ("setting", "use", "is_early"),
+    [
+        ("URL = os.environ.get('DATABASE')", "URL", True),
+        ("class Settings:\n    url: str = os.getenv('DATABASE', '')", "Settings.url", True),
+        ("URL = os.environ.get('OTHER')", "URL", False),
+        ("URL, UNUSED = 1, 2\nUNUSED = os.environ.get('DATABASE')", "URL", False),
+        ("def url():\n    url = os.getenv('DATABASE')\n    return url", "url()", False),
+    ],
+)
+def test_a_variable_of_the_hosts_that_is_read_at_import_is_pointed_out(
+    island: LocalIsland,
+    program: Program,
+    setting: str,
+    use: str,
+    is_early: bool,
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    cart = CART.format("from mall.models import *", "", f"return {use}")
+    options = {"runtime_env": {"env_vars": {"DATABASE": "production"}}}
+    deploy(island, program(models=f"import os\n{setting}", cart=cart), ray_options=options)
+    assert ["the variable DATABASE" in text for text in warnings(caplog)] == [True] * is_early

@@ -135,6 +135,16 @@ def test_a_query_may_read_a_clock_but_not_wait_for_ray() -> None:
     assert [each.name for each in suspicious_uses(with_method(query))] == ["ray.get"]
 
 
+def test_an_import_of_an_own_module_in_a_method_is_found() -> None:
+    def method(self: Any) -> None:
+        import json  # noqa: F401
+
+        from tests.durable import outside  # noqa: F401
+
+    (use,) = suspicious_uses(with_method(method))
+    assert use.name == "an import of tests.durable"
+
+
 def test_the_place_is_the_line_of_the_use() -> None:
     (uses,) = suspicious_uses(with_method(lambda self: new_id()))
     line = inspect.getsourcelines(new_id)[1] + 1

@@ -26,7 +26,8 @@ from paxos_ray.durable.host.state_pickling import (
     named_functions,
     without_finalizer,
 )
-from paxos_ray.durable.shared_values import SharedValueWatch
+from paxos_ray.durable.late_imports import changed_file_alarms
+from paxos_ray.durable.shared_values import GlobalValueWatch, SharedValueWatch
 from paxos_ray.durable.transient import transient_names
 from paxos_ray.durable.values import plain_pickle
 from paxos_ray.machines.classes.deployed_class import PYTHON
@@ -64,7 +65,10 @@ class ActorClass:
                 f"{PYTHON}: deploy it again with island.actors. The states are kept"
             )
         has_related = deployment.get("related to") == deployment["fingerprint"]
-        table = self._table = ClassTable(deployment["imports"] if has_related else (), warn)
+        imports = deployment["imports"] if has_related else []
+        self.alarms = list(changed_file_alarms(imports, deployment.get("parts", {})))
+        """Those that are known from the start."""
+        table = self._table = ClassTable(imports, warn)
         try:
             with AtHome(client):
                 self.cls: Any = table.load(deployment["code"])
@@ -93,7 +97,7 @@ class ActorClass:
         )
         self._layouts = [(change.since, change.unpack()) for change in layouts_of(deployment)]
         survey = survey_of(self.cls)
-        self.shared = SharedValueWatch(survey)
+        self.shared, self.globals = SharedValueWatch(survey), GlobalValueWatch(survey)
         self._reducer = StateReducer(survey, warn)
         self._named_functions = named_functions(survey.functions)
         self._has_finalizers = any(map(has_finalizer, table.classes.values()))

@@ -12,8 +12,8 @@ from types import CodeType, FunctionType, ModuleType
 from typing import Any
 
 from paxos_ray.durable.host.state_pickling import DeployedClassLoader
-from paxos_ray.durable.late_imports import imported_by
 from paxos_ray.machines.pickling.by_value import Key, key_of
+from paxos_ray.machines.pickling.bytecode import imported_by
 from paxos_ray.machines.pickling.structural_digest import examine_class
 from paxos_ray.machines.pickling.user_modules import is_user_module
 
@@ -34,13 +34,17 @@ class ClassTable:
         self._views: dict[ModuleType, Any] = {}
 
     def load(self, packed: bytes) -> Any:
-        """The value of a pickle with code, whose classes are those of the table."""
+        """The value of a pickle with code, whose classes are those of the table. The classes in
+        further pickles after it are added, too, up to the first that cannot be loaded."""
         loader = _Loader(packed, self)
         value = loader.load()
+        with suppress(Exception):  # `EOFError` after the last one
+            while True:
+                for cls in loader.identified:
+                    self.classes.setdefault(key_of(cls), cls)
+                loader.load()
         for scope in loader.importing:  # cloudpickle has reset them, and inner functions read them
             scope["__builtins__"] = self.builtins
-        for cls in loader.identified:
-            self.classes.setdefault(key_of(cls), cls)
         return value
 
     def find(self, key: Key) -> type | None:

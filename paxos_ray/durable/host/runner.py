@@ -136,9 +136,7 @@ class Runner:
             context._close()  # noqa: SLF001 - not for users
             current_context.reset(token)
             del self.running[actor]
-            if self._class.shared.checks:
-                for text in self._class.shared.alarms():
-                    self._notices.alarm(text)
+            self._report_mistakes()
             if instance.loop is not None:
                 context._detach()  # noqa: SLF001 - not for users
                 self._leave_loop(instance, instance.loop)
@@ -148,6 +146,17 @@ class Runner:
         self._loops.close()
         for end in self._kept.copy().values():
             end()
+
+    def _report_mistakes(self) -> None:
+        """After a turn, in its thread: an alarm waits for the island."""
+        code = self._class
+        if code.alarms or code.shared.checks:
+            alarms, code.alarms = code.alarms, []
+            for text in (*alarms, *code.shared.alarms()):
+                self._notices.alarm(text)
+        if code.globals.checks:
+            for text in code.globals.warnings():
+                self.warn(text)
 
     def _run(self, turn: Turn, instance: _Instance, context: ActorContext) -> Outcome:
         code, method = self._class, turn.method

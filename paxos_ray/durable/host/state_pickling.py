@@ -6,18 +6,20 @@ All of them are solved without a new form of state, so earlier releases read the
 from __future__ import annotations
 
 import gc
+import os
 import sys
 from abc import ABCMeta
 from collections import Counter, OrderedDict
 from collections.abc import Callable, Iterable, Mapping
 from enum import Enum
 from functools import lru_cache, partial
-from types import CodeType, FunctionType, MappingProxyType
+from types import CodeType, FunctionType, MappingProxyType, ModuleType
 from typing import Any, Final
 
 from paxos_ray.durable.class_survey import Survey
 from paxos_ray.durable.deployment import ACTOR_CLASS
 from paxos_ray.durable.identity import unequal_copies
+from paxos_ray.durable.process_values import is_generator, reduce_singleton
 from paxos_ray.durable.ray_handles import (
     HANDLE_ADVICE,
     HANDLE_LOADER,
@@ -30,6 +32,7 @@ from paxos_ray.machines.pickling.changed_classes import FieldMatcher
 from paxos_ray.machines.pickling.class_loader import ClassLoader
 from paxos_ray.machines.pickling.exceptions import reduction
 from paxos_ray.machines.pickling.layouts import Layout
+from paxos_ray.machines.pickling.user_modules import is_user_module
 
 _VIEWS: Final[dict[type, Callable[[Any], Any]]] = {
     MappingProxyType: MappingProxyType,
@@ -66,6 +69,15 @@ class StateReducer:
             return _VIEWS[cls], tuple(gc.get_referents(value))
         if cls.__name__ == "ObjectRef":
             raise TypeError("the value of an ObjectRef is lost with its owner, so store the value")
+        if cls is type(os.environ) or is_generator(value):
+            return reduce_singleton(value)
+        if cls is ModuleType:
+            if is_user_module(value.__name__):
+                self._warn(
+                    f"a state has the module `{value.__name__}`, which will not be the deployed "
+                    "one after the actor was loaded again. Use the module's global name instead"
+                )
+            return None
         self._examine(cls)
         if issubclass(cls, BaseException):
             return reduction(value)

@@ -17,13 +17,13 @@ import itertools
 import pickle
 import sys
 import threading
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from contextvars import ContextVar
 from importlib import import_module
 from io import BytesIO
 from operator import getitem
-from types import CodeType, FunctionType, ModuleType
+from types import CodeType, FunctionType
 from typing import Any
 from weakref import WeakKeyDictionary
 
@@ -41,6 +41,7 @@ from paxos_ray.machines.pickling.class_loader import key_of as key_of
 from paxos_ray.machines.pickling.class_loader import load_class as load_class
 from paxos_ray.machines.pickling.class_loader import was_sent as was_sent
 from paxos_ray.machines.pickling.fingerprint import fingerprint
+from paxos_ray.machines.pickling.host_packer import host_packer_of
 from paxos_ray.machines.pickling.user_modules import is_user_module
 from paxos_ray.released_names import keep_names
 
@@ -288,14 +289,17 @@ def pack_class(cls: type, new_buffer: BytesIO | None = None) -> bytes:
     return packed
 
 
-def pack_for_hosts(cls: type, buffer: BytesIO, reduce: Reduce) -> bytes:
-    """As `pack_class`, but all classes keep their qualified names. That is not for replicated
-    classes, whose states and digests have only the last part. `reduce` is as for `pack`."""
-    _class_pickles.pop(cls, None)  # a notebook may have changed it
+def pack_for_hosts(classes: Iterable[type], buffer: BytesIO, reduce: Reduce) -> bytes:
+    """The pickles of these classes, one after the other. They share their global values, so one
+    unpickler must read them in order. `reduce` is as for `pack`.
+
+    Unlike with `pack_class`, classes keep their qualified names, and functions their modules. That
+    is not for replicated classes, whose states and digests have only the last part of a name."""
     with _by_value():
-        packer = _class_packer(buffer, protocol=5)
-        packer.reduce_for_hosts = reduce
-        packer.dump(cls)
+        packer = host_packer_of(_class_packer)(buffer, reduce)
+        for cls in classes:
+            _class_pickles.pop(cls, None)  # a notebook may have changed it
+            packer.dump(cls)
     return buffer.getvalue()
 
 
@@ -363,14 +367,10 @@ def _packer_of(pickling: Any) -> Any:
 
 def _class_packer_of(pickling: Any) -> Any:
     class ClassPacker(pickling.Pickler):  # type: ignore[misc]
-        reduce_for_hosts: Reduce | None = None
-
         def reducer_override(self, value: Any) -> Any:
             """See `pickle.Pickler`. Needed for functions that functools wraps, which pickle
             refuses, or writes by name, so that they would have to be installed everywhere; and for
             `itertools.count` in Python 3.14."""
-            if self.reduce_for_hosts and (reduced := self.reduce_for_hosts(value)):
-                return reduced
             if type(value) is functools.cached_property:
                 attributes = {
                     name: attribute for name, attribute in vars(value).items() if name != "lock"
@@ -390,15 +390,7 @@ def _class_packer_of(pickling: Any) -> Any:
                 cache_args = (value.__wrapped__, args["maxsize"], args["typed"], information)
                 attributes = {**vars(value), "cache_parameters": functools.partial(dict, args)}
                 return _LRU_WRAPPER, cache_args, attributes
-            result = _reduce_annotated(super().reducer_override, value)
-            if self.reduce_for_hosts and isinstance(value, type) and type(result) is tuple:
-                if result[0].__name__ == "_make_skeleton_class":
-                    result[1][3]["__qualname__"] = value.__qualname__
-            if self.reduce_for_hosts and type(value) is ModuleType:
-                _, (name, *members) = self.dispatch_table[ModuleType](value)
-                if members:  # as its state, since a package and its modules refer to each other
-                    return ModuleType, (name,), members[0]
-            return result
+            return _reduce_annotated(super().reducer_override, value)
 
     return ClassPacker
 

@@ -1,12 +1,16 @@
-"""Finds the names that a function's code uses and assigns to, apart from its own variables."""
+"""Finds the names that a function's code uses, imports and assigns to."""
 
 from __future__ import annotations
 
 import dis
 from collections.abc import Iterator
+from contextlib import suppress
 from functools import lru_cache
+from importlib.util import resolve_name
 from types import CodeType
 from typing import NamedTuple
+
+from paxos_ray.machines.pickling.user_modules import is_user_module
 
 _GLOBAL = frozenset(("LOAD_GLOBAL", "STORE_GLOBAL", "DELETE_GLOBAL", "LOAD_NAME"))
 _SETTERS = frozenset(("setattr", "delattr"))
@@ -32,6 +36,19 @@ def nested_code(code: CodeType) -> Iterator[CodeType]:
     for constant in code.co_consts:
         if isinstance(constant, CodeType):
             yield from nested_code(constant)
+
+
+def imported_by(code: CodeType, package: str | None) -> Iterator[str]:
+    """The names that code in this package imports from the user's modules, and these modules."""
+    for inner in nested_code(code):
+        instructions = [e for e in dis.get_instructions(inner) if e.opname != "EXTENDED_ARG"]
+        for index, instruction in enumerate(instructions):
+            if instruction.opname == "IMPORT_NAME":
+                level, names = (each.argval for each in instructions[index - 2 : index])
+                with suppress(ImportError):  # a relative import outside any package
+                    module = resolve_name("." * level + instruction.argval, package)
+                    if is_user_module(module.partition(".")[0]):
+                        yield from (module, *(f"{module}.{name}" for name in names or ()))
 
 
 @lru_cache(maxsize=4096)

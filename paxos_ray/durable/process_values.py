@@ -1,8 +1,12 @@
-"""Random generators in the code of durable actors. A pickle has a generator's state, so all hosts
-would draw the same numbers."""
+"""Values that each process must have of its own: random generators, and `os.environ`.
+
+With copies, all hosts would draw the same numbers, and see the variables of the program that has
+deployed them. The values of these would also be in the log.
+"""
 
 from __future__ import annotations
 
+import os
 import random
 import sys
 from collections.abc import Sequence
@@ -23,15 +27,23 @@ def is_generator(value: Any) -> bool:
     return issubclass(type(value), (random.Random, *kinds))
 
 
-def reduce_unseeded(value: Any) -> tuple[Any, ...] | None:
-    """The reduction of a generator that is fresh wherever it is loaded. None for other values, and
-    for generators that may have a seed of the user."""
-    if not is_generator(value):
-        return None
-    kind, numpy = type(value), sys.modules.get("numpy.random")
-    for function in ("random:random", *(["numpy.random:rand"] if numpy else [])):
-        if value is resolve_name(function).__self__:  # the generator of the whole process
-            return resolve_name, (f"{function}.__self__",)
+def reduce_singleton(value: Any) -> tuple[Any, ...] | None:
+    """The reduction of a value of which each process has one; None for other values."""
+    if type(value) is type(os.environ):
+        names = ["os:environ", "os:environb"]
+    elif isinstance(value, random.Random):
+        names = ["random:random.__self__"]
+    else:
+        names = ["numpy.random:rand.__self__"] if is_generator(value) else []
+    return next(((resolve_name, (name,)) for name in names if value is resolve_name(name)), None)
+
+
+def reduce_fresh(value: Any) -> tuple[Any, ...] | None:
+    """The reduction of a value in deployed code that is fresh wherever it is loaded. None for other
+    values, and for generators that may have a seed of the user."""
+    if (reduced := reduce_singleton(value)) or not is_generator(value):
+        return reduced
+    kind = type(value)
     if kind is random.SystemRandom:
         return kind, ()
     if isinstance(value, random.Random):

@@ -1,0 +1,47 @@
+"""Finds environment variables that a module reads when it is imported.
+
+Hosts do not import the deployed modules: they get the values that these have in the deploying
+program. So `URL = os.getenv("DATABASE")` does not see the variable of a `runtime_env`.
+"""
+
+from __future__ import annotations
+
+import ast
+import inspect
+import sys
+from collections.abc import Collection, Iterator
+from contextlib import suppress
+
+from paxos_ray.durable.class_survey import Survey
+from paxos_ray.machines.pickling.bytecode import nested_code
+from paxos_ray.machines.pickling.user_modules import is_user_module
+
+
+def early_variable_warnings(survey: Survey, variables: Collection[str]) -> Iterator[str]:
+    """A warning for each constant in use that was set from one of the hosts' `variables`."""
+    all_code = (code for function in survey.functions for code in nested_code(function.__code__))
+    used = {name for code in all_code for name in code.co_names}
+    for module in filter(is_user_module, list(sys.modules) if variables else ()):
+        with suppress(OSError, TypeError, SyntaxError, KeyError):  # it has no source
+            source = inspect.getsource(sys.modules[module])
+            if any(variable in source for variable in variables):
+                for name, variable in _variables_read(ast.parse(source)):
+                    if name in used and variable in variables:
+                        yield (
+                            f"`{module}.{name}` reads the variable {variable} at import. So it has "
+                            "this program's value instead of that of the hosts' runtime_env, and "
+                            "is stored with the code. Read the variable in a method"
+                        )
+
+
+def _variables_read(node: ast.AST) -> Iterator[tuple[str, object]]:
+    """For assignments outside of functions that use the environment: each target and constant."""
+    if isinstance(node, ast.Assign | ast.AnnAssign):
+        parts = list(ast.walk(node))
+        if any(getattr(p, "id", getattr(p, "attr", "")) in ("environ", "getenv") for p in parts):
+            for target in parts:
+                if isinstance(target, ast.Name) and isinstance(target.ctx, ast.Store):
+                    yield from ((target.id, p.value) for p in parts if isinstance(p, ast.Constant))
+    elif not isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
+        for child in ast.iter_child_nodes(node):
+            yield from _variables_read(child)

@@ -1,0 +1,67 @@
+"""The pickler for the code of durable actors: see `by_value.pack_for_hosts`.
+
+Cloudpickle gives a module one copy of its variables, and the module's functions another. Then
+`settings.load()` would not change `settings.value`. Here both get the same. The pickles use only
+the standard library for that, so hosts of earlier releases can read them.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Callable
+from functools import cache
+from io import BytesIO
+from operator import getitem
+from types import FunctionType, ModuleType
+from typing import Any
+
+
+class _Reduced:
+    """Is pickled as this reduction."""
+
+    def __init__(self, *reduction: Any) -> None:
+        self._reduction = reduction
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return self._reduction
+
+
+@cache
+def host_packer_of(class_packer: Any) -> Any:
+    """A subclass of the pickler of classes."""
+
+    class HostPacker(class_packer):  # type: ignore[misc]
+        def __init__(self, buffer: BytesIO, reduce: Callable[[Any], Any]) -> None:
+            super().__init__(buffer, protocol=5)
+            self._reduce = reduce
+            self._empty_modules: dict[ModuleType, _Reduced] = {}
+
+        def reducer_override(self, value: Any) -> Any:
+            """See `pickle.Pickler`."""
+            if reduced := self._reduce(value):
+                return reduced
+            if type(value) is ModuleType:
+                _, (_, *members) = self.dispatch_table[ModuleType](value)
+                if members:  # as its state, since a package and its modules refer to each other
+                    return getitem, ((self._empty(value),), 0), members[0]
+            reduced = super().reducer_override(value)
+            if reduced is NotImplemented:
+                return reduced
+            make, arguments, *rest = reduced
+            if isinstance(value, type) and make.__name__ == "_make_skeleton_class":
+                _, _, _, namespace, *_ = arguments
+                namespace["__qualname__"] = value.__qualname__
+            if type(value) is FunctionType:
+                code, scope, *others = arguments
+                module = sys.modules.get(scope.get("__name__"))
+                if module is not None and vars(module) is value.__globals__:
+                    arguments = code, _Reduced(vars, (self._empty(module),)), *others
+            return make, arguments, *rest
+
+        def _empty(self, module: ModuleType) -> _Reduced:
+            """Stands for the module without its members. Each function adds those that it uses."""
+            names = [n for n in ("__package__", "__path__", "__file__") if n in vars(module)]
+            empty = _Reduced(ModuleType, (module.__name__,), {n: vars(module)[n] for n in names})
+            return self._empty_modules.setdefault(module, empty)
+
+    return HostPacker
