@@ -9,6 +9,7 @@ from datetime import UTC, datetime, timedelta
 from functools import lru_cache
 from hashlib import blake2b
 from math import ceil
+from types import MethodType
 from typing import Any, Final, Protocol
 
 from paxos_ray.client.response import Response
@@ -241,7 +242,7 @@ class ActorContext:
         args: tuple[Any, ...],
     ) -> str:
         self._check_open()
-        method = getattr(method, "__name__", method)
+        method = self._name_of(method)
         function = self._group.functions.get(method) if type(method) is str else None
         if function is None:
             raise UnknownMethod(f"a timer takes a method of this actor, not {method!r}")
@@ -267,6 +268,18 @@ class ActorContext:
                 "never fires. To create the actor again later, send it a message with delay_ms"
             )
         return name
+
+    def _name_of(self, method: Any) -> Any:
+        """The name of a method in the actor's class. Raises `UnknownMethod` for that of another
+        object. While the actor is created or migrated, that cannot be told."""
+        if isinstance(method, MethodType):
+            actor = getattr(self._turn.actor.instance, "object", None)
+            if actor is not None and method.__self__ is not actor:
+                raise UnknownMethod(f"a timer takes a method of this actor, not {method!r}")
+            if method.__name__ not in self._group.functions:  # it is private, or decorated
+                functions = self._group.functions.items()
+                return next((name for name, each in functions if each is method.__func__), method)
+        return getattr(method, "__name__", method)
 
     def _timers_with(self, name: str) -> int:
         """How many timers the actor would have with this one."""

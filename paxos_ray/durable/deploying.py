@@ -128,6 +128,8 @@ def _update(
             found = deployment.stored_version(
                 group.deployment, code, cls, wanted.args, wanted.kwargs
             )
+        if shapes := code.get("shapes"):
+            code = {**code, "shapes": {found: shapes[code["fingerprint"]]}}
         code = {**code, "fingerprint": found}
     if group and not wanted.downgrade and deployment.is_outdated(group.deployment, code):
         log.warning(

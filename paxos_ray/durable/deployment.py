@@ -21,9 +21,10 @@ from paxos_ray.durable.ray_handles import has_other_handles
 from paxos_ray.durable.reach import Reach
 from paxos_ray.durable.transient import transient_names
 from paxos_ray.durable.values import MESSAGE_BYTES
-from paxos_ray.durable.versions import has_more_parts, version_of, with_code
+from paxos_ray.durable.versions import has_more_parts, resembles_former, version_of, with_code
 from paxos_ray.machines.classes.call_digest import describe_parameters
 from paxos_ray.machines.classes.call_shapes import shapes_of
+from paxos_ray.machines.classes.constant_finder import unpicklable
 from paxos_ray.machines.classes.decorators import is_query
 from paxos_ray.machines.classes.deployed_class import PYTHON, companion_classes
 from paxos_ray.machines.errors import InvalidArguments, InvalidClass, TooLarge, format_error
@@ -35,6 +36,8 @@ from paxos_ray.machines.pickling.by_value import (
     pack,
     pack_for_hosts,
 )
+from paxos_ray.machines.pickling.changed_classes import removed_fields
+from paxos_ray.machines.pickling.converted import reduce_converted
 from paxos_ray.machines.pickling.fingerprint import fingerprints
 from paxos_ray.machines.pickling.layouts import Layout, layout_of, layouts_in
 from paxos_ray.machines.pickling.structural_digest import examine_class
@@ -81,17 +84,14 @@ def describe_code(cls: type, args: tuple[Any, ...], kwargs: dict[str, Any]) -> C
     reader = ActorCodeReader(cyclic=True, deep=True)
     try:
         code = pack_for_hosts([cls], BytesIO(), reduce_fresh)
-        arguments = pack((args, kwargs), reduce=reduce_fresh)
+        arguments = pack((args, kwargs), reduce=lambda v: reduce_fresh(v) or reduce_converted(v))
         companions = companion_classes(cls)
         with including_package_of(cls):
             fingerprint = examine_class((cls, args, kwargs), reader)[0]  # type: ignore[arg-type]
             reach = Reach((cls, args, kwargs), companions)
             parts = reach.parts()
     except Exception as error:
-        raise InvalidClass(
-            f"{name} cannot be pickled: {format_error(error)}. Create what it needs in a method "
-            "that is marked with @paxos_ray.transient"
-        ) from error
+        raise _cannot_pickle(cls, error) from error
     if len(code) + len(arguments) > MESSAGE_BYTES:
         raise TooLarge(
             f"{name} has {len(code) + len(arguments):,} bytes with its global variables and "
@@ -121,6 +121,7 @@ def describe_code(cls: type, args: tuple[Any, ...], kwargs: dict[str, Any]) -> C
         "related": [(*key_of(each), packed) for each, packed in related.items()],
         "imports": sorted(reach.imports),
         "parts": parts,
+        "outlines": [reach.outline()],
         "names": list(map(key_of, own)),
         "arguments": arguments,
         "python": PYTHON,
@@ -146,6 +147,16 @@ def _check_class(
         ) from None
     except ValueError:
         pass  # a base written in C has no signature
+
+
+def _cannot_pickle(cls: type, error: Exception) -> InvalidClass:
+    why = f"{cls.__qualname__} cannot be pickled: {format_error(error)}"
+    with suppress(Exception):  # it examines the user's values
+        why += f". It refers to {culprit}" if (culprit := unpicklable(cls)) else ""
+    return InvalidClass(
+        f"{why}. Create what it needs in a method that is marked with @paxos_ray.transient, or "
+        "import it inside the method that uses it"
+    )
 
 
 def _warn_of_seeded(name: str, users: Iterable[str]) -> None:
@@ -222,13 +233,40 @@ def successor(
     plan = MigrationPlan(new, generation, failed_migrations, partial(digest_of, deep_classes=False))
     if replaced_in is not None:
         plan.return_to(replaced_in - 1)
-    plan.add(migrations)
-    if is_new_code and replaced_in is None:
-        plan.warn_of_withdrawn()
+    plan.add(migrations, is_new_code)
     plan.store()
+    if current is not None and replaced_in is not None:
+        plan.warn_of_return(replaced_in - 1)
+        _warn_of_lost_fields(current, new)
+    elif current is not None and is_new_code:
+        plan.warn_of_new_code(migrations)
+        if not migrations.downgrade and resembles_former(current, code):
+            log.warning(
+                "%s has the code of an earlier deployment, but other constants or args. So it "
+                "counts as new, and replaces the present code. If this is an old program, deploy "
+                "the newer one with downgrade=True, and read paths and variables in methods",
+                code["class"],
+            )
+    elif current is not None:
+        plan.warn_of_same_code()
     if current is not None and {**new, "ray_options": b""} == {**current, "ray_options": b""}:
         return None
     return {**new, "generation": generation}
+
+
+def _warn_of_lost_fields(current: Deployment, new: Deployment) -> None:
+    before, after = (layouts_of(each)[-1].unpack() for each in (current, new))
+    lost = [
+        f"`{name or new['class']}.{field}`"
+        for module, name in sorted(before.keys() & after.keys())
+        for field in removed_fields(before[module, name], after[module, name])
+    ]
+    if lost:
+        log.warning(
+            "the actors that this code changes lose %s, since it lacks those fields. To keep the "
+            "values, add the fields to it",
+            ", ".join(lost),
+        )
 
 
 def _layouts(cls: type, code: Code) -> dict[Key, Layout]:

@@ -62,6 +62,7 @@ class Code(Description):
     related: list[tuple[str, str, bytes]]  # see `Reach`; states have them with their code
     imports: list[str]  # see `late_modules`
     parts: Parts
+    outlines: list[str]  # see `Reach.outline`; in a deployment, those of earlier code come first
     names: list[Key]  # of the classes in `code`, in full; their pickles only have the last part
     arguments: bytes
     python: str

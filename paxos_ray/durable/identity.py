@@ -17,35 +17,36 @@ from typing import Any, Final
 from paxos_ray.durable.class_survey import Survey
 from paxos_ray.durable.process_values import is_generator, reduce_singleton
 from paxos_ray.machines.pickling.bytecode import nested_code
+from paxos_ray.machines.pickling.user_modules import is_user_module
 
 _REMEDY: Final = "Make it a member of an Enum, or store a string and compare it with =="
 
 _COPIED_TYPES: Final = (object, str, bytes, float, tuple, frozenset, list, dict, set)
 
 
-def unequal_copies(survey: Survey) -> dict[int, str]:
-    """By the `id` of each constant that differs from its copies, the warning for storing it."""
-    warnings = {}
-    for value, name in survey.values:
-        if is_generator(value) and not reduce_singleton(value):
-            warnings[id(value)] = (
-                f"{name} is stored as a copy, so actors repeat each other's random numbers after "
-                "they were loaded again. Give each actor a generator of its own"
-            )
-        elif _is_copied(value, survey) and _equals_only_itself(value):
-            warnings[id(value)] = _warning(name, "`==` and `is`")
-    return warnings
+def storing_warning(value: Any, name: str) -> str | None:
+    """The warning for storing the constant called `name`, if it differs from its copies."""
+    if is_generator(value) and not reduce_singleton(value):
+        return (
+            f"{name} is stored as a copy, so actors repeat each other's random numbers after they "
+            "were loaded again. Give each actor a generator of its own"
+        )
+    if _is_copied(value) and _equals_only_itself(value):
+        return (
+            f"{name} is stored as a copy, which neither equals it nor changes with it after an "
+            "actor was loaded again. Use it by its name, or make it a member of an Enum"
+        )
+    return None
 
 
-def differs_from_copies(value: Any, survey: Survey) -> bool:
+def differs_from_copies(value: Any) -> bool:
     """Whether a value is unequal to its copies, or can become so."""
     is_mutable = not isinstance(value, Hashable)
-    return _is_copied(value, survey) and (is_mutable or _equals_only_itself(value))
+    return _is_copied(value) and (is_mutable or _equals_only_itself(value))
 
 
 def comparison_warnings(survey: Survey) -> Iterator[str]:
-    """A warning for each constant that the code assigns to an attribute, and compares in a way
-    that fails for a copy."""
+    """A warning for each constant that the code compares in a way that fails for a copy."""
     uses: dict[str, set[str]] = defaultdict(set)
     values: dict[str, Any] = {}
     for function in survey.functions:
@@ -55,7 +56,9 @@ def comparison_warnings(survey: Survey) -> Iterator[str]:
                 if name in namespace:
                     values.setdefault(name, namespace[name])
     for name, value in values.items():
-        if "STORE_ATTR" in uses[name] and _is_copied(value, survey):
+        # An argument is a copy, too. But a bare `object()` mostly stands for a missing one.
+        may_be_passed = "COMPARE_OP" in uses[name] and type(value) is not object
+        if ("STORE_ATTR" in uses[name] or may_be_passed) and _is_copied(value):
             if _equals_only_itself(value) and uses[name] & {"IS_OP", "COMPARE_OP"}:
                 yield _warning(f"`{name}`", "`==` and `is`")
             elif "IS_OP" in uses[name]:
@@ -65,17 +68,17 @@ def comparison_warnings(survey: Survey) -> Iterator[str]:
 def _warning(name: str, operators: str) -> str:
     return (
         f"{name} is stored as a copy, so comparing with it by {operators} gives False after an "
-        f"actor was loaded again. {_REMEDY}"
+        f"actor was loaded again, and for arguments. {_REMEDY}"
     )
 
 
-def _is_copied(value: Any, survey: Survey) -> bool:
+def _is_copied(value: Any) -> bool:
     """Whether unpickling is sure to make another object. A class can see to it that it does not."""
     cls = type(value)
     if cls in _COPIED_TYPES:
         return True
     return (
-        cls in survey.classes
+        is_user_module(cls.__module__)
         and not isinstance(value, Enum | type)
         and all(
             getattr(cls, name) is getattr(object, name)

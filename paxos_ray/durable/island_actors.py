@@ -119,8 +119,8 @@ class IslandActors(IslandObjects):
             from paxos_ray.durable.deploying import Wanted, deploy
             from paxos_ray.durable.migrations import Given
 
-            migrations = Given.checked(migrate, flag("correction", correction))
             downgrade = flag("downgrade", downgrade)
+            migrations = Given.checked(migrate, flag("correction", correction), downgrade)
             adopt = flag("adopt_environment", adopt_environment)
             wanted = Wanted(cls, args, kwargs or {}, migrations, downgrade, adopt, settings)
             return deploy(self._client, name, wanted, deadline, progress)

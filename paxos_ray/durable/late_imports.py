@@ -14,7 +14,7 @@ from paxos_ray.durable.class_survey import Survey
 from paxos_ray.durable.code_reader import digest_of
 from paxos_ray.durable.deployment_fields import Parts
 from paxos_ray.durable.identity import differs_from_copies
-from paxos_ray.machines.pickling.bytecode import imported_by, nested_code
+from paxos_ray.machines.pickling.bytecode import global_names, imported_by, nested_code
 
 
 def late_modules(functions: Iterable[FunctionType]) -> dict[str, CodeType]:
@@ -55,9 +55,9 @@ def changed_file_alarms(modules: Iterable[str], parts: Parts) -> Iterator[str]:
 
 
 def second_copy_warnings(survey: Survey) -> Iterator[str]:
-    """A warning for each function that gets from a host's own file what is also deployed."""
+    """A warning for each function that finds other values by name than the deployed ones."""
     modules = {cls.__module__ for cls in survey.classes}
-    values = {id(value) for value, _ in survey.values if differs_from_copies(value, survey)}
+    values = {id(value) for value, _ in survey.values if differs_from_copies(value)}
     for function in survey.functions:
         user = f"`{function.__qualname__}`"
         for name in imported_by(function.__code__, function.__globals__.get("__package__")):
@@ -67,6 +67,11 @@ def second_copy_warnings(survey: Survey) -> Iterator[str]:
                     f"{user} imports `{name}` in its body, and so gets another object than the "
                     "code that was deployed with it. Import it at the top of the module"
                 )
+        if "globals" in global_names(function.__code__):
+            yield (
+                f"{user} uses globals(), but hosts have only the variables that the code names. "
+                "Put the values into a dict, and name that"
+            )
         for code in nested_code(function.__code__):
             if {"import_module", "modules"}.intersection(code.co_names):
                 for module in sorted(modules.intersection(code.co_consts)):

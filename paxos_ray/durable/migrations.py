@@ -9,6 +9,8 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Collection, Mapping
+from inspect import ismethod
+from types import FunctionType, MethodType
 from typing import Any, Final, NamedTuple
 
 from paxos_ray.durable.deployment_fields import (
@@ -22,6 +24,7 @@ from paxos_ray.durable.process_values import reduce_fresh
 from paxos_ray.machines.classes.deployed_class import PYTHON
 from paxos_ray.machines.errors import InvalidClass, MigrationChanged, format_error
 from paxos_ray.machines.pickling.by_value import pack_function, unpack
+from paxos_ray.machines.pickling.bytecode import global_names
 from paxos_ray.machines.pickling.migration_identity import migration_name, own_code, short_name
 from paxos_ray.machines.standard.actor_rows import named, plain
 from paxos_ray.wire.errors import InvalidArgument
@@ -33,15 +36,24 @@ Migrate = Callable[[Any], Any]
 _NOT_DEPLOYED: Final = 0
 """In `Deployment.former`, for the digest of a migration that was passed, and has replaced none."""
 
+_WITHDRAWN: Final = (
+    "going back to earlier code has withdrawn migrations, which do not run for the new %s: %s. If "
+    "it needs them, pass them in a list as migrate"
+)
+_WITHOUT_NAME: Final = (
+    "one from before paxos_ray 0.8, which would run again if its code has changed"
+)
+
 
 class Given(NamedTuple):
-    """The migrations that a program passes, by name, and whether changed ones are corrections."""
+    """The migrations that a program passes, by name, and its options that concern them."""
 
     functions: dict[str, Migrate]
     is_correction: bool
+    downgrade: bool
 
     @classmethod
-    def checked(cls, migrate: Any, is_correction: bool) -> Given:
+    def checked(cls, migrate: Any, is_correction: bool, downgrade: bool) -> Given:
         """Raises `InvalidArgument`."""
         if isinstance(migrate, Mapping):
             pairs = list(migrate.items())
@@ -57,7 +69,7 @@ class Given(NamedTuple):
             raise InvalidArgument("migrations need different names: pass them in a dict by name")
         if is_correction and not pairs:
             raise InvalidArgument("correction=True needs the corrected function as migrate")
-        return cls(by_name, is_correction)
+        return cls(by_name, is_correction, downgrade)
 
 
 class MigrationPlan:
@@ -82,6 +94,7 @@ class MigrationPlan:
             for each in withdrawn
             if each.digest not in self._active_digests()
         }
+        self._added: list[str] = []  # the names of the new ones
         self._order = list(deployment.get("migration order", ()))
         self._order += [digest for digest in self._active_digests() if digest not in self._order]
 
@@ -95,27 +108,53 @@ class MigrationPlan:
             self._withdrawals.append(withdrawal)
         self._bring_back(wanted)
 
-    def add(self, given: Given) -> None:
+    def add(self, given: Given, is_new_code: bool) -> None:
         """Have these migrations. Raises `InvalidClass`, `MigrationChanged`."""
         for name, function in given.functions.items():
-            try:
-                digest, packed = self._digest_of(function), pack_function(function, reduce_fresh)
-            except Exception as error:
-                raise InvalidClass(f"migrate cannot be pickled: {format_error(error)}") from error
-            if name != migration_name(function):  # or one function could not be two migrations
-                digest = self._digest_of((name, digest))
-            new = Migration(self._generation, name, digest, PYTHON, packed)
+            new = self._describe(name, function, given)
             known = self._find(new)
             if known is None:
+                self._check_new(new, function, given)
                 self._append(new)
                 continue
+            if self._added and known.digest not in self._withdrawn:
+                raise MigrationChanged(
+                    f"the migration {self._added[0]} is new here, but is passed before {name}, "
+                    "which actors may have had already. Nothing was deployed. If all actors need "
+                    "it, pass it last. If they were created after it, leave it out"
+                )
             if known.digest in self._withdrawn:  # it was written for states that have had those
                 earlier = self._order[: self._order.index(known.digest) + 1]
                 self._bring_back(active_in(self._deployment, known.since).intersection(earlier))
-            if self._is_correction(known, new, given.is_correction):
+            if self._is_correction(known, new, given, is_new_code):
                 self._correct(known, new)
 
-    def warn_of_withdrawn(self) -> None:
+    def warn_of_same_code(self) -> None:
+        """For code that stays: nothing says whether a new migration was forgotten at first."""
+        if self._added:
+            log.warning(
+                "%s was deployed before without the migration %s, which now runs also for the "
+                "actors that this code has created. If it only converts the states of earlier "
+                "code, it must leave others alone. Let every program pass the same migrate",
+                *(self._deployment["class"], ", ".join(self._added)),
+            )
+
+    def warn_of_return(self, generation: int) -> None:
+        """For code that comes back from this generation, after `add`."""
+        ended = (each.digest for each in self._withdrawals if each.until == self._generation)
+        names = [self._withdrawn[each].name for each in ended if each in self._withdrawn]
+        if self._added and names:
+            log.warning(
+                "the migration %s runs also for idle actors that have not had %s, and that never "
+                "runs again for the others. To undo a migration, deploy new code with a further "
+                "one, without downgrade=True",
+                *(", ".join(self._added), ", ".join(names)),
+            )
+        known = {*self._active_digests(), *self._deployment["former"]}
+        if not active_in(self._deployment, generation) <= known:
+            log.warning(_WITHDRAWN, self._deployment["class"], _WITHOUT_NAME)
+
+    def warn_of_new_code(self, given: Given) -> None:
         """For new code: nothing says whether it follows the code that went back, or the later."""
         former, active = self._deployment["former"], self._active_digests()
         digests = dict.fromkeys(each.digest for each in self._withdrawals)
@@ -125,11 +164,13 @@ class MigrationPlan:
             if digest not in active and digest not in former
         ]
         if names:
+            log.warning(_WITHDRAWN, self._deployment["class"], ", ".join(names))
+        if given.downgrade and self._active and not given.functions:
             log.warning(
-                "going back to earlier code has withdrawn migrations, which do not run for the new "
-                "%s: %s. If it needs them, pass them in a list as migrate",
-                self._deployment["class"],
-                ", ".join(names),
+                "this code of %s was never deployed, so it keeps the migration %s in spite of "
+                "downgrade=True, and its new actors count as migrated. To go back, first deploy "
+                "the earlier code unchanged",
+                *(self._deployment["class"], self._active[-1].name),
             )
 
     def store(self) -> None:
@@ -149,23 +190,66 @@ class MigrationPlan:
     def _active_digests(self) -> list[str]:
         return [migration.digest for migration in self._active]
 
+    def _all(self) -> list[Migration]:
+        return [*self._active, *self._withdrawn.values()]
+
+    def _describe(self, name: str, function: Migrate, given: Given) -> Migration:
+        """Raises `InvalidClass`."""
+        has_own_name = name == migration_name(function)
+        if isinstance(type(function).__call__, FunctionType):  # its class is found by name
+            function = MethodType(type(function).__call__, function)
+        try:
+            digest = self._digest_of(own_code(function) if ismethod(function) else function)
+            packed = pack_function(function, reduce_fresh)
+        except Exception as error:
+            raise InvalidClass(f"migrate cannot be pickled: {format_error(error)}") from error
+        # Digests identify migrations in the records, so two with the same code need different ones.
+        names = {each.digest: short_name(each.name) for each in self._all()}
+        twin = names.get(digest, name)
+        is_second = twin != name and (twin in given.functions or name in names.values())
+        if is_second or not has_own_name:
+            digest = self._digest_of((name, digest))
+        elif twin != name:
+            log.warning(
+                "the migration %s counts as %s, whose code it has. To say which one it is, pass "
+                "it in a dict, under one of these names",
+                *(name, twin),
+            )
+        return Migration(self._generation, name, digest, PYTHON, packed)
+
     def _find(self, new: Migration) -> Migration | None:
         """The known migration that `new` is a version of. Earlier releases let several have one
         name, and a method keeps its digest if its class is renamed."""
-        known = [*self._active, *self._withdrawn.values()]
-        same = [each for each in known if each.digest == new.digest]
-        namesakes = [each for each in known if short_name(each.name) == new.name]
+        same = [each for each in self._all() if each.digest == new.digest]
+        namesakes = [each for each in self._all() if short_name(each.name) == new.name]
         return same[0] if same else max(namesakes, key=lambda each: each.since, default=None)
 
-    def _append(self, new: Migration) -> None:
-        """Add a migration after the active ones, and so before any that come back later."""
-        for known in (*self._active, *self._withdrawn.values()):
-            if self._has_same_code(known, new):
+    def _check_new(self, new: Migration, function: Migrate, given: Given) -> None:
+        """Warn if a new migration repeats a known one. Raises `MigrationChanged`."""
+        used = global_names(function.__code__) if isinstance(function, FunctionType) else ()
+        for known in self._all():
+            name = short_name(known.name)
+            if name in used:
+                log.warning(
+                    "the new migration %s calls the migration %s, also for actors that have had "
+                    "that one. To run each only once, pass them in a list",
+                    *(new.name, name),
+                )
+            elif name not in given.functions and self._has_same_code(known, new):
+                if name == migration_name(function):
+                    raise MigrationChanged(
+                        f"the function of the migration {new.name} is known as {name}. Nothing was "
+                        "deployed. Keep that name; or pass it under both, to run it once more"
+                    )
                 log.warning(
                     "the new migration %s has the code of %s, and runs also for actors that have "
                     "had that one. To only rename a function, pass migrate={%r: function}",
-                    *(new.name, known.name, short_name(known.name)),
+                    *(new.name, name, name),
                 )
+
+    def _append(self, new: Migration) -> None:
+        """Add a migration after the active ones, and so before any that come back later."""
+        self._added.append(new.name)
         last = max(map(self._order.index, self._active_digests()), default=-1)
         self._order.insert(last + 1, new.digest)
         self._active.append(new)
@@ -177,15 +261,26 @@ class MigrationPlan:
                 migration = self._withdrawn.pop(digest)
                 self._active.insert(place, migration._replace(since=self._generation))
 
-    def _is_correction(self, known: Migration, new: Migration, is_declared: bool) -> bool:
+    def _is_correction(
+        self, known: Migration, new: Migration, given: Given, is_new_code: bool
+    ) -> bool:
         """Whether `new` replaces the function of its name. Raises `MigrationChanged`."""
         former = self._deployment["former"]
-        if new.digest == known.digest and known.python == PYTHON:
+        if known.python != PYTHON or new.digest == known.digest:
+            return known.python != PYTHON
+        was_replaced = former.get(new.digest, _NOT_DEPLOYED) != _NOT_DEPLOYED
+        if was_replaced and not (is_new_code or given.downgrade):  # an old program passes it
+            if given.is_correction:
+                log.warning(
+                    "the migration %s has a later correction than this program's, and keeps it. "
+                    "To go back to this function, also pass downgrade=True",
+                    new.name,
+                )
             return False
-        if new.digest in former and known.python == PYTHON:  # an old program passes it
-            return is_declared and former[new.digest] == _NOT_DEPLOYED
-        if is_declared or known.digest in self._failed or known.python != PYTHON:
+        if given.is_correction or known.digest in self._failed:
             return True
+        if new.digest in former:
+            return False
         if not self._has_same_code(known, new):
             raise MigrationChanged(
                 f"the migration {new.name} was deployed before, with other code. Nothing was "
@@ -196,7 +291,7 @@ class MigrationPlan:
         log.warning(
             "the function of the migration %s was renamed, or uses constants or functions that "
             "have changed. Actors that have not had it yet get it as it was first deployed, unless "
-            "you pass correction=True",
+            "you pass correction=True. To run it again for all, give it another name",
             new.name,
         )
         return False
@@ -227,6 +322,3 @@ class MigrationPlan:
         except Exception:  # noqa: BLE001 - this program may lack what the stored one needs
             return False
         return len(digests) == 1
-
-
-_WITHOUT_NAME: Final = "one from before paxos_ray 0.8, which is only recognized if it is unchanged"

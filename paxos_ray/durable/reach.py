@@ -3,12 +3,13 @@ classes that arrive as arguments, members of modules, and modules that methods i
 
 from __future__ import annotations
 
+import gc
 import re
 import sys
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
-from functools import partial
-from types import BuiltinFunctionType, CodeType, FunctionType, ModuleType
+from functools import cache, partial
+from types import BuiltinFunctionType, CodeType, FunctionType, MappingProxyType, ModuleType
 from typing import Any, ForwardRef, get_args, get_origin
 
 from paxos_ray.durable.code_reader import ActorCodeReader, digest_of
@@ -21,6 +22,8 @@ from paxos_ray.machines.pickling.layouts import layout_of
 from paxos_ray.machines.pickling.user_modules import is_user_module
 
 _DOTTED_NAME = re.compile(r"[^\W\d][\w.]*")
+_CACHED: Any = type(cache(len))
+_HIDDEN = "<content>"  # in place of a module, in the names of parts
 
 
 class Reach(ActorCodeReader):
@@ -39,6 +42,8 @@ class Reach(ActorCodeReader):
         self._functions: list[FunctionType] = []
         self._names: set[str] = set()
         self._modules: dict[ModuleType, None] = {}
+        self._searched: set[str] = set()  # the modules whose members are found by computed names
+        self._hidden: list[tuple[str, Any]] = []  # see `_content_of`
         self._owner, self._has_unseeded = "args=", False
         self._used: dict[int, Any] = {}
         self.of(roots)
@@ -58,6 +63,10 @@ class Reach(ActorCodeReader):
         """Whether a class or a member of a module that the roots do not cover is in use."""
         return id(value) in self._used
 
+    def outline(self) -> str:
+        """A digest of the functions in use, without the values that they refer to."""
+        return digest_of(sorted({digest_of(code_in(each)) for each in self._functions}))[:16]
+
     def parts(self) -> Parts:
         """The digests of all that the roots do not cover."""
         digests: dict[str, set[str]] = {}
@@ -67,7 +76,7 @@ class Reach(ActorCodeReader):
                 if self.is_in_use(value):
                     digests.setdefault(name, set()).add(digest_of(value))
                 elif isinstance(value, type | FunctionType):
-                    marks.append(f"{name} {digest_of(_own_code(value))[:16]}")
+                    marks.append(f"{name} {digest_of(code_in(value))[:16]}")
         parts = {name: digest_of(sorted(each))[:16] for name, each in digests.items()}
         parts.update(import_part(*each) for each in self.imports.items())
         return dict(sorted({**parts, **dict.fromkeys(marks, "")}.items()))
@@ -77,17 +86,20 @@ class Reach(ActorCodeReader):
         for cls in (*self._companions, *self.related):
             if cls not in self._covered:
                 yield cls.__qualname__, cls
+        yield from list(self._hidden)
         for module in list(self._modules):
             for name, value in list(vars(module).items()):
                 if not name.startswith("__"):
                     yield f"{module.__name__}:{name}", value
 
     def _is_newly_used(self, name: str, value: Any) -> bool:
-        names = {name.partition(":")[2]}
+        module, _, member = name.partition(":")
+        names = {member}
         if isinstance(value, type) and is_user_module(value.__module__):
             names |= {*dir(value), *layout_of(value).fields} - {*dir(object), "__dict__"}
         is_related = isinstance(value, type) and value in self.related
-        if self.is_in_use(value) or not (is_related or names & self._names):
+        is_reached = is_related or module == _HIDDEN or module in self._searched
+        if self.is_in_use(value) or not (is_reached or names & self._names):
             return False
         self._used[id(value)] = value
         return True
@@ -107,13 +119,19 @@ class Reach(ActorCodeReader):
         """See `StructureReader`. It takes a method that is written in C for a mere name."""
         if type(value) is BuiltinFunctionType and is_generator(value.__self__):
             value = value.__self__
+        elif (content := _content_of(value)) is not None:
+            self._hidden.append((f"{_HIDDEN}:{self._owner}", content))
         return super().of(value)
 
     def _function(self, function: FunctionType) -> bytes:
         if not is_user_module(function.__module__):
             return b""
         self._functions.append(function)
-        self._names.update(n for code in nested_code(function.__code__) for n in code.co_names)
+        names = {name for code in nested_code(function.__code__) for name in code.co_names}
+        self._names |= names
+        if names & {"getattr", "vars"}:
+            used = (function.__globals__.get(name) for name in names)
+            self._searched.update(each.__name__ for each in used if type(each) is ModuleType)
         return self._within(function, function.__globals__, partial(super()._function, function))
 
     def _class(self, cls: type) -> bytes:
@@ -157,6 +175,17 @@ class Reach(ActorCodeReader):
             self._relate(each, scope, seen)
 
 
+def _content_of(value: Any) -> Any:
+    """The content of a value that a fingerprint knows only by its name or type; else None."""
+    if type(value) is _CACHED and is_user_module(value.__module__):
+        return value.__wrapped__
+    if type(value) is MappingProxyType and value:
+        return gc.get_referents(value)[0]
+    if type(value) is BuiltinFunctionType and not isinstance(value.__self__, ModuleType | type):
+        return value.__self__
+    return None
+
+
 def _values_named(dotted: str, scope: dict[str, Any]) -> list[Any]:
     """What a name in an annotation stands for. If it is imported only for type checkers, these are
     the classes of that name in the loaded modules of the same package."""
@@ -179,14 +208,14 @@ def _is_current(cls: type) -> bool:
     return getattr(sys.modules.get(cls.__module__), cls.__qualname__, None) is cls
 
 
-def _own_code(value: Any) -> list[CodeType | tuple[Any, ...]]:
+def code_in(value: Any) -> list[CodeType | tuple[Any, ...]]:
     """The code of a function, or the layout and the code of a class, without any variables."""
     if isinstance(value, type):
         bases = [base for base in value.__mro__ if is_user_module(base.__module__)]
         members = [vars(base)[name] for base in bases for name in sorted(vars(base))]
         inner = (getattr(m, "fget" if type(m) is property else "__func__", m) for m in members)
         functions = [each for each in inner if type(each) is FunctionType]
-        return [tuple(layout_of(value)), *(code for f in functions for code in _own_code(f))]
+        return [tuple(layout_of(value)), *(code for f in functions for code in code_in(f))]
     code = value.__code__  # code that a library has generated can differ in each run
     return (
         [code] if is_user_module(value.__module__) and "generated" not in code.co_filename else []

@@ -25,6 +25,7 @@ from paxos_ray.machines.classes.constant_finder import (
 )
 from paxos_ray.machines.pickling.annotations import annotations_of
 from paxos_ray.machines.pickling.bytecode import assignments, global_names
+from paxos_ray.machines.pickling.migration_identity import short_name
 from paxos_ray.machines.pickling.user_modules import including_package_of
 
 _REMEDY: Final = (
@@ -36,9 +37,12 @@ _MARK: Final = re.compile(r"\b(ClassVar|Final)\b")
 
 _COLLECTIONS: Final = (list, dict, set, deque, bytearray)
 
-_CHECKED_TURNS: Final = 100
-"""Many classes use a global table. So globals are compared after each of a host's first turns, up
-to this number, and then at this interval."""
+_SAMPLE: Final = 100
+
+
+def is_sampled(number: int) -> bool:
+    """Whether to make a costly check on this occasion: at first on each, and then on a few."""
+    return number < _SAMPLE or not number % _SAMPLE
 
 
 def mutable_value_warnings(survey: Survey) -> Iterator[str]:
@@ -100,8 +104,7 @@ class GlobalValueWatch(_Watch):
 
     def warnings(self) -> list[str]:
         """After a turn: a warning for each variable that has changed, perhaps in an earlier one."""
-        turn = next(self._turns)
-        if turn > _CHECKED_TURNS and turn % _CHECKED_TURNS:
+        if not is_sampled(next(self._turns)):  # many classes use a large global table
             return []
         return [
             f"a call has changed {name}. Each host has its own copy, which is not stored: keep it "
@@ -159,7 +162,7 @@ class _DataFinder(ConstantFinder):
 def _shared_values(survey: Survey) -> Iterator[NamedValue]:
     for cls in survey.classes:
         methods = list(methods_in(cls))
-        if not methods and cls not in survey.cls.__mro__:
+        if not methods and cls not in survey.cls.__mro__ and "." in short_name(cls.__qualname__):
             continue  # it only holds settings, as an inner class `Config` does
         for name in _class_attributes(cls, survey):
             yield NamedValue(vars(cls)[name], _attribute_name(cls, name))

@@ -11,6 +11,7 @@ from paxos_ray.machines.classes.decorators import ARGUMENT_BYTES
 from paxos_ray.machines.classes.deployed_class import argument_size
 from paxos_ray.machines.errors import InvalidArguments, TooLarge, format_error
 from paxos_ray.machines.pickling.by_value import Catalogue, pack
+from paxos_ray.machines.pickling.converted import reduce_converted
 from paxos_ray.machines.values.scalar_types import ATOMS
 
 MESSAGE_BYTES = 4 * ARGUMENT_BYTES
@@ -52,7 +53,9 @@ def pack_arguments(
             payload = pickle.dumps((args, kwargs), 5)
         else:
             with AtHome(client):
-                payload = plain_pickle((args, kwargs)) or pack((args, kwargs), known)
+                payload = plain_pickle((args, kwargs)) or pack(
+                    (args, kwargs), known, reduce_converted
+                )
     except Exception as error:
         why = f"the arguments of {method} cannot be pickled: {format_error(error)}"
         raise InvalidArguments(why) from error

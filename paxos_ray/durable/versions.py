@@ -43,10 +43,17 @@ def has_more_parts(current: Deployment, code: Code) -> bool:
     return not code["parts"].keys() <= known.keys()
 
 
+def resembles_former(current: Deployment, code: Code) -> bool:
+    """Whether code differs only in its values from some that was replaced."""
+    return code["outlines"][-1] in current.get("outlines", [])[:-1]
+
+
 def with_code(current: Deployment, code: Code) -> Deployment:
     """The deployment with this code. If the class is the same, it keeps the parts that only other
     programs have, or these programs would replace each other's hosts at every start."""
     new: Deployment = {**current, **code}
+    earlier = [each for each in current.get("outlines", []) if each not in code["outlines"]]
+    new["outlines"] = earlier + code["outlines"]
     version, recorded = code["fingerprint"], current.get("parts by version", {})
     parts, before = code["parts"], current.get("fingerprint", "")
     if _fingerprint(before) == _fingerprint(version) and current["python"] == code["python"]:

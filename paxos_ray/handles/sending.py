@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
@@ -58,11 +59,14 @@ def send_from_replicated(context: Context, message: Message) -> None:
 
 
 def outside_of_turn() -> NoContext:
-    """The error for a message from a host that would not be part of a commit."""
-    return NoContext(
+    """The error for a message from a host that would not be part of a commit. It is logged,
+    too, since a pool of threads keeps errors to itself."""
+    error = NoContext(
         "the message was not sent: this thread is not part of a turn, so the message would leave "
         f"even if the method failed or ran again. {THREAD_ADVICE}"
     )
+    logging.getLogger("paxos_ray").warning("%s", error)
+    return error
 
 
 def too_many_messages(store: str) -> TooManyMessages:

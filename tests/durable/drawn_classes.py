@@ -41,6 +41,10 @@ _APPEND = "self.x$.append(n); return list(self.x$)"
 _TOGGLE = "was = self.x$ {} A$; self.x$ = A$ if n % 2 else B$; return was"
 _PLAIN = "class P$:\n    def __init__(self, n=0): self.n = n\n"
 _FROZEN = "@dataclass(frozen=True)\nclass F$:\n    n: int\nA$, B$ = F$(1), F$(2)"
+_LATE = "from MODULE import "
+_NEW = (
+    "class Cents$({}):\n    def __new__(cls, n): return super().__new__(cls, {})\nFEE$ = Cents$(1)"
+)
 
 TRAITS = (
     Trait("self.x$ = []", _APPEND),
@@ -106,6 +110,65 @@ TRAITS = (
         _PLAIN,
     ),
     Trait("self.x$ = []; self.y$ = self.x$.append", "self.y$(n); return list(self.x$)"),
+    # late imports, from the module itself
+    Trait("self.x$ = E$.A", _LATE + "E$; return self.x$ is E$.A", "class E$(Enum): A = 1"),
+    Trait(_LATE + "F$; self.x$ = F$(1)", "return self.x$ == A$", _FROZEN),
+    Trait("self.x$ = P$()", "import MODULE; return type(self.x$) is MODULE.P$", _PLAIN),
+    Trait(
+        "self.x$ = P$()",
+        _LATE + "fits$; return fits$(self.x$)",
+        _PLAIN + "def fits$(value): return type(value) is P$",
+        warning="fits$`",
+    ),
+    Trait(
+        _LATE + "A$; self.x$ = A$",
+        _LATE + "A$; return self.x$ is A$",
+        "A$ = object()",
+        warning="A$`",
+    ),
+    # global variables
+    Trait("pass", "global G$; G$ += n; return G$", "G$ = 0", warning="`G$`"),
+    Trait("pass", "return G$.setdefault(n, 2 * n)", "G$ = {}"),
+    # classes that pickle does not make as they were
+    Trait(
+        "self.x$ = E$.A",
+        "return self.x$.price, list(E$.__members__)",
+        """
+        class E$(Enum):
+            A = ALIAS = 'a', 9
+            def __init__(self, label, price): self.price = price""",
+    ),
+    Trait("self.x$ = Cents$(5)", "return self.x$, FEE$", _NEW.format("int", "n * 100")),
+    Trait("self.x$ = Cents$(5)", "return self.x$, FEE$", _NEW.format("str", "f'{n}00'")),
+    Trait(
+        "self.x$ = S$()",
+        "self.x$.n = n; return self.x$",
+        """
+        class S$:
+            __slots__ = ("n", "__private")
+            def __eq__(self, other): return self.n == other.n""",
+    ),
+    Trait(
+        "self.x$ = Doubled$(); self.x$[0] = 1",
+        "return self.x$[0]",
+        """
+        class Doubled$(dict):
+            def __setitem__(self, key, n): super().__setitem__(key, 2 * n)""",
+        warning="`Doubled$`",
+    ),
+    Trait(
+        "self.x$ = Tally$(); self.x$.label = 1",
+        "return self.x$.label",
+        "class Tally$(Counter): label = None",
+        warning="`Tally$`",
+    ),
+    Trait(
+        "self.x$ = A$(), B$()",
+        "return self.x$[1].rate",
+        "A$, B$ = (type('Tax$', (), {'rate': rate}) for rate in (1, 2))",
+        warning="`Tax$`",
+    ),
+    Trait("self.x$ = B$()", "self.x$.all.append(n)", "class B$: all = []", warning="`B$.all`"),
     # hooks of values
     Trait(
         "self.x$ = Proxy$([])",
@@ -165,7 +228,7 @@ FORMS = (
 _HEAD = """
 import sys
 from abc import ABC
-from collections import defaultdict, deque
+from collections import Counter, defaultdict, deque
 from dataclasses import dataclass
 from datetime import date, timedelta
 from enum import Enum
@@ -278,7 +341,7 @@ def _check_finalizers(module: str) -> None:
 @contextmanager
 def _imported(name: str, source: str) -> Iterator[Any]:
     with TemporaryDirectory() as folder:
-        Path(folder, f"{name}.py").write_text(source)
+        Path(folder, f"{name}.py").write_text(source.replace("MODULE", name))
         sys.path.insert(0, folder)
         try:
             yield import_module(name)

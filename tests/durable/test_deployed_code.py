@@ -12,6 +12,7 @@ from typing import Any
 
 import pytest
 
+import paxos_ray
 from paxos_ray.durable import deployment
 from paxos_ray.durable.process_values import reduce_fresh
 from paxos_ray.testing import LocalIsland
@@ -56,11 +57,15 @@ def deploy(island: LocalIsland, module: Any, **options: Any) -> Any:
 # -- versions -----------------------------------------------------------------------------------
 
 PRICES = """
+import functools, types
 RATE = {}
 class Item: pass
 class Line(Item):
     def gross(self): return 100 + RATE
 def gross(): return 100 + RATE
+@functools.cache
+def cached(): return 100 + RATE
+TABLE, find = types.MappingProxyType(dict(rope=100 + RATE)), dict(rope=100 + RATE).get
 """
 
 CART = """
@@ -81,6 +86,14 @@ CARTS = {
     "module": ("from mall import models", "", "return models.gross()"),
     "package": ("import mall.models", "", "return mall.models.gross()"),
     "constant": ("from mall import models", "", "return 100 + models.RATE"),
+    "computed name": (
+        "from mall import models",
+        "",
+        "return 100 + getattr(models, 'rate'.upper())",
+    ),
+    "cached": ("from mall.models import cached", "", "return cached()"),
+    "view": ("from mall.models import TABLE", "", "return TABLE['rope']"),
+    "bound": ("from mall.models import find", "", "return find('rope')"),
     "late import": ("", "", "from .models import gross; return gross()"),
 }
 
@@ -386,6 +399,10 @@ def test_a_class_that_hosts_cannot_load_harms_no_other(
             "`Cart.total` finds the module `mall.models` by its name",
         ),
         ("from mall import models", "self.models = models", "the module `mall.models`"),
+        ("", "return globals().get('on_pay')", "`Cart.total` uses globals()"),
+        ("class State: pass\nOPEN = State()", "return self == OPEN", "`OPEN`"),
+        ("import weakref", "self.end = weakref.finalize(self, int)", "`weakref.finalize`"),
+        ("class Full: pass", "self.__class__ = Full", "`self.__class__`"),
         ("made = 0", "global made; made += 1", "a call has changed global `made`"),
         ("import itertools; ids = itertools.count()", "next(ids)", "changed global `ids`"),
         ("STOCK = {'rope': 5}", "STOCK['rope'] -= 1", "changed global `STOCK`"),
@@ -441,3 +458,50 @@ def test_a_variable_of_the_hosts_that_is_read_at_import_is_pointed_out(
     options = {"runtime_env": {"env_vars": {"DATABASE": "production"}}}
     deploy(island, program(models=f"import os\n{setting}", cart=cart), ray_options=options)
     assert ["the variable DATABASE" in text for text in warnings(caplog)] == [True] * is_early
+
+
+# -- changed classes ----------------------------------------------------------------------------
+
+
+def test_messages_are_checked_after_only_an_argument_has_changed(
+    island: LocalIsland, program: Program
+) -> None:
+    for rate in (7, 19):
+        module = program(models=PRICES.format(rate), cart=CART.format(*CARTS["annotation"]))
+        with pytest.raises(paxos_ray.InvalidArguments):
+            deploy(island, module)["a"].total.send(1)
+
+
+def test_a_host_warns_of_two_versions_of_a_class_that_is_not_deployed(
+    island: LocalIsland, program: Program, caplog: pytest.LogCaptureFixture
+) -> None:
+    for price in (1, 1, 2):
+        assert not warnings(caplog)
+        line = f"class Line:\n    def gross(self): return {price}"
+        module = program(models=line, cart=CART.format("", "", "return self.line.gross()"))
+        deploy(island, module)["a"].add(models().Line())
+        island.kill_hosts()
+    assert "two versions of `Line`" in caplog.text
+
+
+MONEY = "import dataclasses\n@dataclasses.dataclass({})\nclass Money: {}"
+
+
+def test_a_migration_can_replace_a_value_that_lacks_a_field(
+    island: LocalIsland, program: Program
+) -> None:
+    old = program(cart=CART.format(MONEY.format("", "dollars: int"), "", "pass"))
+    deploy(island, old)["a"].add(old.Money(5))
+    source = CART.format(MONEY.format("", "cents: int"), "", "return self.line.cents")
+    new = program(cart=source + "def to_cents(cart): cart.line = Money(cart.line.dollars * 100)")
+    assert deploy(island, new, migrate=new.to_cents)["a"].total() == 500
+
+
+def test_going_back_warns_of_fields_that_are_lost(
+    island: LocalIsland, program: Program, caplog: pytest.LogCaptureFixture
+) -> None:
+    for fields in ("cents: int", "cents: int; currency: str = ''", "cents: int"):
+        assert not warnings(caplog)
+        cart = CART.format(MONEY.format("slots=True", fields), "", "return Money")
+        deploy(island, program(cart=cart), downgrade=True)
+    assert "lose `Money.currency`" in caplog.text

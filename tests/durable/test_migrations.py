@@ -174,3 +174,95 @@ def test_the_writers_follow_the_pickle():
 @pytest.mark.parametrize("seed", range(4))
 def test_drawn_releases_agree_with_the_ledger(seed):
     drawn_releases.check(seed)
+
+
+def test_an_unknown_migration_before_a_known_one_is_refused(deploy):
+    deploy(3, "add_bonus")["busy"].set(balance=501)
+    with pytest.raises(paxos_ray.MigrationChanged, match=r"to_cents.*before add_bonus"):
+        deploy(4, "to_cents", "add_bonus")
+    assert deploy(4, "add_bonus")["busy"].read() == 501
+
+
+def double(account):
+    account.balance *= 2
+
+
+def double_and_more(account):
+    double(account)
+
+
+def test_a_dict_does_not_rename_a_migration(deploy, accounts):
+    deploy(2, migrate=double)
+    with pytest.raises(paxos_ray.MigrationChanged, match="known as double"):
+        deploy(3, migrate={"0001": double})
+    deploy(3, migrate={"double": double, "again": double})
+    assert balances(accounts) == [20, 20]
+
+
+@pytest.mark.parametrize(("release", "downgrade"), [(3, False), (2, True)])
+def test_a_correction_can_be_taken_back(deploy, accounts, caplog, release, downgrade):
+    deploy(2, "to_cents")
+    deploy(2, "to_cents", body="account.balance = 0", correction=True)
+    deploy(2, "to_cents", correction=True)  # as an old program would
+    assert "a later correction" in caplog.text and accounts["busy"].read() == 0
+    deploy(release, "to_cents", correction=True, downgrade=downgrade)
+    assert accounts["idle"].read() == 500
+
+
+def test_a_constant_that_was_mended_before_the_failure_counts_after_it(deploy, accounts):
+    deploy(2, "to_cents", cents=None)
+    with pytest.raises(paxos_ray.MigrationFailed):
+        deploy(3, "to_cents")["busy"].read()
+    assert balances(deploy(3, "to_cents")) == [500, 500]
+
+
+class First:
+    @staticmethod
+    def migrate(account):
+        account.balance *= 10
+
+    def __call__(self, account):
+        account.balance *= 100
+
+
+class Second:
+    @staticmethod
+    def migrate(account):
+        account.balance *= 10
+
+
+def test_methods_with_the_same_code_are_two_migrations(deploy, accounts, caplog):
+    deploy(2, migrate=First.migrate)
+    deploy(3, migrate=Second.migrate)
+    assert "Second.migrate counts as First.migrate" in caplog.text
+    deploy(3, migrate=[First.migrate, Second.migrate])
+    caplog.clear()
+    deploy(4, migrate=Second.migrate)
+    assert balances(accounts) == [500, 500] and not caplog.messages
+
+
+def test_the_code_of_a_callable_object_is_its_own(deploy, accounts, monkeypatch):
+    deploy(2, migrate=First())
+    monkeypatch.setattr(First, "__call__", lambda self, account: None)
+    with pytest.raises(paxos_ray.MigrationChanged):
+        deploy(3, migrate=First())
+    assert balances(accounts) == [500, 500]
+
+
+@pytest.mark.parametrize(
+    ("release", "options", "warning"),
+    [
+        (2, {"migrate": multiplier(3)}, "also for the actors that this code has created"),
+        (3, {"migrate": double_and_more}, "calls the migration double"),
+        (1, {"migrate": multiplier(3), "downgrade": True}, "have not had double"),
+        (3, {"downgrade": True}, "was never deployed, so it keeps the migration double"),
+        (1, {"cents": 7}, "has the code of an earlier deployment"),
+    ],
+)
+def test_a_release_that_may_not_mean_what_it_does_is_pointed_out(
+    deploy, accounts, caplog, release, options, warning
+):
+    deploy(2, migrate=double)
+    deploy(release, **options)
+    (logged,) = caplog.messages
+    assert warning in logged

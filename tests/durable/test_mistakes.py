@@ -409,3 +409,33 @@ def test_an_exit_is_an_error_that_names_delete(island: LocalIsland, method: str)
         with pytest.raises(OperationFailed, match=r"context\(\)\.delete\(\)"):
             getattr(actor, method)(function)
     assert actor.count() == 0
+
+
+class Parent:
+    def remind_child(self) -> None:
+        paxos_ray.context().after(1, Parent().remind)
+
+    def remind(self) -> None:
+        paxos_ray.context().after(1, self.__ring)
+
+    def __ring(self) -> None:
+        self.has_rung = True
+
+    async def start(self) -> None:
+        asyncio.create_task(asyncio.sleep(60))  # noqa: RUF006 - this mistake is the subject
+
+
+def test_a_timer_takes_any_method_of_its_own_actor_only(island: LocalIsland) -> None:
+    parents = island.actors("parents", Parent)
+    with pytest.raises(paxos_ray.UnknownMethod, match="a method of this actor"):
+        parents[1].remind_child()
+    parents[1].remind()
+    island.advance(1)
+    assert parents.inspect(1).attributes == {"has_rung": True}
+
+
+def test_a_task_that_is_left_behind_warns(
+    island: LocalIsland, caplog: pytest.LogCaptureFixture
+) -> None:
+    island.actors("parents", Parent)[1].start()
+    assert "start has returned before one of its asyncio tasks" in caplog.text

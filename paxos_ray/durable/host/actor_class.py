@@ -20,12 +20,12 @@ from paxos_ray.durable.deployment_fields import Deployment, Migration, layouts_o
 from paxos_ray.durable.host.class_table import ClassTable
 from paxos_ray.durable.host.state_pickling import (
     StateLoader,
-    StateReducer,
     attributes_of,
     has_finalizer,
     named_functions,
     without_finalizer,
 )
+from paxos_ray.durable.host.state_reducer import StateReducer
 from paxos_ray.durable.late_imports import changed_file_alarms
 from paxos_ray.durable.shared_values import GlobalValueWatch, SharedValueWatch
 from paxos_ray.durable.transient import transient_names
@@ -45,6 +45,7 @@ from paxos_ray.machines.pickling.by_value import (
     unpack,
     using,
 )
+from paxos_ray.machines.pickling.changed_classes import Mismatch
 from paxos_ray.machines.pickling.layouts import layout_of
 from paxos_ray.machines.pickling.structural_digest import examine_class
 
@@ -56,7 +57,7 @@ class ActorClass:
     values in states that will change their meaning."""
 
     def __init__(self, client: Client, deployment: Deployment, warn: Callable[[str], None]) -> None:
-        self._client, self._deployment = client, deployment
+        self._client, self._deployment, self._warn = client, deployment, warn
         self.name = deployment["class"]
         self.generation = deployment["generation"]
         if deployment["python"] != PYTHON:
@@ -98,7 +99,9 @@ class ActorClass:
         self._layouts = [(change.since, change.unpack()) for change in layouts_of(deployment)]
         survey = survey_of(self.cls)
         self.shared, self.globals = SharedValueWatch(survey), GlobalValueWatch(survey)
-        self._reducer = StateReducer(survey, warn)
+        for constant in survey.values:
+            table.add_constant(*constant)
+        self._reducer = StateReducer(self.cls, table, self.catalogue, warn)
         self._named_functions = named_functions(survey.functions)
         self._has_finalizers = any(map(has_finalizer, table.classes.values()))
 
@@ -124,6 +127,11 @@ class ActorClass:
 
     def pack(self, instance: Any) -> bytes:
         """The state of an actor. Raises `CannotSnapshot` unless it can be loaded again."""
+        if type(instance) is not self.cls:
+            self._warn(
+                f"`self.__class__` is not {self.name}, whose methods all calls run. Keep what "
+                "changes in an attribute"
+            )
         attributes = attributes_of(instance)
         aside = {name: attributes.pop(name) for name in self.transients if name in attributes}
         try:
@@ -164,7 +172,9 @@ class ActorClass:
         if migrate is None:
             return self._instance_of(value, is_copy)
         instance = migrate(self._instance_of(value, is_copy))
-        loader.check_complete()
+        if loader.incomplete:
+            self._check_fields(instance, loader)
+        loader.drop_removed()
         return instance
 
     def load_migration(self, migration: Migration) -> Callable[[Any], Any]:
@@ -176,6 +186,19 @@ class ActorClass:
         with AtHome(self._client), using(self.catalogue):
             function: Callable[[Any], Any] = self._table.load(migration.packed)
         return function
+
+    def _check_fields(self, instance: Any, loader: StateLoader) -> None:
+        """Raises `Mismatch` if a value that a migration has left in the actor lacks a field."""
+
+        def check(value: Any) -> tuple[Any, ...] | None:
+            if reason := loader.missing_field(value):
+                raise Mismatch(reason)
+            return self._reducer.reduce(value)
+
+        for name in self.transients:
+            attributes_of(instance).pop(name, None)
+        with AtHome(self._client):
+            pack(instance, self.catalogue, check)
 
     def _instance_of(self, value: Any, is_copy: bool) -> Any:
         """The actor, for the value of a state: that is either the actor or its attributes."""
@@ -209,6 +232,7 @@ class ActorClass:
         """The present class for one in a state or in arguments. A module can have another name in
         the next program, such as `__main__`."""
         module, name = key
+        self._table.compare(key, packed)
         cls = self.cls if key == ACTOR_CLASS else self.catalogue.get(key)
         if cls is not None:
             return cls
@@ -218,7 +242,10 @@ class ActorClass:
             return cls
         cls = self._table.find(key)
         if cls is None and not packed:
-            raise LookupError(f"the module of {self.name} no longer has the class {name}")
+            raise LookupError(
+                f"the module of {self.name} no longer has the class {name}, which it needs until "
+                "no state has an instance"
+            )
         return cls or self._table.add(key, packed)
 
     def _advice(self, attributes: Mapping[str, Any]) -> str:

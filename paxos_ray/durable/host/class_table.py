@@ -9,15 +9,26 @@ from contextlib import suppress
 from functools import reduce
 from importlib import import_module
 from types import CodeType, FunctionType, ModuleType
-from typing import Any
+from typing import Any, NamedTuple
 
+from paxos_ray.durable.code_reader import digest_of
 from paxos_ray.durable.host.state_pickling import DeployedClassLoader
-from paxos_ray.machines.pickling.by_value import Key, key_of
+from paxos_ray.durable.identity import storing_warning
+from paxos_ray.durable.reach import code_in
+from paxos_ray.machines.pickling.by_value import Key, key_of, load_class
 from paxos_ray.machines.pickling.bytecode import imported_by
 from paxos_ray.machines.pickling.structural_digest import examine_class
 from paxos_ray.machines.pickling.user_modules import is_user_module
 
 _READ_IN_FULL = (type, FunctionType, dict, list, tuple, set, frozenset)
+_MAX_COMPARED = 32  # pickles of one class: each program has its own
+
+
+class UnequalConstant(NamedTuple):
+    """A constant that differs from its copies, and the `warning` for storing it."""
+
+    value: Any  # which keeps its id in use
+    warning: str
 
 
 class ClassTable:
@@ -29,6 +40,9 @@ class ClassTable:
         self.classes: dict[Key, type] = {}
         self.builtins = {**vars(builtins), "__import__": self._import}
         """Those of the functions that import a module of the user."""
+        self.constants: dict[int, UnequalConstant] = {}
+        """By their `id`."""
+        self._arrived: dict[Key, dict[int, str]] = {}  # a digest of code, by the hash of a pickle
         self._imports, self._warn = imports, warn
         self._checked: set[Key] = set()
         self._views: dict[ModuleType, Any] = {}
@@ -60,7 +74,25 @@ class ClassTable:
     def add(self, key: Key, packed: bytes) -> type:
         """The class that has arrived with a value, unless another thread was faster."""
         cls: type = self.load(packed)
+        self._arrived.setdefault(key, {hash(packed): digest_of(code_in(cls))})
         return self.classes.setdefault(key, cls)
+
+    def compare(self, key: Key, packed: bytes) -> None:
+        """Warn if a class that has arrived with a value now arrives with other code."""
+        seen = self._arrived.get(key)
+        if seen and packed and len(seen) < _MAX_COMPARED and hash(packed) not in seen:
+            with suppress(Exception):  # loading runs the user's code
+                seen[hash(packed)] = digest_of(code_in(load_class(packed)))
+                if len(set(seen.values())) > 1:
+                    self._warn(
+                        f"two versions of `{key[1]}` have arrived in arguments or states, and this "
+                        "host runs the first. To deploy the class, name it in an annotation"
+                    )
+
+    def add_constant(self, value: Any, name: str) -> None:
+        """Add a value to `constants`, if it is one of these."""
+        if warning := storing_warning(value, name):
+            self.constants[id(value)] = UnequalConstant(value, warning)
 
     def member(self, module: ModuleType, name: str, value: Any) -> Any:
         """What the code of the actors gets for a member of an imported module."""
@@ -71,6 +103,7 @@ class ClassTable:
         if (module.__name__, name) not in self._checked and not name.startswith("__"):
             self._checked.add((module.__name__, name))
             with suppress(Exception):  # the reductions of users' values can raise anything
+                self.add_constant(value, f"`{module.__name__}.{name}`")
                 read: Any = value if isinstance(value, _READ_IN_FULL) else type(value)
                 for cls in examine_class(read)[1]:
                     if self._class(cls) is not cls:

@@ -45,6 +45,11 @@ class Loops:
                 self._spare.pop().close()
 
 
+def has_tasks(loop: asyncio.AbstractEventLoop) -> bool:
+    """Whether a loop has tasks that are neither done nor cancelled."""
+    return any(not task.cancelling() for task in asyncio.all_tasks(loop))
+
+
 def discard(loop: asyncio.AbstractEventLoop) -> None:
     """End the tasks of a loop, and close it. For any thread: it does not wait for users' code."""
 

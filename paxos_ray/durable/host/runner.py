@@ -19,11 +19,11 @@ from paxos_ray.client.home import AtHome
 from paxos_ray.durable.context import ActorContext
 from paxos_ray.durable.deployment_fields import Deployed, Migration
 from paxos_ray.durable.host.actor_class import ActorClass
-from paxos_ray.durable.host.loops import Loops, discard
+from paxos_ray.durable.host.loops import Loops, discard, has_tasks
 from paxos_ray.durable.host.misuse import explain_exit, refuse_generator
 from paxos_ray.durable.host.notices import Notices
 from paxos_ray.durable.host.slots import Actor, Outcome, Turn
-from paxos_ray.durable.host.state_pickling import attributes_of
+from paxos_ray.durable.host.state_pickling import attributes_of, reduce_slotted
 from paxos_ray.durable.host.writers import Writers
 from paxos_ray.durable.island_actors import HostIsland
 from paxos_ray.durable.protocol import NO_RESULT, encode_error, encode_failure
@@ -40,6 +40,7 @@ from paxos_ray.machines.errors import (
     format_error,
 )
 from paxos_ray.machines.pickling.by_value import pack
+from paxos_ray.machines.pickling.converted import reduce_converted
 from paxos_ray.machines.pickling.exceptions import reduction
 from paxos_ray.machines.pickling.structural_digest import structural_digest
 from paxos_ray.machines.values.scalar_types import ATOMS
@@ -56,6 +57,10 @@ _OBJECT_REF_WARNING = (
     "a method has returned an ObjectRef. Ray cannot count the references in a stored reply, so the "
     "object is not freed while this host lives, and is lost with it. Return the value, or put it "
     "into a large_map and return its key"
+)
+_TASK_WARNING = (
+    "has returned before one of its asyncio tasks, which is cancelled. Await the task, or do the "
+    "work in a message or a timer"
 )
 _ATTRIBUTE_NOTE = (
     "If earlier code has created this actor, it only has the attributes of that code. To add "
@@ -139,6 +144,8 @@ class Runner:
             self._report_mistakes()
             if instance.loop is not None:
                 context._detach()  # noqa: SLF001 - not for users
+                if instance.is_stored and not self._class.transients and has_tasks(instance.loop):
+                    self.warn(f"{turn.method} {_TASK_WARNING}")  # transients may have their own
                 self._leave_loop(instance, instance.loop)
 
     def close(self) -> None:
@@ -278,7 +285,7 @@ class Runner:
     def _reduce_result(self, value: Any) -> tuple[Any, ...] | None:
         if type(value).__name__ == "ObjectRef":
             self.warn(_OBJECT_REF_WARNING)
-        return reduction(value)
+        return reduction(value) or reduce_converted(value) or reduce_slotted(value)
 
     def _drop(self, instance: _Instance) -> None:
         """Drop an object after a failure. Transient values can refer to its parts, so they go with

@@ -1,98 +1,28 @@
-"""The cases in which pickle alone would not give an actor back as it was.
+"""Loads states in the cases in which pickle alone would not give an actor back as it was.
 
 All of them are solved without a new form of state, so earlier releases read the same pickles.
 """
 
 from __future__ import annotations
 
-import gc
-import os
 import sys
 from abc import ABCMeta
-from collections import Counter, OrderedDict
+from collections import Counter
 from collections.abc import Callable, Iterable, Mapping
 from enum import Enum
 from functools import lru_cache, partial
-from types import CodeType, FunctionType, MappingProxyType, ModuleType
-from typing import Any, Final
+from types import CodeType, FunctionType
+from typing import Any
 
-from paxos_ray.durable.class_survey import Survey
-from paxos_ray.durable.deployment import ACTOR_CLASS
-from paxos_ray.durable.identity import unequal_copies
-from paxos_ray.durable.process_values import is_generator, reduce_singleton
 from paxos_ray.durable.ray_handles import (
-    HANDLE_ADVICE,
     HANDLE_LOADER,
     LostHandle,
-    is_ray_handle,
     load_handle,
 )
-from paxos_ray.machines.pickling.by_value import Catalogue, Key, resolve
+from paxos_ray.machines.pickling.by_value import Catalogue, Key
 from paxos_ray.machines.pickling.changed_classes import FieldMatcher
-from paxos_ray.machines.pickling.class_loader import ClassLoader
-from paxos_ray.machines.pickling.exceptions import reduction
+from paxos_ray.machines.pickling.class_loader import ClassLoader, was_sent
 from paxos_ray.machines.pickling.layouts import Layout
-from paxos_ray.machines.pickling.user_modules import is_user_module
-
-_VIEWS: Final[dict[type, Callable[[Any], Any]]] = {
-    MappingProxyType: MappingProxyType,
-    **{
-        type(make(cls())): make
-        for cls in (dict, OrderedDict)
-        for make in (cls.keys, cls.values, cls.items)
-    },
-}
-"""The functions that make views of a mapping, by their type. Cloudpickle would store a view of a
-copy."""
-
-
-class StateReducer:
-    """Is asked about each value in a state that is not plain: see `by_value.Reduce`."""
-
-    def __init__(self, survey: Survey, warn: Callable[[str], None]) -> None:
-        self._survey, self._warn = survey, warn  # it keeps the constants alive, and so their ids
-        self._constants = unequal_copies(survey)
-        self._ordinary: set[type] = set()
-        self.needs_loader = False
-        """Whether any state has had a value that only a `StateLoader` may load."""
-
-    def reduce(self, value: Any) -> tuple[Any, ...] | None:
-        """The reduction of a value; None for its own. Warns of one that will change its meaning."""
-        if value is self._survey.cls:
-            return resolve, (*ACTOR_CLASS, b"")
-        if id(value) in self._constants:
-            self._warn(self._constants[id(value)])
-        cls = type(value)
-        if cls in self._ordinary:
-            return None
-        if cls in _VIEWS:
-            return _VIEWS[cls], tuple(gc.get_referents(value))
-        if cls.__name__ == "ObjectRef":
-            raise TypeError("the value of an ObjectRef is lost with its owner, so store the value")
-        if cls is type(os.environ) or is_generator(value):
-            return reduce_singleton(value)
-        if cls is ModuleType:
-            if is_user_module(value.__name__):
-                self._warn(
-                    f"a state has the module `{value.__name__}`, which will not be the deployed "
-                    "one after the actor was loaded again. Use the module's global name instead"
-                )
-            return None
-        self._examine(cls)
-        if issubclass(cls, BaseException):
-            return reduction(value)
-        self._ordinary.add(cls)
-        return None
-
-    def _examine(self, cls: type) -> None:
-        if is_ray_handle(cls):
-            self._warn(f"a state has a handle of a Ray actor. {HANDLE_ADVICE}")
-        elif has_finalizer(cls):
-            if cls is not self._survey.cls:  # of which the deployment has warned
-                self._warn(finalizer_warning(cls))
-        elif cls is not LostHandle and not _intercepts_attributes(cls):
-            return
-        self.needs_loader = True
 
 
 class StateLoader(FieldMatcher):
@@ -137,7 +67,7 @@ class StateLoader(FieldMatcher):
 
     def _resolve(self, module: str, name: str, packed: bytes) -> type:
         cls = super()._resolve(module, name, packed)
-        if _intercepts_attributes(cls):
+        if intercepts_attributes(cls):
             self._leave_fast_attempt()
         if not (self._is_copy and has_finalizer(cls)):
             return cls
@@ -149,7 +79,7 @@ class StateLoader(FieldMatcher):
         if super()._build(instance, state):
             return True
         cls: type = type(instance)
-        if not _intercepts_attributes(cls):
+        if not intercepts_attributes(cls):
             return False
         attributes, slots = state if type(state) is tuple else (state, {})
         attributes_of(instance).update(attributes or {})
@@ -188,7 +118,7 @@ def attributes_of(instance: Any) -> dict[str, Any]:
 
 
 @lru_cache(maxsize=1024)
-def _intercepts_attributes(cls: type) -> bool:
+def intercepts_attributes(cls: type) -> bool:
     """Whether pickle would run a hook of the class on an instance that is still empty: it asks the
     instance for `__setstate__`, and assigns to its slots."""
     names = {name for base in cls.__mro__ for name in vars(base)}
@@ -196,6 +126,19 @@ def _intercepts_attributes(cls: type) -> bool:
     return "__setstate__" not in names and (
         "__getattr__" in names or any(type(getattr(cls, name)) is FunctionType for name in hooks)
     )
+
+
+def reduce_slotted(value: Any) -> tuple[Any, ...] | None:
+    """For a result: the reduction of an instance that has only slots in the caller's program. In a
+    class that cloudpickle has made, their values are also in a `__dict__`."""
+    cls: Any = type(value)
+    if not (was_sent(cls) and hasattr(cls, "__slots__")) or hasattr(cls, "__setstate__"):
+        return None
+    match value.__reduce_ex__(5):
+        case make, arguments, (dict(attributes), dict(slots)), *rest:
+            others = {name: each for name, each in attributes.items() if name not in slots}
+            return make, arguments, (others or None, slots), *rest
+    return None
 
 
 def has_finalizer(cls: type) -> bool:

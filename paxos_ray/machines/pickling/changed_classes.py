@@ -78,13 +78,6 @@ class FieldMatcher:
         self.drop_removed()
         return value
 
-    def check_complete(self) -> None:
-        """Raise `Mismatch` if an instance that was loaded still lacks a field; `drop_removed`."""
-        for instance, _ in self._unset.values():
-            if reason := self.missing_field(instance):
-                raise Mismatch(reason)
-        self.drop_removed()
-
     @property
     def incomplete(self) -> bool:
         """Whether an instance was loaded without one of its fields."""
@@ -151,7 +144,7 @@ class FieldMatcher:
         new, values = layout_of(cls), _values(cls, old, state)
         if unset := _fill(cls, old, values):
             self._unset[id(instance)] = instance, unset
-        removed = _removed(old, new)
+        removed = removed_fields(old, new)
         if new.form == "pydantic model":
             instance.__setstate__(_model_state(cls, old, state, values))
         else:
@@ -216,7 +209,7 @@ def _values(cls: type, old: Layout, state: Any) -> dict[str, Any]:
     return {name: value for part in parts for name, value in (part or {}).items()}
 
 
-def _removed(old: Layout, new: Layout) -> list[str]:
+def removed_fields(old: Layout, new: Layout) -> list[str]:
     """The old fields whose values are lost. An instance with a plain `__dict__` keeps them."""
     if new.slots or new.form in ("NamedTuple", "pydantic model"):
         return [name for name in old.fields if name not in new.fields]
@@ -226,7 +219,7 @@ def _removed(old: Layout, new: Layout) -> list[str]:
 def _fill(cls: type, old: Layout, values: dict[str, Any]) -> dict[str, str]:
     """Add the defaults of new fields to `values`. Returns the reason for each that gets none."""
     new, unset = layout_of(cls), {}
-    removed = _removed(old, new)
+    removed = removed_fields(old, new)
     for name in (*new.fields, *new.private):
         if name in values or name in old.fields or name in old.private:
             continue
@@ -280,7 +273,7 @@ def _model_state(cls: type, old: Layout, state: Any, values: dict[str, Any]) -> 
         extra = {}
     return {
         "__dict__": {name: values[name] for name in new.fields if name in values},
-        "__pydantic_fields_set__": fields_set.difference(_removed(old, new)),
+        "__pydantic_fields_set__": fields_set.difference(removed_fields(old, new)),
         "__pydantic_extra__": extra and {n: v for n, v in extra.items() if n not in new.fields},
         "__pydantic_private__": {n: values[n] for n in new.private if n in values}
         if new.private

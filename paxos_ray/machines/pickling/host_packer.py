@@ -8,12 +8,15 @@ the standard library for that, so hosts of earlier releases can read them.
 from __future__ import annotations
 
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from enum import EnumType
 from functools import cache
 from io import BytesIO
 from operator import getitem
-from types import FunctionType, ModuleType
+from types import FunctionType, MemberDescriptorType, ModuleType
 from typing import Any
+
+from paxos_ray.machines.pickling.converted import reduce_converted
 
 
 class _Reduced:
@@ -24,6 +27,20 @@ class _Reduced:
 
     def __reduce__(self) -> tuple[Any, ...]:
         return self._reduction
+
+
+def _rest_of_members(enum: Any, attributes: dict[str, Any]) -> Iterator[_Reduced]:
+    """Calls that give an enum what cloudpickle leaves out: aliases, and attributes of members.
+    The aliases are taken out of its `attributes`, since an enum refuses to assign to them."""
+    for name, member in enum.__members__.items():
+        loaded = _Reduced(enum, (member.value,))
+        yield _Reduced(dict.setdefault, (_Reduced(getattr, (enum, "_member_map_")), name, loaded))
+        if name in attributes:
+            yield _Reduced(type.__setattr__, (enum, name, attributes.pop(name)))
+        yield _Reduced(setattr, (loaded, "_name_", member.name))
+        for attribute, value in vars(member).items():
+            if not (attribute.startswith("_") and attribute.endswith("_")):
+                yield _Reduced(dict.setdefault, (_Reduced(vars, (loaded,)), attribute, value))
 
 
 @cache
@@ -38,7 +55,7 @@ def host_packer_of(class_packer: Any) -> Any:
 
         def reducer_override(self, value: Any) -> Any:
             """See `pickle.Pickler`."""
-            if reduced := self._reduce(value):
+            if reduced := self._reduce(value) or reduce_converted(value):
                 return reduced
             if type(value) is ModuleType:
                 _, (_, *members) = self.dispatch_table[ModuleType](value)
@@ -51,6 +68,12 @@ def host_packer_of(class_packer: Any) -> Any:
             if isinstance(value, type) and make.__name__ == "_make_skeleton_class":
                 _, _, _, namespace, *_ = arguments
                 namespace["__qualname__"] = value.__qualname__
+                (attributes, _), *_ = rest
+                for name in [n for n in attributes if type(attributes[n]) is MemberDescriptorType]:
+                    del attributes[name]  # cloudpickle overlooks slots with private names
+            if isinstance(value, EnumType) and make.__name__ == "_make_skeleton_enum":
+                (attributes, _), *others = rest  # it ignores the second part of a class's state
+                rest = [(attributes, list(_rest_of_members(value, attributes))), *others]
             if type(value) is FunctionType:
                 code, scope, *others = arguments
                 module = sys.modules.get(scope.get("__name__"))

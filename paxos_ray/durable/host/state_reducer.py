@@ -1,0 +1,135 @@
+"""Pickles the values of states that need more than pickle does, and warns of those that will mean
+something else when they are loaded. Earlier releases can read the same pickles."""
+
+from __future__ import annotations
+
+import gc
+import os
+import weakref
+from collections import Counter, OrderedDict, deque
+from collections.abc import Callable
+from contextlib import suppress
+from types import MappingProxyType, ModuleType
+from typing import Any, Final
+
+from paxos_ray.durable.deployment import ACTOR_CLASS
+from paxos_ray.durable.host.class_table import ClassTable
+from paxos_ray.durable.host.state_pickling import (
+    StateLoader,
+    attributes_of,
+    finalizer_warning,
+    has_finalizer,
+    intercepts_attributes,
+)
+from paxos_ray.durable.process_values import is_generator, reduce_singleton
+from paxos_ray.durable.ray_handles import HANDLE_ADVICE, LostHandle, is_ray_handle
+from paxos_ray.durable.shared_values import is_sampled
+from paxos_ray.machines.pickling.by_value import Catalogue, key_of, pack, resolve
+from paxos_ray.machines.pickling.converted import reduce_converted
+from paxos_ray.machines.pickling.exceptions import reduction
+from paxos_ray.machines.pickling.user_modules import is_user_module
+from paxos_ray.machines.values.scalar_types import ATOMS
+
+_VIEWS: Final[dict[type, Callable[[Any], Any]]] = {
+    MappingProxyType: MappingProxyType,
+    **{
+        type(make(cls())): make
+        for cls in (dict, OrderedDict)
+        for make in (cls.keys, cls.values, cls.items)
+    },
+}
+"""The functions that make views of a mapping, by their type. Cloudpickle would store a view of a
+copy."""
+
+
+class StateReducer:
+    """Is asked about each value in a state of `cls` that is not plain: see `by_value.Reduce`."""
+
+    def __init__(
+        self, cls: type, table: ClassTable, catalogue: Catalogue, warn: Callable[[str], None]
+    ) -> None:
+        self._cls, self._table, self._catalogue, self._warn = cls, table, catalogue, warn
+        self._ordinary: set[type] = set()
+        self._stored = Counter[type]()  # the users' collections that were stored, by class
+        self.needs_loader = False
+        """Whether any state has had a value that only a `StateLoader` may load."""
+
+    def reduce(self, value: Any) -> tuple[Any, ...] | None:
+        """The reduction of a value; None for its own. Warns of one that will change its meaning."""
+        if value is self._cls:
+            return resolve, (*ACTOR_CLASS, b"")
+        if id(value) in self._table.constants:
+            self._warn(self._table.constants[id(value)].warning)
+        cls = type(value)
+        if cls in self._ordinary:
+            return None
+        if cls in _VIEWS:
+            return _VIEWS[cls], tuple(gc.get_referents(value))
+        if cls.__name__ == "ObjectRef":
+            raise TypeError("the value of an ObjectRef is lost with its owner, so store the value")
+        if cls is type(os.environ) or is_generator(value):
+            return reduce_singleton(value)
+        if cls is ModuleType:
+            self._check_module(value)
+            return None
+        self._examine(cls)
+        if issubclass(cls, BaseException):
+            return reduction(value)
+        if reduced := reduce_converted(value):
+            return reduced
+        if issubclass(cls, dict | list | set | deque) and is_user_module(cls.__module__):
+            self._check_collection(value)
+        else:
+            self._ordinary.add(cls)
+        return None
+
+    def _examine(self, cls: type) -> None:
+        if self._table.classes.get(key_of(cls), cls) is not cls:
+            self._warn(
+                f"there are several classes named `{cls.__qualname__}`, and all their instances "
+                "are loaded as the first. Define each at the top of a module, with its own name"
+            )
+        if cls is weakref.finalize:
+            self._warn(
+                "a state has a `weakref.finalize`, as in a TemporaryDirectory. It runs when the "
+                "actor leaves a host's memory: use an attribute marked with @paxos_ray.transient"
+            )
+        if is_ray_handle(cls):
+            self._warn(f"a state has a handle of a Ray actor. {HANDLE_ADVICE}")
+        elif has_finalizer(cls):
+            if cls is not self._cls:  # of which the deployment has warned
+                self._warn(finalizer_warning(cls))
+        elif cls is not LostHandle and not intercepts_attributes(cls):
+            return
+        self.needs_loader = True
+
+    def _check_module(self, module: ModuleType) -> None:
+        if is_user_module(module.__name__):
+            self._warn(
+                f"a state has the module `{module.__name__}`, which will not be the deployed one "
+                "after the actor was loaded again. Use the module's global name instead"
+            )
+
+    def _check_collection(self, value: Any) -> None:
+        """Pickle fills a collection by the methods of its class, before it has its attributes. Some
+        bases do not pickle the attributes at all."""
+        cls: Any = type(value)
+        self._stored[cls] += 1
+        if cls.__getstate__ is not object.__getstate__ or not is_sampled(self._stored[cls]):
+            return
+        with suppress(Exception):  # the trial load of the state reports that
+            copy = StateLoader(self._catalogue, {}, is_copy=True).load(pack(value, self._catalogue))
+            if _summary(copy) != _summary(value):
+                self._warn(
+                    f"a `{cls.__qualname__}` has other items or attributes after it was pickled "
+                    "and loaded. Give the class a __reduce__, or let it have its collection as an "
+                    "attribute instead of a base"
+                )
+
+
+def _summary(collection: Any) -> tuple[object, ...]:
+    """What can be compared of a collection and its copy, without the `__eq__` of users."""
+    items = dict.values(collection) if isinstance(collection, dict) else collection
+    atoms = Counter(repr(item) if type(item) in ATOMS else None for item in items)
+    attributes = attributes_of(collection)
+    return atoms, set(attributes), attributes is collection

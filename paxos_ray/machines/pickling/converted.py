@@ -1,0 +1,38 @@
+"""Pickles instances of classes such as `Cents(int)`, whose `__new__` converts its argument. Pickle
+alone would call that with the converted value, and so convert it again with each load."""
+
+from __future__ import annotations
+
+import copyreg
+from enum import Enum
+from functools import lru_cache
+from types import FunctionType
+from typing import Any
+
+from paxos_ray.machines.pickling.user_modules import is_user_module
+
+_BASES = (int, float, str, bytes, tuple)
+_HOOKS = frozenset(("__reduce__", "__reduce_ex__", "__getnewargs__", "__getnewargs_ex__"))
+
+
+def reduce_converted(value: Any) -> tuple[Any, ...] | None:
+    """The reduction of such an instance, without its `__new__`; None for other values."""
+    cls: type = type(value)
+    if not isinstance(value, _BASES) or not _converts(cls):
+        return None
+    base: Any = next(each for each in _BASES if issubclass(cls, each))
+    make = copyreg._reconstructor  # type: ignore[attr-defined]  # noqa: SLF001 - part of pickle's format
+    return make, (cls, base, *base.__getnewargs__(value)), value.__getstate__()
+
+
+@lru_cache(maxsize=1024)
+def _converts(cls: type) -> bool:
+    """Whether the user has given the class a `__new__`, and has not seen to its pickling."""
+    own = (base for base in cls.__mro__[:-1] if base not in _BASES)
+    return (
+        type(cls.__new__) is FunctionType
+        and is_user_module(cls.__module__)
+        and not issubclass(cls, Enum)
+        and cls not in copyreg.dispatch_table
+        and all(_HOOKS.isdisjoint(vars(base)) for base in own)
+    )
