@@ -16,7 +16,6 @@ from typing import Any
 import ray
 
 from paxos_ray.machines.errors import UnknownObject, WrongKind
-from paxos_ray.machines.standard.actor_answers import hosts_in
 from paxos_ray.retry import Deadline, spawn
 from paxos_ray.transport.ray_calls import as_remote, call_ray, names, normal_priority
 from paxos_ray.transport.rpc import signed_methods
@@ -86,21 +85,17 @@ class Starter:
 
         client = self._connect(self._island, self._credentials)
         try:
-            fields = client.read((self._name, "actors.deployment", (["environment"],))).result()
-            record = environment_of(fields)
-            if record is not None and record.starter == self._id:
-                self._grace = Deadline(0)
-                return True
-            summary = client.read((self._name, "actors.summary", ())).result()
+            kept = client.read((self._name, "actors.deployments", (["environment"],))).result()
         except (UnknownObject, WrongKind):
             return not self._grace.expired
         except IslandReplaced:
             return False
         except IslandShutDown:  # it can be recovered while it has citizens
             return any(not name.startswith(STARTER) for name in names(self._island))
-        # Until a host of a new deployment has joined, the earlier one can become current again.
-        joined = [host.version for host in hosts_in(summary) if host.node]
-        return fields["version"] not in joined or not self._grace.expired
+        if any(record and record.starter == self._id for record in map(environment_of, kept)):
+            self._grace = Deadline(0)
+            return True
+        return not self._grace.expired
 
 
 @signed_methods

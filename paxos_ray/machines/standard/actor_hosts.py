@@ -131,6 +131,11 @@ class ActorHosts:
         """The current deployment."""
         return self._deployments[self.version]
 
+    @property
+    def deployments(self) -> list[StoredDeployment]:
+        """The current deployment, after the earlier one if that can still become current again."""
+        return list(self._deployments.values())
+
     # -- for programs -------------------------------------------------------------------------
 
     def deploy(

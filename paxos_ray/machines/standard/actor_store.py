@@ -152,6 +152,11 @@ class ActorStore(Standard):
         chosen = {name: current.get(name) for name in fields or current}
         return {**chosen, "version": self._hosts.version, "id": self._hosts.group_id}
 
+    @query(fields=list_of(TEXT))
+    def deployments(self, fields: list[str]) -> list[dict[str, object]]:
+        """These fields of each of `ActorHosts.deployments`."""
+        return [{name: each.get(name) for name in fields} for each in self._hosts.deployments]
+
     @change(hosts=_HOSTS, is_declared=FLAG)
     def scale(self, context: Context, hosts: int, is_declared: bool = False) -> None:
         """Set the number of hosts."""

@@ -1,0 +1,33 @@
+"""A starter lives only while a deployment can need it."""
+
+from __future__ import annotations
+
+from types import SimpleNamespace
+
+from paxos_ray.retry import Deadline
+from paxos_ray.transport.starter import Starter
+from tests.machines.classes.test_deployed_object import Shop
+from tests.machines.conftest import ScriptedLog
+from tests.machines.standard.actors import NAME, Store
+
+
+def test_starters_do_not_pile_up_while_no_new_host_joins() -> None:
+    store = Store(Shop(ScriptedLog()))
+    client = SimpleNamespace(
+        read=lambda query: SimpleNamespace(result=lambda: store.shop.replica.query(*query))
+    )
+
+    def is_needed(id: str) -> bool:
+        starter = Starter.__new__(Starter)
+        vars(starter).update(_island="", _credentials=None, _connect=lambda *_: client)
+        vars(starter).update(_name=NAME, _id=id, _grace=Deadline(0))
+        return starter._is_needed()
+
+    for version, id in enumerate("abcd"):
+        deployment = {"class": "Cart", "methods": {}, "max_waiting": 1, "environment": (id, [], [])}
+        store.change("deploy", "h", version, deployment, 1)
+        if version == 0:
+            store.join("h-1")
+    assert list(filter(is_needed, "abcd")) == ["a", "d"], "the first can become current again"
+    store.join("h-4")
+    assert list(filter(is_needed, "abcd")) == ["d"]
