@@ -242,6 +242,8 @@ def test_an_error_for_the_log_has_no_values(cluster: str) -> None:
     environments = HostEnvironments(None)
     environments.launcher = Environment("01", "", {"env_vars": {"TOKEN": "hunter2", "N": "1"}})
     error = RuntimeEnvSetupError("Traceback\n  ERROR: HTTP 401 for /a.whl?key=hunter2\n  [notice]")
+    assert environments.explain("readers", error) is None, "an earlier coordinator knew the values"
+    environments._variables["readers"] = {}
     assert environments.explain("readers", error) == (
         "its runtime_env cannot be set up: ERROR: HTTP 401 for /a.whl?key=$TOKEN"
     )

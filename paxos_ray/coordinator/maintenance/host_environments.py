@@ -74,6 +74,7 @@ class HostEnvironments:
         """The handle of a new host. Raises `CannotStart`, and errors that may pass."""
         try:
             if starter is None:
+                self._variables[name] = {}
                 return await asyncio.to_thread(create_actor, HostActor, options, arguments)
             origin: Origin = await starter.origin.remote()
             self._variables[name] = origin.environment.runtime_env.get("env_vars", {})
@@ -89,6 +90,10 @@ class HostEnvironments:
 
     def explain(self, name: str, error: RayError) -> str | None:
         """Why a host has not started, if another one would fail, too."""
+        if name not in self._variables:
+            # An earlier coordinator has created it, so this one cannot hide the values in the
+            # error. It can for the next host.
+            return None
         if isinstance(error, RuntimeEnvSetupError):
             return f"its runtime_env cannot be set up: {self._cause(name, error)}"
         has_raised = isinstance(error, ActorDiedError) and error.actor_init_failed
