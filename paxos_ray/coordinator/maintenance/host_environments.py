@@ -9,6 +9,7 @@ from collections.abc import Mapping
 from functools import cached_property
 from typing import Any
 
+import ray
 from ray.exceptions import ActorDiedError, RayActorError, RayError, RuntimeEnvSetupError
 
 from paxos_ray.coordinator.relaying.router import Router
@@ -28,6 +29,10 @@ log = logging.getLogger("paxos_ray")
 FIELDS = ["ray_options", "environment"]
 """The fields of a deployment that are needed here."""
 
+STARTER_TIMEOUT_S = 30.0
+"""A starter that has not created a host by then is restarted. It may only be slow to start, so the
+time doubles until it succeeds."""
+
 _MIN_HIDDEN_LENGTH = 4  # a shorter value is part of most texts by chance
 
 
@@ -43,6 +48,7 @@ class HostEnvironments:
         self.lost: dict[str, list[str]] = {}
         """The names of what new hosts lack because their starter is gone, by their group."""
         self._variables: dict[str, Mapping[str, str]] = {}  # of the latest starter of each group
+        self._timeouts_s: dict[str, float] = {}  # of the groups whose starters were restarted
 
     @cached_property
     def launcher(self) -> Environment:
@@ -67,6 +73,7 @@ class HostEnvironments:
         """The group was deleted."""
         self.lost.pop(name, None)
         self._variables.pop(name, None)
+        self._timeouts_s.pop(name, None)
 
     async def create_host(
         self, name: str, starter: Peer | None, options: dict[str, Any], arguments: tuple[Any, ...]
@@ -76,9 +83,7 @@ class HostEnvironments:
             if starter is None:
                 self._variables[name] = {}
                 return await asyncio.to_thread(create_actor, HostActor, options, arguments)
-            origin: Origin = await starter.origin.remote()
-            self._variables[name] = origin.environment.runtime_env.get("env_vars", {})
-            handle = await starter.create.remote(HostActor, options, arguments)
+            handle = await self._ask_starter(name, starter, options, arguments)
             return await asyncio.to_thread(pickle.loads, handle)
         except RuntimeEnvSetupError:  # its text may have values that only the starter knew
             raise CannotStart(
@@ -87,6 +92,25 @@ class HostEnvironments:
             ) from None
         except (TypeError, ValueError) as error:  # such as a path that release 0.7 has stored
             raise CannotStart(f"Ray refuses its ray_options: {self._cause(name, error)}") from None
+
+    async def _ask_starter(
+        self, name: str, starter: Peer, options: dict[str, Any], arguments: tuple[Any, ...]
+    ) -> bytes:
+        """See `Starter.create`. Raises `TimeoutError` after restarting a starter that is silent."""
+        limit_s = self._timeouts_s.get(name, STARTER_TIMEOUT_S)
+        try:
+            async with asyncio.timeout(limit_s):
+                origin: Origin = await starter.origin.remote()
+                self._variables[name] = origin.environment.runtime_env.get("env_vars", {})
+                handle: bytes = await starter.create.remote(HostActor, options, arguments)
+        except TimeoutError:
+            self._timeouts_s[name] = 2 * limit_s
+            await asyncio.to_thread(ray.kill, starter.actor, no_restart=False)
+            raise TimeoutError(
+                f"its starter has not answered within {limit_s:g} s, and is restarted"
+            ) from None
+        self._timeouts_s.pop(name, None)
+        return handle
 
     def explain(self, name: str, error: RayError) -> str | None:
         """Why a host has not started, if another one would fail, too."""
