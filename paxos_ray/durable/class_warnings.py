@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import decimal
 import logging
 from collections.abc import Collection, Iterator
 
@@ -30,6 +31,14 @@ def _warnings(cls: type, code: Code, variables: Collection[str]) -> Iterator[str
     yield from comparison_warnings(survey)
     yield from second_copy_warnings(survey)
     yield from early_variable_warnings(survey, variables)
+    context, usual = decimal.getcontext(), decimal.DefaultContext
+    if (context.prec, context.rounding) != (usual.prec, usual.rounding):
+        names = {name for function in survey.functions for name in function.__code__.co_names}
+        if names & {"Decimal", "quantize"} and "localcontext" not in names:
+            yield (
+                "this program has changed the precision or the rounding of decimals, which hosts "
+                "do not get. Use decimal.localcontext in the methods"
+            )
     if has_finalizer(cls):
         yield finalizer_warning(cls)
     if code["ray_actors"]:

@@ -223,6 +223,8 @@ class _Reader(pickle.Unpickler):
                 return _attribute
             case "datetime", "datetime":
                 return _datetime
+            case "copyreg", "_reconstructor":
+                return lambda cls, _, value: cls(value)
         if name in _LOADED.get(package, "").split():
             with suppress(ImportError):
                 return super().find_class(module, name)

@@ -16,7 +16,7 @@ from paxos_ray.client.interfaces import CallFailed, NoAnswer, ProcessLost
 from paxos_ray.machines.errors import InvalidClass
 from paxos_ray.transport.peer import Peer
 from paxos_ray.transport.ray_calls import as_remote, call_ray, create_named, find_named
-from paxos_ray.transport.ray_internals import HEAD_RESOURCE, upload_files
+from paxos_ray.transport.ray_internals import HEAD_RESOURCE, ray_client_id, upload_files
 from paxos_ray.transport.starter import Connect, StarterActor
 from paxos_ray.wire import legacy_texts
 from paxos_ray.wire.environments import FILES, PACKAGES, Environment, Origin, RuntimeEnv, layered
@@ -84,7 +84,10 @@ class RayEnvironments:
         """See `Environments.portable`. All else stays as it is, and so keeps its digest."""
         fields = dict(runtime_env)
         try:
-            if any(fields.get(name) for name in FILES):
+            files = [fields.get("working_dir"), *(fields.get("py_modules") or ())]
+            if any(each and "://" not in str(each) for each in files):
+                if call_ray(ray_client_id) is not None:  # the upload would never end
+                    raise ValueError("with Ray Client, pass local files to ray.init instead")
                 fields = call_ray(upload_files, fields)
             for name in PACKAGES:
                 if isinstance(fields.get(name), str):

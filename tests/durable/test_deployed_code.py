@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import decimal
 import importlib
 import random
 import sys
@@ -403,6 +404,11 @@ def test_a_class_that_hosts_cannot_load_harms_no_other(
         ("class State: pass\nOPEN = State()", "return self == OPEN", "`OPEN`"),
         ("import weakref", "self.end = weakref.finalize(self, int)", "`weakref.finalize`"),
         ("class Full: pass", "self.__class__ = Full", "`self.__class__`"),
+        (
+            "def counter(n=0):\n    def add(): nonlocal n; n += 1\n    return add, lambda: n",
+            "self.add_one, self.read = counter()",
+            "its own copy of `n`",
+        ),
         ("made = 0", "global made; made += 1", "a call has changed global `made`"),
         ("import itertools; ids = itertools.count()", "next(ids)", "changed global `ids`"),
         ("STOCK = {'rope': 5}", "STOCK['rope'] -= 1", "changed global `STOCK`"),
@@ -458,6 +464,17 @@ def test_a_variable_of_the_hosts_that_is_read_at_import_is_pointed_out(
     options = {"runtime_env": {"env_vars": {"DATABASE": "production"}}}
     deploy(island, program(models=f"import os\n{setting}", cart=cart), ray_options=options)
     assert ["the variable DATABASE" in text for text in warnings(caplog)] == [True] * is_early
+
+
+def test_a_decimal_context_that_hosts_lack_is_pointed_out(
+    island: LocalIsland, program: Program, caplog: pytest.LogCaptureFixture
+) -> None:
+    module = program(cart=CART.format("from decimal import Decimal", "", "return Decimal(1) / 3"))
+    deploy(island, module)
+    assert not warnings(caplog)
+    with decimal.localcontext(prec=3):
+        deploy(island, module)
+    assert "decimal.localcontext" in caplog.text
 
 
 # -- changed classes ----------------------------------------------------------------------------

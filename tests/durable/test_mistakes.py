@@ -439,3 +439,15 @@ def test_a_task_that_is_left_behind_warns(
 ) -> None:
     island.actors("parents", Parent)[1].start()
     assert "start has returned before one of its asyncio tasks" in caplog.text
+
+
+class Tagged:
+    def tag(self, name: str = "", /, **tags: int) -> None:
+        self.tags = tags
+
+
+def test_a_keyword_may_have_the_name_of_a_positional_parameter(island: LocalIsland) -> None:
+    actors = island.actors("tagged", Tagged)
+    actors[1].tag.send(name=1)
+    island.advance(0)
+    assert actors.inspect(1).attributes == {"tags": {"name": 1}}

@@ -307,3 +307,23 @@ def test_del_does_not_run_for_copies(island: LocalIsland, caplog: Log) -> None:
 def test_reload_takes_a_flag() -> None:
     with pytest.raises(paxos_ray.InvalidArgument, match="reload"):
         testing.island(reload="no")  # type: ignore[arg-type]
+
+
+class Cents(int):
+    def __new__(cls, dollars: int) -> Any:
+        return super().__new__(cls, dollars * 100)
+
+
+class Price:
+    def __init__(self, first: Cents) -> None:
+        self.all = [first]
+
+    def add(self, price: Cents) -> None:
+        self.all.append(price)
+
+
+def test_a_value_is_converted_only_once(reloading: LocalIsland) -> None:
+    prices = reloading.actors("prices", Price, args=(Cents(1),))
+    for dollars in (2, 3):
+        prices[1].add(Cents(dollars))
+    assert repr(prices.inspect(1).attributes) == "{'all': [Cents(100), Cents(200), Cents(300)]}"

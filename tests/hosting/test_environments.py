@@ -21,6 +21,7 @@ import paxos_ray
 from paxos_ray import Actors, InvalidArgument, InvalidClass, Island
 from paxos_ray.coordinator.maintenance.host_environments import HostEnvironments
 from paxos_ray.durable.environment import portable_options
+from paxos_ray.transport import environments
 from paxos_ray.transport.ray_calls import find_named, names
 from paxos_ray.wire.environments import Environment
 from paxos_ray.wire.settings import COORDINATOR, STARTER
@@ -256,3 +257,12 @@ def test_a_runtime_env_that_fails_is_reported(island: Island) -> None:
         with pytest.raises(InvalidClass, match=r"cannot start.*runtime_env.*earlier code goes on"):
             island.actors("readers", reader_class(), ray_options={"runtime_env": runtime_env})
     assert readers[0].file(__file__)
+
+
+def test_local_files_are_refused_over_ray_client(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(environments, "ray_client_id", lambda: "a client")
+    monkeypatch.setattr(environments, "call_ray", lambda function, *arguments: function(*arguments))
+    portable = environments.RayEnvironments("shop", None, None).portable
+    assert portable({"working_dir": "s3://code/shop.zip"}) == {"working_dir": "s3://code/shop.zip"}
+    with pytest.raises(paxos_ray.InvalidArgument, match="Ray Client"):
+        portable({"py_modules": ["."]})

@@ -12,11 +12,12 @@ from tests.support.forked_program import run_program
 pytestmark = [pytest.mark.slow, pytest.mark.ray]
 
 PROGRAM = """
-import logging, pickle, sys, warnings
+import logging, os, pickle, sys, warnings
 import ray, paxos_ray
 from paxos_ray import testing
 
 warnings.simplefilter("ignore")
+os.environ["RAY_worker_niceness"] = "1"  # or the workers of Model starve beside other tests
 seen, logged = {}, []
 logging.getLogger("paxos_ray").addFilter(lambda record: logged.append(record.getMessage()))
 

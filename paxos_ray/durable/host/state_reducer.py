@@ -9,7 +9,7 @@ import weakref
 from collections import Counter, OrderedDict, deque
 from collections.abc import Callable
 from contextlib import suppress
-from types import MappingProxyType, ModuleType
+from types import FunctionType, MappingProxyType, ModuleType
 from typing import Any, Final
 
 from paxos_ray.durable.deployment import ACTOR_CLASS
@@ -25,6 +25,7 @@ from paxos_ray.durable.process_values import is_generator, reduce_singleton
 from paxos_ray.durable.ray_handles import HANDLE_ADVICE, LostHandle, is_ray_handle
 from paxos_ray.durable.shared_values import is_sampled
 from paxos_ray.machines.pickling.by_value import Catalogue, key_of, pack, resolve
+from paxos_ray.machines.pickling.bytecode import assignments
 from paxos_ray.machines.pickling.converted import reduce_converted
 from paxos_ray.machines.pickling.exceptions import reduction
 from paxos_ray.machines.pickling.user_modules import is_user_module
@@ -72,6 +73,9 @@ class StateReducer:
         if cls is ModuleType:
             self._check_module(value)
             return None
+        if cls is FunctionType:
+            self._check_function(value)
+            return None
         self._examine(cls)
         if issubclass(cls, BaseException):
             return reduction(value)
@@ -109,6 +113,14 @@ class StateReducer:
                 f"a state has the module `{module.__name__}`, which will not be the deployed one "
                 "after the actor was loaded again. Use the module's global name instead"
             )
+
+    def _check_function(self, function: FunctionType) -> None:
+        if function.__closure__ and is_user_module(function.__module__):
+            for name in sorted(assignments(function.__code__).nonlocals):
+                self._warn(
+                    f"a state has the function `{function.__qualname__}`, which gets its own copy "
+                    f"of `{name}` when the actor is loaded again. Keep the value in an attribute"
+                )
 
     def _check_collection(self, value: Any) -> None:
         """Pickle fills a collection by the methods of its class, before it has its attributes. Some
