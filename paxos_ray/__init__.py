@@ -45,6 +45,9 @@ if TYPE_CHECKING:  # the names that `_WHERE` lists, for type checkers
     from paxos_ray.core.government import Government as Government
     from paxos_ray.core.position import Position as Position
     from paxos_ray.core.position import Promise as Promise
+    from paxos_ray.durable.activity import HostActivity as HostActivity
+    from paxos_ray.durable.activity import MethodStats as MethodStats
+    from paxos_ray.durable.activity import RunningTurn as RunningTurn
     from paxos_ray.durable.actors import Actors as Actors
     from paxos_ray.durable.context import ActorContext as ActorContext
     from paxos_ray.durable.handles import ActorHandle as ActorHandle
@@ -116,6 +119,7 @@ if TYPE_CHECKING:  # the names that `_WHERE` lists, for type checkers
     from paxos_ray.machines.errors import ClassNeeded as ClassNeeded
     from paxos_ray.machines.errors import ConfiguredOtherwise as ConfiguredOtherwise
     from paxos_ray.machines.errors import ConstantChanged as ConstantChanged
+    from paxos_ray.machines.errors import DoNotRetry as DoNotRetry
     from paxos_ray.machines.errors import HandleLost as HandleLost
     from paxos_ray.machines.errors import HostCrashed as HostCrashed
     from paxos_ray.machines.errors import IdempotencyConflict as IdempotencyConflict
@@ -136,6 +140,7 @@ if TYPE_CHECKING:  # the names that `_WHERE` lists, for type checkers
     from paxos_ray.machines.errors import TooLarge as TooLarge
     from paxos_ray.machines.errors import TooManyKeys as TooManyKeys
     from paxos_ray.machines.errors import TooManyMessages as TooManyMessages
+    from paxos_ray.machines.errors import TurnCancelled as TurnCancelled
     from paxos_ray.machines.errors import UnknownMethod as UnknownMethod
     from paxos_ray.machines.errors import UnknownObject as UnknownObject
     from paxos_ray.machines.errors import WrongKind as WrongKind
@@ -197,6 +202,7 @@ _WHERE = {
     "client.response": "Response",
     "core.government": "Citizen Government",
     "core.position": "Position Promise",
+    "durable.activity": "HostActivity MethodStats RunningTurn",
     "durable.actors": "Actors",
     "durable.context": "ActorContext",
     "durable.handles": "ActorHandle",
@@ -238,6 +244,7 @@ _WHERE = {
         "IdempotencyConflict InvalidArguments InvalidClass MachineError NestedCall NoContext "
         "NotHeld OperationFailed OutOfRange QueryWrites QueueFull RemoteTraceback TooLarge "
         "TooManyKeys UnknownMethod UnknownObject WrongKind WrongValue "
+        "DoNotRetry TurnCancelled "
         "CircularCall HandleLost HostCrashed IslandHeld MigrationChanged MigrationFailed "
         "TooManyMessages"
     ),

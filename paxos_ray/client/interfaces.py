@@ -140,6 +140,10 @@ class Hosts(Protocol):
     def environments(self) -> Environments | None:
         """None if the hosts run in this process."""
 
+    @property
+    def unheard_errors(self) -> list[str] | None:
+        """For a test island: a list for the errors of messages."""
+
     def ask(
         self,
         host: str,

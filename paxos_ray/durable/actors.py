@@ -4,21 +4,28 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Iterator
+from concurrent.futures import Future, wait
+from functools import partial
 from typing import Any, Generic, TypeVar
 
+from paxos_ray.client import feature_level
 from paxos_ray.client.client import Client
+from paxos_ray.client.event_loop import shared_loop
+from paxos_ray.client.live_iterator import limit_of
 from paxos_ray.client.progress import display
+from paxos_ray.durable.activity import HostActivity, RunningTurn
 from paxos_ray.durable.handles import ActorHandle, ActorMethod
 from paxos_ray.durable.inspection import ActorInspection, inspection_of
-from paxos_ray.durable.protocol import DELETE
+from paxos_ray.durable.protocol import CANCEL_TURN, DELETE, DROP_MESSAGE, FORCE_DELETE, STOPPING
 from paxos_ray.durable.status import ActorsStatus, status_of
-from paxos_ray.handles.messages import Messages
+from paxos_ray.handles.messages import TIMEOUT_S, Messages
 from paxos_ray.machines.errors import InvalidClass, island_held
-from paxos_ray.machines.standard.actor_answers import Inspection, Summary, start_error_in
+from paxos_ray.machines.level import Feature
+from paxos_ray.machines.standard.actor_answers import Inspection, Summary, hosts_in, start_error_in
 from paxos_ray.machines.standard.actor_keys import SLOTS, ActorKey, decode_key, encode_key
 from paxos_ray.machines.standard.actor_rows import DeadMail
 from paxos_ray.machines.standard.map import prefix_end
-from paxos_ray.machines.values.checks import Duration, integer, native, seconds
+from paxos_ray.machines.values.checks import Duration, flag, integer, native, seconds, text
 from paxos_ray.retry import Deadline
 from paxos_ray.wire.errors import InvalidArgument, Superseded, TimedOut
 
@@ -27,6 +34,10 @@ T = TypeVar("T")
 PAGE_KEYS = 1_000
 """The default number of keys in a page."""
 
+HOSTS_TIMEOUT_S = 120.0
+"""How long new hosts have to start, by default."""
+
+_HOST_ANSWER_S = 2.0
 _POLL_INTERVAL_S = 0.02
 _REMINDER_INTERVAL_S = 2.0
 
@@ -73,14 +84,20 @@ class Actors(Messages, Generic[T]):
         return count
 
     def keys(
-        self, prefix: str | None = None, *, after: ActorKey | None = None, limit: int = PAGE_KEYS
+        self,
+        prefix: str | None = None,
+        *,
+        after: ActorKey | None = None,
+        limit: int = PAGE_KEYS,
+        timeout_s: Duration = TIMEOUT_S,
     ) -> list[ActorKey]:
         """One page of keys, in order: integers, texts, UUIDs. It has the first `limit` that come
         after the key `after`. With `prefix`, it only has texts that begin with it."""
         start, end = _bounds(prefix)
         if after is not None:
             start = max(start, encode_key(after) + "\0")
-        return list(map(decode_key, self._read("keys", start, end, integer("limit", limit, 1))))
+        keys = self._read("keys", start, end, integer("limit", limit, 1), timeout_s=timeout_s)
+        return list(map(decode_key, keys))
 
     def scan(self, prefix: str | None = None) -> Iterator[ActorKey]:
         """All keys, or those with a prefix, read page by page."""
@@ -89,32 +106,64 @@ class Actors(Messages, Generic[T]):
             yield from page
             page = self.keys(prefix, after=page[-1]) if len(page) == PAGE_KEYS else []
 
-    def delete(self, key: ActorKey, *, timeout_s: Duration | None = None) -> None:
+    def delete(
+        self, key: ActorKey, *, force: bool = False, timeout_s: Duration | None = None
+    ) -> None:
         """Delete an actor and its timers, after the calls that it has already. None of its code
-        runs. Another call or message creates a new one."""
-        ActorMethod(self._client, self.name, encode_key(key), DELETE).remote().result(timeout_s)
+        runs. Another call or message creates a new one.
+
+        With `force`, it does not wait: the running and waiting calls raise `TurnCancelled`, and the
+        messages are dropped, except for those whose delay has not passed."""
+        self._ask_host(key, FORCE_DELETE if flag("force", force) else DELETE, timeout_s)
+
+    def cancel(self, key: ActorKey, *, timeout_s: Duration | None = None) -> bool:
+        """Stop the method that an actor is running, and return whether there was one. It changes
+        nothing: its call raises `TurnCancelled`, or its message is dead. The next turn begins at
+        once.
+
+        A coroutine gets `CancelledError`. A thread cannot be stopped: it runs on, and its outcome
+        is ignored. Raises `TimedOut`, `UpgradeNeeded`."""
+        return self._ask_host(key, CANCEL_TURN, timeout_s)
+
+    def drop_waiting(self, key: ActorKey, id: str, *, timeout_s: Duration | None = None) -> bool:
+        """Delete a message that waits for an actor, by the `id` that `inspect` shows. Returns False
+        if it does not wait any more. Raises `TimedOut`, `UpgradeNeeded`."""
+        return self._ask_host(key, DROP_MESSAGE, timeout_s, text("id", id))
 
     def inspect(self, key: ActorKey) -> ActorInspection | None:
-        """The stored attributes, timers and waiting messages of an actor; None if it has none. This
-        does not create the actor, needs neither its class nor a host, and runs none of its code."""
+        """The stored attributes, timers and waiting messages of an actor, and the method that it is
+        running; None if it has none of these. This does not create the actor, needs neither its
+        class nor a host, and runs none of its code."""
         found: Inspection = self._read("inspect", encode_key(key))
-        if found["state"] is None and not found["timers"] and not found["messages"]:
+        running = running_turn(self._client, found["host"], key)
+        if found["state"] is None and not (found["timers"] or found["messages"] or running):
             return None
-        return inspection_of(key, found, self._read("deployment", ["class", "layouts"]))
+        return inspection_of(key, found, self._read("deployment", ["class", "layouts"]), running)
 
-    def status(self) -> ActorsStatus:
+    def status(self, *, timeout_s: Duration = TIMEOUT_S) -> ActorsStatus:
         """The numbers of actors and messages, and the hosts."""
-        return status_of(self.name, self._read("summary"))
+        return status_of(self.name, self._read("summary", timeout_s=timeout_s))
+
+    def activity(self, *, timeout_s: Duration = 10.0) -> dict[str, HostActivity]:
+        """The running turns and the figures of the methods, by the id of each host that answers
+        within `timeout_s` seconds."""
+        deadline = Deadline(seconds("timeout_s", timeout_s))
+        hosts = [
+            each.id for each in hosts_in(self._read("summary", timeout_s=timeout_s)) if each.node
+        ]
+        return ask_activity(self._client, hosts, None, deadline.timeout_s())
 
     def scale(
-        self, hosts: int, *, timeout_s: Duration = 120.0, progress: bool | None = None
+        self, hosts: int, *, timeout_s: Duration | None = None, progress: bool | None = None
     ) -> None:
         """Set the number of hosts, and wait until they serve. No call is lost meanwhile.
 
         `progress` is as for `Island.scale`. Raises `TimedOut` after `timeout_s` seconds, and
-        scaling goes on; `Superseded`, `InvalidArgument`, `IslandHeld`, and `InvalidClass` if a host
+        scaling goes on. By default, that is two minutes after hosts have last waited for long
+        turns. Raises `Superseded`, `InvalidArgument`, `IslandHeld`, and `InvalidClass` if a host
         cannot start."""
-        hosts, limit_s = check_hosts(hosts), seconds("timeout_s", timeout_s)
+        hosts = check_hosts(hosts)
+        limit_s = HOSTS_TIMEOUT_S if timeout_s is None else seconds("timeout_s", timeout_s)
         self._write("scale", hosts)
 
         def is_done(summary: Summary) -> bool:
@@ -124,7 +173,7 @@ class Actors(Messages, Generic[T]):
                 )
             return summary["settled"]
 
-        self.await_hosts(is_done, None, Deadline(limit_s), progress)
+        self.await_hosts(is_done, None, Deadline(limit_s), progress, awaits_turns=timeout_s is None)
 
     def await_hosts(
         self,
@@ -132,11 +181,13 @@ class Actors(Messages, Generic[T]):
         version: int | None,
         deadline: Deadline,
         progress: bool | None,
+        awaits_turns: bool = False,
     ) -> None:
-        """For this package: wait until the store's summary `is_done`. Raises `TimedOut`,
+        """For this package: wait until the store's summary `is_done`. If it `awaits_turns`, the
+        deadline is put off while hosts do. Raises `TimedOut`,
         `IslandHeld`, and `InvalidClass` if a host of `version`, by default the current one, cannot
         start."""
-        next_reminder = Deadline(0)
+        next_reminder, next_check, running = Deadline(0), Deadline(1), 0
         with display(f"hosts of {self.name!r}", progress) as show:
             while True:
                 summary: Summary = self._read("summary")
@@ -154,7 +205,19 @@ class Actors(Messages, Generic[T]):
                     next_reminder = Deadline(_REMINDER_INTERVAL_S)
                 hosts = status_of(self.name, summary).hosts
                 ready = sum(host.pid is not None and not host.outdated for host in hosts)
-                show(state := f"{ready} of {summary['wanted']} are ready")
+                if next_check.expired:
+                    owners = [host.id for host in hosts_in(summary) if host.slots]
+                    seen = ask_activity(self._client, owners, None, _HOST_ANSWER_S).values()
+                    running, next_check = sum(h.running for h in seen if h.is_leaving), Deadline(1)
+                state = f"{ready} of {summary['wanted']} are ready"
+                show(f"{state}, and {running:,} turns still run in others" if running else state)
+                if running and awaits_turns:
+                    deadline = Deadline(HOSTS_TIMEOUT_S)
+                if running and deadline.expired:
+                    raise TimedOut(
+                        f"the hosts of {self.name!r} change when their running turns have ended, "
+                        "or have reached drain_s. See activity(), and cancel those that hang"
+                    )
                 if deadline.expired:
                     raise TimedOut(
                         f"the hosts of {self.name!r} are still starting: {state}. Check that the "
@@ -163,8 +226,34 @@ class Actors(Messages, Generic[T]):
                     )
                 time.sleep(_POLL_INTERVAL_S)
 
+    def _ask_host(self, key: ActorKey, method: str, timeout_s: Duration | None, *args: str) -> bool:
+        limit_s = limit_of(timeout_s)
+        if method in STOPPING:
+            feature_level.require(self._client, Feature.LONG_TURNS, limit_s)
+        call = ActorMethod(self._client, self.name, encode_key(key), method)
+        return bool(call.remote(*args).result(limit_s))
+
     def _describe(self, target: str, content: Any) -> tuple[Any, Any, dict[str, Any]]:
         return decode_key(target), *self._unpack(DeadMail._make(content).payload)
+
+
+def ask_activity(
+    client: Client, hosts: list[str], key: str | None, limit_s: float | None
+) -> dict[str, HostActivity]:
+    """The activity of those hosts that tell it in time; for one encoded `key`, or for all."""
+    answers = {host: Future[Any]() for host in hosts}
+    for host, answer in answers.items():
+        done = partial(lambda future, fields, _: future.set_result(fields), answer)
+        shared_loop().call_soon_threadsafe(client.link.hosts.ask, host, "ping", (0.0, key), done)
+    wait(answers.values(), limit_s)
+    results = {host: answer.result() for host, answer in answers.items() if answer.done()}
+    return {host: HostActivity.parse(fields) for host, fields in results.items() if fields}
+
+
+def running_turn(client: Client, host: str, key: ActorKey) -> RunningTurn | None:
+    """The turn that an actor runs in this host; None also if there is no host, or no answer."""
+    seen = ask_activity(client, [host] if host else [], encode_key(key), _HOST_ANSWER_S)
+    return next((turn for activity in seen.values() for turn in activity.turns), None)
 
 
 def check_hosts(hosts: object) -> int:
@@ -179,7 +268,7 @@ def _bounds(prefix: str | None) -> tuple[str, str | None]:
     """The range of the encoded keys with this prefix."""
     if prefix is None:
         return "", None
-    text = native(prefix)
-    if type(text) is not str:
+    start = native(prefix)
+    if type(start) is not str:
         raise InvalidArgument(f"prefix must be a text, not {prefix!r}")
-    return "s" + text, prefix_end("s" + text)
+    return "s" + start, prefix_end("s" + start)

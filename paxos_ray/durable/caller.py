@@ -18,7 +18,14 @@ from paxos_ray.client.session import deliver
 from paxos_ray.durable.calls import ActorCalls, Call
 from paxos_ray.durable.deployment_fields import About
 from paxos_ray.durable.port import ClientPort
-from paxos_ray.durable.protocol import NO_RESULT, Done, HostResponse, Request, decode_reply
+from paxos_ray.durable.protocol import (
+    NO_RESULT,
+    STOPPING,
+    Done,
+    HostResponse,
+    Request,
+    decode_reply,
+)
 
 CHECK_INTERVAL_S = 0.05
 """How often unanswered calls are checked."""
@@ -33,6 +40,8 @@ class ActorCaller:
     def __init__(self, client: Client, name: str) -> None:
         self.about: About | None = None
         """The description of the actors' class, once it is known."""
+        self.overtaking = STOPPING
+        """The methods that do not wait for an actor's other turns, as far as they are known."""
         self._client = client
         self._loop = shared_loop()
         self._queued: deque[Call] = deque()
@@ -95,7 +104,7 @@ class ActorCaller:
         elif now - self._hosted_at >= SUPERVISE_INTERVAL_S:
             self._hosted_at = now
             client.link.hosts.supervise()
-        if calls.busy and (self._timer is None or due < self._timer_due):
+        if calls.has_work and (self._timer is None or due < self._timer_due):
             if self._timer is not None:
                 self._timer.cancel()
             self._timer, self._timer_due = self._loop.call_at(due, self._on_timer), due
@@ -110,7 +119,7 @@ class ActorCaller:
     def _exchange(self, host: str, request: Request, done: Done) -> None:
         def answered(body: bytes, error: Exception | None) -> None:
             done(HostResponse.parse(pickle.loads(body)) if error is None else None, error)
-            if self._calls.busy:
+            if self._calls.has_work:
                 self._wake()
 
         body = pickle.dumps(request.plain(), 5)

@@ -15,6 +15,8 @@ from typing import Any, Final
 
 from paxos_ray.client.response import Response
 from paxos_ray.durable.protocol import (
+    CONFIRM_BYTES,
+    FORCE_DELETE,
     HOLD_S,
     CallReply,
     Done,
@@ -26,14 +28,20 @@ from paxos_ray.durable.protocol import (
     SlotCalls,
     WireCall,
 )
-from paxos_ray.machines.errors import IslandHeld
+from paxos_ray.machines.errors import IslandHeld, TurnCancelled
 from paxos_ray.machines.operations import Operation
 from paxos_ray.machines.standard.actor_keys import SLOTS, slot_of
 from paxos_ray.retry import Backoff
 from paxos_ray.wire.errors import OutcomeUnknown
 
 REQUEST_TIMEOUT_S: Final = 5 * HOLD_S
-"""A host that does not respond within this time gets its calls again."""
+"""A host that does not respond within this time gets its calls again. The time doubles with each
+such failure, up to `MAX_REQUEST_TIMEOUT_S`, and shrinks while responses are quick."""
+
+MAX_REQUEST_TIMEOUT_S: Final = 160.0
+
+CONFIRM_DELAY_S: Final = 0.1
+"""How long large replies wait for another request, before one is made to confirm them."""
 
 MIN_SILENCE_S: Final = 0.1
 MAX_SILENCE_S: Final = 1.0
@@ -45,7 +53,8 @@ _ROUTES_BACKOFF_S: Final = (0.004, 0.1)
 
 @dataclass(slots=True, eq=False)
 class Call:
-    """A call, or a message if it has the `operation` that posts it."""
+    """A call, or a message if it has the `operation` that posts it. A call that `overtakes` does
+    not wait for the answers to earlier ones."""
 
     key: str
     method: str
@@ -54,8 +63,10 @@ class Call:
     keyed: Keyed | None = None
     origin: Origin | None = None
     operation: Operation | None = None
+    overtakes: bool = False
     lost_hosts: int = 0
     answered: bool = False
+    reply_bytes: int = 0
 
 
 @dataclass(slots=True, eq=False)
@@ -68,6 +79,7 @@ class _Stream:
     mark: int = 0
     sent: int = 0
     last_message: int = 0
+    unconfirmed_bytes: int = 0  # of the replies that its host keeps, as it does not know the mark
     host: _Host | None = None
     # The host that got the calls up to `last_sent` most recently, unless it has declined them. If
     # they then go to another one, they may have killed it.
@@ -88,7 +100,7 @@ class _Host:
 
 class ActorCalls:
     """The calls to the actors called `name`. Call `flush` after each event, and regularly while it
-    is `busy`.
+    `has_work`.
 
     `exchange` sends a request to a host. `new_id` returns an id that is never used again. `deliver`
     gives a response its encoded reply. `leave` gets the weight and number of finished calls."""
@@ -112,6 +124,8 @@ class ActorCalls:
         self._unsent: dict[int, _Stream] = {}
         self._hosts: dict[str, _Host] = {}
         self._requests = 0
+        self._timeout_s = REQUEST_TIMEOUT_S
+        self._to_confirm: dict[_Stream, float] = {}  # and since when
         self._routes = [""] * SLOTS
         self._reading_routes = False
         self._routes_read_at = self._next_routes_at = float("-inf")
@@ -128,6 +142,11 @@ class ActorCalls:
         return bool(self._open)
 
     @property
+    def has_work(self) -> bool:
+        """Whether it is `busy`, or has replies to confirm."""
+        return bool(self._open or self._to_confirm)
+
+    @property
     def lacks_host(self) -> bool:
         """Whether calls wait because the owner of their slot is not known."""
         return bool(self._unsent)
@@ -135,7 +154,18 @@ class ActorCalls:
     def add(self, call: Call) -> None:
         """Make a call, or send a message, after all earlier ones to its actor."""
         count = self._open.get(call.key, 0)
-        if count and (call.key in self._held or (count > 0) != (call.operation is None)):
+        if call.method == FORCE_DELETE and count > 0:
+            held = self._held.pop(call.key, ())
+            self._leave(sum(each.response.weight for each in held), len(held))
+            for each in held:
+                why = f"{each.method} was cancelled: its actor was deleted"
+                each.response.set_error(TurnCancelled(why))
+        overtakes = call.overtakes and count > 0
+        if (
+            count
+            and not overtakes
+            and (call.key in self._held or (count > 0) != (call.operation is None))
+        ):
             self._held.setdefault(call.key, deque()).append(call)
         elif call.operation is not None:
             self._open[call.key] = count - 1
@@ -161,9 +191,12 @@ class ActorCalls:
             part = self._take_part(stream)
             assert stream.host is not None
             parts.setdefault(stream.host, []).append(part)
+        if self._to_confirm:
+            self._add_confirmations(parts)
         check_at = self._next_routes_at if self._unsent or self._new else float("inf")
         for host in list(self._hosts.values()):
-            if now - next(iter(host.requests.values()), now) > REQUEST_TIMEOUT_S:
+            if now - next(iter(host.requests.values()), now) > self._timeout_s:
+                self._timeout_s = min(2 * self._timeout_s, MAX_REQUEST_TIMEOUT_S)
                 self._give_up(host)
                 check_at = now
             elif host.streams:
@@ -171,6 +204,8 @@ class ActorCalls:
                     self._send(host, parts.get(host, []))
                 pause_s = min(max((now - host.silent_since) / 2, MIN_SILENCE_S), MAX_SILENCE_S)
                 check_at = min(check_at, max(host.silent_since, self._routes_read_at) + pause_s)
+            elif host in parts:
+                self._send(host, parts[host])
         if now >= check_at and not self._reading_routes:
             self._reading_routes = True
             self._island.read((self._name, "actors.routes", ()), self._on_routes)
@@ -222,6 +257,8 @@ class ActorCalls:
         lost_until = 0 if stream.last_host in (None, id) else stream.last_sent
         first, stream.sent = max(stream.sent, stream.mark) + 1, stream.mark + len(stream.calls)
         stream.last_host, stream.last_sent = id, stream.sent
+        stream.unconfirmed_bytes = 0
+        self._to_confirm.pop(stream, None)
         calls: list[WireCall] = []
         for number in range(first, stream.sent + 1):
             call = stream.calls[number]
@@ -234,6 +271,18 @@ class ActorCalls:
                 )
             )
         return SlotCalls(stream.slot, stream.mark, stream.last_message, calls)
+
+    def _add_confirmations(self, parts: dict[_Host, list[SlotCalls]]) -> None:
+        """Add parts without calls. If one is lost, the replies stay until the slot's next call."""
+        for stream, since in list(self._to_confirm.items()):
+            host = self._hosts.get(self._routes[stream.slot])
+            if host is not None:
+                gets_request = host in parts or (host.streams and not host.requests)
+                if not gets_request and self._now - since < CONFIRM_DELAY_S:
+                    continue
+                parts.setdefault(host, []).append(SlotCalls(stream.slot, stream.mark, 0, []))
+            stream.unconfirmed_bytes = 0
+            del self._to_confirm[stream]
 
     def _send(self, host: _Host, parts: list[SlotCalls]) -> None:
         assert self._caller is not None
@@ -290,10 +339,12 @@ class ActorCalls:
     ) -> None:
         if self._hosts.get(host.id) is not host:
             return  # its calls were sent again, or have failed
-        del host.requests[request]
+        took_s = self._now - host.requests.pop(request)
         if error is not None:
             self._give_up(host)
             return
+        if response.replies and 4 * took_s < self._timeout_s:
+            self._timeout_s = max(self._timeout_s / 2, REQUEST_TIMEOUT_S)
         answered = [
             (call, each.reply) for each in response.replies if (call := self._take_call(each))
         ]
@@ -321,10 +372,13 @@ class ActorCalls:
         if call is None or call.answered:
             return None
         call.answered, call.payload, calls = True, b"", stream.calls
+        call.reply_bytes = len(reply.reply)
         # The mark cannot pass an unanswered call, or the store would drop its reply.
         while calls and calls[stream.mark + 1].answered:
             stream.mark += 1
-            del calls[stream.mark]
+            stream.unconfirmed_bytes += calls.pop(stream.mark).reply_bytes
+        if stream.unconfirmed_bytes >= CONFIRM_BYTES:
+            self._to_confirm.setdefault(stream, self._now)
         if not calls:
             self._unsent.pop(stream.slot, None)
             self._repeat(stream)  # there is nothing to repeat: this only frees it from its host
@@ -352,7 +406,7 @@ class ActorCalls:
             slot: _Stream(slot, last_message=stream.last_message)
             for slot, stream in self._streams.items()
         }
-        self._unsent, self._hosts, self._routes = {}, {}, [""] * SLOTS
+        self._unsent, self._hosts, self._to_confirm, self._routes = {}, {}, {}, [""] * SLOTS
         return [call for call in calls if not call.answered]
 
     def _fail(self, calls: list[Call], error: Exception) -> None:

@@ -27,8 +27,9 @@ from paxos_ray.machines.errors import (
 )
 from paxos_ray.machines.pickling.annotations import signature_of
 from paxos_ray.machines.standard.actor_keys import ActorKey, decode_key
-from paxos_ray.machines.standard.actor_rows import AFTER, AT, CANCEL
-from paxos_ray.machines.values.checks import Duration, milliseconds, text
+from paxos_ray.machines.standard.actor_rows import AFTER, AT, CANCEL, SENT, SentRow
+from paxos_ray.machines.values.argument_kinds import PLAIN
+from paxos_ray.machines.values.checks import Duration, milliseconds, native, text
 from paxos_ray.wire.errors import InvalidArgument
 
 MAX_TIMERS: Final = 1_000
@@ -185,7 +186,7 @@ class ActorContext:
     # -- for handles and the host -------------------------------------------------------------
 
     def send(self, message: Message) -> None:
-        """Add a message. One that handles a message may fill a store twice, or none could drain."""
+        """Add a message. Raises `TooManyMessages`, `InvalidArgument`, `TooLarge`."""
         self._check_open()
         if message.island != self._group.island.name:
             raise InvalidArgument(
@@ -193,12 +194,30 @@ class ActorContext:
                 f"{self._group.island.name!r}: call its method, with context().call_id as "
                 "idempotency key"
             )
-        allowed_fullness = 1 if self._turn.stream is None else 0
-        if self._group.full().get(message.store, 0) > allowed_fullness:
-            raise too_many_messages(message.store)
+        row = SentRow(0, *message.operation, message.delay_ms, message.size)
+        if not SENT.fits([tuple(row)]):  # the store would refuse the whole commit
+            raise InvalidArgument(
+                f"the arguments of a message must together be {PLAIN.description}"
+            )
         with self._lock:
+            if not self._has_room_in(message.store):
+                raise too_many_messages(message.store)
             self._count(message.size)
             self.messages.append(Outgoing(message.operation, message.delay_ms, message.size))
+
+    def _has_room_in(self, store: str) -> bool:
+        """A turn that handles a message may fill a store twice, or none could drain. If its own is
+        full, and so accepts no new work, it may always pass one on: that adds none."""
+        full = self._group.full()
+        if self._turn.stream is not None:
+            return store not in full
+        passes_on = not self.messages and not self._turn.timer and self._group.name in full
+        return passes_on or full.get(store, 0) <= 1
+
+    @property
+    def _has_open_calls(self) -> bool:
+        """Whether a call of another actor is unanswered. For any thread."""
+        return not all(response.done() for response in reversed(self._calls.copy()))
 
     def _close(self) -> None:
         """Refuse all further effects, so that no thread adds one that the commit would lack."""
@@ -215,7 +234,7 @@ class ActorContext:
         """Stop referring to the actor in memory: the tasks in an event loop that it keeps have this
         context, and must not prevent its eviction."""
         actor = self._turn.actor
-        self._turn = replace(self._turn, actor=Actor(actor.key, actor.slot))
+        self._turn = replace(self._turn, actor=Actor(actor.key, actor.slot), instance=None)
 
     def note_call(self, island: str, target: ActorName, response: Response[Any]) -> Origin | None:
         """Note a call of another actor, for `waits_for`. Returns its origin."""
@@ -273,13 +292,13 @@ class ActorContext:
         """The name of a method in the actor's class. Raises `UnknownMethod` for that of another
         object. While the actor is created or migrated, that cannot be told."""
         if isinstance(method, MethodType):
-            actor = getattr(self._turn.actor.instance, "object", None)
+            actor = getattr(self._turn.instance, "object", None)
             if actor is not None and method.__self__ is not actor:
                 raise UnknownMethod(f"a timer takes a method of this actor, not {method!r}")
             if method.__name__ not in self._group.functions:  # it is private, or decorated
                 functions = self._group.functions.items()
                 return next((name for name, each in functions if each is method.__func__), method)
-        return getattr(method, "__name__", method)
+        return native(getattr(method, "__name__", method))
 
     def _timers_with(self, name: str) -> int:
         """How many timers the actor would have with this one."""

@@ -12,7 +12,7 @@ from paxos_ray.client import feature_level
 from paxos_ray.client.client import Client
 from paxos_ray.client.home import AtHome
 from paxos_ray.durable import deployment
-from paxos_ray.durable.actors import Actors, check_hosts
+from paxos_ray.durable.actors import HOSTS_TIMEOUT_S, Actors, check_hosts
 from paxos_ray.durable.class_warnings import warn_of_class
 from paxos_ray.durable.code_reader import unwrap
 from paxos_ray.durable.deployment_fields import Code, Deployment
@@ -58,7 +58,11 @@ def checked_settings(given: Mapping[str, Any]) -> dict[str, Any]:
         elif name == "hosts":
             settings[name] = check_hosts(value)
         else:
-            settings[name] = seconds(name, value) if name == "idle_s" else integer(name, value, 1)
+            settings[name] = (
+                seconds(name, value) if name.endswith("_s") else integer(name, value, 1)
+            )
+    if settings.get("turn_timeout_s") == 0:
+        raise InvalidArgument("turn_timeout_s must be above 0: pass math.inf for no limit")
     if settings.get("state_bytes", 0) > MAX_STATE_BYTES:
         raise InvalidArgument(
             f"state_bytes must be at most {MAX_STATE_BYTES:,}: each change writes the whole state"
@@ -79,9 +83,10 @@ class Wanted(NamedTuple):
 
 
 def deploy(
-    client: Client, name: str, wanted: Wanted, deadline: Deadline, progress: bool | None
+    client: Client, name: str, wanted: Wanted, limit_s: float | None, progress: bool | None
 ) -> Actors[Any]:
     """Make the class and the settings the current deployment, unless they are."""
+    deadline = Deadline(HOSTS_TIMEOUT_S if limit_s is None else limit_s)
     cls, class_options = unwrap(wanted.cls)
     given = dict(wanted.settings)
     if class_options and isinstance(given["ray_options"] or {}, Mapping):
@@ -90,7 +95,8 @@ def deploy(
     wanted = wanted._replace(cls=cls, settings=checked_settings(given))
     with AtHome(client):
         code = deployment.describe_code(cls, tuple(wanted.args), dict(wanted.kwargs))
-    feature_level.require(client, Feature.DURABLE_ACTORS)
+    is_new = code["concurrent"] or wanted.settings.keys() & {"drain_s", "turn_timeout_s"}
+    feature_level.require(client, Feature.LONG_TURNS if is_new else Feature.DURABLE_ACTORS)
     client.link.hosts.check_options(given["ray_options"] or {})
     warn_of_class(name, cls, code, _variables_of_hosts(client, given["ray_options"] or {}))
     while True:
@@ -104,7 +110,7 @@ def deploy(
         return summary["settled"] or (not has_changed and versions == {summary["version"]})
 
     actors: Actors[Any] = Actors(client, name)
-    actors.await_hosts(is_done, version, deadline, progress)
+    actors.await_hosts(is_done, version, deadline, progress, awaits_turns=limit_s is None)
     about(client, name, fresh=True)
     return actors
 

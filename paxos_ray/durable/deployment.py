@@ -25,7 +25,7 @@ from paxos_ray.durable.versions import has_more_parts, resembles_former, version
 from paxos_ray.machines.classes.call_digest import describe_parameters
 from paxos_ray.machines.classes.call_shapes import shapes_of
 from paxos_ray.machines.classes.constant_finder import unpicklable
-from paxos_ray.machines.classes.decorators import is_query
+from paxos_ray.machines.classes.decorators import is_concurrent, is_query
 from paxos_ray.machines.classes.deployed_class import PYTHON, companion_classes
 from paxos_ray.machines.errors import InvalidArguments, InvalidClass, TooLarge, format_error
 from paxos_ray.machines.pickling.annotations import signature_of
@@ -52,7 +52,8 @@ ACTOR_CLASS: Final[Key] = ("", "")
 """The name by which states refer to the actor's own class, so that it can be renamed."""
 
 _NOTHING_DEPLOYED: Final = {
-    **HostSettings()._asdict(),
+    # Without the later settings, or the same program would change a deployment of release 0.7.
+    **{n: getattr(HostSettings(), n) for n in ("attempts", "state_bytes", "cache_bytes", "idle_s")},
     "max_waiting": MAX_WAITING,
     "ray_options": pickle.dumps({}, 5),
     "ray_digest": "",
@@ -115,6 +116,7 @@ def describe_code(cls: type, args: tuple[Any, ...], kwargs: dict[str, Any]) -> C
         "methods": {method: is_query(function) for method, function in public.items()},
         "parameters": {method: [p.name for p in each] for method, each in parameters.items()},
         "signatures": {method: describe_parameters(each) for method, each in parameters.items()},
+        "concurrent": [method for method, function in public.items() if is_concurrent(function)],
         "shapes": {fingerprint: shapes_of(public)},
         "code": pack_for_hosts([cls, *in_use], BytesIO(), reduce_fresh) if in_use else code,
         "companions": [(*key_of(each), packed) for each, packed in named.items()],

@@ -49,6 +49,7 @@ class Description(_Named):
     parameters: dict[str, list[str]]
     signatures: dict[str, Parameters]
     fingerprint: str
+    concurrent: NotRequired[list[str] | None]  # the methods that have `query(waits=False)`
     shapes: NotRequired[dict[str, dict[str, Fields]] | None]
     """The `CallShape` of each method, under the fingerprint of their code: a program of 0.7 or
     earlier keeps this field when it deploys other code."""
@@ -78,6 +79,8 @@ class Settings(TypedDict):
     state_bytes: int
     cache_bytes: int
     idle_s: float
+    drain_s: NotRequired[float]
+    turn_timeout_s: NotRequired[float]
     max_waiting: int
     ray_options: bytes
     ray_digest: str

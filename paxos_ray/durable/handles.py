@@ -13,7 +13,7 @@ from paxos_ray.durable.caller import ActorCaller
 from paxos_ray.durable.calls import Call
 from paxos_ray.durable.context import ActorContext
 from paxos_ray.durable.deployment_fields import About
-from paxos_ray.durable.protocol import ActorName, Keyed
+from paxos_ray.durable.protocol import STOPPING, ActorName, Keyed
 from paxos_ray.durable.values import pack_arguments
 from paxos_ray.handles.idempotency import IdempotencyKey
 from paxos_ray.handles.messages import TIMEOUT_S
@@ -31,7 +31,7 @@ from paxos_ray.wire.errors import InvalidArgument
 
 T = TypeVar("T")
 
-ABOUT = ["class", "methods", "parameters", "signatures", "fingerprint", "shapes"]
+ABOUT = ["class", "methods", "parameters", "signatures", "fingerprint", "shapes", "concurrent"]
 """The fields of a deployment that callers need."""
 
 
@@ -45,6 +45,8 @@ def about(client: Client, name: str, fresh: bool = False) -> About:
             # The actors were retired, and the new ones do not know this caller.
             caller = client.callers[name] = ActorCaller(client.core, name)
         caller.about, client.recipients[name] = read, _recipient_of(read)
+        concurrent = filter(read["methods"].get, read.get("concurrent") or ())
+        caller.overtaking = STOPPING.union(concurrent)
     return caller.about
 
 
@@ -113,7 +115,9 @@ class ActorMethod(ObjectMethod):
     def _admit(self, operation: Operation, patience_s: float | None) -> Response[Any]:
         refuse_nested_call(self._client.island)
         weight, flow_control = CALL_BYTES + len(_payload_of(operation)), self._client.flow_control
-        if not flow_control.enter(weight):
+        if self._method in STOPPING:  # the calls that it is to stop may take all capacity
+            flow_control.force(weight)
+        elif not flow_control.enter(weight):
             flow_control.wait(weight, patience_s)
         return Response(weight)
 
@@ -124,7 +128,9 @@ class ActorMethod(ObjectMethod):
         if type(context) is ActorContext:
             call.origin = context.note_call(client.island, ActorName(name, self._actor), response)
         trace(client.island, operation, response)
-        ActorCaller.of(client, name).add(call)
+        caller = ActorCaller.of(client, name)
+        call.overtakes = self._method in caller.overtaking
+        caller.add(call)
         return response
 
     @property

@@ -5,13 +5,15 @@ from __future__ import annotations
 import pickle
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime, timedelta
 from io import BytesIO
+from itertools import zip_longest
 from reprlib import recursive_repr
 from typing import Any, ClassVar, Self
 from zoneinfo import ZoneInfo
 
+from paxos_ray.durable.activity import RunningTurn
 from paxos_ray.durable.deployment_fields import Layouts, layouts_of
 from paxos_ray.machines.pickling.by_value import Key
 from paxos_ray.machines.pickling.layouts import Layout
@@ -60,12 +62,16 @@ class ActorTimer:
 
 @dataclass(frozen=True, slots=True)
 class WaitingMessage:
-    """A message that its actor has yet to handle, and how many `attempts` at it have failed."""
+    """A message that its actor has yet to handle, and how many `attempts` at it have failed. While
+    it waits for its `next_attempt`, it has the last `error`. `drop_waiting` takes its `id`."""
 
     method: str
     args: tuple[Any, ...]
     kwargs: dict[str, Any]
     attempts: int
+    id: str = field(default="", compare=False)
+    error: str | None = field(default=None, compare=False)
+    next_attempt: datetime | None = field(default=None, compare=False)
 
 
 @dataclass(frozen=True, slots=True)
@@ -78,6 +84,7 @@ class ActorInspection:
     - `state_bytes`: the size of its pickled state.
     - `host`: the id of the host that owns it; None if there is none now.
     - `timers`, `messages`: the first hundred of each.
+    - `running`: the turn that it runs now; None also if its host does not answer within 2 s.
     """
 
     key: ActorKey
@@ -87,9 +94,12 @@ class ActorInspection:
     host: str | None
     timers: tuple[ActorTimer, ...]
     messages: tuple[WaitingMessage, ...]
+    running: RunningTurn | None = None
 
 
-def inspection_of(key: ActorKey, found: Inspection, deployment: Layouts) -> ActorInspection:
+def inspection_of(
+    key: ActorKey, found: Inspection, deployment: Layouts, running: RunningTurn | None = None
+) -> ActorInspection:
     """The inspection, from the store's answer to `inspect`, and the `class` and `layouts` of its
     deployment."""
     name, state, clock = deployment["class"], found["state"], found["clock"]
@@ -100,7 +110,7 @@ def inspection_of(key: ActorKey, found: Inspection, deployment: Layouts) -> Acto
             attributes = {**actor.fields, **({"<values>": actor.values} if actor.values else {})}
         elif type(actor) is not dict:  # its class has a `__reduce__`
             attributes = {"<values>": [actor]}
-    timers = (
+    timers = tuple(
         ActorTimer(
             timer or None,
             method,
@@ -110,11 +120,17 @@ def inspection_of(key: ActorKey, found: Inspection, deployment: Layouts) -> Acto
         for timer, method, is_wall, due, every in map(ListedTimer._make, found["timers"])
     )
     messages = []
-    for method, attempts, payload in map(ListedMessage._make, found["messages"]):
+    for fields, id in zip_longest(found["messages"], found.get("ids", ()), fillvalue=""):
+        method, attempts, payload = ListedMessage._make(fields)
         args, kwargs = load_without_code(payload, deployment)
-        messages.append(WaitingMessage(method, args, kwargs, attempts))
+        messages.append(WaitingMessage(method, args, kwargs, attempts, id))
+    # A timer without a method ends the pause after a failure, and has the error as its name.
+    pauses = [timer for timer in timers if not timer.method]
+    if pauses and messages and messages[0].attempts:
+        messages[0] = replace(messages[0], error=pauses[-1].name, next_attempt=pauses[-1].due)
+    timers = tuple(timer for timer in timers if timer.method)
     size, host = len(state or b""), found["host"] or None
-    return ActorInspection(key, name, attributes, size, host, tuple(timers), tuple(messages))
+    return ActorInspection(key, name, attributes, size, host, timers, tuple(messages), running)
 
 
 def load_without_code(packed: bytes, deployment: Layouts | None, version: int | None = None) -> Any:

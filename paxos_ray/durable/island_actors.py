@@ -11,7 +11,6 @@ from paxos_ray.handles.island_objects import IslandObjects
 from paxos_ray.machines.errors import UnknownObject
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.values.checks import Duration, flag, seconds, text
-from paxos_ray.retry import Deadline
 from paxos_ray.wire.errors import InvalidArgument
 
 if TYPE_CHECKING:
@@ -46,7 +45,9 @@ class IslandActors(IslandObjects):
         state_bytes: int | None = ...,
         cache_bytes: int | None = ...,
         idle_s: Duration | None = ...,
-        timeout_s: Duration = ...,
+        drain_s: Duration | None = ...,
+        turn_timeout_s: Duration | None = ...,
+        timeout_s: Duration | None = ...,
         progress: bool | None = ...,
     ) -> Actors[T]: ...
     @overload
@@ -69,7 +70,9 @@ class IslandActors(IslandObjects):
         state_bytes: int | None = None,
         cache_bytes: int | None = None,
         idle_s: Duration | None = None,
-        timeout_s: Duration = 120.0,
+        drain_s: Duration | None = None,
+        turn_timeout_s: Duration | None = None,
+        timeout_s: Duration | None = None,
         progress: bool | None = None,
     ) -> Actors[Any]:
         """The durable actors called `name`: instances of `cls` by key. Their methods run in hosts,
@@ -96,6 +99,9 @@ class IslandActors(IslandObjects):
         - `state_bytes`: the limit of an actor's pickled state; at first 1 MiB, at most 8.
         - `cache_bytes`, `idle_s`: actors leave a host's memory when they take more than this, at
           first 256 MiB, or were idle for this time, at first five minutes.
+        - `drain_s`: how long after its start a turn is waited for when its host is replaced; at
+          first ten minutes. A longer one runs again in the next host.
+        - `turn_timeout_s`: a turn that takes longer is cancelled; at first `math.inf`.
         - `timeout_s`, `progress`: as for `Actors.scale`.
 
         Raises `InvalidClass`, also if a host cannot load the class; `MigrationChanged`,
@@ -103,7 +109,8 @@ class IslandActors(IslandObjects):
         `UpgradeNeeded`, `IslandHeld`, `TimedOut`."""
         from paxos_ray.durable.handles import about
 
-        name, deadline = text("the name of actors", name), Deadline(seconds("timeout_s", timeout_s))
+        name = text("the name of actors", name)
+        limit_s = None if timeout_s is None else seconds("timeout_s", timeout_s)
         settings = {
             "hosts": hosts,
             "ray_options": ray_options,
@@ -112,6 +119,8 @@ class IslandActors(IslandObjects):
             "state_bytes": state_bytes,
             "cache_bytes": cache_bytes,
             "idle_s": idle_s,
+            "drain_s": drain_s,
+            "turn_timeout_s": turn_timeout_s,
         }
         if not isinstance(args, list | tuple) or not isinstance(kwargs or {}, Mapping):
             raise InvalidArgument("args must be a tuple or a list, and kwargs a dict")
@@ -123,7 +132,7 @@ class IslandActors(IslandObjects):
             migrations = Given.checked(migrate, flag("correction", correction), downgrade)
             adopt = flag("adopt_environment", adopt_environment)
             wanted = Wanted(cls, args, kwargs or {}, migrations, downgrade, adopt, settings)
-            return deploy(self._client, name, wanted, deadline, progress)
+            return deploy(self._client, name, wanted, limit_s, progress)
         has_settings = any(value is not None for value in settings.values())
         if args or kwargs or migrate or adopt_environment or has_settings:
             raise InvalidArgument("settings need the class; to change only the hosts, use scale")

@@ -1,7 +1,7 @@
 """What the callers and the hosts of durable actors send each other, and how both reach the island.
 
 A caller sends a host requests, each with its new calls. The host holds the latest request until it
-has something to say, and responds with all that it has. So a slow method delays no other reply.
+has something to say, and responds with what it has. So a slow method delays no other reply.
 
 Both are sent as plain tuples, which every release can read: see `plain` and `parse`.
 """
@@ -120,7 +120,7 @@ class CallReply(NamedTuple):
 
 
 class HostResponse(NamedTuple):
-    """All that a host has for a caller. A gap in the `serial` numbers shows that a response was
+    """What a host has for a caller. A gap in the `serial` numbers shows that a response was
     lost. The host does not own the slots that have `moved`."""
 
     serial: int
@@ -158,6 +158,15 @@ class Awaited(NamedTuple):
 
 DELETE: Final = "<delete>"
 """In place of a method, for a call that deletes the actor."""
+
+CANCEL_TURN: Final = "<cancel>"
+DROP_MESSAGE: Final = "<drop>"
+FORCE_DELETE: Final = "<force>"
+STOPPING: Final = frozenset((CANCEL_TURN, DROP_MESSAGE, FORCE_DELETE))
+"""Likewise, for the calls that stop other turns: see `host.stopping`."""
+
+CONFIRM_BYTES: Final = 4_096
+"""Replies of this size in one slot are confirmed soon. Smaller ones are by the next call."""
 
 HOLD_S: Final = 1.0
 """How long a host holds a request for which it has nothing to say."""

@@ -9,11 +9,12 @@ from typing import Any
 from paxos_ray.client import feature_level
 from paxos_ray.client.client import Client
 from paxos_ray.client.home import AtHome
+from paxos_ray.client.live_iterator import limit_of
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.operations import REGISTRY, runs_code, without_key
 from paxos_ray.machines.pickling.by_value import unpack
 from paxos_ray.machines.standard.backlog import MAX_REVIVED, ListedLetter
-from paxos_ray.machines.values.checks import integer
+from paxos_ray.machines.values.checks import Duration, integer
 
 TIMEOUT_S = 120.0
 """How long the methods of this module, and of `Actors`, wait for the island."""
@@ -47,9 +48,13 @@ class Messages:
         count: int = self._read("backlog")["waiting"]
         return count
 
-    def dead(self, most: int = 100, *, after: int = 0) -> list[DeadMessage]:
+    def dead(
+        self, most: int = 100, *, after: int = 0, timeout_s: Duration = TIMEOUT_S
+    ) -> list[DeadMessage]:
         """The first `most` dead messages with ids above `after`, in the order of dying."""
-        rows = self._read("dead", integer("most", most, 1), integer("after", after, 0))
+        rows = self._read(
+            "dead", integer("most", most, 1), integer("after", after, 0), timeout_s=timeout_s
+        )
         dead = []
         for id, target, method, attempts, error, content in map(ListedLetter._make, rows):
             target, args, kwargs = self._describe(target, content)
@@ -85,10 +90,11 @@ class Messages:
             return args, kwargs
         return None, {}
 
-    def _read(self, method: str, *arguments: Any) -> Any:
-        feature_level.require(self._client, Feature.DURABLE_ACTORS)
+    def _read(self, method: str, *arguments: Any, timeout_s: Duration = TIMEOUT_S) -> Any:
+        limit_s = limit_of(timeout_s)
+        feature_level.require(self._client, Feature.DURABLE_ACTORS, limit_s)
         query = self._object, f"{self._kind}.{method}", arguments
-        return self._client.read(query).result(TIMEOUT_S)
+        return self._client.read(query, limit_s).result(limit_s)
 
     def _write(self, method: str, *arguments: Any) -> Any:
         feature_level.require(self._client, Feature.DURABLE_ACTORS)

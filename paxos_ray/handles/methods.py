@@ -57,7 +57,7 @@ class Method(Generic[T]):
     def __init__(self, client: Client, object: str, method: str) -> None:
         self._client = client
         self._object = object
-        self._method = method
+        self._method = str.__str__(method)  # `getattr` passes on a StrEnum as it is
         self._key: IdempotencyKey | None = None
         self._delay_ms = 0
         self.patience_s: float | None = None

@@ -68,9 +68,11 @@ class Host:
         """Answers once the host has loaded its class, or has failed to."""
         return self._introduction
 
-    async def ping(self, delay_s: float) -> None:
-        """Answer after this time. If the host dies meanwhile, the caller learns that at once."""
+    async def ping(self, delay_s: float, key: str | None = None) -> Any:
+        """Answer after this time, with `HostService.activity`; releases before 0.8 with None. If
+        the host dies meanwhile, the caller learns that at once."""
         await asyncio.sleep(delay_s)
+        return self._service.activity(key)
 
     async def exchange(self, request: bytes) -> bytes:
         """See `HostService.exchange`. This is for callers without a line."""
@@ -93,6 +95,7 @@ class Host:
         from paxos_ray.client.client import Client
         from paxos_ray.durable.host.misuse import exit_actor
         from paxos_ray.durable.host.service import HostService, ask_island
+        from paxos_ray.durable.host.turn_loop import use_asyncios_loops
         from paxos_ray.retry import spawn
         from paxos_ray.system import raise_file_limit
         from paxos_ray.transport.ray_internals import replace_exit_actor
@@ -100,7 +103,8 @@ class Host:
 
         Client.is_in_host = True
         replace_exit_actor(exit_actor)
-        raise_file_limit()  # each `async` method that runs has an event loop
+        use_asyncios_loops()
+        raise_file_limit()  # a thousand methods may have connections
         client = await in_thread(connect, island, self._credentials)
         deployment = await ask_island(client, (name, "actors.deployment", ([],)), is_query=True)
         try:
@@ -115,8 +119,9 @@ class Host:
         from paxos_ray.lines.server import LineServer
         from paxos_ray.transport.line_rpc import line_methods
 
-        async def ping(delay_s: float) -> None:
+        async def ping(delay_s: float, key: str | None = None) -> Any:
             await asyncio.sleep(delay_s)
+            return self._service.activity(key)
 
         table: dict[str, Callable[..., Any]] = {"exchange": self._service.exchange, "ping": ping}
         server = LineServer(line_methods(self._credentials, table))

@@ -137,6 +137,16 @@ class HostCrashed(MachineError):
     """The call was given up, because its host died each time while it ran."""
 
 
+class TurnCancelled(MachineError):
+    """The call of a durable actor has changed nothing: it was cancelled, has exceeded
+    `turn_timeout_s`, or its actor was deleted by force."""
+
+
+class DoNotRetry(MachineError):
+    """A method of a durable actor raises this, or a subclass, if another attempt would fail, too.
+    Its message is then dead at once."""
+
+
 class HandleLost(MachineError):
     """A durable actor has used a stored handle of a Ray actor that this cluster does not know."""
 

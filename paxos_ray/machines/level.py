@@ -116,6 +116,8 @@ class Feature:
     DURABLE_ACTORS: Final = 10
     """There are stores of durable actors, and programs and methods can send messages."""
 
+    LONG_TURNS: Final = 11
+    """Hosts can stop turns. A periodic timer that always fails does not fill its store."""
     HOST_ALARMS: Final = 11
     """Stores of durable actors have the method `note_alarm`."""
     HOLD: Final = 11

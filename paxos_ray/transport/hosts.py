@@ -37,6 +37,8 @@ class HostPeer(CitizenPeer):
 class RayHosts:
     """The `Hosts` of an island of Ray actors."""
 
+    unheard_errors = None
+
     def __init__(
         self, island: str, coordinator: Callable[[], Peer], connect: Connect | None
     ) -> None:

@@ -200,6 +200,7 @@ def test_objects_that_keep_sending_do_not_stop_the_island(
 # -- attempts and limits --------------------------------------------------------------------------
 
 
+@pytest.mark.filterwarnings("ignore::paxos_ray.testing.UnheardError")
 def test_a_failing_message_is_tried_again_and_then_dead(
     island: LocalIsland, workers: Actors[Worker]
 ) -> None:
@@ -237,6 +238,7 @@ def test_a_failing_message_to_an_object_is_tried_again_and_then_dead(island: Loc
     assert (messages.revive(), inbox.read()[-1], messages.drop()) == (1, "dead", 0)
 
 
+@pytest.mark.filterwarnings("ignore::paxos_ray.testing.UnheardError")
 def test_waiting_and_dead_messages_are_limited(island: LocalIsland) -> None:
     target = island.actors("few", Inbox, max_waiting=2, attempts=1)["a"]
     senders = [Inbox(), *(make(island, kind, kind) for kind in KINDS)]
@@ -253,6 +255,7 @@ def test_waiting_and_dead_messages_are_limited(island: LocalIsland) -> None:
     assert target.read() == [4, 2]
 
 
+@pytest.mark.filterwarnings("ignore::paxos_ray.testing.UnheardError")
 def test_messages_and_timers_outlive_their_hosts(
     island: LocalIsland, workers: Actors[Worker]
 ) -> None:
@@ -328,6 +331,7 @@ def test_a_timer_that_is_due_can_still_be_replaced(
     assert workers["a"].read() == ["new"]
 
 
+@pytest.mark.filterwarnings("ignore::paxos_ray.testing.UnheardError")
 def test_a_failing_timer_is_tried_again(island: LocalIsland, workers: Actors[Worker]) -> None:
     outside.faults.add("bad")
     workers["a"].timer("after", 10, "work", "bad")

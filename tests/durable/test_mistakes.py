@@ -147,6 +147,7 @@ def test_a_generator_is_refused_at_once(island: LocalIsland, method: str) -> Non
 
 
 @pytest.mark.parametrize("method", ["decorated", "disguised", "managing"])
+@pytest.mark.filterwarnings("ignore::paxos_ray.testing.UnheardError")
 def test_a_generator_behind_a_decorator_is_not_handled(island: LocalIsland, method: str) -> None:
     actors = island.actors("yielding", Yielding, attempts=1)
     getattr(actors[1], method).send()

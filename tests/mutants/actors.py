@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from paxos_ray.durable.calls import ActorCalls
+from paxos_ray.durable.host.cache import ActorCache
 from paxos_ray.durable.host.host import Host
 from paxos_ray.durable.host.outcomes import OutcomeRecorder
 from paxos_ray.durable.host.turns import Turns
@@ -47,7 +48,7 @@ def commit_after_a_gap_accepted(patch: pytest.MonkeyPatch) -> None:
 def reply_before_its_commit(patch: pytest.MonkeyPatch) -> None:
     """Rule 3: a caller gets its reply as soon as the method has returned."""
     rule = "batch.replies.setdefault(turn.stream, {})[turn.number] = outcome.reply"
-    early = "turn.stream.caller.replies.append((actor.slot.index, turn.number, outcome.reply))"
+    early = "turn.stream.caller.replies[actor.slot.index, turn.number] = outcome.reply"
     plant(patch, OutcomeRecorder, "record", rule, f"{rule}; {early}")
 
 
@@ -118,20 +119,20 @@ def calls_of_an_ended_session_admitted(patch: pytest.MonkeyPatch) -> None:
 @mutant(STATE, run=actors)
 def evicted_before_its_commit(patch: pytest.MonkeyPatch) -> None:
     """Rule 7: an actor leaves the host's memory while its commits are under way."""
-    plant(patch, Turns, "evict", "is_busy or actor.commit > actor.slot.committed", "is_busy")
+    plant(patch, ActorCache, "evict", "is_busy or actor.commit > actor.slot.committed", "is_busy")
 
 
 @mutant(QUERIES, run=actors)
 def query_before_earlier_commits(patch: pytest.MonkeyPatch) -> None:
     """Rule 8: a query is answered although the turns that it has seen are not committed."""
     rule = "self._after_commits(actor, partial(self._confirm, actor.slot, answer))"
-    plant(patch, Turns, "finish", rule, "self._confirm(actor.slot, answer)")
+    plant(patch, Turns, "_end", rule, "self._confirm(actor.slot, answer)")
 
 
 @mutant(QUERIES, run=actors)
 def query_without_a_read(patch: pytest.MonkeyPatch) -> None:
     """Rule 8: a host answers a query without asking whether it still owns the slot."""
-    plant(patch, Turns, "finish", "partial(self._confirm, actor.slot, answer)", "answer")
+    plant(patch, Turns, "_end", "partial(self._confirm, actor.slot, answer)", "answer")
 
 
 @mutant(TIMERS, run=actors)

@@ -127,7 +127,7 @@ class ActorClass:
 
     def pack(self, instance: Any) -> bytes:
         """The state of an actor. Raises `CannotSnapshot` unless it can be loaded again."""
-        if type(instance) is not self.cls:
+        if type(instance).__name__ != self.cls.__name__:  # a copy may be of a subclass
             self._warn(
                 f"`self.__class__` is not {self.name}, whose methods all calls run. Keep what "
                 "changes in an attribute"

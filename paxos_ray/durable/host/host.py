@@ -23,10 +23,12 @@ rules make each call and message change its actor exactly once:
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
+from itertools import islice
 from typing import Final, Literal
 
+from paxos_ray.durable.host.handover import Handover
 from paxos_ray.durable.host.slots import (
     BATCH_BYTES,
     Batch,
@@ -37,10 +39,13 @@ from paxos_ray.durable.host.slots import (
     Stream,
     Turn,
 )
+from paxos_ray.durable.host.stopping import stop
 from paxos_ray.durable.host.store_client import StoreClient
-from paxos_ray.durable.host.turns import Turns
+from paxos_ray.durable.host.turns import MAX_REPLY_BYTES, Turns
 from paxos_ray.durable.protocol import (
+    CONFIRM_BYTES,
     HOLD_S,
+    STOPPING,
     CallReply,
     HostResponse,
     IslandPort,
@@ -65,13 +70,11 @@ VIEW_INTERVAL_S: Final = 1.0
 CALLER_IDLE_S: Final = 60.0
 """A caller that is silent for this time is dropped from memory."""
 
-DRAIN_S: Final = 0.2
-"""A slot that is to be released begins no turns, unless one has been running for longer than this:
-then it serves on, and tries again later."""
+RESPONSE_BYTES: Final = 4 << 20
+"""A response takes no more replies when it has this size."""
 
-MAX_LEAVING_S: Final = 60.0
-"""After this time it is released in any case. Methods that still run are repeated by its new
-owner."""
+LOAD_INTERVAL_S: Final = 1.0
+"""While the cache is full of actors that are ready to run, others are loaded at this interval."""
 
 SUSPICIOUS_AFTER: Final = 2
 """A call may be the cause if this many hosts have died with it."""
@@ -104,6 +107,9 @@ class Host:
         self._to_tell: dict[Caller, None] = {}
         self._confirming: dict[Slot, list[Callable[[], None]]] = {}
         self._leaving: dict[Slot, None] = {}
+        self._drain_s = settings.drain_s
+        self._confirmed: dict[Stream, None] = {}  # their marks free large replies in the store
+        self._had_room_at = 0.0
         self._to_claim: list[int] = []
         self._to_release: list[int] = []
         self._changing = False  # whether a claim or a release is in progress
@@ -113,7 +119,18 @@ class Host:
     @property
     def idle(self) -> bool:
         """Whether it has nothing to do until the next call, message or timer."""
-        return self._store.idle and not any(slot.running for slot in self.slots.values())
+        scheduler, is_running = self.turns.scheduler, any(s.running for s in self.slots.values())
+        return self._store.idle and not (scheduler.ready or scheduler.held or is_running)
+
+    @property
+    def is_leaving(self) -> bool:
+        """Whether it has slots that are assigned to another host."""
+        return bool(self._leaving)
+
+    @property
+    def asked_at(self) -> float:
+        """See `StoreClient.asked_at`."""
+        return self._store.asked_at
 
     def receive(self, request: Request, respond: Callable[[HostResponse], None]) -> None:
         """Take a caller's request. `respond` is called once, now or later."""
@@ -159,8 +176,7 @@ class Host:
         for slot, answers in self._confirming.items():
             self._store.load_owner(slot, partial(self._on_owner, slot, answers))
         self._confirming = {}
-        ready = self.turns.ready
-        self._store.flush(now, now - ready[0].began if ready else 0)
+        self._store.flush(now, self.turns.scheduler.waited_s(now), self._has_room(now))
         callers, self._to_tell = self._to_tell, {}
         for caller in callers:
             self._respond(caller)
@@ -173,8 +189,22 @@ class Host:
                 self._respond(caller)
             if now - caller.seen_at >= CALLER_IDLE_S:
                 self._drop_caller(caller)
+        confirmed, self._confirmed = self._confirmed, {}
+        for stream in confirmed:
+            if stream.stored_mark < min(stream.mark, stream.last_stored):
+                if not (stream.slot.forgotten or stream.slot.draining):
+                    self._store.batch(stream.slot).replies.setdefault(stream, {})
         self.turns.tick()
         self.flush(now)
+
+    def _has_room(self, now: float) -> bool:
+        """Whether to load more actors. Those in memory may stay busy, so others get a chance."""
+        turns = self.turns
+        if turns.cache.is_full and turns.scheduler.ready:
+            if now - self._had_room_at < LOAD_INTERVAL_S or not turns.startable:
+                return False
+        self._had_room_at = now
+        return True
 
     # -- calls --------------------------------------------------------------------------------
 
@@ -187,13 +217,13 @@ class Host:
         if stream is None:
             stream = slot.streams[caller.id] = Stream(caller, slot)
             self._load_replies(stream, 0)
-        _raise_mark(stream, part.mark)
+        if _raise_mark(stream, part.mark) >= CONFIRM_BYTES:
+            self._confirmed[stream] = None
         for call in part.calls:
             if call.number >= stream.next:
                 stream.arrived[call.number] = call
             elif call.key and call.number in stream.replies:  # the first reply may have been lost
-                reply = stream.replies[call.number]
-                caller.replies.append(CallReply(slot.index, call.number, reply))
+                _add_reply(stream, call.number)
             # Any other copy is of a call in progress, whose reply is still to come.
         self._need_mail(slot, part.last_message)
         self._admit(stream)
@@ -208,7 +238,9 @@ class Host:
             return
         stream.loaded = page.is_last
         _raise_mark(stream, page.mark)
+        stream.stored_mark, self._confirmed[stream] = page.mark, None
         for commit in page.commits:
+            stream.last_stored = max(stream.last_stored, *commit.numbers)
             pairs = zip(commit.numbers, commit.replies, strict=True)
             stream.replies.update(
                 (number, reply) for number, reply in pairs if number > stream.mark
@@ -235,24 +267,41 @@ class Host:
                 self._answer(stream, number, stream.replies[number])
                 continue
             suspicious = lost_hosts >= SUSPICIOUS_AFTER or (caller.id, number) in slot.starts
-            actor = turns.actor(slot, key)
-            turns.enqueue(Turn(actor, stream, number, method, payload, suspicious, keyed, origin))
+            actor = turns.cache.get(slot, key, turns.now)
+            turn = Turn(actor, stream, number, method, payload, suspicious, keyed, origin)
+            if method in STOPPING:
+                stop(turns, turn)
+            else:
+                turns.enqueue(turn)
 
     def _answer(self, stream: Stream, number: int, reply: bytes) -> None:
         stream.open -= 1
+        _subtract_pending(stream, len(reply))
         if number > stream.mark:
             stream.replies[number] = reply
-            stream.caller.replies.append(CallReply(stream.slot.index, number, reply))
+            _add_reply(stream, number)
             self._to_tell[stream.caller] = None
 
     def _respond(self, caller: Caller) -> None:
-        """Tell a caller all that there is, if one of its requests is held."""
+        """Respond to a caller, if one of its requests is held. It asks for any further replies."""
         respond, caller.respond = caller.respond, None
-        if respond is not None:
-            caller.serial += 1
-            response = HostResponse(caller.serial, caller.replies, caller.moved, caller.has_ended)
-            caller.replies, caller.moved = [], []
-            respond(response)
+        if respond is None:
+            return
+        replies, size = [], 0
+        for (index, number), reply in caller.replies.items():
+            replies.append(CallReply(index, number, reply))
+            size += len(reply)
+            if size >= RESPONSE_BYTES:
+                break
+        caller.replies = dict(islice(caller.replies.items(), len(replies), None))
+        caller.reply_bytes -= size
+        caller.serial += 1
+        moved, caller.moved = caller.moved, []
+        respond(
+            HostResponse(caller.serial, replies, moved, caller.has_ended and not caller.replies)
+        )
+        if caller.reply_bytes < MAX_REPLY_BYTES <= caller.reply_bytes + size:
+            self.turns.scheduler.review()
 
     def _drop_caller(self, caller: Caller) -> None:
         """Drop a caller from memory, unless the store does not know all about it yet."""
@@ -322,7 +371,7 @@ class Host:
     def _take_message(self, slot: Slot, number: int, mail: Mail) -> None:
         slot.cursor = number
         suspicious = number <= slot.suspicious_until or (NO_CALLER, number) in slot.starts
-        actor = self.turns.actor(slot, mail.key)
+        actor = self.turns.cache.get(slot, mail.key, self.turns.now)
         turn = Turn(actor, None, number, mail.method, mail.payload, suspicious)
         turn.message_id, turn.attempts = mail.id, mail.attempts
         turn.timer = FiredTimer(mail.timer_id, mail.timer_name) if mail.timer_id else None
@@ -349,12 +398,13 @@ class Host:
                 self._forget(slot)
             elif seen.epoch == slot.epoch:  # a lower one was read before the claim
                 self._need_mail(slot, seen.last_message)
-                if is_assigned and slot.leaving_since is not None:
+                if is_assigned and slot.handover is not None:
                     del self._leaving[slot]
-                    slot.leaving_since = None
+                    slot.handover = None
                     self._set_draining(slot, False)
-                elif not is_assigned and slot.leaving_since is None:
-                    slot.leaving_since, self._leaving[slot] = self.turns.now, None
+                elif not is_assigned and slot.handover is None:
+                    slot.handover = Handover(slot, self.turns.now, self._drain_s)
+                    self._leaving[slot] = None
 
     def _change_slots(self) -> None:
         """Release or claim slots that are not in memory."""
@@ -378,14 +428,13 @@ class Host:
 
     def _drain(self, slot: Slot, now: float) -> None:
         """Release a slot that is assigned to another host as soon as nothing is lost by that."""
-        assert slot.leaving_since is not None
-        oldest = next(iter(slot.running), None)
-        # Draining stops all actors of the slot, so it is not worth waiting for a slow method.
-        if (oldest is None and not slot.batches) or now - slot.leaving_since >= MAX_LEAVING_S:
+        assert slot.handover is not None
+        slot.handover.update(now)
+        if slot.handover.is_over and not slot.batches:
             self._forget(slot)
             self._to_release.append(slot.index)
         else:
-            self._set_draining(slot, oldest is None or now - oldest.began < DRAIN_S)
+            self._set_draining(slot, slot.handover.is_paused)
 
     def _set_draining(self, slot: Slot, draining: bool) -> None:
         was_draining, slot.draining = slot.draining, draining
@@ -400,6 +449,7 @@ class Host:
         self._leaving.pop(slot, None)
         self.turns.forget(slot)
         for stream in slot.streams.values():
+            _subtract_pending(stream, stream.pending_bytes)
             stream.caller.moved.append(slot.index)
             self._to_tell[stream.caller] = None
         self.refresh()
@@ -410,13 +460,31 @@ class Host:
             self._forget(slot)
 
 
-def _raise_mark(stream: Stream, mark: int) -> None:
-    """Drop the replies up to a low-water mark, and ignore those calls from now on."""
+def _add_reply(stream: Stream, number: int) -> None:
+    """Have a reply sent, unless it is about to be."""
+    caller, name = stream.caller, (stream.slot.index, number)
+    if name not in caller.replies:
+        reply = caller.replies[name] = stream.replies[number]
+        caller.reply_bytes += len(reply)
+
+
+def _subtract_pending(stream: Stream, size: int) -> None:
+    size = min(size, stream.pending_bytes)  # only the replies of turns that have run were added
+    stream.pending_bytes -= size
+    stream.caller.reply_bytes -= size
+
+
+def _raise_mark(stream: Stream, mark: int) -> int:
+    """Drop the replies up to a low-water mark, and ignore those calls from now on. Returns the size
+    of the replies."""
     if mark <= stream.mark:
-        return
-    for known in (stream.replies, stream.arrived):
-        # Go through the smaller of the two: the first mark can be in the millions.
-        few = mark - stream.mark < len(known)
-        for number in range(stream.mark + 1, mark + 1) if few else [n for n in known if n <= mark]:
-            known.pop(number, None)
+        return 0
+    replies, arrived, size = stream.replies, stream.arrived, 0
+    numbers: Sequence[int] = range(stream.mark + 1, mark + 1)
+    if len(numbers) > len(replies) + len(arrived):  # the first mark can be in the millions
+        numbers = [number for number in (*replies, *arrived) if number <= mark]
+    for number in numbers:
+        size += len(replies.pop(number, b""))
+        arrived.pop(number, None)
     stream.mark, stream.next = mark, max(stream.next, mark + 1)
+    return size

@@ -7,6 +7,8 @@ import threading
 from contextlib import suppress
 from typing import Final
 
+from paxos_ray.durable.host.turn_loop import new_loop
+
 SPARE_LOOPS: Final = 16
 """The most loops that are kept for later turns."""
 
@@ -26,7 +28,7 @@ class Loops:
         try:
             return self._spare.pop()
         except IndexError:
-            return asyncio.new_event_loop()
+            return new_loop()
 
     def release(self, loop: asyncio.AbstractEventLoop) -> None:
         """End the tasks that a turn has left behind, and keep its loop for others."""

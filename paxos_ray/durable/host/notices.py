@@ -8,7 +8,10 @@ from typing import Final
 
 from paxos_ray.client import feature_level
 from paxos_ray.client.client import Client
+from paxos_ray.durable.host.slots import Turn
 from paxos_ray.machines.level import Feature
+from paxos_ray.machines.standard.actor_keys import decode_key
+from paxos_ray.retry import Deadline
 
 log = logging.getLogger("paxos_ray")
 
@@ -18,6 +21,7 @@ MAX_NOTICES: Final = 100
 MAX_NOTICE_LENGTH: Final = 1_000
 
 _ALARM_TIMEOUT_S: Final = 5.0
+_FAILURES_S: Final = 10.0  # one failure of each method and type is logged within this time
 
 
 class Notices:
@@ -26,6 +30,8 @@ class Notices:
     def __init__(self, client: Client, name: str, version: int) -> None:
         self._client, self._name, self._version = client, name, version
         self._logged: dict[str, object] = {}
+        self._failures: set[tuple[str, type]] = set()
+        self._next_failures = Deadline(0)
 
     def warn(self, text: str) -> None:
         """See `ActorGroup.warn`."""
@@ -33,6 +39,18 @@ class Notices:
         if len(self._logged) < MAX_NOTICES and self._logged.setdefault(text, mine) is mine:
             with suppress(Exception):  # users can add filters and handlers
                 log.warning("the actors %r: %s", self._name, text)
+
+    def message_failed(self, turn: Turn, kind: type, error: str) -> None:
+        """Report the first failure of a message. Of many alike, only a few are logged."""
+        text = f"the message {turn.method} to {self._name}[{decode_key(turn.actor.key)!r}] failed"
+        if (unheard := self._client.link.hosts.unheard_errors) is not None:
+            unheard.append(f"{text}: {error}")
+        if self._next_failures.expired:
+            self._next_failures, self._failures = Deadline(_FAILURES_S), set()
+        if (turn.method, kind) not in self._failures:
+            self._failures.add((turn.method, kind))
+            with suppress(Exception):  # users can add filters and handlers
+                log.warning("%s: %s", text, error)
 
     def alarm(self, text: str) -> None:
         """Warn, and wait until the island's status has the text. It never raises."""

@@ -34,7 +34,8 @@ from paxos_ray.machines.standard.actor_rows import (
 from paxos_ray.machines.standard.backlog import pause_ms
 
 RESUME: Final = ""
-"""In place of a method, for the timer that ends the pause after a failed message."""
+"""In place of a method, for the timer that ends the pause after a failed message. Its name is
+the error, for `inspect`."""
 
 _TURN_BYTES: Final = 100  # of a turn, a timer or a message, besides its contents
 
@@ -45,9 +46,8 @@ class OutcomeRecorder:
     def __init__(self, store: StoreClient, attempts: int) -> None:
         self._store, self._attempts = store, attempts
 
-    def record(self, turn: Turn, outcome: Outcome, final: bool) -> None:
-        """Add the outcome of a turn to the slot's next commit; the actor has its new state already.
-        If it is `final`, a message that has failed is not tried again."""
+    def record(self, turn: Turn, outcome: Outcome) -> None:
+        """Add the outcome of a turn to the slot's next commit. The actor has its new state."""
         actor = turn.actor
         batch = self._store.batch(actor.slot)
         actor.commit, before = batch.number, batch.size
@@ -62,7 +62,10 @@ class OutcomeRecorder:
             if turn.keyed is not None and outcome.error is None:
                 batch.results.append(ResultRow(actor.slot.index, *turn.keyed, outcome.reply))
                 batch.size += len(outcome.reply)
-        elif self._record_message(turn, outcome.error, final, batch) and turn.timer is not None:
+        elif (
+            self._record_message(turn, outcome.error, outcome.retry, batch)
+            and turn.timer is not None
+        ):
             if not actor.timers[turn.timer.name].repeats:  # first, since the method may set it anew
                 orders = (TimerOrder(turn.timer.name, CANCEL), *orders)
         if outcome.state == b"":
@@ -87,11 +90,13 @@ class OutcomeRecorder:
         )
         batch.size += len(state) + len(timers)
 
-    def _record_message(self, turn: Turn, error: str | None, final: bool, batch: Batch) -> bool:
+    def _record_message(
+        self, turn: Turn, error: str | None, retry: bool | None, batch: Batch
+    ) -> bool:
         """Record an attempt at a message. Returns whether it was the last one."""
         actor, slot = turn.actor, turn.actor.slot
         turn.attempts += 1
-        if error is None or final or turn.attempts >= self._attempts:
+        if error is None or not (turn.attempts < self._attempts if retry is None else retry):
             outcome = HANDLED if error is None else DEAD
             batch.handled.append(AttemptRow(slot.index, turn.number, outcome, error or ""))
             batch.size += len(error or "")
@@ -100,7 +105,8 @@ class OutcomeRecorder:
         batch.handled.append(AttemptRow(slot.index, turn.number, FAILED))
         # The pause is a timer of the store, so it passes in log time, which tests can advance.
         id, delay_ms = self._timer_id(slot), pause_ms(turn.attempts)
-        batch.timers.append(TimerRow(slot.index, actor.key, id, AFTER, delay_ms, method=RESUME))
+        batch.timers.append(TimerRow(slot.index, actor.key, id, AFTER, delay_ms, 0, error, RESUME))
+        batch.size += len(error)
         return False
 
     def _record_timer(self, actor: Actor, order: TimerOrder, batch: Batch) -> None:

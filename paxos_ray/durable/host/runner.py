@@ -12,6 +12,7 @@ import weakref
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from functools import partial
+from threading import get_ident
 from typing import Any
 
 from paxos_ray.client.client import Client
@@ -31,11 +32,13 @@ from paxos_ray.durable.values import MESSAGE_BYTES, pack_arguments, plain_pickle
 from paxos_ray.machines.classes.results import failure_of, raised
 from paxos_ray.machines.context import current_context
 from paxos_ray.machines.errors import (
+    DoNotRetry,
     MachineError,
     MigrationFailed,
     OperationFailed,
     QueryWrites,
     TooLarge,
+    TooManyMessages,
     UnknownMethod,
     format_error,
 )
@@ -43,11 +46,14 @@ from paxos_ray.machines.pickling.by_value import pack
 from paxos_ray.machines.pickling.converted import reduce_converted
 from paxos_ray.machines.pickling.exceptions import reduction
 from paxos_ray.machines.pickling.structural_digest import structural_digest
+from paxos_ray.machines.replies import Reply
 from paxos_ray.machines.values.scalar_types import ATOMS
 
 MAX_KEPT_LOOPS = 1_000
-"""The most actors that keep an event loop between their turns: each takes three file descriptors.
+"""The most actors that keep an event loop between their turns: each may take two file descriptors.
 Further ones make their transient values again in each `async` turn."""
+
+_MAX_ERROR_LENGTH = 8_192
 
 _GLOBALS_NOTE = (
     "A durable actor only has the global variables that existed when its class was deployed. Its "
@@ -108,7 +114,8 @@ class Runner:
         self.name, self.id, self.full = name, deployment["id"], full
         self.island, self.now_ms = HostIsland(client), client.link.hosts.now_ms
         self.functions: Mapping[str, Callable[..., Any]] = self._class.functions
-        self.running: dict[Actor, ActorContext] = {}
+        self.package = self._class.cls.__module__.partition(".")[0]
+        self.running: dict[Turn, ActorContext] = {}
         """The contexts of the turns that run now."""
 
     def pack_arguments(self, method: str, args: tuple[Any, ...]) -> bytes:
@@ -121,26 +128,29 @@ class Runner:
 
     def run(self, turn: Turn) -> Outcome:
         """Run a turn."""
-        actor = turn.actor
-        instance = actor.instance = actor.instance or _Instance()
-        context = self.running[actor] = ActorContext(self, turn)
+        instance = turn.instance = turn.instance or _Instance()
+        turn.thread = get_ident()
+        context = self.running[turn] = ActorContext(self, turn)
         token = current_context.set(context)
         try:
             return self._run(turn, instance, context)
         except _UserError as wrapper:
-            reply = raised(_for_user(wrapper.args[0], instance.object))
+            cause = _for_user(wrapper.args[0], instance.object)
+            reply = raised(cause)
             self._drop(instance)
-            return Outcome(encode_failure(reply), failure_of(reply))
+            return self._failed(turn, cause, _limited(reply), failure_of(reply))
         except BaseException as error:  # noqa: BLE001 - the turn must end in any case
             self._drop(instance)
             known = (
                 error if isinstance(error, MachineError) else OperationFailed(format_error(error))
             )
-            return Outcome(encode_error(known), format_error(known))
+            if len(str(known)) > _MAX_ERROR_LENGTH:
+                known.args = (f"{str(known)[:_MAX_ERROR_LENGTH]}…",)
+            return self._failed(turn, known, encode_error(known), format_error(known))
         finally:
             context._close()  # noqa: SLF001 - not for users
             current_context.reset(token)
-            del self.running[actor]
+            del self.running[turn]
             self._report_mistakes()
             if instance.loop is not None:
                 context._detach()  # noqa: SLF001 - not for users
@@ -148,11 +158,27 @@ class Runner:
                     self.warn(f"{turn.method} {_TASK_WARNING}")  # transients may have their own
                 self._leave_loop(instance, instance.loop)
 
+    def interrupt(self, turn: Turn) -> None:
+        """Cancel the coroutine of a turn that was given up, if it has one. For any thread."""
+        if (task := turn.task) is not None:
+            with suppress(RuntimeError):  # it has ended just now, and its loop is closed
+                task.get_loop().call_soon_threadsafe(task.cancel)
+
     def close(self) -> None:
         """Close the event loops; those of turns that still run, when these end."""
         self._loops.close()
         for end in self._kept.copy().values():
             end()
+
+    def _failed(self, turn: Turn, error: BaseException, reply: bytes, text: str) -> Outcome:
+        retry = None
+        if isinstance(error, DoNotRetry | TooLarge):
+            retry = False
+        elif isinstance(error, TooManyMessages) and self.name not in self.full():
+            retry = True  # it waits for another store, which has an alarm of its own
+        if turn.stream is None and not turn.attempts and not turn.is_cancelled:
+            self._notices.message_failed(turn, type(error), text)
+        return Outcome(reply, text, retry=retry)
 
     def _report_mistakes(self) -> None:
         """After a turn, in its thread: an alarm waits for the island."""
@@ -189,8 +215,10 @@ class Runner:
         if type(result) not in ATOMS:
             refuse_generator(method, function, result)
         reply = NO_RESULT if result is None or turn.stream is None else self._pack_result(result)
+        if turn.is_cancelled:
+            return Outcome(reply)
         if context.deletes:
-            turn.actor.instance = None
+            turn.instance = None
             return Outcome(reply, state=b"", messages=context.messages)
         state = code.pack(instance.object)
         is_changed = state != instance.state
@@ -224,7 +252,7 @@ class Runner:
             instance.suffix = writers.suffix(self._deployment)
             migrate = partial(self._migrate, instance, migrations) if migrations else None
             try:
-                instance.object = code.load(state, actor.version, migrate)
+                instance.object = code.load(state, actor.version, migrate, is_copy=actor.is_copy)
             except MigrationFailed:
                 raise
             except BaseException as error:  # noqa: BLE001 - unpickling can raise anything
@@ -307,7 +335,8 @@ class Runner:
         kept = self._kept.pop(loop, None)
         if kept is not None:
             kept.detach()
-        return loop.run_until_complete(coroutine)
+        turn = current_context.get()._turn  # noqa: SLF001 - not for users
+        return loop.run_until_complete(_cancellable(turn, coroutine))
 
     def _leave_loop(self, instance: _Instance, loop: asyncio.AbstractEventLoop) -> None:
         """After a turn. Transient values may be bound to the loop, so it stays while they do."""
@@ -328,6 +357,24 @@ class Runner:
     def _discard(self, loop: asyncio.AbstractEventLoop) -> None:
         self._kept.pop(loop, None)
         discard(loop)
+
+
+async def _cancellable(turn: Turn, coroutine: Any) -> Any:
+    turn.task = asyncio.current_task()
+    try:
+        if turn.is_cancelled and turn.task is not None:
+            turn.task.cancel()
+        return await coroutine
+    finally:
+        turn.task = None
+
+
+def _limited(reply: Reply) -> bytes:
+    """The encoded reply of an exception. One that is too large arrives as its text."""
+    *texts, packed = reply.value
+    return encode_failure(
+        Reply(reply.status, (*texts, b"" if len(packed) > MESSAGE_BYTES else packed))
+    )
 
 
 def _for_user(error: BaseException, actor: Any) -> BaseException:

@@ -15,19 +15,30 @@ from paxos_ray.client.event_loop import Waker, shared_loop
 from paxos_ray.durable.deployment_fields import Deployed
 from paxos_ray.durable.host.circles import SUSPECT_AFTER_S, circle_error, find_circle
 from paxos_ray.durable.host.host import Host
+from paxos_ray.durable.host.monitor import activity_of
 from paxos_ray.durable.host.runner import Runner
-from paxos_ray.durable.host.slots import HostSettings, Outcome, Turn
+from paxos_ray.durable.host.slots import HostSettings, MethodTotals, Outcome, Turn
 from paxos_ray.durable.host.workers import Workers
 from paxos_ray.durable.port import ClientPort
 from paxos_ray.durable.protocol import ActorName, Awaited, HostResponse, Request
 from paxos_ray.handles.watch import Watch
+from paxos_ray.machines.classes.decorators import is_concurrent, is_query
 from paxos_ray.machines.operations import Operation
 from paxos_ray.machines.standard.actor_keys import slot_of
+from paxos_ray.machines.values.paged_snapshot import Fields
 from paxos_ray.retry import spawn
 from paxos_ray.wire.errors import EventsGone, OutcomeUnknown, Overloaded, TimedOut
 
 TICK_S: Final = 0.05
 """The interval of a host's periodic work."""
+
+MAX_ABANDONED: Final = 5_000
+"""A host ends if more threads of cancelled turns than this never return. Nothing else ends them."""
+
+_ABANDONED_WARNING: Final = (
+    "a host ends, because too many cancelled methods are still blocked. Give what they wait for a "
+    "time limit"
+)
 
 _RETRY_DELAY_S: Final = 0.1
 
@@ -58,16 +69,16 @@ class HostService:
         self._wake = Waker(self._loop, self._flush)
         self._failed_migrations: dict[str, None] = {}
         self._checked: dict[Turn, float] = {}  # the age at which to look for a circle next
-        settings = HostSettings(
-            deployment["attempts"],
-            deployment["state_bytes"],
-            deployment["cache_bytes"],
-            deployment["idle_s"],
-        )
+        fields: Mapping[str, Any] = deployment
+        settings = HostSettings(**{n: fields[n] for n in HostSettings._fields if n in fields})
         host = self.host = Host(name, id, ClientPort(client, self._wake, self._lock), settings)
         self._runner = Runner(
             client, name, deployment, lambda: host.full, self._on_failed_migration
         )
+        functions, turns = self._runner.functions, host.turns
+        turns.queries = {n: is_concurrent(each) for n, each in functions.items() if is_query(each)}
+        turns.totals = {name: MethodTotals() for name in functions}
+        turns.interrupt = self._runner.interrupt
         run = self._run_and_unload if reload else self._runner.run
         self._workers = Workers(host.turns, self._lock, run, self._wake)
         self._has_joined = False
@@ -81,9 +92,13 @@ class HostService:
             following = spawn(self._follow_events())
             while self._has_joined and self.host.ended is None and not self._client.closed:
                 with self._lock:
+                    self._note_blocked()
                     self.host.tick(self._loop.time())
                     self._workers.wake()
                     self._look_for_circles()
+                    if len(self.host.turns.abandoned) > MAX_ABANDONED:
+                        self._runner.warn(_ABANDONED_WARNING)
+                        return
                 await asyncio.sleep(TICK_S)
         finally:
             self._has_joined = False
@@ -101,6 +116,7 @@ class HostService:
 
         parsed = Request.parse(pickle.loads(request))
         with self._lock:
+            self.host.turns.now = self._loop.time()
             self.host.receive(parsed, send)
         self._flush()
 
@@ -108,8 +124,14 @@ class HostService:
         """See `ActorContext.waits_for`. Empty if no method of that actor runs."""
         slot = self.host.slots.get(slot_of(key))
         actor = None if slot is None else slot.actors.get(key)
-        context = None if actor is None else self._runner.running.get(actor)
+        turn = None if actor is None else actor.turn
+        context = None if turn is None else self._runner.running.get(turn)
         return Awaited("", []) if context is None else context.waits_for()
+
+    def activity(self, key: str | None = None) -> Fields:
+        """The plain `HostActivity`; with the turns of only one actor, if a `key` is given."""
+        with self._lock:
+            return activity_of(self.host, self._runner.package, key).plain()
 
     def has_handled(self, slots: Mapping[int, int]) -> bool:
         """Whether it is idle, and has seen the messages of these slots up to these numbers."""
@@ -120,7 +142,7 @@ class HostService:
 
     def _run_and_unload(self, turn: Turn) -> Outcome:
         outcome = self._runner.run(turn)
-        turn.actor.instance = None
+        turn.instance = None
         return outcome
 
     def _flush(self) -> None:
@@ -154,11 +176,19 @@ class HostService:
             with suppress(Exception):  # the caller gets the error in any case
                 self._client.write(note).result(TICK_S * 100)
 
+    def _note_blocked(self) -> None:
+        """Tell the host which turns wait for other actors, if that matters now."""
+        scheduler = self.host.turns.scheduler
+        scheduler.blocked = 0
+        for turn in scheduler.running if scheduler.is_crowded or self.host.is_leaving else ():
+            context = self._runner.running.get(turn)
+            turn.is_blocked = context is not None and context._has_open_calls  # noqa: SLF001
+            scheduler.blocked += turn.is_blocked
+
     def _look_for_circles(self) -> None:
         now, checked = self._loop.time(), {}
-        for actor in list(self._runner.running) if self.host.turns.nested else ():
-            turn = actor.turn
-            if turn is None or not actor.queue:
+        for turn in self.host.turns.scheduler.running if self.host.turns.nested else ():
+            if not (actor := turn.actor).nested:
                 continue
             age_s = now - turn.began
             checked[turn] = self._checked.get(turn, SUSPECT_AFTER_S)

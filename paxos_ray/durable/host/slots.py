@@ -7,7 +7,8 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple
 
-from paxos_ray.durable.protocol import CallReply, HostResponse, Keyed, Origin, WireCall
+from paxos_ray.durable.host.handover import Handover
+from paxos_ray.durable.protocol import HostResponse, Keyed, Origin, WireCall
 from paxos_ray.machines.operations import Operation
 from paxos_ray.machines.standard.actor_rows import (
     NO_CALLER,
@@ -31,6 +32,8 @@ class HostSettings(NamedTuple):
     state_bytes: int = 1 << 20
     cache_bytes: int = 256 << 20
     idle_s: float = 300.0
+    drain_s: float = 600.0
+    turn_timeout_s: float = float("inf")
 
 
 class TimerOrder(NamedTuple):
@@ -75,6 +78,7 @@ class Outcome(NamedTuple):
       deleted.
     - `timers`, `messages`: those that the method has set or cancelled, and sent.
     - `is_query`: whether it has changed nothing, and need not be committed.
+    - `retry`: whether a message that has failed is tried again; None for up to its last attempt.
     """
 
     reply: bytes
@@ -84,6 +88,16 @@ class Outcome(NamedTuple):
     timers: Sequence[TimerOrder] = ()
     messages: Sequence[Outgoing] = ()
     is_query: bool = False
+    retry: bool | None = None
+
+
+@dataclass(slots=True)
+class MethodTotals:
+    """See `MethodStats`."""
+
+    turns: int = 0
+    errors: int = 0
+    time_s: float = 0.0
 
 
 @dataclass(slots=True, eq=False)
@@ -126,7 +140,7 @@ class Slot:
     sent: int = 0  # the number of the last commit that was sent
     committed: int = 0
     last_timer: int = 0
-    leaving_since: float | None = None  # when it was assigned to another host
+    handover: Handover | None = None  # once it is assigned to another host
     draining: bool = False  # no turns begin, so that it can be released
 
 
@@ -138,7 +152,8 @@ class Caller:
     seen_at: float
     respond: Callable[[HostResponse], None] | None = None
     serial: int = 0
-    replies: list[CallReply] = field(default_factory=list)
+    replies: dict[tuple[int, int], bytes] = field(default_factory=dict)  # by slot and number
+    reply_bytes: int = 0  # of these, and the `pending_bytes` of its streams
     moved: list[int] = field(default_factory=list)
     has_ended: bool = False
 
@@ -154,6 +169,9 @@ class Stream:
     mark: int = 0
     next: int = 1
     open: int = 0
+    pending_bytes: int = 0  # of the replies that may not leave yet
+    stored_mark: int = 0  # the mark that the store has, or is about to get
+    last_stored: int = 0  # the highest number of a reply there
     arrived: dict[int, WireCall] = field(default_factory=dict)
     replies: dict[int, bytes] = field(default_factory=dict)
 
@@ -161,7 +179,8 @@ class Stream:
 @dataclass(slots=True, eq=False)
 class Actor:
     """An actor. `state` is None until it is loaded, and empty if it does not exist. `instance`
-    belongs to whoever runs its turns."""
+    belongs to whoever runs its turns. One that `is_copy` only serves one query, beside the turns of
+    the real one."""
 
     key: str
     slot: Slot
@@ -171,6 +190,9 @@ class Actor:
     instance: Any = None
     queue: deque[Turn] = field(default_factory=deque)
     turn: Turn | None = None
+    nested: int = 0  # the calls of other actors' methods in its queue
+    has_concurrent: bool = False  # whether its queue may have queries that need not wait
+    is_copy: bool = False
     waiting: bool = False  # for the island, or for another actor's suspicious turn
     paused: list[Turn] | None = None  # a message that has failed, and those behind it
     commit: int = 0  # the number of the last commit with one of its turns
@@ -181,7 +203,10 @@ class Actor:
 @dataclass(slots=True, eq=False)
 class Turn:
     """A call of an actor, or a message if it has no `stream`. It is `suspicious` if it may have
-    killed hosts, and `counted` once the store knows that it starts."""
+    killed hosts, and `counted` once the store knows that it starts.
+
+    While it runs, it has the actor's `instance`, so that a cancelled turn shares nothing with the
+    next one."""
 
     actor: Actor
     stream: Stream | None
@@ -196,7 +221,12 @@ class Turn:
     attempts: int = 0
     key_checked: bool = False
     counted: bool = False
-    began: float = 0.0
+    began: float = 0.0  # to be ready, and then to run
+    instance: Any = None
+    is_cancelled: bool = False
+    is_blocked: bool = False  # whether it was last seen to wait for other actors
+    thread: int = 0
+    task: Any = None  # that of its coroutine
 
     @property
     def name(self) -> TurnName:

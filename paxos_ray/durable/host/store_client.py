@@ -3,9 +3,10 @@ together. This is also where their rows become plain tuples, and where answers g
 
 from __future__ import annotations
 
-from collections import deque
+from collections import OrderedDict, deque
 from collections.abc import Callable
 from functools import partial
+from itertools import islice
 from typing import Any, Final, Literal, NamedTuple, TypeVar
 
 from paxos_ray.durable.host.slots import BATCH_BYTES, Batch, Slot
@@ -73,14 +74,17 @@ class StoreClient:
         self._commits = 0
         self._committed_at = float("-inf")
         self._requests: deque[_Read] = deque()
+        self._loads: OrderedDict[str, _Read] = OrderedDict()  # of states, by key
         self._reading = False
+        self.asked_at = float("inf")
+        """Since when it has been waiting for the answer to a commit."""
         self.unsent_bytes = 0
         """The size of the outcomes that were not sent yet. The host adds each outcome's size."""
 
     @property
     def idle(self) -> bool:
         """Whether nothing waits or is in progress."""
-        return not (self._unsent or self._commits or self._requests or self._reading)
+        return not (self._unsent or self._commits or self._requests or self._loads or self._reading)
 
     def batch(self, slot: Slot) -> Batch:
         """The batch that takes the next outcome of this slot."""
@@ -95,8 +99,14 @@ class StoreClient:
     # unless the slot is forgotten by then.
 
     def load_state(self, slot: Slot, key: str, then: Callable[[StoredState | None], None]) -> None:
-        """Read an actor; None if it does not exist."""
+        """Read an actor, when the host has room for it; None if it does not exist."""
         self._load(("state", key), slot, StoredState._make, then)
+        self._loads[key] = self._requests.pop()
+
+    def hurry(self, key: str) -> None:
+        """Read this actor without waiting for room, if it is to be read."""
+        if key in self._loads:
+            self._requests.append(self._loads.pop(key))
 
     def load_replies(
         self, slot: Slot, caller: str, after: int, then: Callable[[RepliesPage | None], None]
@@ -149,8 +159,9 @@ class StoreClient:
 
         self._island.write((self._name, f"actors.{method}", (self._host, slots)), 0, done)
 
-    def flush(self, now: float, backlog_s: float) -> None:
-        """Send what can be sent. The next turn has been waiting to run for `backlog_s` seconds."""
+    def flush(self, now: float, backlog_s: float, has_room: bool = True) -> None:
+        """Send what can be sent. The next turn has been waiting to run for `backlog_s` seconds.
+        States are only read if the host `has_room`."""
         lingers = now - self._committed_at < min(backlog_s, MAX_LINGER_S)
         while self._unsent and (
             not (self._commits or lingers)
@@ -158,12 +169,14 @@ class StoreClient:
         ):
             self._committed_at = now
             self._commit()
-        if self._requests and not self._reading:
+        self.asked_at = min(self.asked_at, now) if self._commits else float("inf")
+        if (self._requests or (self._loads and has_room)) and not self._reading:
             count = min(len(self._requests), MAX_REQUESTS)
             taken = [self._requests.popleft() for _ in range(count)]
+            loads = list(islice(self._loads.values(), MAX_REQUESTS - count if has_room else 0))
             self._reading = True
-            query = self._name, "actors.fetch", ([read.request for read in taken],)
-            self._island.read(query, partial(self._on_fetched, taken))
+            query = self._name, "actors.fetch", ([read.request for read in taken + loads],)
+            self._island.read(query, partial(self._on_fetched, taken, loads))
 
     def _commit(self) -> None:
         taken: list[tuple[Slot, Batch]] = []
@@ -194,6 +207,8 @@ class StoreClient:
                 numbers, encoded = tuple(replies), tuple(replies.values())
                 row = RepliesRow(slot.index, stream.caller.id, stream.mark, numbers, encoded)
                 commit.replies.append(row)
+                stream.stored_mark = stream.mark
+                stream.last_stored = max(stream.last_stored, 0, *numbers)
             commit.handled.extend(batch.handled)
             commit.timers.extend(batch.timers)
             commit.messages.extend(batch.messages)
@@ -205,6 +220,7 @@ class StoreClient:
         self, taken: list[tuple[Slot, Batch]], answer: Fields | None, error: Exception | None
     ) -> None:
         self._commits -= 1
+        self.asked_at = float("inf")
         if not self._goes_on(error):
             return
         result = None if answer is None else CommitResult._make(answer)
@@ -216,13 +232,20 @@ class StoreClient:
         if result is not None:
             self._on_news(result.ended, result.full)
 
-    def _on_fetched(self, taken: list[_Read], answers: Any, error: Exception | None) -> None:
+    def _on_fetched(
+        self, taken: list[_Read], loads: list[_Read], answers: Any, error: Exception | None
+    ) -> None:
         self._reading = False
         if not self._goes_on(error):
             return
         # The store answers only as many as fit into one reply.
         self._requests.extendleft(reversed(taken[len(answers or ()) :]))
-        for read, answer in zip(taken, answers or (), strict=False):
+        answered = list(zip(taken, answers or (), strict=False))
+        for read, answer in zip(loads, (answers or ())[len(taken) :], strict=False):
+            _, key = read.request
+            if self._loads.get(key) is read:  # else it was asked for again meanwhile
+                answered.append((self._loads.pop(key), answer))
+        for read, answer in answered:
             if read.slot is None or not read.slot.forgotten:
                 read.then(answer)
 

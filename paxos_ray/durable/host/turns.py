@@ -1,4 +1,4 @@
-"""The turns of a host's actors: when each may begin, and which actors stay in memory.
+"""The turns of a host's actors: when each may begin, and how it ends.
 
 An actor has one turn at a time, in the order of arrival. The next one need not wait for the commit
 of the last. See `host` for the rules that make this safe.
@@ -6,17 +6,21 @@ of the last. See `host` for the rules that make this safe.
 
 from __future__ import annotations
 
-from collections import OrderedDict, deque
-from collections.abc import Callable
+from collections import deque
+from collections.abc import Callable, Mapping
 from functools import partial
+from itertools import takewhile
 from typing import Any, Final
 
+from paxos_ray.durable.host.cache import ActorCache
 from paxos_ray.durable.host.outcomes import RESUME, OutcomeRecorder, unpack_timers
+from paxos_ray.durable.host.scheduler import Scheduler
 from paxos_ray.durable.host.slots import (
     BATCH_BYTES,
     Actor,
     FiredTimer,
     HostSettings,
+    MethodTotals,
     Outcome,
     Slot,
     Stream,
@@ -29,6 +33,7 @@ from paxos_ray.machines.errors import (
     IdempotencyConflict,
     MachineError,
     TooManyKeys,
+    TurnCancelled,
     format_error,
 )
 from paxos_ray.machines.standard.actor_answers import StoredResult
@@ -48,11 +53,14 @@ ALONE_S: Final = 1.0
 MAX_UNSENT_BYTES: Final = 4 * BATCH_BYTES
 """No turn begins while the outcomes that wait for a commit have this size."""
 
-ACTOR_BYTES: Final = 1_500
-"""The memory of an actor in a host, besides its state, which counts twice: it is also unpickled."""
+MAX_REPLY_BYTES: Final = 16 << 20
+"""No call of a caller begins while its replies that have not left the host have this size."""
+
+SILENT_CALLER_S: Final = 10.0
+"""Its actors wait this long for a caller that does not take these replies. Then its calls go on,
+and its queries are refused."""
 
 _ABSENT: Final = StoredState(b"", 0, b"")
-_BUSY_PER_TICK: Final = 1_000  # that `evict` passes over: a backlog can keep very many busy
 
 
 class Turns:
@@ -69,88 +77,116 @@ class Turns:
         self._store, self._settings, self._answer, self._confirm = store, settings, answer, confirm
         self._recorder = OutcomeRecorder(store, settings.attempts)
         self.now = 0.0
-        self.ready: deque[Turn] = deque()
-        """The turns that can run."""
-        self.nested: dict[Turn, float] = {}
-        """The calls of other actors' methods that wait in a queue, and since when."""
-        self.actors: OrderedDict[Actor, None] = OrderedDict()
-        """All actors in memory, the least recently used first."""
-        self._bytes = 0
+        self.cache, self.scheduler = ActorCache(settings), Scheduler(self._must_wait)
+        self.nested: dict[Turn, None] = {}
+        """The calls of other actors' methods that wait in a queue."""
+        self.failing: dict[Actor, float] = {}
+        """The actors whose first message has failed, and since when."""
+        self.abandoned: set[Turn] = set()
+        """The turns that were cancelled, and still run."""
+        self.interrupt: Callable[[Turn], None] = lambda _: None
+        """Is told of each of these."""
+        self.queries: Mapping[str, bool] = {}
+        """The methods that only read, and whether each may run beside the actor's other turns."""
+        self.totals: dict[str, MethodTotals] = {}
+        """The turns of these methods are counted."""
         self._isolated: Turn | None = None  # the one turn that runs again after a crash
         self._to_isolate: dict[Actor, None] = {}
         self._alone_until: float | None = None
-        self._held: list[Turn] = []  # those that are ready, but wait until then
 
-    def actor(self, slot: Slot, key: str) -> Actor:
-        """The actor with this key, which is about to get a turn."""
-        actor = slot.actors.get(key)
-        if actor is None:
-            actor = slot.actors[key] = Actor(key, slot)
-            self.actors[actor] = None
-        else:
-            self.actors.move_to_end(actor)
-        actor.used_at = self.now
-        return actor
+    @property
+    def startable(self) -> int:
+        """See `Scheduler.startable`."""
+        return self.scheduler.startable if self._store.unsent_bytes < MAX_UNSENT_BYTES else 0
 
     def enqueue(self, turn: Turn) -> None:
         """Let an actor take this turn after its earlier ones."""
         actor = turn.actor
+        if actor.turn is not None and self._is_concurrent(turn):
+            self._begin_on_copy(turn)
+            return
         if turn.method == RESUME and turn.stream is None:
             attempt = AttemptRow(actor.slot.index, turn.number, HANDLED)
             self._store.batch(actor.slot).handled.append(attempt)
-            actor.queue.extendleft(reversed(actor.paused or ()))
-            actor.paused = None
+            _resume(actor)
         else:
             actor.queue.append(turn)
+            if actor.turn is None and self._is_concurrent(turn):
+                actor.has_concurrent = True
         if turn.origin is not None:
-            self.nested[turn] = self.now
-            if actor in self._to_isolate:  # the isolated turn may be the one that waits for it
-                del self._to_isolate[actor]
-                actor.waiting = False
+            self.nested[turn] = None
+            actor.nested += 1
+            self._store.hurry(actor.key)
+            self._stop_awaiting_isolation(actor)  # the isolated turn may be the one that waits
+            if actor.turn is not None and actor.nested == 1:
+                self.scheduler.hurry(actor.turn)
         if actor.turn is None:
             self.advance(actor)
 
     def next(self) -> Turn | None:
         """A turn to run now, or None. Pass its outcome to `finish`."""
-        while self.ready and self._store.unsent_bytes < MAX_UNSENT_BYTES:
-            turn = self.ready.popleft()
-            if self._alone_until is not None and turn is not self._isolated:
-                self._held.append(turn)
-            elif not turn.actor.slot.forgotten:
+        while self._store.unsent_bytes < MAX_UNSENT_BYTES and (turn := self.scheduler.start()):
+            actor = turn.actor
+            turn.began, turn.instance, actor.slot.running[turn] = self.now, actor.instance, None
+            if not (turn.method in self.queries and _is_congested(turn) and not turn.counted):
                 return turn
+            why = f"its caller has not taken its earlier replies for {SILENT_CALLER_S:g} s"
+            self.finish(turn, failure(TurnCancelled(f"{turn.method} was not run: {why}")))
         return None
 
     def tick(self) -> None:
         """Do what depends on the time."""
         if self._alone_until is not None and self.now >= self._alone_until:
-            self._release_held()
-        self.evict()
+            self._alone_until = None
+        limit_s = self._settings.turn_timeout_s
+        for turn in list(takewhile(lambda t: self.now - t.began > limit_s, self.scheduler.running)):
+            why = (
+                f"{turn.method} was cancelled after {limit_s:g} s (turn_timeout_s), and was undone"
+            )
+            self.abort(turn, failure(TurnCancelled(why)))
+        self.scheduler.review()
+        self.cache.evict(self.now)
 
-    def finish(self, turn: Turn, outcome: Outcome) -> None:
-        """A turn has run."""
-        actor = turn.actor
-        if actor.slot.forgotten:
+    def finish(self, turn: Turn, outcome: Outcome, time_s: float = 0.0) -> None:
+        """A turn has run, for this time."""
+        if turn.is_cancelled:
+            self.abandoned.discard(turn)
             return
-        actor.turn = None
-        del actor.slot.running[turn]
-        # A query needs no commit, unless the store has to clear its start or to keep its result.
-        if outcome.is_query and turn.stream is not None and not (turn.counted or turn.keyed):
-            answer = partial(self._answer, turn.stream, turn.number, outcome.reply)
-            self._after_commits(actor, partial(self._confirm, actor.slot, answer))
-        else:
-            self._record(turn, outcome)
-        if turn is self._isolated:  # until its commit, the next crash would count against it, too
-            self._after_commits(actor, self._end_isolation)
-        if actor.queue:
-            self.advance(actor)
+        turn.actor.instance, turn.instance = turn.instance, None
+        self._count(turn, outcome, time_s)
+        self._end(turn, outcome)
+
+    def abort(self, turn: Turn, outcome: Outcome) -> None:
+        """End an actor's present turn with this outcome. If it runs, its own is ignored."""
+        turn.is_cancelled = True
+        if turn in self.scheduler.running:
+            turn.actor.instance = None
+            self.abandoned.add(turn)
+            self._count(turn, outcome, self.now - turn.began)
+            self.interrupt(turn)
+        self._end(turn, outcome)
+
+    def discard(self, actor: Actor, outcome_of: Callable[[Turn], Outcome | None]) -> bool:
+        """End those waiting turns of an actor that have an outcome. Returns whether any had."""
+        waiting = (*(actor.paused or ()), *actor.queue)
+        outcomes = {turn: outcome for turn in waiting if (outcome := outcome_of(turn))}
+        if actor.paused and actor.paused[0] in outcomes:
+            _resume(actor)
+        actor.queue = deque(turn for turn in actor.queue if turn not in outcomes)
+        actor.paused = actor.paused and [turn for turn in actor.paused if turn not in outcomes]
+        for turn, outcome in outcomes.items():
+            self._dequeued(turn)
+            if turn.timer is not None and (actor.state is None or _is_withdrawn(turn.timer, actor)):
+                turn.timer = None  # its name stays as it is
+            self.record(turn, outcome)
+        self._stop_awaiting_isolation(actor)
+        self.advance(actor)
+        return bool(outcomes)
 
     def refuse(self, turn: Turn, error: MachineError) -> None:
         """Fail a call that waits in a queue, unless it is about to run."""
-        actor = turn.actor
-        if turn in self.nested and actor.turn is not None:
-            del self.nested[turn]
-            actor.queue.remove(turn)
-            self._record(turn, _failure(error))
+        if turn in self.nested and turn.actor.turn is not None:
+            self.discard(turn.actor, {turn: failure(error)}.get)
 
     def advance(self, actor: Actor) -> None:
         """Begin the actor's next turn, or whatever that has to wait for."""
@@ -162,65 +198,85 @@ class Turns:
             elif actor.state is None:
                 actor.waiting = True
                 self._store.load_state(slot, actor.key, partial(self._on_loaded, actor))
+                # A call can pass the messages that wait for a thread, so it must not wait for them.
+                if actor.nested or (turn.stream is not None and self.scheduler.favours_calls):
+                    self._store.hurry(actor.key)
             elif turn.keyed is not None and not turn.key_checked:
                 actor.waiting = True  # an earlier turn may have the same key
                 request = slot, turn.keyed.key, partial(self._on_key, turn)
                 self._after_commits(actor, partial(self._store.load_result, *request))
             elif turn.timer is not None and _is_withdrawn(turn.timer, actor):
-                self._take(actor).timer = None  # or `_record` would cancel its successor
-                self._record(turn, Outcome(NO_RESULT))
+                self._take(actor).timer = None  # or `record` would cancel its successor
+                self.record(turn, Outcome(NO_RESULT))
             elif turn.method == DELETE:
                 actor.instance = None
-                self._record(self._take(actor), Outcome(NO_RESULT, state=b""))
+                self.record(self._take(actor), Outcome(NO_RESULT, state=b""))
             elif turn.suspicious:
                 self._begin_suspicious(turn)
             else:
-                self.ready.append(self._begin(actor))
+                self.scheduler.add(self._begin(actor))
+        if actor.has_concurrent and actor.turn is not None:
+            actor.has_concurrent = False
+            for turn in list(filter(self._is_concurrent, queue)):
+                queue.remove(turn)
+                self._begin_on_copy(self._dequeued(turn))
 
     def forget(self, slot: Slot) -> None:
         """Drop the actors of a slot that is forgotten."""
         for actor in list(slot.actors.values()):
-            self._drop(actor)
+            self.cache.drop(actor)
             self._to_isolate.pop(actor, None)
-        self.nested = {turn: at for turn, at in self.nested.items() if turn.actor.slot is not slot}
+            self.failing.pop(actor, None)
+        self.nested = {turn: None for turn in self.nested if turn.actor.slot is not slot}
         if self._isolated is not None and self._isolated.actor.slot is slot:
             self._end_isolation()
-
-    def evict(self) -> None:
-        """Drop actors that are idle for long, or while there is too little memory."""
-        settings = self._settings
-        busy: list[Actor] = []
-        while self.actors and len(busy) < _BUSY_PER_TICK:
-            actor = next(iter(self.actors))
-            if self._bytes <= settings.cache_bytes and self.now - actor.used_at < settings.idle_s:
-                break
-            is_busy = actor.turn or actor.queue or actor.paused is not None
-            # Loaded again before its commit, an actor would go back to its earlier state: rule 7.
-            if is_busy or actor.commit > actor.slot.committed:
-                del self.actors[actor]
-                busy.append(actor)
-            else:
-                self._drop(actor)
-        for actor in busy:
-            actor.used_at, self.actors[actor] = self.now, None
 
     # -- before a turn ------------------------------------------------------------------------
 
     def _take(self, actor: Actor) -> Turn:
-        turn = actor.queue.popleft()
+        return self._dequeued(actor.queue.popleft())
+
+    def _dequeued(self, turn: Turn) -> Turn:
         if turn.origin is not None:
             del self.nested[turn]
+            turn.actor.nested -= 1
         return turn
 
     def _begin(self, actor: Actor) -> Turn:
         turn = actor.turn = self._take(actor)
-        turn.began, actor.slot.running[turn] = self.now, None
+        turn.began = self.now
         return turn
+
+    def _is_concurrent(self, turn: Turn) -> bool:
+        return self.queries.get(turn.method, False) and not (
+            turn.stream is None or turn.keyed or turn.suspicious
+        )
+
+    def _begin_on_copy(self, turn: Turn) -> None:
+        """Run a query on the state before the actor's present turn."""
+        real = turn.actor
+        turn.actor = Actor(real.key, real.slot, real.state, real.version, is_copy=True)
+        turn.actor.commit, turn.began = real.commit, self.now
+        self.scheduler.add(turn)
+
+    def _must_wait(self, turn: Turn) -> bool:
+        if self._alone_until is not None and turn is not self._isolated:
+            return True
+        if turn.counted:  # it would be blamed for a start without an outcome
+            return False
+        handover, stream = turn.actor.slot.handover, turn.stream
+        if handover is not None and not handover.allows(turn):
+            return True
+        return (
+            stream is not None
+            and stream.caller.reply_bytes >= MAX_REPLY_BYTES
+            and self.now - stream.caller.seen_at < SILENT_CALLER_S
+        )
 
     def _on_loaded(self, actor: Actor, stored: StoredState | None) -> None:
         stored = stored or _ABSENT
         actor.version, actor.timers = stored.version, unpack_timers(stored.timers)
-        self._set_state(actor, stored.state)
+        self.cache.set_state(actor, stored.state)
         actor.waiting = False
         self.advance(actor)
 
@@ -228,19 +284,19 @@ class Turns:
         actor, keyed = turn.actor, turn.keyed
         assert keyed is not None
         actor.waiting, turn.key_checked = False, True
-        if stored is not True:
+        if stored is not True and turn in actor.queue:
             if stored is False:
                 why = "the island has no room for another idempotency key. Call again later"
-                outcome = _failure(TooManyKeys(f"the call was not applied: {why}"))
+                outcome = failure(TooManyKeys(f"the call was not applied: {why}"))
             elif stored.digest != keyed.digest:
                 why = "its idempotency key was used with another method or other arguments"
-                outcome = _failure(IdempotencyConflict(f"the call was not applied: {why}"))
+                outcome = failure(IdempotencyConflict(f"the call was not applied: {why}"))
             else:
                 outcome = Outcome(stored.reply)
             actor.queue.remove(turn)
-            self.nested.pop(turn, None)
+            self._dequeued(turn)
             turn.keyed = None  # the key keeps the result and the expiry of its first call
-            self._record(turn, outcome)
+            self.record(turn, outcome)
         self.advance(actor)
 
     def _begin_suspicious(self, turn: Turn) -> None:
@@ -253,48 +309,83 @@ class Turns:
                 f"{turn.method} was given up: each time that it ran, its host died. The logs of "
                 "the hosts may say why"
             )
-            self._record(self._take(actor), _failure(error), final=True)
+            self.record(self._take(actor), failure(error))
             return
         if starts and self._isolated is None:
             self._isolated = turn
             if not self._to_isolate and self._alone_until is None:
                 self._alone_until = self.now + ALONE_S
-        elif starts and any(waiting.origin for waiting in actor.queue):
+        elif starts and actor.nested:
             # The isolated turn may be waiting for it. It is not alone, so its start is not noted.
             self._begin(actor).counted = True
-            self.ready.append(turn)
+            self.scheduler.add(turn)
             return
         elif starts:
             actor.waiting, self._to_isolate[actor] = True, None
             return
         self._begin(actor).counted = True
+        actor.slot.running[turn] = None
         batch = self._store.batch(actor.slot)
         batch.starts.append(StartRow(actor.slot.index, *turn.name))
         # It runs only after this commit: if it kills the host, the count must be in the store.
-        batch.then.append(partial(self.ready.append, turn))
+        batch.then.append(lambda: None if turn.is_cancelled else self.scheduler.add(turn))
+
+    def _stop_awaiting_isolation(self, actor: Actor) -> None:
+        if actor in self._to_isolate:
+            del self._to_isolate[actor]
+            actor.waiting = False
 
     def _end_isolation(self) -> None:
         self._isolated = None
         while self._to_isolate and self._isolated is None:
             actor = next(iter(self._to_isolate))
-            del self._to_isolate[actor]
-            actor.waiting = False
+            self._stop_awaiting_isolation(actor)
             self.advance(actor)
         if self._isolated is None:
-            self._release_held()
-
-    def _release_held(self) -> None:
-        self.ready.extendleft(reversed(self._held))
-        self._alone_until, self._held = None, []
+            self._alone_until = None
+        self.scheduler.review()
 
     # -- after a turn -------------------------------------------------------------------------
 
-    def _record(self, turn: Turn, outcome: Outcome, final: bool = False) -> None:
+    def record(self, turn: Turn, outcome: Outcome) -> None:
         """See `OutcomeRecorder.record`."""
+        actor = turn.actor
         if outcome.state is not None:
-            turn.actor.version = outcome.version
-            self._set_state(turn.actor, outcome.state)
-        self._recorder.record(turn, outcome, final)
+            actor.version = outcome.version
+            self.cache.set_state(actor, outcome.state)
+        self._recorder.record(turn, outcome)
+        if turn.stream is None and actor.paused is not None:
+            self.failing.setdefault(actor, self.now)
+        elif turn.stream is None:
+            self.failing.pop(actor, None)
+
+    def _count(self, turn: Turn, outcome: Outcome, time_s: float) -> None:
+        if (totals := self.totals.get(turn.method)) is not None:
+            totals.turns += 1
+            totals.errors += outcome.error is not None
+            totals.time_s += time_s
+
+    def _end(self, turn: Turn, outcome: Outcome) -> None:
+        actor, stream = turn.actor, turn.stream
+        self.scheduler.remove(turn)
+        if actor.slot.forgotten:
+            return
+        actor.turn = None
+        actor.slot.running.pop(turn, None)
+        if stream is not None:
+            stream.pending_bytes += len(outcome.reply)
+            stream.caller.reply_bytes += len(outcome.reply)
+        # A query needs no commit, unless the store has to clear its start or to keep its result.
+        is_read = actor.is_copy or (outcome.is_query and not (turn.counted or turn.keyed))
+        if is_read and stream is not None:
+            answer = partial(self._answer, stream, turn.number, outcome.reply)
+            self._after_commits(actor, partial(self._confirm, actor.slot, answer))
+        else:
+            self.record(turn, outcome)
+        if turn is self._isolated:  # until its commit, the next crash would count against it, too
+            self._after_commits(actor, self._end_isolation)
+        if actor.queue:
+            self.advance(actor)
 
     def _after_commits(self, actor: Actor, then: Callable[[], Any]) -> None:
         """Call `then` when all earlier turns of the actor are committed."""
@@ -304,17 +395,6 @@ class Turns:
         else:
             then()
 
-    # -- memory -------------------------------------------------------------------------------
-
-    def _set_state(self, actor: Actor, state: bytes) -> None:
-        size = ACTOR_BYTES + 2 * len(state)
-        self._bytes += size - actor.size
-        actor.state, actor.size = state, size
-
-    def _drop(self, actor: Actor) -> None:
-        del self.actors[actor], actor.slot.actors[actor.key]
-        self._bytes -= actor.size
-
 
 def _is_withdrawn(fired: FiredTimer, actor: Actor) -> bool:
     """Whether a timer was cancelled or replaced after it had added its message. The store cannot
@@ -323,5 +403,15 @@ def _is_withdrawn(fired: FiredTimer, actor: Actor) -> bool:
     return active is None or active.id != fired.id
 
 
-def _failure(error: MachineError) -> Outcome:
-    return Outcome(encode_error(error), format_error(error))
+def _resume(actor: Actor) -> None:
+    actor.queue.extendleft(reversed(actor.paused or ()))
+    actor.paused = None
+
+
+def _is_congested(turn: Turn) -> bool:
+    return turn.stream is not None and turn.stream.caller.reply_bytes >= MAX_REPLY_BYTES
+
+
+def failure(error: MachineError) -> Outcome:
+    """The outcome of a turn that ends with this error, and is not tried again."""
+    return Outcome(encode_error(error), format_error(error), retry=False)

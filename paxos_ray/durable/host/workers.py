@@ -12,14 +12,11 @@ import asyncio
 import threading
 import time
 from collections.abc import Callable
-from contextlib import AbstractContextManager
+from contextlib import AbstractContextManager, suppress
 from typing import Any, Final
 
 from paxos_ray.durable.host.slots import Outcome, Turn
 from paxos_ray.durable.host.turns import Turns
-
-MAX_THREADS: Final = 1_000
-"""The most methods that run at once in one host."""
 
 WAITING_S: Final = 0.001
 COMPUTING_S: Final = 0.02
@@ -50,7 +47,7 @@ class Workers:
 
     def wake(self) -> None:
         """Have the turns that are ready run."""
-        waiting = len(self._turns.ready)
+        waiting = self._turns.startable
         if waiting and self._lead is None:
             self._start_lead()
             waiting -= 1
@@ -76,7 +73,7 @@ class Workers:
             self._is_computing = time.process_time() - used_before > (now - since) / 2
             if now - self._lead_began >= (COMPUTING_S if self._is_computing else WAITING_S):
                 more = 1 if self._is_computing else 1 + (self._threads - len(self._idle)) // 4
-                for _ in range(min(more, len(self._turns.ready))):
+                for _ in range(min(more, self._turns.startable)):
                     self._start_lead()
         self._changed()
 
@@ -85,32 +82,36 @@ class Workers:
         if self._idle:
             self._lead = self._idle.pop()
             self._lead.release()
-        elif self._threads < MAX_THREADS and not self._is_closed:
-            self._threads += 1
-            self._lead = own = threading.Lock()
+        elif not self._is_closed:
+            own = threading.Lock()
             own.acquire()
-            threading.Thread(
-                target=self._work, args=(own,), name="paxos_ray turn", daemon=True
-            ).start()
+            with suppress(RuntimeError):  # the system has no more threads now
+                threading.Thread(
+                    target=self._work, args=(own,), name="paxos_ray turn", daemon=True
+                ).start()
+                self._lead = own
+                self._threads += 1
 
     def _work(self, own: threading.Lock) -> None:
-        turns, turn, outcome = self._turns, None, None
+        turns, turn, outcome, time_s = self._turns, None, None, 0.0
         while True:
             with self._lock:
                 if turn is not None and outcome is not None:
-                    turns.finish(turn, outcome)
+                    turns.finish(turn, outcome, time_s)
                 if self._is_closed:
                     return
                 self._lead = self._lead or own
+                turns.now = began = time.monotonic()  # a method may have held up the event loop
                 turn = turns.next() if self._lead is own or not self._is_computing else None
                 if turn is None:
                     self._idle.append(own)
                 if self._lead is own:
                     self._lead = None if turn is None else own
-                    self._lead_began = time.monotonic()
+                    self._lead_began = began
             if outcome is not None:
                 self._changed()
             outcome = None if turn is None else self._run(turn)
+            time_s = time.monotonic() - began
             if turn is None and not own.acquire(timeout=IDLE_S):
                 with self._lock:
                     if own in self._idle:

@@ -40,6 +40,7 @@ HOOKS = GOVERNMENT_HOOKS | {"bootstrap", "snapshot", "join", "session_ended", "d
 
 _MARK = "__paxos_replicated__"
 _QUERY = "__paxos_query__"
+_CONCURRENT = "concurrent"
 
 
 class ClassOptions(NamedTuple):
@@ -89,12 +90,31 @@ def replicated(
     return mark if cls is None else mark(cls)
 
 
-def query(method: F) -> F:
-    """Mark a method that only reads. It does not go through the log."""
-    if not isinstance(method, FunctionType):
-        raise InvalidClass(f"query can only mark a plain method, not {type(method).__name__}")
-    setattr(method, _QUERY, True)
-    return method
+@overload
+def query(method: F) -> F: ...
+@overload
+def query(*, waits: bool = ...) -> Callable[[F], F]: ...
+def query(method: F | None = None, *, waits: bool = True) -> F | Callable[[F], F]:
+    """Mark a method that only reads. It does not go through the log.
+
+    With `waits=False`, a durable actor answers it even while another of its methods runs, from the
+    state before that one. So it may overtake calls that are not answered yet. For a replicated
+    class, this makes no difference. Raises `InvalidClass`."""
+    if type(waits) is not bool:
+        raise InvalidClass(f"waits must be True or False, not {waits!r}")
+
+    def mark(method: F) -> F:
+        if not isinstance(method, FunctionType):
+            raise InvalidClass(f"query can only mark a plain method, not {type(method).__name__}")
+        setattr(method, _QUERY, True if waits else _CONCURRENT)
+        return method
+
+    return mark if method is None else mark(method)
+
+
+def is_concurrent(method: object) -> bool:
+    """Whether a method is marked with `query(waits=False)`."""
+    return getattr(method, _QUERY, False) == _CONCURRENT
 
 
 def is_query(method: object) -> bool:

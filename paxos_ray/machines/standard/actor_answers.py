@@ -164,6 +164,7 @@ class Inspection(TypedDict):
     timers: list[Fields]  # of `ListedTimer`
     clock: int | None
     messages: list[Fields]  # of `ListedMessage`
+    ids: NotRequired[list[str]]  # of these messages, from release 0.8 on
 
 
 class HostSummary(NamedTuple):

@@ -11,6 +11,7 @@ from collections.abc import Iterator
 from typing import Any, Final
 
 from paxos_ray.machines.context import Context
+from paxos_ray.machines.level import Feature
 from paxos_ray.machines.paging.paged_map import Pages
 from paxos_ray.machines.standard.actor_answers import ListedTimer, MailEvent
 from paxos_ray.machines.standard.actor_hosts import ActorHosts
@@ -26,13 +27,17 @@ from paxos_ray.machines.standard.actor_rows import (
     Mail,
     TimerRow,
 )
-from paxos_ray.machines.standard.backlog import Backlog, DeadLetter
+from paxos_ray.machines.standard.backlog import MAX_WAITING_BYTES, Backlog, DeadLetter
 from paxos_ray.machines.standard.base import MAX_ENDED_PER_ENTRY, natural
 from paxos_ray.machines.standard.schedule import Schedule
 from paxos_ray.machines.values.paged_snapshot import Fields, Frozen, load_rows
 
 PUBLISHED_BYTES: Final = 2_048
 """The event of a larger message has only its number, and the host reads the rest."""
+
+MAX_DEAD_OF_TIMERS: Final = 10_000
+"""Periodic timers add no dead messages beyond this number, or beyond half of the store's limits. It
+is part of `Feature.LONG_TURNS`."""
 
 _TimerName = tuple[str, int]
 """The key of an actor, and the id of one of its timers. Delayed messages have negative ids."""
@@ -80,7 +85,7 @@ class ActorMail:
         call = Delivery("", letter.method, letter.size, mail.payload)
         self._append(context, letter.target, call, id=mail.id)
 
-    def finish(self, attempt: AttemptRow) -> None:
+    def finish(self, context: Context, attempt: AttemptRow) -> None:
         """Note the outcome of an attempt at a message."""
         place = attempt.slot, attempt.number
         if (fields := self._mail.get(place)) is None:
@@ -92,12 +97,23 @@ class ActorMail:
             return
         del self._mail[place]
         self._fired.pop((mail.key, mail.timer_id), None)
-        if attempt.outcome == DEAD:
+        if attempt.outcome == DEAD and not self._is_repeated_failure(context, mail):
             content = tuple(DeadMail(mail.id, mail.payload))
             letter = DeadLetter(mail.key, mail.method, attempts, mail.size, attempt.error, content)
             self._backlog.bury(letter)
         else:
             self._backlog.remove(mail.size)
+
+    def _is_repeated_failure(self, context: Context, mail: Mail) -> bool:
+        """Whether this is the message of a periodic timer, and there are many dead ones already.
+        The timer fires again, and would in the end leave no room for any other message."""
+        name, bound = (mail.key, mail.timer_id), (mail.key, mail.timer_id + 1)
+        timers = (*self._timers.rows(name, bound), *self._wall_timers.rows(name, bound))
+        if context.level < Feature.LONG_TURNS or not any(timer.every for _, timer in timers):
+            return False
+        counts = self._backlog.counts(self._hosts.deployment["max_waiting"])
+        most = min(counts["max_waiting"] // 2, MAX_DEAD_OF_TIMERS)
+        return counts["dead"] >= max(1, most if 2 * counts["bytes"] < MAX_WAITING_BYTES else 0)
 
     def waiting(self, slot: int, after: int = 0) -> Iterator[tuple[int, Mail]]:
         """The messages of a slot with numbers above `after`, each with its number."""

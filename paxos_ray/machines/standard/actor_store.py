@@ -355,7 +355,7 @@ class ActorStore(Standard):
         ended = {row.caller: None for row in commit.replies if not self._store_replies(row)}
         for attempt in commit.handled:
             self._hosts.slots[attempt.slot].starts.pop((NO_CALLER, attempt.number), None)
-            self._mail.finish(attempt)
+            self._mail.finish(context, attempt)
         for order in commit.timers:
             self._mail.order_timer(context, order)
         for sent in commit.messages:
@@ -447,7 +447,7 @@ class ActorStore(Standard):
         """An actor's state, and its first timers and messages."""
         fields, slot = self._states.get(key), slot_of(key)
         actor = None if fields is None else StoredState._make(fields)
-        own = first((mail for _, mail in self._mail.waiting(slot) if mail.key == key), _LISTED)
+        own = list(first((m for _, m in self._mail.waiting(slot) if m.key == key), _LISTED))
         # A message without a method only ends the pause after a failed one.
         listed = (ListedMessage(m.method, m.attempts, m.payload) for m in own if m.method)
         messages, _, _ = _take(listed, lambda message: len(message.payload), LOAD_BYTES)
@@ -458,6 +458,7 @@ class ActorStore(Standard):
             "timers": plain(first(self._mail.timers_of(key), _LISTED)),
             "clock": self._wall_offset_ms,
             "messages": plain(messages),
+            "ids": [mail.id for mail in own if mail.method][: len(messages)],
         }
 
     @query()

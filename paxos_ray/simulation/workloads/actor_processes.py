@@ -60,11 +60,11 @@ class HostProcess(Process):
             if turns.nested and self.island.ledger.happens("refuse"):
                 turns.refuse(next(iter(turns.nested)), InvalidArguments("a circle of calls"))
             if self._evicts:
-                turns.evict()
+                turns.cache.evict(turns.now)
             host.flush((self.clock.now + self.skew_ms) / 1000)
             if host.ended is not None:
                 self.kill()
-            if not turns.ready:
+            if not turns.startable:
                 return
 
     def _run(self, turn: Turn) -> None:

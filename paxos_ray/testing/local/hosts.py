@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any
 from paxos_ray.client.client import Client
 from paxos_ray.client.event_loop import shared_loop
 from paxos_ray.client.interfaces import ProcessEnded
+from paxos_ray.machines.classes.results import report_error
 from paxos_ray.machines.errors import InvalidClass
 from paxos_ray.machines.operations import REGISTRY
 from paxos_ray.machines.standard.actor_answers import HostView, Summary, hosts_in
@@ -39,6 +40,7 @@ class LocalHosts:
 
     def __init__(self, server: LocalServer, new_client: Callable[[], Client], reload: bool) -> None:
         self._server, self._new_client, self._reload = server, new_client, reload
+        self.unheard_errors: list[str] = []
         self._client: Client | None = None
         self._tasks: dict[str, asyncio.Task[None]] = {}
         self._services: dict[str, HostService] = {}
@@ -52,6 +54,8 @@ class LocalHosts:
         elif method == "exchange":
             self._held[done] = host
             loop.call_soon(service.exchange, arguments[0], partial(self._respond, done))
+        elif method == "ping":
+            loop.call_soon(done, service.activity(*arguments[1:]), None)
         else:
             loop.call_soon(done, getattr(service, method)(*arguments), None)
 
@@ -84,6 +88,8 @@ class LocalHosts:
         """Wait until the actors have handled all messages that are due. Raises `TimedOut`."""
         if self._client is not None:
             self._wait(self._is_settled)
+        while self.unheard_errors:
+            report_error(self.unheard_errors.pop(0))
 
     def _respond(self, done: Done, result: Any, error: Exception | None) -> None:
         if self._held.pop(done, None) is not None:

@@ -70,7 +70,8 @@ class LocalIsland(IslandActors):
         """Let `ms` of log time pass, with everything that expires meanwhile. Clients keep their
         sessions alive, and durable actors handle all messages that are due: `advance(0)` waits for
         just that. Warns with `UnheardError` if a timer's method or a hook of a deployed object
-        raises an exception. Raises `InvalidArgument`."""
+        raises an exception, and of each message to an actor whose first attempt has failed. Raises
+        `InvalidArgument`."""
         _warn_of_errors(partial(self._server.advance, milliseconds("ms", ms), self._hosts.settle))
 
     def kill_hosts(self) -> None:

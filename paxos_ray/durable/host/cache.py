@@ -1,0 +1,69 @@
+"""The actors that a host has in memory."""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from typing import Final
+
+from paxos_ray.durable.host.slots import Actor, HostSettings, Slot
+
+ACTOR_BYTES: Final = 1_500
+"""The memory of an actor in a host, besides its state, which counts twice: it is also unpickled."""
+
+_BUSY_PER_TICK: Final = 1_000  # that `evict` passes over: a backlog can keep very many busy
+
+
+class ActorCache:
+    """Keeps actors within the `cache_bytes` and `idle_s` of the settings."""
+
+    def __init__(self, settings: HostSettings) -> None:
+        self._settings = settings
+        self._actors: OrderedDict[Actor, None] = OrderedDict()  # the least recently used first
+        self._bytes = 0
+
+    @property
+    def is_full(self) -> bool:
+        """Whether the actors take more than they should."""
+        return self._bytes > self._settings.cache_bytes
+
+    def get(self, slot: Slot, key: str, now: float) -> Actor:
+        """The actor with this key, which is about to get a turn."""
+        actor = slot.actors.get(key)
+        if actor is None:
+            actor = slot.actors[key] = Actor(key, slot)
+            self._actors[actor] = None
+        else:
+            self._actors.move_to_end(actor)
+        actor.used_at = now
+        return actor
+
+    def set_state(self, actor: Actor, state: bytes | None) -> None:
+        """Set an actor's state, and count its size."""
+        size = 0 if state is None else ACTOR_BYTES + 2 * len(state)
+        self._bytes += size - actor.size
+        actor.state, actor.size = state, size
+
+    def drop(self, actor: Actor) -> None:
+        """Forget an actor."""
+        del self._actors[actor], actor.slot.actors[actor.key]
+        self._bytes -= actor.size
+
+    def evict(self, now: float) -> None:
+        """Drop actors that are idle for long, or while there is too little memory."""
+        busy: list[Actor] = []
+        while self._actors and len(busy) < _BUSY_PER_TICK:
+            actor = next(iter(self._actors))
+            if not self.is_full and now - actor.used_at < self._settings.idle_s:
+                break
+            is_busy = actor.turn or actor.waiting
+            # Loaded again before its commit, an actor would go back to its earlier state: rule 7.
+            if not (is_busy or actor.commit > actor.slot.committed):
+                if not actor.queue and actor.paused is None:
+                    self.drop(actor)
+                    continue
+                self.set_state(actor, None)  # its turns cannot begin now
+                actor.instance = None
+            del self._actors[actor]
+            busy.append(actor)
+        for actor in busy:
+            actor.used_at, self._actors[actor] = now, None

@@ -1,0 +1,102 @@
+"""Describes what a host is doing: see `HostActivity`."""
+
+from __future__ import annotations
+
+import heapq
+import sys
+from collections.abc import Iterator
+from pathlib import PurePath
+from traceback import walk_stack
+from types import FrameType
+
+from paxos_ray.durable import activity
+from paxos_ray.durable.activity import LISTED_TURNS, HostActivity, MethodStats, RunningTurn
+from paxos_ray.durable.host.host import Host
+from paxos_ray.durable.host.slots import Turn
+from paxos_ray.machines.pickling.user_modules import is_user_module
+from paxos_ray.machines.standard.actor_keys import decode_key
+
+
+def activity_of(host: Host, package: str, key: str | None) -> HostActivity:
+    """The activity of a host whose class is in this package; with the turns of only one actor, if
+    its encoded `key` is given."""
+    turns, scheduler = host.turns, host.turns.scheduler
+    chosen = (
+        t for t in scheduler.running if key in (None, t.actor.key) and not t.actor.slot.forgotten
+    )
+    listed = heapq.nsmallest(LISTED_TURNS, chosen, key=lambda t: (not t.actor.queue, t.began))
+    frames = sys._current_frames() if listed else {}  # noqa: SLF001 - it is documented
+    described = (
+        RunningTurn(
+            decode_key(turn.actor.key),
+            turn.method,
+            turns.now - turn.began,
+            _line_of(turn, frames.get(turn.thread), package),
+            len(turn.actor.queue),
+        )
+        for turn in listed
+    )
+    return HostActivity(
+        running=len(scheduler.running),
+        turns=tuple(described),
+        ready=len(scheduler.ready) + len(scheduler.held),
+        abandoned=len(turns.abandoned),
+        failing=len(turns.failing),
+        methods={
+            name: MethodStats(each.turns, each.errors, each.time_s)
+            for name, each in turns.totals.items()
+            if each.turns
+        },
+        stall=_stall_of(host),
+        is_leaving=host.is_leaving,
+    )
+
+
+def _stall_of(host: Host) -> str:
+    turns, scheduler = host.turns, host.turns.scheduler
+    long_ago = turns.now - activity.STALL_S
+    if host.asked_at <= long_ago:
+        return f"the island has not answered a host for {turns.now - host.asked_at:.0f} s"
+    if scheduler.is_crowded and scheduler.ready and not scheduler.startable:
+        old = [turn for turn in scheduler.running if turn.began <= long_ago]
+        if 2 * len(old) > len(scheduler.running):
+            return (
+                f"all threads of a host are taken, {len(old):,} of them by long turns such as "
+                f"{old[0].method}. Add hosts, cancel these turns, or set turn_timeout_s"
+            )
+    for turn in scheduler.held:
+        if turn.began <= long_ago and (slot := turn.actor.slot).handover and slot.running:
+            first = next(iter(slot.running))
+            return (
+                f"its slot moves to another host when {first.method} of "
+                f"{decode_key(first.actor.key)!r} has ended. If that hangs, cancel it"
+            )
+    for actor, since in turns.failing.items():
+        if since <= long_ago and actor.paused:
+            return (
+                f"the message {actor.paused[0].method} to {decode_key(actor.key)!r} has been "
+                f"failing for {turns.now - since:.0f} s. Inspect that actor to see the error"
+            )
+    return ""
+
+
+def _line_of(turn: Turn, top: FrameType | None, package: str) -> str:
+    for frame in _frames_of(turn, top):
+        module = str(frame.f_globals.get("__name__"))
+        if is_user_module(module) or module.partition(".")[0] == package:
+            code = frame.f_code
+            return f"{PurePath(code.co_filename).name}:{frame.f_lineno} in {code.co_name}"
+    return ""
+
+
+def _frames_of(turn: Turn, top: FrameType | None) -> Iterator[FrameType]:
+    """The frames of a turn's thread, and then of the coroutine that it waits in; the innermost
+    first."""
+    if top is not None:
+        yield from (frame for frame, _ in walk_stack(top))
+    task, frames = turn.task, []
+    coroutine = task and task.get_coro()
+    while frame := getattr(coroutine, "cr_frame", None):
+        frames.append(frame)
+        coroutine = getattr(coroutine, "cr_await", None)
+    yield from reversed(frames)

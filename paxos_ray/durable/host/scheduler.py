@@ -1,0 +1,128 @@
+"""Decides which of the turns that are ready runs next.
+
+Each running turn takes a thread, so their number is limited. But a plain limit would stop a host
+for good once all its turns wait for calls that are queued behind them. So there is always room for
+some calls, and for the turns that other methods wait for.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable
+from typing import Final
+
+from paxos_ray.durable.host.slots import Turn
+
+MAX_RUNNING: Final = 1_000
+"""The most methods that run at once in one host, apart from the reserve."""
+
+RESERVE: Final = 64
+"""Beyond that limit, a call starts while fewer calls than this run. A turn that a method waits for
+starts while fewer turns than this do anything but wait for actors."""
+
+
+class Scheduler:
+    """Has the turns from when they are next for their actors until they end. Those that `must_wait`
+    are held until a `review` finds otherwise."""
+
+    def __init__(self, must_wait: Callable[[Turn], bool]) -> None:
+        self._must_wait = must_wait
+        # A turn can be in two queues. Entries count only while it is in `ready`.
+        self._needed: deque[Turn] = deque()
+        self._calls: deque[Turn] = deque()
+        self._messages: deque[Turn] = deque()
+        self._running_calls = 0
+        self.ready: set[Turn] = set()
+        self.held: dict[Turn, None] = {}
+        self.running: dict[Turn, None] = {}
+        """The oldest first."""
+        self.blocked = 0
+        """How many of these wait for other actors. It is only counted while it `is_crowded`."""
+
+    @property
+    def is_crowded(self) -> bool:
+        """Whether the limit is near."""
+        return 2 * len(self.running) >= MAX_RUNNING
+
+    @property
+    def favours_calls(self) -> bool:
+        """Whether a new call would start at once, although other turns cannot."""
+        return len(self.running) >= MAX_RUNNING and len(self._calls) + self._running_calls < RESERVE
+
+    @property
+    def startable(self) -> int:
+        """About how many turns can start now; 0 only if none can."""
+        if not self.ready or self._next_queue() is None:
+            return 0
+        return min(len(self.ready), max(MAX_RUNNING - len(self.running), RESERVE // 4))
+
+    def waited_s(self, now: float) -> float:
+        """How long the oldest of the turns that are ready has been so."""
+        queue = self._oldest_queue() if self.ready else None
+        return now - queue[0].began if queue else 0
+
+    def add(self, turn: Turn) -> None:
+        """A turn is ready."""
+        self.ready.add(turn)
+        if turn.origin is not None or turn.actor.nested:
+            self._needed.append(turn)
+        else:
+            (self._messages if turn.stream is None else self._calls).append(turn)
+
+    def hurry(self, turn: Turn) -> None:
+        """A method's call now waits behind this turn."""
+        if turn in self.ready:
+            self._needed.append(turn)
+
+    def start(self) -> Turn | None:
+        """The turn that is to run now, if any."""
+        while self.ready and (queue := self._next_queue()):
+            # The latest calls are the deepest, and finishing those frees threads.
+            is_full = queue is self._needed and len(self.running) >= MAX_RUNNING
+            turn = queue.pop() if is_full else queue.popleft()
+            if turn not in self.ready:
+                continue
+            self.ready.remove(turn)
+            if turn.actor.slot.forgotten:
+                continue
+            if self._must_wait(turn):
+                self.held[turn] = None
+                continue
+            self.running[turn] = None
+            self._running_calls += turn.stream is not None
+            return turn
+        return None
+
+    def remove(self, turn: Turn) -> None:
+        """A turn has ended, or is given up."""
+        if turn in self.running:
+            del self.running[turn]
+            self._running_calls -= turn.stream is not None
+        else:
+            self.ready.discard(turn)
+            self.held.pop(turn, None)
+
+    def review(self) -> None:
+        """Make those held turns ready that need not wait any longer."""
+        for turn in [t for t in self.held if t.actor.slot.forgotten or not self._must_wait(t)]:
+            del self.held[turn]
+            self.add(turn)
+
+    def _next_queue(self) -> deque[Turn] | None:
+        running, oldest = len(self.running), self._oldest_queue()
+        if self._needed and self.blocked and running < max(MAX_RUNNING, self.blocked + RESERVE):
+            return self._needed
+        if running < MAX_RUNNING:
+            return oldest
+        if self._running_calls < RESERVE and running < MAX_RUNNING + RESERVE:
+            return self._needed or self._calls or None
+        return None
+
+    def _oldest_queue(self) -> deque[Turn] | None:
+        oldest = None
+        for queue in (self._needed, self._calls, self._messages):
+            while queue and queue[0] not in self.ready:
+                queue.popleft()
+            if queue and (oldest is None or queue[0].began < oldest[0].began):
+                oldest = queue
+        return oldest

@@ -1,0 +1,54 @@
+"""The calls that act on an actor's other turns, and so do not wait behind them. Their effects are
+outcomes like any other: they count with their commit."""
+
+from __future__ import annotations
+
+import pickle
+
+from paxos_ray.durable.host.slots import Actor, Outcome, Turn
+from paxos_ray.durable.host.turns import Turns, failure
+from paxos_ray.durable.protocol import CANCEL_TURN, DELETE, DROP_MESSAGE, NO_RESULT
+from paxos_ray.machines.errors import TurnCancelled
+
+
+def stop(turns: Turns, call: Turn) -> None:
+    """Carry out a call of one of the methods in `STOPPING`."""
+    actor = call.actor
+    if call.method == CANCEL_TURN:
+        found = _cancel(turns, actor)
+    elif call.method == DROP_MESSAGE:
+        (id,), _ = pickle.loads(call.payload)
+        found = _drop(turns, actor, id)
+    else:
+        _clear(turns, actor)
+        call.method, call.suspicious = DELETE, False
+        turns.enqueue(call)
+        return
+    turns.record(call, Outcome(pickle.dumps(found, 5)))
+
+
+def _cancel(turns: Turns, actor: Actor) -> bool:
+    running = [turn for turn in actor.slot.running if turn.actor.key == actor.key]
+    for turn in running:
+        turns.abort(turn, failure(TurnCancelled(f"{turn.method} was cancelled, and was undone")))
+    return bool(running)
+
+
+def _drop(turns: Turns, actor: Actor, id: str) -> bool:
+    turn = actor.turn
+    if turn is not None and turn.message_id == id and turn not in turns.scheduler.running:
+        turns.abort(turn, Outcome(NO_RESULT))
+        return True
+    return turns.discard(actor, lambda each: Outcome(NO_RESULT) if each.message_id == id else None)
+
+
+def _clear(turns: Turns, actor: Actor) -> None:
+    def outcome_of(turn: Turn) -> Outcome:
+        if turn.stream is None:
+            return Outcome(NO_RESULT)
+        return failure(TurnCancelled(f"{turn.method} was cancelled: its actor was deleted"))
+
+    turns.discard(actor, outcome_of)
+    if actor.turn is not None:
+        turns.abort(actor.turn, outcome_of(actor.turn))
+    _cancel(turns, actor)

@@ -1,0 +1,71 @@
+"""An event loop that takes no file descriptors until it is used for input or output.
+
+asyncio's own takes three, so a few hundred methods that only sleep or wait for calls would use up
+the usual limit of a process. The methods that are overridden here are private to asyncio.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import selectors
+import sys
+import threading
+from collections.abc import Callable
+from typing import Any
+
+_Loop: Any = asyncio.SelectorEventLoop
+
+
+def new_loop() -> asyncio.AbstractEventLoop:
+    """A loop for turns."""
+    if sys.version_info < (3, 14):  # its subprocesses need the policy's child watcher
+        if not isinstance(asyncio.get_event_loop_policy(), asyncio.DefaultEventLoopPolicy):
+            return asyncio.new_event_loop()
+    return _TurnLoop()
+
+
+def use_asyncios_loops() -> None:
+    """For a host's process. Ray's workers use uvloop if it is installed, but two of its loops
+    cannot start subprocesses at the same time."""
+    if sys.version_info < (3, 14):
+        asyncio.set_event_loop_policy(None)
+
+
+class _Selector(selectors.PollSelector):
+    """Waits for `woken` until it has a file to watch. It then calls `connect`, once."""
+
+    def __init__(self, woken: threading.Event, connect: Callable[[], None]) -> None:
+        super().__init__()
+        self._woken = woken
+        self._connect: Callable[[], None] | None = connect
+
+    def select(self, timeout: float | None = None) -> list[tuple[selectors.SelectorKey, int]]:
+        if self._connect is None:
+            return super().select(timeout)
+        if self.get_map():
+            self._connect()
+            self._connect = None
+        elif timeout != 0:
+            self._woken.wait(timeout)
+            self._woken.clear()
+        return []
+
+
+class _TurnLoop(_Loop):  # type: ignore[misc]
+    _ssock: Any = None  # the sockets by which other threads wake a loop
+    _csock: Any = None
+
+    def __init__(self) -> None:
+        self._woken = threading.Event()
+        super().__init__(_Selector(self._woken, super()._make_self_pipe))
+
+    def _make_self_pipe(self) -> None:
+        """The selector asks for it when it is needed."""
+
+    def _close_self_pipe(self) -> None:
+        if self._ssock is not None:
+            super()._close_self_pipe()
+
+    def _write_to_self(self) -> None:
+        self._woken.set()
+        super()._write_to_self()

@@ -1,0 +1,242 @@
+"""Long methods can be seen and stopped, and a change of hosts waits for them."""
+
+from __future__ import annotations
+
+import asyncio
+import sys
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+import paxos_ray
+from paxos_ray import TurnCancelled, context, query
+from paxos_ray.durable import activity
+from paxos_ray.durable.host import handover
+from paxos_ray.machines.standard.actor_keys import encode_key, slot_of
+from paxos_ray.testing import UnheardError
+from tests.durable import outside
+from tests.support.soon import until
+
+NEIGHBOUR = next(
+    key for key in range(2, 9_999) if slot_of(encode_key(key)) == slot_of(encode_key(1))
+)
+
+
+def world():
+    return sys.modules["tests.durable.outside"]
+
+
+class Declined(paxos_ray.DoNotRetry):
+    pass
+
+
+class Job:
+    def __init__(self):
+        self.done = []
+
+    def add(self, item):
+        self.done.append(item)
+        return self.done
+
+    def block(self):
+        self.done.append("block")
+        context().actors["other"].add.send("sent")
+        world().notes.append("block")
+        world().event("begun").set()
+        world().event("go").wait(60)
+        self.done.append("late")
+
+    async def sleep(self):
+        self.done.append("sleep")
+        world().event("begun").set()
+        try:
+            await asyncio.sleep(600)
+        except asyncio.CancelledError:
+            world().notes.append("cancelled")
+
+    def block_and_ask(self):
+        self.block()
+        return context().actors[NEIGHBOUR].add("asked")
+
+    def fail(self, how):
+        if how == "large":
+            self.done.append(bytes(2 << 20))
+        else:
+            raise Declined(how) if how == "final" else KeyError(how)
+
+    def remind(self):
+        context().after(0, self.add, "timer", name="soon")
+
+    @query(waits=False)
+    def peek(self):
+        return self.done
+
+
+@pytest.fixture
+def jobs(island):
+    jobs = island.actors("jobs", Job, hosts=1)
+    jobs[1].add(0)
+    return jobs
+
+
+def begin(method):
+    response = method.remote()
+    outside.wait("begun")
+    return response
+
+
+def host_of(jobs):
+    (seen,) = jobs.activity(timeout_s=60).values()
+    return seen
+
+
+@pytest.mark.parametrize("method", ["block", "sleep"])
+def test_a_running_turn_is_seen_and_cancelled(island, jobs, method, monkeypatch):
+    call, behind = begin(getattr(jobs[1], method)), jobs[1].add.remote(1)
+    until(
+        lambda: (turn := jobs.inspect(1).running) and turn.waiting and f"in {method}" in turn.line
+    )
+    assert not list(activity.stall_alarms("jobs", [host_of(jobs)]))
+    monkeypatch.setattr(activity, "STALL_S", 0)
+    (_, alarm), *_ = activity.stall_alarms("jobs", [host_of(jobs)])
+    assert f"{method} of jobs[1]" in alarm and "test_long_turns.py:" in alarm
+
+    assert jobs.cancel(1)
+    with pytest.raises(TurnCancelled, match=method):
+        call.result()
+    assert behind.result() == [0, 1]
+    outside.event("go").set()
+    until(lambda: not host_of(jobs).abandoned)
+    island.advance(0)
+    assert jobs[1].add(2) == [0, 1, 2] and list(jobs) == [1]
+    assert ("cancelled" in outside.notes) == (method == "sleep")
+    methods = host_of(jobs).methods
+    assert (methods[method].errors, methods["add"].turns, methods["add"].errors) == (1, 3, 0)
+    assert not jobs.cancel(1) and not jobs.cancel(2) and 2 not in jobs
+
+
+def test_a_cancel_passes_what_its_own_program_has_queued(island, jobs):
+    begin(jobs[1].block)
+    sent = jobs[1].add.send.remote(1)
+    island._client.flow_control.set_limit(1)
+    until(lambda: island._client.flow_control.weight)
+    assert jobs.cancel(1, timeout_s=60)
+    sent.result(60)
+
+
+def test_a_turn_that_takes_too_long_is_cancelled(island):
+    jobs = island.actors("jobs", Job, turn_timeout_s=0.05)
+    with pytest.raises(TurnCancelled, match="turn_timeout_s"):
+        jobs[1].sleep()
+    jobs[1].block.send()
+    (dead,) = until(jobs.dead)
+    assert dead.attempts == 1 and "turn_timeout_s" in dead.error and 1 not in jobs
+
+
+@pytest.mark.parametrize("options", [{"turn_timeout_s": 0}, {"drain_s": -1}, {"drain_s": "1"}])
+def test_bad_limits_are_refused(island, options):
+    with pytest.raises(paxos_ray.InvalidArgument):
+        island.actors("jobs", Job, **options)
+
+
+def test_a_forced_deletion_drops_all_that_waits(island, jobs):
+    jobs[1].remind.remote()
+    calls = [begin(jobs[1].block), jobs[1].add.remote(1), jobs[1].add.send.remote(2)]
+    island.another_client().actors("jobs")[1].add.send(3)
+    until(lambda: host_of(jobs).turns[0].waiting == 1 + jobs.waiting())
+    jobs.delete(1, force=True, timeout_s=60)
+    for call in calls:
+        with pytest.raises(TurnCancelled, match="deleted"):
+            call.result(60)
+    island.advance(1)
+    assert (jobs.inspect(1), jobs.waiting(), jobs.dead()) == (None, 0, [])
+
+
+def test_a_query_that_does_not_wait_sees_the_last_commit(island, jobs):
+    island.kill_hosts()
+    call, early = jobs[1].block.remote(), jobs[1].peek.remote()  # both wait for the state
+    jobs[1].add.send.remote(1)
+    assert early.result(30) == jobs[1].peek(timeout_s=30) == [0]
+    jobs["new"].block.remote()
+    assert jobs["new"].peek(timeout_s=30) == [] and "new" not in jobs
+    outside.event("go").set()
+    call.result()
+    assert jobs[1].peek()[:3] == [0, "block", "late"]
+
+
+def test_a_failing_message_speaks_at_once_and_can_be_dropped(island, jobs, caplog, monkeypatch):
+    jobs[1].fail.send("no stock")
+    jobs[1].add.send(1)
+    jobs[1].add.send(2)
+    with pytest.warns(UnheardError, match="no stock"):
+        island.advance(500)
+    (logged,) = caplog.messages
+    assert "fail to jobs[1]" in logged and "Traceback" in logged
+    found = jobs.inspect(1)
+    failing, second, _ = found.messages
+    assert "KeyError: 'no stock'" in failing.error and failing.next_attempt and not found.timers
+    monkeypatch.setattr(activity, "STALL_S", 0)
+    assert "fail to 1 has been failing" in host_of(jobs).stall
+
+    assert jobs.drop_waiting(1, second.id) and jobs.drop_waiting(1, failing.id)
+    assert not jobs.drop_waiting(1, failing.id)
+    assert jobs[1].add(3) == [0, 2, 3] and not jobs.dead() and not host_of(jobs).failing
+
+
+@pytest.mark.parametrize(("how", "error"), [("final", "Declined"), ("large", "TooLarge")])
+def test_a_message_that_cannot_succeed_is_dead_at_once(island, jobs, how, error):
+    jobs[1].fail.send(how)
+    with pytest.warns(UnheardError):
+        island.advance(0)
+    (dead,) = jobs.dead()
+    assert dead.attempts == 1 and error in dead.error
+
+
+@pytest.mark.parametrize("method", ["keys", "status", "dead"])
+def test_reads_take_a_timeout(island, jobs, method):
+    assert getattr(jobs, method)(timeout_s=60) == getattr(jobs, method)()
+    with pytest.raises(paxos_ray.InvalidArgument):
+        getattr(jobs, method)(timeout_s=-1)
+
+
+def test_a_deployment_waits_for_a_long_turn_and_serves_calls(island, jobs, monkeypatch):
+    monkeypatch.setattr(handover, "PATIENCE_S", 600)
+    call = begin(jobs[1].block_and_ask)
+    with ThreadPoolExecutor() as pool:
+        deploying = pool.submit(island.actors, "jobs", Job, attempts=3)
+        until(lambda: sorted(host.slots for host in jobs.status().hosts) == [1, 127])
+        assert jobs[NEIGHBOUR].add("call", timeout_s=30) == ["call"]
+        jobs[NEIGHBOUR].add.send("message")
+        until(lambda: any(host.is_leaving and host.ready for host in jobs.activity().values()))
+        assert jobs.waiting() == 1 and not deploying.done()
+        outside.event("go").set()
+        deploying.result(60)
+    assert call.result() == ["call", "message", "asked"] and outside.notes == ["block"]
+
+
+def test_a_turn_beyond_the_limit_runs_again_in_the_next_host(island):
+    jobs = island.actors("jobs", Job, hosts=1, drain_s=0.1)
+    call = begin(jobs[1].block)
+    island.actors("jobs", Job, attempts=3)
+    outside.event("go").set()
+    call.result()
+    assert outside.notes == ["block"] * 2 and jobs[1].peek() == ["block", "late"]
+
+
+class Walker:
+    async def step(self, number):
+        world().notes.append((context().key, number))
+        await asyncio.sleep(0.3 + context().key % 7 / 50)
+        if "stop" not in world().faults:
+            context().actors[context().key].step.send(number + 1)
+
+
+def test_hosts_whose_actors_are_never_idle_change_without_repeating_a_turn(island):
+    walkers = island.actors("walkers", Walker, hosts=1)
+    for key in range(200):
+        walkers[key].step.send(0)
+    island.actors("walkers", Walker, attempts=3, timeout_s=50)
+    walkers.scale(2, timeout_s=50)
+    outside.faults.add("stop")
+    island.advance(0)
+    assert len(outside.notes) == len(set(outside.notes)) > 200
