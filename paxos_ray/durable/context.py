@@ -65,13 +65,14 @@ class ActorContext:
     use it at once."""
 
     __slots__ = (
-        *("_bytes", "_calls", "_group", "_lock", "_now", "_turn"),
+        *("_bytes", "_calls", "_full_store", "_group", "_lock", "_now", "_turn"),
         *("closed", "deletes", "messages", "timers"),
     )
 
     def __init__(self, group: ActorGroup, turn: Turn) -> None:
         self._group, self._turn = group, turn
         self._bytes = 0
+        self._full_store: str | None = None  # the one that has refused a message
         self._lock = threading.RLock()  # a finalizer may send a message at any moment
         self._now: datetime | None = None
         self._calls: dict[Response[Any], ActorName] = {}
@@ -201,6 +202,7 @@ class ActorContext:
             )
         with self._lock:
             if not self._has_room_in(message.store):
+                self._full_store = message.store
                 raise too_many_messages(message.store)
             self._count(message.size)
             self.messages.append(Outgoing(message.operation, message.delay_ms, message.size))
@@ -213,6 +215,11 @@ class ActorContext:
             return store not in full
         passes_on = not self.messages and not self._turn.timer and self._group.name in full
         return passes_on or full.get(store, 0) <= 1
+
+    @property
+    def _awaits_room(self) -> bool:
+        """Whether a store has refused a message, and can drain without this actor's group."""
+        return self._full_store not in (None, self._group.name)
 
     @property
     def _has_open_calls(self) -> bool:

@@ -28,6 +28,8 @@ LINGER_S = 2.0
 """A host that is not needed any more ends by itself after this time, if nobody has killed it."""
 
 _SWITCH_INTERVAL_S = 0.001  # so that a method that computes delays the host's calls less
+_SWITCH_INTERVAL_PER_TURN_S = 0.000_1
+_SWITCH_CHECK_S = 0.05
 
 
 class HostIntroduction(NamedTuple):
@@ -113,6 +115,7 @@ class Host:
             return None, str(error)
         line = await self._accept_lines(settings) if settings.lines else None
         spawn(self._serve(str(ray.get_runtime_context().get_node_id())))
+        spawn(_adapt_switch_interval(self._service))
         return line, None
 
     async def _accept_lines(self, settings: Settings) -> LineAddress | None:
@@ -135,6 +138,15 @@ class Host:
             await self._service.run(node, os.getpid())
         finally:
             asyncio.get_running_loop().call_later(LINGER_S, os._exit, 0)
+
+
+async def _adapt_switch_interval(service: HostService) -> None:
+    """Each thread that waits for the interpreter wakes once in each switch interval. A thousand
+    turns that become ready together would leave the node no time for anything else."""
+    while True:
+        turns = len(service.host.turns.scheduler.running)
+        sys.setswitchinterval(max(_SWITCH_INTERVAL_S, turns * _SWITCH_INTERVAL_PER_TURN_S))
+        await asyncio.sleep(_SWITCH_CHECK_S)
 
 
 @signed_methods

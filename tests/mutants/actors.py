@@ -146,3 +146,15 @@ def idempotency_key_read_too_early(patch: pytest.MonkeyPatch) -> None:
     """An idempotency key is looked up before the actor's earlier turns are committed."""
     rule = "self._after_commits(actor, partial(self._store.load_result, *request))"
     plant(patch, Turns, "advance", rule, "self._store.load_result(*request)")
+
+
+@mutant(ONCE, STATE, ANSWERS, run=actors)
+def cancelled_turn_counts(patch: pytest.MonkeyPatch) -> None:
+    """The outcome of a cancelled turn is committed when its method returns after all."""
+    plant(patch, Turns, "finish", "if turn.is_cancelled:", "if turn.is_cancelled and turn.timer:")
+
+
+@mutant(QUERIES, run=actors)
+def concurrent_query_before_earlier_commits(patch: pytest.MonkeyPatch) -> None:
+    """Rule 8: a query beside a running turn shows a state that is not committed."""
+    plant(patch, Turns, "_begin_on_copy", "real.commit", "0")

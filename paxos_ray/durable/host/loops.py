@@ -75,4 +75,4 @@ def _cancel_tasks(loop: asyncio.AbstractEventLoop) -> bool:
             loop.run_until_complete(asyncio.wait(tasks, timeout=CANCEL_TIMEOUT_S))
         except BaseException:  # noqa: BLE001 - a task's SystemExit, which would end the thread
             return False
-    return not asyncio.all_tasks(loop)
+    return not (tasks and asyncio.all_tasks(loop))

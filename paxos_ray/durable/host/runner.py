@@ -174,8 +174,8 @@ class Runner:
         retry = None
         if isinstance(error, DoNotRetry | TooLarge):
             retry = False
-        elif isinstance(error, TooManyMessages) and self.name not in self.full():
-            retry = True  # it waits for another store, which has an alarm of its own
+        elif isinstance(error, TooManyMessages) and self.running[turn]._awaits_room:  # noqa: SLF001
+            retry = True
         if turn.stream is None and not turn.attempts and not turn.is_cancelled:
             self._notices.message_failed(turn, type(error), text)
         return Outcome(reply, text, retry=retry)

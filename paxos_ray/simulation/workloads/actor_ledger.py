@@ -14,7 +14,7 @@ from random import Random
 from typing import Final
 
 from paxos_ray.durable.host.slots import Outcome, Outgoing, TimerOrder, Turn
-from paxos_ray.durable.protocol import DELETE, decode_reply, encode_error
+from paxos_ray.durable.protocol import CONFIRM_BYTES, DELETE, decode_reply, encode_error
 from paxos_ray.machines.errors import InvalidArguments
 from paxos_ray.machines.operations import Operation
 from paxos_ray.machines.replies import RESULT
@@ -30,7 +30,7 @@ RECEIPTS: Final = "receipts"
 WALL_OFFSET_MS: Final = 1_900_000_000_000
 
 CALL, QUERY, MESSAGE, TIMER = "call", "query", "message", "timer"
-"""The kinds of jobs, besides `DELETE`. They are also the names of the methods."""
+"""The kinds of jobs, besides `DELETE` and `CANCEL_TURN`. They are also the names of methods."""
 
 ONCE: Final = "exactly once"
 ORDER: Final = "order of a sender"
@@ -52,6 +52,8 @@ class Job:
     sender: str
     failure_rate: float = 0.0
     kills: bool = False
+    overtakes: bool = False  # it need not wait for earlier jobs
+    is_forced: bool = False  # a deletion that drops the messages which wait
     size: int = 0
     due_ms: int = 0  # of a timer or a delayed message
     repeats: bool = False
@@ -130,7 +132,7 @@ class Ledger:
     def made(self, job: Job) -> None:
         """Its sender has made a job. It must not count before the sender's earlier ones."""
         job.since = len(self.history[job.key]) - 1
-        if not job.due_ms:
+        if not (job.due_ms or job.overtakes):
             line = self._open[job.sender, job.key]
             line[:] = job.earlier = tuple(earlier for earlier in line if not earlier.counted)
             if job.kind != QUERY:
@@ -146,8 +148,9 @@ class Ledger:
             raise Violation(MESSAGES, f"{job} runs, but the turn that has sent it does not count")
         if now_ms < job.due_ms or (job.kind == TIMER and job not in timers.values()):
             raise Violation(TIMERS, f"{job} runs too early, or after it was cancelled")
+        padding = bytes(CONFIRM_BYTES if job.size > PUBLISHED_BYTES else 0)
         if job.kind == QUERY:
-            return Outcome(pickle.dumps(before, 5), is_query=True)
+            return Outcome(pickle.dumps(before, 5) + padding, is_query=True)
         number = len(self.runs) + 1
         run = self.runs[number] = Run(job, before, number, timers)
         if job.failure_rate and self._random.random() < job.failure_rate:
@@ -167,7 +170,7 @@ class Ledger:
         if self.happens("delete itself"):
             run.after = 0
         state = b"%d" % number if run.after else b""
-        return Outcome(pickle.dumps(number, 5), None, state, version, orders, messages)
+        return Outcome(pickle.dumps(number, 5) + padding, None, state, version, orders, messages)
 
     def _order_timers(self, run: Run, turn: Turn, now_ms: int) -> list[TimerOrder]:
         orders, random = [], self._random
@@ -288,13 +291,14 @@ class Ledger:
 
     def check_end(self) -> None:
         """Check that no message or timer was lost, now that the store has none left."""
-        for job in self.jobs:
+        forced = [job.key for job in self.jobs if job.is_forced]
+        for job in (each for each in self.jobs if each.key not in forced):
             is_sent = job.source.counted if job.source else not (job.unknown or job.refused)
             if job.kind == MESSAGE and is_sent and not (job.counted or job.dead):
                 raise Violation(ONCE, f"{job} is lost")
         for *_, state in self.history.values():
             for timer in self.runs[state].timers.values() if state else ():
-                if timer.repeats or not timer.dead:
+                if timer.repeats or not (timer.dead or timer.key in forced):
                     raise Violation(TIMERS, f"{timer} is lost")
 
 

@@ -11,7 +11,17 @@ from paxos_ray.client.response import Response
 from paxos_ray.durable.calls import ActorCalls, Call
 from paxos_ray.durable.host.host import Host
 from paxos_ray.durable.host.slots import HostSettings, Turn
-from paxos_ray.durable.protocol import DELETE, Done, HostResponse, Keyed, Origin, Request
+from paxos_ray.durable.protocol import (
+    CANCEL_TURN,
+    DELETE,
+    FORCE_DELETE,
+    STOPPING,
+    Done,
+    HostResponse,
+    Keyed,
+    Origin,
+    Request,
+)
 from paxos_ray.machines.errors import InvalidArguments
 from paxos_ray.machines.values.paged_snapshot import Fields
 from paxos_ray.simulation.workloads.actor_island import ActorIsland, Process
@@ -22,6 +32,7 @@ TICK_MS: Final = 250
 """How often the timers of a process fire."""
 
 _KEY_TTL_MS: Final = 3_600_000
+_CONCURRENT_QUERY: Final = "concurrent query"
 
 
 class HostProcess(Process):
@@ -32,6 +43,7 @@ class HostProcess(Process):
     ) -> None:
         super().__init__(island, id)
         self.host = Host(GROUP, id, self, settings, batch_bytes)
+        self.host.turns.queries = {_CONCURRENT_QUERY: True}
         self.version = version
         self.deaf = False
         self.skew_ms = 0
@@ -97,12 +109,19 @@ class CallerProcess(Process):
     def make(self, kind: str, key: str) -> None:
         """Make a job of this kind."""
         island, ledger, response = self.island, self.island.ledger, Response[Any]()
+        if kind == CALL and ledger.happens("cancel"):
+            kind = CANCEL_TURN
         delay_ms = (
             island.random.randint(1, 200) if kind == MESSAGE and ledger.happens("delay") else 0
         )
         job = ledger.job(kind, key, self.name, delay_ms and self.clock.now + delay_ms)
-        job.kills = kind != DELETE and ledger.happens("kill its host")
+        job.kills = kind in (CALL, QUERY, MESSAGE) and ledger.happens("kill its host")
         call = Call(key, kind, job.payload, response)
+        if kind == QUERY and ledger.happens("concurrent query"):
+            call.method = _CONCURRENT_QUERY
+        if kind == DELETE and ledger.happens("force"):
+            call.method, job.is_forced = FORCE_DELETE, True
+        job.overtakes = call.overtakes = call.method in (*STOPPING, _CONCURRENT_QUERY)
         if kind == MESSAGE:
             call.operation = job.operation("actors.post", delay_ms)
         elif ledger.happens("nested call"):
@@ -137,7 +156,7 @@ class CallerProcess(Process):
         """Send what can be sent, and wake up in time."""
         now_ms = self.clock.now
         again_s = self.calls.flush(now_ms / 1000)
-        if self.calls.busy:
+        if self.calls.has_work:
             due_ms = now_ms + TICK_MS if again_s is None else ceil(max(again_s * 1000, now_ms) + 1)
             if self._wakeup_ms is None or due_ms < self._wakeup_ms:
                 self._wakeup_ms = due_ms

@@ -60,6 +60,9 @@ RATES: Final = {
     "conflict": 0.2,
     "nested call": 0.3,
     "refuse": 0.2,
+    "cancel": 0.3,
+    "force": 1.0,
+    "concurrent query": 0.7,
 }
 """The highest probability of each event, wherever it can happen. A schedule has half of them."""
 
@@ -83,7 +86,10 @@ class ActorSchedule:
         self._island = ActorIsland(random, self._ledger, delay_ms, self._publish, note)
         self._clock = self._island.clock
         self._settings = HostSettings(
-            attempts=random.randint(1, 3), cache_bytes=random.choice((0, 2_000, 256 << 20))
+            attempts=random.randint(1, 3),
+            cache_bytes=random.choice((0, 2_000, 256 << 20)),
+            drain_s=random.choice((0.1, 600)),
+            turn_timeout_s=random.choice((0.1, 600, 600)),
         )
         self._batch_bytes = random.choice((1, 400, BATCH_BYTES))
         self._max_waiting = random.choice((4, 1_000, 1_000))
