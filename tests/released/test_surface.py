@@ -24,6 +24,12 @@ INTENDED = {
     "the default of `paxos_ray.simulation.Bounds(faults=…)` is 0, and was 1": SMALLER,
     "the default of `paxos-ray explore --changes` is 0, and was 1": SMALLER,
     "the default of `paxos-ray explore --faults` is 0, and was 1": SMALLER,
+    **{
+        f"the default of `paxos_ray.{method}(timeout_s=…)` is None, and was 120.0": (
+            "hosts now wait longer for running turns, which must not make the call time out"
+        )
+        for method in ("Actors.scale", "Island.actors", "testing.LocalIsland.actors")
+    },
 }
 """Intended differences, with the reason why they are harmless."""
 
