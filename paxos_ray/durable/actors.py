@@ -117,9 +117,8 @@ class Actors(Messages, Generic[T]):
         self._ask_host(key, FORCE_DELETE if flag("force", force) else DELETE, timeout_s)
 
     def cancel(self, key: ActorKey, *, timeout_s: Duration | None = None) -> bool:
-        """Stop the method that an actor is running, and return whether there was one. It changes
-        nothing: its call raises `TurnCancelled`, or its message is dead. The next turn begins at
-        once.
+        """Stop the method that an actor is running or about to run, and return whether there was
+        one. It changes nothing: its call raises `TurnCancelled`, or its message is dead.
 
         A coroutine gets `CancelledError`. A thread cannot be stopped: it runs on, and its outcome
         is ignored. Raises `TimedOut`, `UpgradeNeeded`."""

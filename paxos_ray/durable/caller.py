@@ -20,7 +20,6 @@ from paxos_ray.durable.deployment_fields import About
 from paxos_ray.durable.port import ClientPort
 from paxos_ray.durable.protocol import (
     NO_RESULT,
-    STOPPING,
     Done,
     HostResponse,
     Request,
@@ -40,8 +39,8 @@ class ActorCaller:
     def __init__(self, client: Client, name: str) -> None:
         self.about: About | None = None
         """The description of the actors' class, once it is known."""
-        self.overtaking = STOPPING
-        """The methods that do not wait for an actor's other turns, as far as they are known."""
+        self.concurrent: frozenset[str] | None = None
+        """The methods that have `query(waits=False)`, once they are known."""
         self._client = client
         self._loop = shared_loop()
         self._queued: deque[Call] = deque()

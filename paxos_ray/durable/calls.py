@@ -18,6 +18,7 @@ from paxos_ray.durable.protocol import (
     CONFIRM_BYTES,
     FORCE_DELETE,
     HOLD_S,
+    STOPPING,
     CallReply,
     Done,
     HostResponse,
@@ -48,13 +49,14 @@ MAX_SILENCE_S: Final = 1.0
 """The shortest and the longest time between two checks whether a silent host still owns its
 slots."""
 
+_UNORDERED: Final = ""  # in place of a key, for counting calls that nothing waits for
 _ROUTES_BACKOFF_S: Final = (0.004, 0.1)
 
 
 @dataclass(slots=True, eq=False)
 class Call:
-    """A call, or a message if it has the `operation` that posts it. A call that `overtakes` does
-    not wait for the answers to earlier ones."""
+    """A call, or a message if it has the `operation` that posts it. A query that `is_concurrent`
+    keeps no order with messages."""
 
     key: str
     method: str
@@ -63,7 +65,7 @@ class Call:
     keyed: Keyed | None = None
     origin: Origin | None = None
     operation: Operation | None = None
-    overtakes: bool = False
+    is_concurrent: bool = False
     lost_hosts: int = 0
     answered: bool = False
     reply_bytes: int = 0
@@ -80,6 +82,7 @@ class _Stream:
     sent: int = 0
     last_message: int = 0
     unconfirmed_bytes: int = 0  # of the replies that its host keeps, as it does not know the mark
+    received: list[int] = field(default_factory=list)  # large replies above the mark, likewise
     host: _Host | None = None
     # The host that got the calls up to `last_sent` most recently, unless it has declined them. If
     # they then go to another one, they may have killed it.
@@ -153,18 +156,19 @@ class ActorCalls:
 
     def add(self, call: Call) -> None:
         """Make a call, or send a message, after all earlier ones to its actor."""
-        count = self._open.get(call.key, 0)
+        key = _UNORDERED if call.is_concurrent else call.key
+        count = self._open.get(key, 0)
         if call.method == FORCE_DELETE and count > 0:
             held = self._held.pop(call.key, ())
             self._leave(sum(each.response.weight for each in held), len(held))
             for each in held:
                 why = f"{each.method} was cancelled: its actor was deleted"
                 each.response.set_error(TurnCancelled(why))
-        overtakes = call.overtakes and count > 0
+        overtakes = call.method in STOPPING and count > 0
         if (
             count
             and not overtakes
-            and (call.key in self._held or (count > 0) != (call.operation is None))
+            and (key in self._held or (count > 0) != (call.operation is None))
         ):
             self._held.setdefault(call.key, deque()).append(call)
         elif call.operation is not None:
@@ -172,7 +176,7 @@ class ActorCalls:
             self._posting[call] = None
             self._island.write(call.operation, 0, partial(self._on_posted, call))
         else:
-            self._open[call.key] = count + 1
+            self._open[key] = count + 1
             if self._caller is None:
                 self._new.append(call)
             else:
@@ -257,9 +261,7 @@ class ActorCalls:
         lost_until = 0 if stream.last_host in (None, id) else stream.last_sent
         first, stream.sent = max(stream.sent, stream.mark) + 1, stream.mark + len(stream.calls)
         stream.last_host, stream.last_sent = id, stream.sent
-        stream.unconfirmed_bytes = 0
-        self._to_confirm.pop(stream, None)
-        calls: list[WireCall] = []
+        calls = self._confirm(stream)
         for number in range(first, stream.sent + 1):
             call = stream.calls[number]
             if number <= lost_until:
@@ -276,13 +278,23 @@ class ActorCalls:
         """Add parts without calls. If one is lost, the replies stay until the slot's next call."""
         for stream, since in list(self._to_confirm.items()):
             host = self._hosts.get(self._routes[stream.slot])
-            if host is not None:
-                gets_request = host in parts or (host.streams and not host.requests)
-                if not gets_request and self._now - since < CONFIRM_DELAY_S:
-                    continue
-                parts.setdefault(host, []).append(SlotCalls(stream.slot, stream.mark, 0, []))
-            stream.unconfirmed_bytes = 0
-            del self._to_confirm[stream]
+            if host is None:
+                self._confirm(stream)
+            elif (
+                host in parts
+                or (host.streams and not host.requests)
+                or self._now - since >= CONFIRM_DELAY_S
+            ):
+                part = SlotCalls(stream.slot, stream.mark, 0, self._confirm(stream))
+                parts.setdefault(host, []).append(part)
+
+    def _confirm(self, stream: _Stream) -> list[WireCall]:
+        """The stream's mark is about to be sent. Returns the large replies that it cannot cover."""
+        stream.unconfirmed_bytes = 0
+        if self._to_confirm.pop(stream, None) is None:
+            return []
+        numbers, stream.received = stream.received, []
+        return [WireCall(n, "", "", b"", 0, None, None) for n in numbers if n > stream.mark]
 
     def _send(self, host: _Host, parts: list[SlotCalls]) -> None:
         assert self._caller is not None
@@ -377,7 +389,9 @@ class ActorCalls:
         while calls and calls[stream.mark + 1].answered:
             stream.mark += 1
             stream.unconfirmed_bytes += calls.pop(stream.mark).reply_bytes
-        if stream.unconfirmed_bytes >= CONFIRM_BYTES:
+        if call.reply_bytes >= CONFIRM_BYTES:
+            stream.received.append(reply.number)
+        if stream.received or stream.unconfirmed_bytes >= CONFIRM_BYTES:
             self._to_confirm.setdefault(stream, self._now)
         if not calls:
             self._unsent.pop(stream.slot, None)
@@ -419,12 +433,13 @@ class ActorCalls:
         weight = 0
         for call in calls:
             weight += call.response.weight
-            count = self._open[call.key] - (1 if call.operation is None else -1)
+            key = _UNORDERED if call.is_concurrent else call.key
+            count = self._open[key] - (1 if call.operation is None else -1)
             if count:
-                self._open[call.key] = count
+                self._open[key] = count
                 continue
-            del self._open[call.key]
-            for held in self._held.pop(call.key, ()):
+            del self._open[key]
+            for held in self._held.pop(key, ()):
                 self.add(held)
         if calls:
             self._leave(weight, len(calls))

@@ -19,8 +19,10 @@ from paxos_ray.durable.values import MESSAGE_BYTES, too_large
 from paxos_ray.handles.recipients import GENERATOR_ADVICE
 from paxos_ray.handles.sending import Message, too_many_messages
 from paxos_ray.machines.classes.call_shapes import is_generator
+from paxos_ray.machines.classes.decorators import is_concurrent
 from paxos_ray.machines.errors import (
     InvalidArguments,
+    NestedCall,
     NoContext,
     TooLarge,
     UnknownMethod,
@@ -75,7 +77,7 @@ class ActorContext:
         self._full_store: str | None = None  # the one that has refused a message
         self._lock = threading.RLock()  # a finalizer may send a message at any moment
         self._now: datetime | None = None
-        self._calls: dict[Response[Any], ActorName] = {}
+        self._calls: dict[Response[Any], ActorName | None] = {}
         self.timers: dict[str, TimerOrder] = {}
         self.messages: list[Outgoing] = []
         self.deletes = False
@@ -208,13 +210,13 @@ class ActorContext:
             self.messages.append(Outgoing(message.operation, message.delay_ms, message.size))
 
     def _has_room_in(self, store: str) -> bool:
-        """A turn that handles a message may fill a store twice, or none could drain. If its own is
-        full, and so accepts no new work, it may always pass one on: that adds none."""
+        """A turn that handles a message may fill a store twice, or none could drain. It may always
+        pass one on to a store that is no fuller than its own: that adds none."""
         full = self._group.full()
         if self._turn.stream is not None:
             return store not in full
-        passes_on = not self.messages and not self._turn.timer and self._group.name in full
-        return passes_on or full.get(store, 0) <= 1
+        passes_on = not self.messages and not self._turn.timer
+        return full.get(store, 0) <= (full.get(self._group.name, 1) if passes_on else 1)
 
     @property
     def _awaits_room(self) -> bool:
@@ -243,8 +245,17 @@ class ActorContext:
         actor = self._turn.actor
         self._turn = replace(self._turn, actor=Actor(actor.key, actor.slot), instance=None)
 
-    def note_call(self, island: str, target: ActorName, response: Response[Any]) -> Origin | None:
-        """Note a call of another actor, for `waits_for`. Returns its origin."""
+    def note_call(
+        self, island: str, target: ActorName | None, response: Response[Any]
+    ) -> Origin | None:
+        """Note a call of another actor, for `waits_for`. It has no `target` if it does not wait for
+        that actor's turns. Returns its origin. Raises `NestedCall`."""
+        if target is not None and is_concurrent(self._group.functions.get(self._turn.method)):
+            if self.closed:  # so it is the query, and no constructor or migration
+                raise NestedCall(
+                    f"{self._turn.method} is a query with waits=False, so it can only call such "
+                    "queries of other actors"
+                )
         if island != self._group.island.name:
             return None
         with self._lock:
@@ -256,7 +267,9 @@ class ActorContext:
     def waits_for(self) -> Awaited:
         """The id of the turn, and the actors for whose results it waits now. For any thread."""
         calls = self._calls.copy().items()
-        return Awaited(self._turn.id, [target for response, target in calls if response.is_awaited])
+        return Awaited(
+            self._turn.id, [target for response, target in calls if target and response.is_awaited]
+        )
 
     def _set_timer(
         self,

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from contextlib import suppress
 from typing import Any, TypeVar
 
 from paxos_ray.client.client import Client
@@ -27,7 +28,7 @@ from paxos_ray.machines.level import FIRST
 from paxos_ray.machines.operations import KEYED, Operation, with_key
 from paxos_ray.machines.standard.actor_answers import hosts_in
 from paxos_ray.machines.standard.actor_keys import decode_key
-from paxos_ray.wire.errors import InvalidArgument
+from paxos_ray.wire.errors import InvalidArgument, PaxosError
 
 T = TypeVar("T")
 
@@ -40,14 +41,22 @@ def about(client: Client, name: str, fresh: bool = False) -> About:
     to be `fresh`. Raises `UnknownObject`, `WrongKind`."""
     caller = ActorCaller.of(client, name)
     if caller.about is None or fresh:
-        read: About = client.read((name, "actors.deployment", (ABOUT,))).result(TIMEOUT_S)
+        read = _read_about(client, name)
         if caller.about is not None and caller.about["id"] != read["id"] and not caller.busy:
             # The actors were retired, and the new ones do not know this caller.
             caller = client.callers[name] = ActorCaller(client.core, name)
         caller.about, client.recipients[name] = read, _recipient_of(read)
-        concurrent = filter(read["methods"].get, read.get("concurrent") or ())
-        caller.overtaking = STOPPING.union(concurrent)
+        caller.concurrent = _concurrent(read)
     return caller.about
+
+
+def _read_about(client: Client, name: str) -> About:
+    read: About = client.read((name, "actors.deployment", (ABOUT,))).result(TIMEOUT_S)
+    return read
+
+
+def _concurrent(about: About) -> frozenset[str]:
+    return frozenset(filter(about["methods"].get, about.get("concurrent") or ()))
 
 
 def _recipient_of(about: About) -> Recipient:
@@ -124,12 +133,16 @@ class ActorMethod(ObjectMethod):
     def _add(self, operation: Operation, response: Response[Any]) -> Response[Any]:
         client, name = self._client, self._object
         call = Call(self._actor, self._method, _payload_of(operation), response, _key_of(operation))
-        context = current_context.get()
+        context, caller = current_context.get(), ActorCaller.of(client, name)
+        if caller.concurrent is None and type(context) is ActorContext:
+            with suppress(PaxosError):  # the call gets that error, too
+                caller.concurrent = _concurrent(_read_about(client, name))
+        call.is_concurrent = self._method in (caller.concurrent or ()) and not call.keyed
         if type(context) is ActorContext:
-            call.origin = context.note_call(client.island, ActorName(name, self._actor), response)
+            waits = not call.is_concurrent and self._method not in STOPPING
+            target = ActorName(name, self._actor) if waits else None
+            call.origin = context.note_call(client.island, target, response)
         trace(client.island, operation, response)
-        caller = ActorCaller.of(client, name)
-        call.overtakes = self._method in caller.overtaking
         caller.add(call)
         return response
 

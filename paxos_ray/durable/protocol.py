@@ -45,7 +45,8 @@ class Origin(NamedTuple):
 class WireCall(NamedTuple):
     """A call with its `number` in its slot, and how many hosts were lost while they had it.
 
-    The `key` is empty for a call that is answered already: it only fills the gap in the numbers."""
+    The `key` is empty for a call that is answered already: it fills the gap in the numbers, and
+    lets the host drop its reply."""
 
     number: int
     key: str

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 import sys
+from contextlib import suppress
 from enum import StrEnum
 from functools import reduce
 from types import SimpleNamespace
@@ -105,7 +106,7 @@ def host_of(island):
     return service.host
 
 
-@pytest.mark.parametrize("depth", [1, 6])
+@pytest.mark.parametrize("depth", [1, 3])
 def test_more_turns_than_threads_can_call_other_actors(few_threads, island, nodes, depth):
     for key in range(40):
         nodes[key].later("descend", depth)
@@ -239,3 +240,21 @@ def test_a_caller_gets_an_answer_from_a_host_that_is_always_late():
         for _, done, result in [event for event in events if event[0] == now]:
             done(result, None)
     assert response.done()
+
+
+def test_long_turns_do_not_take_the_room_of_nested_calls(few_threads, nodes):
+    for key in range(7):
+        nodes[f"long {key}"].block.send()
+    until(lambda: [each.running for each in nodes.activity().values()] == [7])
+    nodes[1].descend(6, timeout_s=30)
+
+
+def test_passing_on_does_not_overfill_another_group(island):
+    nodes, others = (island.actors(n, Node, hosts=1, max_waiting=2) for n in ("nodes", "others"))
+    others["sum"].block.send()
+    for key in range(100):
+        with suppress(paxos_ray.TooManyMessages):
+            nodes[key].pass_on.send("others")
+        island._server.advance(1_000, lambda: None)
+        nodes[key].add()
+    assert others.waiting() < 15

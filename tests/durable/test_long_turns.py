@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import sys
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 
 import pytest
 
@@ -240,3 +241,105 @@ def test_hosts_whose_actors_are_never_idle_change_without_repeating_a_turn(islan
     outside.faults.add("stop")
     island.advance(0)
     assert len(outside.notes) == len(set(outside.notes)) > 200
+
+
+class Relay:
+    def ask(self, group, key, method, *args):
+        return getattr(context().island.actors(group)[key], method)(*args)
+
+    def repeat(self, *call):
+        if "stop" not in world().faults:
+            if call:
+                self.ask(*call)
+            context().actors[context().key].repeat.send(*call)
+
+    async def nap(self, time_s):
+        await asyncio.sleep(time_s)
+
+    @query(waits=False)
+    def read(self, size=0):
+        return bytes(size) if size else world().hold("reading")
+
+    @query(waits=False)
+    def read_other(self):
+        return self.ask("relays", "other", "nap", 0)
+
+
+@pytest.fixture
+def relays(island):
+    yield island.actors("relays", Relay, hosts=1)
+    outside.faults.add("stop")
+
+
+def test_a_message_does_not_wait_for_a_concurrent_query(relays):
+    relays[1].read.remote()
+    outside.wait("reading")
+    relays[1].nap.send.remote(0).result(30)
+
+
+def test_received_replies_do_not_stay_behind_a_long_call(island, relays):
+    relays[1].nap.remote(600)
+    for _ in range(20):
+        relays[1].read(100_000)
+    (running,) = island._hosts._services.values()
+    (stream,) = running.host.slots[slot_of(encode_key(1))].streams.values()
+    until(lambda: not stream.replies)
+    assert relays.cancel(1)
+
+
+def test_a_concurrent_query_is_in_no_circle(island, relays):
+    with pytest.raises(paxos_ray.NestedCall, match="waits=False"):
+        relays[1].read_other()
+    relays[1].ask.remote("relays", 2, "read")
+    outside.wait("reading")
+    (running,) = island._hosts._services.values()
+    turn_id, targets = running.waits_for(encode_key(1))
+    assert turn_id and not targets
+
+
+def test_a_handover_ends_under_steady_calls_of_other_actors(island, relays):
+    others = island.actors("others", Relay, hosts=1)
+    for key, time_s in ((1, 0.5), (NEIGHBOUR, 0.63)):
+        others[key].repeat.send("relays", key, "ask", "others", -key, "nap", time_s)
+    until(lambda: host_of(relays).running == 2)
+    assert island.actors("relays", Relay, attempts=3, timeout_s=50).status().version == 2
+
+
+def test_a_handover_does_not_work_off_the_messages_of_dead_hosts(island, relays):
+    for _ in range(200):
+        relays[1].nap.send(0.9)
+        relays[NEIGHBOUR].nap.send(1.13)
+    for _ in range(2):
+        island.kill_hosts()
+        until(lambda: any(host.running == 2 for host in relays.activity().values()))
+    assert island.actors("relays", Relay, attempts=3, timeout_s=50).waiting()
+
+
+def test_a_host_cancels_the_coroutines_of_a_slot_that_it_has_lost(island):
+    jobs = island.actors("jobs", Job, hosts=1, drain_s=0.1)
+    begin(jobs[1].sleep)
+    island.actors("jobs", Job, attempts=3)
+    until(lambda: outside.notes == ["cancelled"])
+    assert jobs.cancel(1)  # also if the new host has not loaded the actor yet
+
+
+def test_turns_that_wait_to_run_alone_are_reported(island, jobs, monkeypatch):
+    calls = [jobs[key].block.remote() for key in (1, 2)]
+    for runs in (2, 4, 6):
+        until(lambda runs=runs: len(outside.notes) == runs)
+        island.kill_hosts()
+    monkeypatch.setattr(activity, "STALL_S", 0)
+    until(lambda: any("one at a time" in host.stall for host in jobs.activity().values()))
+    assert jobs.cancel(2) and jobs.cancel(1)
+    for call in calls:
+        with pytest.raises(TurnCancelled):
+            call.result(60)
+
+
+def test_forced_deletions_stop_an_actor_that_sends_to_itself(island, relays):
+    with ThreadPoolExecutor() as pool:
+        for key in range(10):
+            relays[key].repeat()
+            list(pool.map(partial(relays.delete, force=True), [key] * (1 + key % 2)))
+    island.advance(0)
+    assert list(relays) == []

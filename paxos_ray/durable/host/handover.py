@@ -10,13 +10,15 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
-    from paxos_ray.durable.host.slots import Slot, Turn
+    from paxos_ray.durable.host.slots import Actor, Slot, Turn
 
 QUICK_S: Final = 0.2
 """A turn that takes longer is slow. While no slow one runs, a leaving slot begins nothing."""
 
 PATIENCE_S: Final = 10.0
-"""If the turns that ran at first take longer than this, all others go on until these have ended."""
+"""If the turns that ran at first take longer than this, all others go on until these have ended.
+After that, the calls that wait may begin at this interval, which doubles: a running turn may need
+one of them."""
 
 
 class Handover:
@@ -27,7 +29,10 @@ class Handover:
         self._slot, self._since, self._drain_s = slot, now, drain_s
         self._first = set(slot.running)
         self._slow: dict[str, set[str]] = {}  # by method, the actors for which it was slow
-        self._is_blocked = self._serves_all = False
+        self._serves_all = self._serves_calls = False
+        self._calls_served_at, self._interval_s = now, PATIENCE_S
+        self.waiting: dict[Actor, float] = {}
+        """The actors whose next turns were not allowed, and since when."""
         self.is_over = False
         """Whether there is no turn left to wait for."""
         self.is_paused = True
@@ -41,7 +46,13 @@ class Handover:
             self._slow.setdefault(turn.method, set()).add(turn.actor.key)
         self._first.intersection_update(turns)
         self._serves_all = bool(self._first) and now - self._since >= PATIENCE_S
-        self._is_blocked = any(turn.is_blocked for turn in turns)
+        if self._first:
+            self._calls_served_at = now
+        elif now - self._calls_served_at >= self._interval_s:
+            self._calls_served_at, self._serves_calls = now, True
+            self._interval_s *= 2
+        elif now - self._calls_served_at >= QUICK_S:
+            self._serves_calls = False
         self.is_over, self.is_paused = not turns, not slow
 
     def allows(self, turn: Turn) -> bool:
@@ -49,9 +60,16 @@ class Handover:
         actor = turn.actor
         if self.is_paused:
             return False
-        if self._serves_all or (self._is_blocked and (turn.origin is not None or actor.nested)):
+        if self._serves_all:
             return True
-        if turn.stream is None and all(later.stream is None for later in actor.queue):
+        if turn.stream is None and not actor.calls:
             return False  # nobody waits for this message
         slow = self._slow.get(turn.method, ())
-        return actor.key not in slow if self._first else not slow
+        is_quick = actor.key not in slow if self._first else not slow
+        return is_quick or self._serves_calls or self._is_needed(turn)
+
+    def _is_needed(self, turn: Turn) -> bool:
+        """Whether a running turn of the slot has made this call, or one behind it."""
+        calls = (turn, *(turn.actor.queue if turn.actor.nested else ()))
+        origins = {call.origin.turn_id for call in calls if call.origin is not None}
+        return bool(origins) and any(each.id in origins for each in self._slot.running)

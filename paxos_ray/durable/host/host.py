@@ -194,6 +194,10 @@ class Host:
             if stream.stored_mark < min(stream.mark, stream.last_stored):
                 if not (stream.slot.forgotten or stream.slot.draining):
                     self._store.batch(stream.slot).replies.setdefault(stream, {})
+        for handover in filter(None, (slot.handover for slot in self._leaving)):
+            handover.waiting = {actor: at for actor, at in handover.waiting.items() if actor.queue}
+            for actor in list(handover.waiting):
+                self.turns.advance(actor)
         self.turns.tick()
         self.flush(now)
 
@@ -217,12 +221,14 @@ class Host:
         if stream is None:
             stream = slot.streams[caller.id] = Stream(caller, slot)
             self._load_replies(stream, 0)
-        if _raise_mark(stream, part.mark) >= CONFIRM_BYTES:
+        if _raise_mark(stream, part.mark) >= CONFIRM_BYTES or not part.calls:
             self._confirmed[stream] = None
         for call in part.calls:
             if call.number >= stream.next:
                 stream.arrived[call.number] = call
-            elif call.key and call.number in stream.replies:  # the first reply may have been lost
+            elif not call.key:
+                stream.replies.pop(call.number, None)
+            elif call.number in stream.replies:  # the first reply may have been lost
                 _add_reply(stream, call.number)
             # Any other copy is of a call in progress, whose reply is still to come.
         self._need_mail(slot, part.last_message)
@@ -400,7 +406,7 @@ class Host:
                 self._need_mail(slot, seen.last_message)
                 if is_assigned and slot.handover is not None:
                     del self._leaving[slot]
-                    slot.handover = None
+                    slot.handover, slot.draining = None, True  # so that its actors are advanced
                     self._set_draining(slot, False)
                 elif not is_assigned and slot.handover is None:
                     slot.handover = Handover(slot, self.turns.now, self._drain_s)

@@ -12,7 +12,7 @@ from types import FrameType
 from paxos_ray.durable import activity
 from paxos_ray.durable.activity import LISTED_TURNS, HostActivity, MethodStats, RunningTurn
 from paxos_ray.durable.host.host import Host
-from paxos_ray.durable.host.slots import Turn
+from paxos_ray.durable.host.slots import Actor, Turn
 from paxos_ray.machines.pickling.user_modules import is_user_module
 from paxos_ray.machines.standard.actor_keys import decode_key
 
@@ -21,9 +21,7 @@ def activity_of(host: Host, package: str, key: str | None) -> HostActivity:
     """The activity of a host whose class is in this package; with the turns of only one actor, if
     its encoded `key` is given."""
     turns, scheduler = host.turns, host.turns.scheduler
-    chosen = (
-        t for t in scheduler.running if key in (None, t.actor.key) and not t.actor.slot.forgotten
-    )
+    chosen = (t for t in scheduler.running if key in (None, t.actor.key))
     listed = heapq.nsmallest(LISTED_TURNS, chosen, key=lambda t: (not t.actor.queue, t.began))
     frames = sys._current_frames() if listed else {}  # noqa: SLF001 - it is documented
     described = (
@@ -36,10 +34,11 @@ def activity_of(host: Host, package: str, key: str | None) -> HostActivity:
         )
         for turn in listed
     )
+    _, to_isolate = turns.isolation
     return HostActivity(
         running=len(scheduler.running),
         turns=tuple(described),
-        ready=len(scheduler.ready) + len(scheduler.held),
+        ready=len(scheduler.ready) + len(scheduler.held) + to_isolate + len(_left_waiting(host)),
         abandoned=len(turns.abandoned),
         failing=len(turns.failing),
         methods={
@@ -52,20 +51,35 @@ def activity_of(host: Host, package: str, key: str | None) -> HostActivity:
     )
 
 
+def _left_waiting(host: Host) -> dict[Actor, float]:
+    """See `Handover.waiting`."""
+    handovers = filter(None, (slot.handover for slot in host.slots.values()))
+    return {actor: since for each in handovers for actor, since in each.waiting.items()}
+
+
 def _stall_of(host: Host) -> str:
     turns, scheduler = host.turns, host.turns.scheduler
     long_ago = turns.now - activity.STALL_S
     if host.asked_at <= long_ago:
         return f"the island has not answered a host for {turns.now - host.asked_at:.0f} s"
-    if scheduler.is_crowded and scheduler.ready and not scheduler.startable:
+    if scheduler.ready and scheduler.waited_s(turns.now) >= activity.STALL_S:
         old = [turn for turn in scheduler.running if turn.began <= long_ago]
         if 2 * len(old) > len(scheduler.running):
             return (
                 f"all threads of a host are taken, {len(old):,} of them by long turns such as "
                 f"{old[0].method}. Add hosts, cancel these turns, or set turn_timeout_s"
             )
-    for turn in scheduler.held:
-        if turn.began <= long_ago and (slot := turn.actor.slot).handover and slot.running:
+    isolated, to_isolate = turns.isolation
+    if isolated is not None and to_isolate and isolated.began <= long_ago:
+        return (
+            f"turns whose hosts have died run one at a time, and {to_isolate:,} wait for "
+            f"{isolated.method} of {decode_key(isolated.actor.key)!r}. If that hangs, cancel it"
+        )
+    for actor, since in {
+        **{t.actor: t.began for t in scheduler.held},
+        **_left_waiting(host),
+    }.items():
+        if since <= long_ago and (slot := actor.slot).handover and slot.running:
             first = next(iter(slot.running))
             return (
                 f"its slot moves to another host when {first.method} of "

@@ -206,6 +206,8 @@ class Runner:
             context.closed = f"{method} is a query"
             if is_new:  # creating or migrating it is no change by the query
                 instance.state, instance.version = code.pack(instance.object), code.generation
+        if turn.is_cancelled:  # while it was loaded
+            return Outcome(NO_RESULT)
         try:
             result = function(instance.object, *args, **kwargs)
             if inspect.iscoroutine(result):
@@ -215,8 +217,6 @@ class Runner:
         if type(result) not in ATOMS:
             refuse_generator(method, function, result)
         reply = NO_RESULT if result is None or turn.stream is None else self._pack_result(result)
-        if turn.is_cancelled:
-            return Outcome(reply)
         if context.deletes:
             turn.instance = None
             return Outcome(reply, state=b"", messages=context.messages)

@@ -17,8 +17,11 @@ MAX_RUNNING: Final = 1_000
 """The most methods that run at once in one host, apart from the reserve."""
 
 RESERVE: Final = 64
-"""Beyond that limit, a call starts while fewer calls than this run. A turn that a method waits for
-starts while fewer turns than this do anything but wait for actors."""
+"""Beyond that limit, this many calls can run, and this many turns that a method waits for. The
+latter do not count once they wait for an actor themselves."""
+
+SLOW_GROWTH_FROM: Final = 4 * MAX_RUNNING
+"""From this number of turns on, those that methods wait for start one at a time."""
 
 
 class Scheduler:
@@ -31,13 +34,13 @@ class Scheduler:
         self._needed: deque[Turn] = deque()
         self._calls: deque[Turn] = deque()
         self._messages: deque[Turn] = deque()
-        self._running_calls = 0
+        self._extra_needed: set[Turn] = set()
+        self._extra_calls: set[Turn] = set()
         self.ready: set[Turn] = set()
         self.held: dict[Turn, None] = {}
         self.running: dict[Turn, None] = {}
         """The oldest first."""
-        self.blocked = 0
-        """How many of these wait for other actors. It is only counted while it `is_crowded`."""
+        self._any_is_blocked = False
 
     @property
     def is_crowded(self) -> bool:
@@ -47,7 +50,9 @@ class Scheduler:
     @property
     def favours_calls(self) -> bool:
         """Whether a new call would start at once, although other turns cannot."""
-        return len(self.running) >= MAX_RUNNING and len(self._calls) + self._running_calls < RESERVE
+        return (
+            len(self.running) >= MAX_RUNNING and len(self._calls) + len(self._extra_calls) < RESERVE
+        )
 
     @property
     def startable(self) -> int:
@@ -78,8 +83,8 @@ class Scheduler:
         """The turn that is to run now, if any."""
         while self.ready and (queue := self._next_queue()):
             # The latest calls are the deepest, and finishing those frees threads.
-            is_full = queue is self._needed and len(self.running) >= MAX_RUNNING
-            turn = queue.pop() if is_full else queue.popleft()
+            is_full, is_needed = len(self.running) >= MAX_RUNNING, queue is self._needed
+            turn = queue.pop() if is_full and is_needed else queue.popleft()
             if turn not in self.ready:
                 continue
             self.ready.remove(turn)
@@ -89,7 +94,8 @@ class Scheduler:
                 self.held[turn] = None
                 continue
             self.running[turn] = None
-            self._running_calls += turn.stream is not None
+            if is_full:
+                (self._extra_needed if is_needed else self._extra_calls).add(turn)
             return turn
         return None
 
@@ -97,10 +103,16 @@ class Scheduler:
         """A turn has ended, or is given up."""
         if turn in self.running:
             del self.running[turn]
-            self._running_calls -= turn.stream is not None
+            self._extra_needed.discard(turn)
+            self._extra_calls.discard(turn)
         else:
             self.ready.discard(turn)
             self.held.pop(turn, None)
+
+    def note_blocked(self, is_blocked: Callable[[Turn], bool]) -> None:
+        """To be called often, with the check whether a running turn waits for other actors."""
+        self._any_is_blocked = self.is_crowded and any(map(is_blocked, self.running))
+        self._extra_needed = {turn for turn in self._extra_needed if not is_blocked(turn)}
 
     def review(self) -> None:
         """Make those held turns ready that need not wait any longer."""
@@ -110,13 +122,13 @@ class Scheduler:
 
     def _next_queue(self) -> deque[Turn] | None:
         running, oldest = len(self.running), self._oldest_queue()
-        if self._needed and self.blocked and running < max(MAX_RUNNING, self.blocked + RESERVE):
-            return self._needed
         if running < MAX_RUNNING:
-            return oldest
-        if self._running_calls < RESERVE and running < MAX_RUNNING + RESERVE:
-            return self._needed or self._calls or None
-        return None
+            return self._needed if self._needed and self._any_is_blocked else oldest
+        if self._needed and len(self._extra_needed) < (
+            RESERVE if running < SLOW_GROWTH_FROM else 1
+        ):
+            return self._needed
+        return self._calls if self._calls and len(self._extra_calls) < RESERVE else None
 
     def _oldest_queue(self) -> deque[Turn] | None:
         oldest = None

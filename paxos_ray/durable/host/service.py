@@ -6,6 +6,7 @@ from __future__ import annotations
 import asyncio
 import pickle
 import threading
+import time
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from typing import Any, Final
@@ -92,8 +93,8 @@ class HostService:
             following = spawn(self._follow_events())
             while self._has_joined and self.host.ended is None and not self._client.closed:
                 with self._lock:
-                    self._note_blocked()
-                    self.host.tick(self._loop.time())
+                    self.host.turns.scheduler.note_blocked(self._is_blocked)
+                    self.host.tick(time.monotonic())
                     self._workers.wake()
                     self._look_for_circles()
                     if len(self.host.turns.abandoned) > MAX_ABANDONED:
@@ -116,7 +117,7 @@ class HostService:
 
         parsed = Request.parse(pickle.loads(request))
         with self._lock:
-            self.host.turns.now = self._loop.time()
+            self.host.turns.now = time.monotonic()
             self.host.receive(parsed, send)
         self._flush()
 
@@ -148,7 +149,7 @@ class HostService:
     def _flush(self) -> None:
         if self._has_joined:
             with self._lock:
-                self.host.flush(self._loop.time())
+                self.host.flush(time.monotonic())
                 self._workers.wake()
 
     async def _follow_events(self) -> None:
@@ -176,17 +177,12 @@ class HostService:
             with suppress(Exception):  # the caller gets the error in any case
                 self._client.write(note).result(TICK_S * 100)
 
-    def _note_blocked(self) -> None:
-        """Tell the host which turns wait for other actors, if that matters now."""
-        scheduler = self.host.turns.scheduler
-        scheduler.blocked = 0
-        for turn in scheduler.running if scheduler.is_crowded or self.host.is_leaving else ():
-            context = self._runner.running.get(turn)
-            turn.is_blocked = context is not None and context._has_open_calls  # noqa: SLF001
-            scheduler.blocked += turn.is_blocked
+    def _is_blocked(self, turn: Turn) -> bool:
+        context = self._runner.running.get(turn)
+        return context is not None and context._has_open_calls  # noqa: SLF001 - not for users
 
     def _look_for_circles(self) -> None:
-        now, checked = self._loop.time(), {}
+        now, checked = time.monotonic(), {}
         for turn in self.host.turns.scheduler.running if self.host.turns.nested else ():
             if not (actor := turn.actor).nested:
                 continue

@@ -190,7 +190,9 @@ class Actor:
     instance: Any = None
     queue: deque[Turn] = field(default_factory=deque)
     turn: Turn | None = None
-    nested: int = 0  # the calls of other actors' methods in its queue
+    calls: int = 0  # in its queue
+    nested: int = 0  # those of them that other actors' methods have made
+    dropped_until: int = 0  # the number of the last message that a forced deletion covers
     has_concurrent: bool = False  # whether its queue may have queries that need not wait
     is_copy: bool = False
     waiting: bool = False  # for the island, or for another actor's suspicious turn
@@ -224,7 +226,6 @@ class Turn:
     began: float = 0.0  # to be ready, and then to run
     instance: Any = None
     is_cancelled: bool = False
-    is_blocked: bool = False  # whether it was last seen to wait for other actors
     thread: int = 0
     task: Any = None  # that of its coroutine
 

@@ -7,8 +7,10 @@ import pickle
 
 from paxos_ray.durable.host.slots import Actor, Outcome, Turn
 from paxos_ray.durable.host.turns import Turns, failure
-from paxos_ray.durable.protocol import CANCEL_TURN, DELETE, DROP_MESSAGE, NO_RESULT
+from paxos_ray.durable.protocol import CANCEL_TURN, DELETE, DROP_MESSAGE, FORCE_DELETE, NO_RESULT
 from paxos_ray.machines.errors import TurnCancelled
+
+_DELETIONS = DELETE, FORCE_DELETE
 
 
 def stop(turns: Turns, call: Turn) -> None:
@@ -21,17 +23,24 @@ def stop(turns: Turns, call: Turn) -> None:
         found = _drop(turns, actor, id)
     else:
         _clear(turns, actor)
-        call.method, call.suspicious = DELETE, False
         turns.enqueue(call)
         return
     turns.record(call, Outcome(pickle.dumps(found, 5)))
 
 
 def _cancel(turns: Turns, actor: Actor) -> bool:
-    running = [turn for turn in actor.slot.running if turn.actor.key == actor.key]
-    for turn in running:
-        turns.abort(turn, failure(TurnCancelled(f"{turn.method} was cancelled, and was undone")))
-    return bool(running)
+    """Cancel the turn that runs or is about to, or else the queries that run on copies."""
+
+    def cancelled(turn: Turn) -> Outcome:
+        return failure(TurnCancelled(f"{turn.method} was cancelled, and was undone"))
+
+    if actor.turn is None and actor.queue and actor.queue[0].method not in _DELETIONS:
+        return turns.discard(actor, {actor.queue[0]: cancelled(actor.queue[0])}.get)
+    copies = (turn for turn in actor.slot.running if turn.actor.key == actor.key)
+    chosen = list(copies) if actor.turn is None else [actor.turn]
+    for turn in chosen:
+        turns.abort(turn, cancelled(turn))
+    return bool(chosen)
 
 
 def _drop(turns: Turns, actor: Actor, id: str) -> bool:
@@ -48,7 +57,7 @@ def _clear(turns: Turns, actor: Actor) -> None:
             return Outcome(NO_RESULT)
         return failure(TurnCancelled(f"{turn.method} was cancelled: its actor was deleted"))
 
-    turns.discard(actor, outcome_of)
+    turns.discard(actor, lambda turn: None if turn.method in _DELETIONS else outcome_of(turn))
     if actor.turn is not None:
         turns.abort(actor.turn, outcome_of(actor.turn))
     _cancel(turns, actor)

@@ -76,8 +76,7 @@ class StoreClient:
         self._requests: deque[_Read] = deque()
         self._loads: OrderedDict[str, _Read] = OrderedDict()  # of states, by key
         self._reading = False
-        self.asked_at = float("inf")
-        """Since when it has been waiting for the answer to a commit."""
+        self._commit_asked_at = self._read_asked_at = float("inf")
         self.unsent_bytes = 0
         """The size of the outcomes that were not sent yet. The host adds each outcome's size."""
 
@@ -85,6 +84,11 @@ class StoreClient:
     def idle(self) -> bool:
         """Whether nothing waits or is in progress."""
         return not (self._unsent or self._commits or self._requests or self._loads or self._reading)
+
+    @property
+    def asked_at(self) -> float:
+        """Since when it has been waiting for an answer; infinite if it is not."""
+        return min(self._commit_asked_at, self._read_asked_at if self._reading else float("inf"))
 
     def batch(self, slot: Slot) -> Batch:
         """The batch that takes the next outcome of this slot."""
@@ -169,12 +173,13 @@ class StoreClient:
         ):
             self._committed_at = now
             self._commit()
-        self.asked_at = min(self.asked_at, now) if self._commits else float("inf")
+        if self._commits:
+            self._commit_asked_at = min(self._commit_asked_at, now)
         if (self._requests or (self._loads and has_room)) and not self._reading:
             count = min(len(self._requests), MAX_REQUESTS)
             taken = [self._requests.popleft() for _ in range(count)]
             loads = list(islice(self._loads.values(), MAX_REQUESTS - count if has_room else 0))
-            self._reading = True
+            self._reading, self._read_asked_at = True, now
             query = self._name, "actors.fetch", ([read.request for read in taken + loads],)
             self._island.read(query, partial(self._on_fetched, taken, loads))
 
@@ -220,7 +225,7 @@ class StoreClient:
         self, taken: list[tuple[Slot, Batch]], answer: Fields | None, error: Exception | None
     ) -> None:
         self._commits -= 1
-        self.asked_at = float("inf")
+        self._commit_asked_at = float("inf")
         if not self._goes_on(error):
             return
         result = None if answer is None else CommitResult._make(answer)

@@ -9,10 +9,12 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Mapping
 from functools import partial
-from itertools import takewhile
+from itertools import filterfalse, takewhile
+from sys import maxsize
 from typing import Any, Final
 
 from paxos_ray.durable.host.cache import ActorCache
+from paxos_ray.durable.host.handover import Handover
 from paxos_ray.durable.host.outcomes import RESUME, OutcomeRecorder, unpack_timers
 from paxos_ray.durable.host.scheduler import Scheduler
 from paxos_ray.durable.host.slots import (
@@ -27,7 +29,7 @@ from paxos_ray.durable.host.slots import (
     Turn,
 )
 from paxos_ray.durable.host.store_client import StoreClient
-from paxos_ray.durable.protocol import DELETE, NO_RESULT, encode_error
+from paxos_ray.durable.protocol import DELETE, FORCE_DELETE, NO_RESULT, encode_error
 from paxos_ray.machines.errors import (
     HostCrashed,
     IdempotencyConflict,
@@ -36,7 +38,7 @@ from paxos_ray.machines.errors import (
     TurnCancelled,
     format_error,
 )
-from paxos_ray.machines.standard.actor_answers import StoredResult
+from paxos_ray.machines.standard.actor_answers import MailPage, StoredResult
 from paxos_ray.machines.standard.actor_rows import (
     HANDLED,
     AttemptRow,
@@ -99,6 +101,11 @@ class Turns:
         """See `Scheduler.startable`."""
         return self.scheduler.startable if self._store.unsent_bytes < MAX_UNSENT_BYTES else 0
 
+    @property
+    def isolation(self) -> tuple[Turn | None, int]:
+        """The turn that runs again after a crash, and the number of those that wait to do so."""
+        return self._isolated, len(self._to_isolate)
+
     def enqueue(self, turn: Turn) -> None:
         """Let an actor take this turn after its earlier ones."""
         actor = turn.actor
@@ -111,6 +118,7 @@ class Turns:
             _resume(actor)
         else:
             actor.queue.append(turn)
+            actor.calls += turn.stream is not None
             if actor.turn is None and self._is_concurrent(turn):
                 actor.has_concurrent = True
         if turn.origin is not None:
@@ -195,6 +203,11 @@ class Turns:
             turn = queue[0]
             if turn.stream is None and actor.paused is not None:
                 actor.paused.append(queue.popleft())  # messages keep their order; calls go on
+            elif turn.stream is None and turn.number <= actor.dropped_until:
+                self._take(actor).timer = None
+                self.record(turn, Outcome(NO_RESULT))
+            elif slot.handover is not None and self._waits_for_handover(turn, slot.handover):
+                break
             elif actor.state is None:
                 actor.waiting = True
                 self._store.load_state(slot, actor.key, partial(self._on_loaded, actor))
@@ -208,6 +221,10 @@ class Turns:
             elif turn.timer is not None and _is_withdrawn(turn.timer, actor):
                 self._take(actor).timer = None  # or `record` would cancel its successor
                 self.record(turn, Outcome(NO_RESULT))
+            elif turn.method == FORCE_DELETE:
+                actor.waiting = True  # its last turns may have sent it messages
+                then = partial(self._on_last_message, turn)
+                self._after_commits(actor, partial(self._store.load_mail, slot, maxsize, then))
             elif turn.method == DELETE:
                 actor.instance = None
                 self.record(self._take(actor), Outcome(NO_RESULT, state=b""))
@@ -215,14 +232,18 @@ class Turns:
                 self._begin_suspicious(turn)
             else:
                 self.scheduler.add(self._begin(actor))
-        if actor.has_concurrent and actor.turn is not None:
-            actor.has_concurrent = False
-            for turn in list(filter(self._is_concurrent, queue)):
-                queue.remove(turn)
+        if actor.has_concurrent and actor.state is not None:
+            actor.has_concurrent, actor.queue = (
+                False,
+                deque(filterfalse(self._is_concurrent, queue)),
+            )
+            for turn in filter(self._is_concurrent, queue):
                 self._begin_on_copy(self._dequeued(turn))
 
     def forget(self, slot: Slot) -> None:
-        """Drop the actors of a slot that is forgotten."""
+        """Drop the actors of a slot that is forgotten, and give up their turns."""
+        for turn in slot.running:
+            self.abort(turn, Outcome(NO_RESULT))
         for actor in list(slot.actors.values()):
             self.cache.drop(actor)
             self._to_isolate.pop(actor, None)
@@ -237,6 +258,7 @@ class Turns:
         return self._dequeued(actor.queue.popleft())
 
     def _dequeued(self, turn: Turn) -> Turn:
+        turn.actor.calls -= turn.stream is not None
         if turn.origin is not None:
             del self.nested[turn]
             turn.actor.nested -= 1
@@ -272,6 +294,19 @@ class Turns:
             and stream.caller.reply_bytes >= MAX_REPLY_BYTES
             and self.now - stream.caller.seen_at < SILENT_CALLER_S
         )
+
+    def _waits_for_handover(self, turn: Turn, handover: Handover) -> bool:
+        actor = turn.actor
+        if handover.allows(turn) or (actor.has_concurrent and actor.state is None):
+            handover.waiting.pop(actor, None)
+            return False
+        handover.waiting.setdefault(actor, self.now)
+        return True
+
+    def _on_last_message(self, turn: Turn, page: MailPage) -> None:
+        actor, turn.method = turn.actor, DELETE
+        actor.waiting, actor.dropped_until = False, page.last_message or 0
+        self.advance(actor)
 
     def _on_loaded(self, actor: Actor, stored: StoredState | None) -> None:
         stored = stored or _ABSENT

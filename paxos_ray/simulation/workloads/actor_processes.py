@@ -118,10 +118,10 @@ class CallerProcess(Process):
         job.kills = kind in (CALL, QUERY, MESSAGE) and ledger.happens("kill its host")
         call = Call(key, kind, job.payload, response)
         if kind == QUERY and ledger.happens("concurrent query"):
-            call.method = _CONCURRENT_QUERY
+            call.method, call.is_concurrent = _CONCURRENT_QUERY, True
         if kind == DELETE and ledger.happens("force"):
             call.method, job.is_forced = FORCE_DELETE, True
-        job.overtakes = call.overtakes = call.method in (*STOPPING, _CONCURRENT_QUERY)
+        job.overtakes = call.method in (*STOPPING, _CONCURRENT_QUERY)
         if kind == MESSAGE:
             call.operation = job.operation("actors.post", delay_ms)
         elif ledger.happens("nested call"):
