@@ -74,7 +74,7 @@ class Citizen:
         self._ticked_at = self._now - _TICK_INTERVAL_MS
         self._paused_until = 0.0  # see `pause_writes`
         self._applied_top: Position | None = None  # the top of the log, if all of it is applied
-        self._pulses = PendingPulses(settings.timeout_ms)
+        self._pulses = PendingPulses(lambda: state.legislator.timeout_ms)
         self._calls = PendingCalls()
         self._wall_clock = WallClock(self._legislator, self._clock, identity.republic)
         access = ReplicaAccess(
@@ -429,7 +429,7 @@ class PendingPulses:
     """The pulses that coordinators have taken, until their replies come. Those that have timed out
     are dropped: each can hold a large part of the log. Times are in ms of the citizen's clock."""
 
-    def __init__(self, timeout_ms: int) -> None:
+    def __init__(self, timeout_ms: Callable[[], int]) -> None:
         self._timeout_ms = timeout_ms
         self._pulses: dict[str, tuple[int, Pulse]] = {}  # key -> when it was taken, and the pulse
         self._latest = "", ""  # the key of the latest pulse, and the coordinator that has it
@@ -439,9 +439,8 @@ class PendingPulses:
         self._latest = key, owner
         pulses = self._pulses
         pulses[key] = (now, pulse)
-        expired_at = now - self._timeout_ms
         while (oldest := next(iter(pulses))) != key:
-            if len(pulses) <= _MAX_PULSES and pulses[oldest][0] > expired_at:
+            if len(pulses) <= _MAX_PULSES and pulses[oldest][0] > now - self._timeout_ms():
                 break
             del pulses[oldest]
 

@@ -9,6 +9,7 @@ import ray
 from paxos_ray.citizen.clock import TimeoutClock
 from paxos_ray.citizen.maintenance import Maintenance, new_replica
 from paxos_ray.citizen.recorder import RecordingLock
+from paxos_ray.core.patience import MAX_STRETCH
 from paxos_ray.serving.applied_log import AppliedLog
 from paxos_ray.serving.event_feed import EventFeed
 from paxos_ray.serving.log_tail import LogTail
@@ -61,5 +62,6 @@ class CitizenState:
             catch_up_bytes=_BATCH_BYTES,
             queue_bytes=limits.queue_bytes,
             log_bytes=limits.log_bytes,
+            max_stretch=MAX_STRETCH,
             seed=int.from_bytes(os.urandom(6), "big"),
         )

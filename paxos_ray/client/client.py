@@ -20,6 +20,7 @@ from functools import partial
 from typing import Any
 
 from paxos_ray.client.citizen_directory import CitizenDirectory
+from paxos_ray.client.encodable import encodable
 from paxos_ray.client.event_loop import Waker, in_thread, shared_loop
 from paxos_ray.client.flow_control import FlowControl, weigh
 from paxos_ray.client.home import home, home_client
@@ -36,9 +37,11 @@ from paxos_ray.core.log import NOTHING
 from paxos_ray.core.position import Position
 from paxos_ray.machines import FIRST, Operation, encode_close
 from paxos_ray.machines.classes.running_method import refuse_nested_call
+from paxos_ray.machines.errors import Malformed
 from paxos_ray.machines.level import Feature
 from paxos_ray.wire.codec import seal, unseal
 from paxos_ray.wire.errors import (
+    InvalidArgument,
     IslandShutDown,
     NoQuorum,
     NotAdmitted,
@@ -198,12 +201,24 @@ class Client:
         trace(self.island, query, response)
         if self._closed is not None:
             self._fail_closed(response)
-        elif consistency != "linearizable":
+        else:
+            self._queue_query(query, response, consistency)
+        return response
+
+    def _queue_query(
+        self, query: Operation, response: Response[Any], consistency: Consistency
+    ) -> None:
+        try:
+            query = encodable(query)
+        except InvalidArgument as error:
+            self.flow_control.leave(response.weight, 1)
+            response.set_error(error)
+            return
+        if consistency != "linearizable":
             self.replica_reads.read(query, response, consistency)
         else:
             self._queries.append((query, response))
             self._wake()
-        return response
 
     def submit(self, operation: Operation, response: Response[Any], is_query: bool) -> bool:
         """In the event loop: write, or make a linearizable read, without waiting for capacity. The
@@ -211,8 +226,11 @@ class Client:
         if self._closed is not None:
             return False
         self.flow_control.force(response.weight)
-        (self._queries if is_query else self._calls.waiting).append((operation, response))
-        self._wake()
+        if is_query:
+            self._queue_query(operation, response, "linearizable")
+        else:
+            self._calls.waiting.append((operation, response))
+            self._wake()
         return True
 
     def _fail_closed(self, response: Response[Any]) -> None:
@@ -429,7 +447,13 @@ class Client:
         self, call: LeaderCall, relay: Any, sealed: Any, error: Exception | None
     ) -> None:
         if call not in self._calls.open:
-            return  # it was given up
+            if error is None:
+                self._on_late_answer(call, relay, sealed)
+            return
+        if call.queries and isinstance(error, Malformed):
+            self._calls.refused(call, error)
+            self._dispatch()
+            return
         if error is None:
             try:
                 self._process_answer(call, unseal(sealed))
@@ -439,6 +463,15 @@ class Client:
             self._retries.failed(call, error, relay)
         if self._calls.has_waiting or self._queries or error is not None:
             self._dispatch()
+
+    def _on_late_answer(self, call: LeaderCall, relay: Any, sealed: Any) -> None:
+        """Use the answer to a call that was given up: its repetition may be just as slow."""
+        try:
+            repetition = self._calls.repetition_of(call, unseal(sealed), self._loop.time())
+        except Exception:  # noqa: BLE001 - it is unreadable, and the repetition goes on
+            return
+        if repetition is not None:
+            self._on_answer(repetition, relay, sealed, None)
 
     def _process_answer(self, call: LeaderCall, answer: ClientAnswer | SessionOpened) -> None:
         """Process an answer. Raises the errors of decoding it; the calls are then unchanged."""

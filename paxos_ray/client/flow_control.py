@@ -23,8 +23,11 @@ CALL_BYTES = 320
 def weigh(operation: Operation) -> int:
     """About how many bytes a call occupies until it is answered."""
     weight = CALL_BYTES
-    for argument in operation[2]:
-        weight += argument.bit_length() >> 3 if type(argument) is int else memory_of(argument)
+    try:
+        for argument in operation[2]:
+            weight += argument.bit_length() >> 3 if type(argument) is int else memory_of(argument)
+    except RecursionError:
+        pass  # the call fails later, with an error that says why
     return weight
 
 

@@ -14,13 +14,14 @@ from typing import Any, Final, NamedTuple
 
 from paxos_ray.client.response import Response
 from paxos_ray.client.session import BATCH, PIPELINE_AT, ClientSession, WriteBatch, deliver_all
+from paxos_ray.core.patience import STRETCH_BYTES, Patience
 from paxos_ray.core.position import Position
-from paxos_ray.machines import Operation, decode_replies
+from paxos_ray.machines import GAP, Operation, OperationFailed, decode_replies
 from paxos_ray.machines.replica.long_queries import may_be_long
 from paxos_ray.retry import Backoff
 from paxos_ray.wire.codec import seal
 from paxos_ray.wire.errors import OutcomeUnknown
-from paxos_ray.wire.messages import PENDING_ANSWER_TIMEOUT_S, ClientAnswer
+from paxos_ray.wire.messages import PENDING_ANSWER_TIMEOUT_S, ClientAnswer, SessionOpened
 
 OPEN: Final = "open"
 WRITE: Final = "write"
@@ -30,10 +31,14 @@ KEEPALIVES = 4
 """How many keep-alives an idle client sends in the lifetime of a session."""
 
 CALL_TIMEOUT_S = 20.0
-"""After this time without an answer, a call is retried. A coordinator gives up earlier."""
+"""After this time without an answer, a call is retried, and the time doubles. A coordinator usually
+gives up earlier."""
 
 READ_TIMEOUT_S = CALL_TIMEOUT_S + PENDING_ANSWER_TIMEOUT_S
 """The same for a read, as its answer may take long to compute."""
+
+TRANSFER_S = 1.0
+"""The additional time of a call for each `STRETCH_BYTES` that it has."""
 
 RETRY_DELAY_S = 0.02
 MAX_RETRY_DELAY_S = 0.5
@@ -64,6 +69,17 @@ class LeaderCall:
     batch: WriteBatch | None = None
     queries: Sequence[PendingOperation] = ()
     inquiry: Inquiry | None = None
+    queue: _QueryQueue | None = None  # of the queries
+
+    @property
+    def transfer_s(self) -> float:
+        """The time that its bytes may take, in addition to all limits."""
+        return 0.0 if self.batch is None else TRANSFER_S * (self.batch.weight // STRETCH_BYTES)
+
+    @property
+    def responses(self) -> list[Response[Any]]:
+        """The responses of its operations or queries."""
+        return self.batch.responses if self.batch else [response for _, response in self.queries]
 
     @property
     def arguments(self) -> tuple[bytes, ...]:
@@ -109,6 +125,7 @@ class LeaderCalls:
         self._keepalive_s = 0.0
         self._used_at = 0.0
         self._backoff = Backoff(RETRY_DELAY_S, MAX_RETRY_DELAY_S)
+        self._patience = Patience(CALL_TIMEOUT_S)
         self._leave = leave
         self._pipeline_at = pipeline_at
 
@@ -145,7 +162,7 @@ class LeaderCalls:
                     queue.waiting.popleft()
                     for _ in range(min(len(queue.waiting), queue.batch_size))
                 ]
-                return LeaderCall(READ, limit_s=READ_TIMEOUT_S, queries=taken)
+                return LeaderCall(READ, limit_s=READ_TIMEOUT_S, queries=taken, queue=queue)
         return None
 
     def _keepalive(self, now: float) -> WriteBatch | None:
@@ -181,15 +198,15 @@ class LeaderCalls:
             self._succeeded(call)
             return
         replies = decode_replies(answer.replies)
-        if call.session is None:
-            read = list(zip([response for _, response in call.queries], replies, strict=True))
+        if call.queue is not None:
+            read = list(zip(call.responses, replies, strict=True))
             self._succeeded(call)
-            self._queue_for(call.queries[0][0]).in_flight = False
+            call.queue.in_flight = False
             self._leave(sum(response.weight for response, _ in read), len(read))
             deliver_all(read)
             return
         session, batch = call.session, call.batch
-        assert batch is not None
+        assert session is not None and batch is not None
         answered = session.answer(batch, replies) if session is self.session else []
         self._succeeded(call)
         session.in_flight -= 1
@@ -217,14 +234,45 @@ class LeaderCalls:
         elif call.session is not None:
             call.session.in_flight -= 1
             call.session.must_repeat = True
+        elif call.queue is not None:
+            call.queue.waiting.extendleft(reversed(call.queries))
+            call.queue.in_flight = False
+
+    def refused(self, call: LeaderCall, error: Exception) -> None:
+        """The leader cannot answer the queries of this call. Several are sent again one by one, so
+        that only the cause fails."""
+        assert call.queue is not None
+        del self.open[call]
+        call.queue.in_flight = False
+        if len(call.queries) > 1:
+            self._long.waiting.extend(call.queries)
         else:
-            queue = self._queue_for(call.queries[0][0])
-            queue.waiting.extendleft(reversed(call.queries))
-            queue.in_flight = False
+            (response,) = call.responses
+            self._leave(response.weight, 1)
+            response.set_error(OperationFailed(f"the query cannot be answered: {error}"))
+
+    def repetition_of(
+        self, late: LeaderCall, answer: ClientAnswer | SessionOpened, now: float
+    ) -> LeaderCall | None:
+        """The call in progress for which the answer to `late`, which was given up, counts. It has
+        exactly the same operations or queries: for a newer query, the answer could be stale."""
+        if isinstance(answer, SessionOpened):
+            if now - late.began >= answer.lifetime_ms / 1000 / KEEPALIVES:
+                return None  # the session could expire before its first use
+        elif not late.responses or decode_replies(answer.replies)[-1].status is GAP:
+            return None  # the gap may have been closed since
+        same = (c for c in self.open if c.method == late.method and c.responses == late.responses)
+        return next(same, None)
 
     def overdue(self, now: float) -> list[LeaderCall]:
-        """The calls in progress whose time is up."""
-        return [call for call in self.open if now - call.began >= call.limit_s]
+        """The calls in progress whose time is up. Their repetitions get more."""
+        stretch = self._patience.stretch
+        overdue = [c for c in self.open if now - c.began >= c.limit_s * stretch + c.transfer_s]
+        if overdue:
+            self._patience.failed(now)
+        elif not self._backoff.failures:
+            self._patience.succeeded(0.0, now)
+        return overdue
 
     # -- the end ------------------------------------------------------------------------------
 

@@ -6,6 +6,7 @@ safe because a session applies each operation once. The parts:
 - `Retries`, here, decides what a failure means;
 - `LeaderCalls.failed` queues the call again, after a back-off;
 - `ClientSession.repeat` resends all unanswered operations under their sequence numbers;
+- `LeaderCalls.repetition_of` lets a late answer count for the call that was made instead;
 - `transport.failover` chooses the relay that gets them.
 
 Calls that go directly to citizens are retried in `reads` and `streams`.
@@ -80,7 +81,8 @@ class Retries:
         relay. `lost` says that the present one cannot be reached."""
         calls, now = self._calls, self._clock()
         oldest = min((call.began for call in calls.open), default=now)
-        switched = self._client.link.fail_over(now - oldest, lost)
+        transfer_s = sum(call.transfer_s for call in calls.open)
+        switched = self._client.link.fail_over(max(0.0, now - oldest - transfer_s), lost)
         if switched:
             calls.not_before = 0.0
         for call in list(calls.open) if switched else calls.overdue(now):

@@ -10,6 +10,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Any
 
+from paxos_ray.client.encodable import PLACEHOLDER, encodable
 from paxos_ray.client.response import Response
 from paxos_ray.core.position import Position
 from paxos_ray.machines import (
@@ -23,7 +24,7 @@ from paxos_ray.machines import (
     encode_batch,
     value_of,
 )
-from paxos_ray.wire.errors import OutcomeUnknown
+from paxos_ray.wire.errors import InvalidArgument, OutcomeUnknown
 
 BATCH = 2_000
 """The most new operations in one call."""
@@ -49,6 +50,17 @@ class WriteBatch:
     weight: int = 0  # the size of the operations in bytes
     answered: bool = False
     repeated: bool = False
+
+    def drop_unencodable(self) -> None:
+        """Fail each operation that cannot be encoded, and put a placeholder in its place."""
+        for index, response in enumerate(self.responses):
+            try:
+                self.operations[index] = encodable(self.operations[index])
+            except InvalidArgument as error:
+                self.operations[index] = PLACEHOLDER
+                self.responses[index] = Response(response.weight)
+                # A repeated operation was sent before, and may have been applied.
+                response.set_error(OutcomeUnknown(str(error)) if self.repeated else error)
 
 
 Answered = tuple[Response[Any], Reply]
@@ -146,7 +158,11 @@ class ClientSession:
         return WriteBatch(self._next, [], [])
 
     def encode(self, batch: WriteBatch) -> bytes:
-        """The batch as a body of the log."""
+        """The batch as a body of the log. Operations that cannot be encoded fail, alone."""
+        try:
+            return encode_batch(self.name, batch.first, self.acknowledged, batch.operations)
+        except Exception:  # noqa: BLE001 - the caller of the operation gets it
+            batch.drop_unencodable()
         return encode_batch(self.name, batch.first, self.acknowledged, batch.operations)
 
     def answer(self, batch: WriteBatch, replies: list[Reply]) -> list[Answered] | None:

@@ -264,6 +264,7 @@ class Coordinator:
             reads_per_s=self._autoscaler.reads_per_s,
             events=to_rows(router.events.story.events[-EVENTS_IN_STATUS:]),
             writes_held=router.queue.held,
+            stalled_s=router.queue.stalled_s,
             lost_values=self._values.lost,
             lost_environments=self._hosts.environments.lost.copy(),
         )

@@ -18,6 +18,9 @@ Health = Literal["healthy", "degraded", "down"]
 MAX_ARCHIVE_LAG_S = 10.0
 """An archive that is further behind causes an alarm."""
 
+MAX_STALL_S = 8.0
+"""An island is down if writes wait for this time, and none is committed. An election is shorter."""
+
 _MAX_NAMED = 3  # citizens in one reason
 
 
@@ -52,7 +55,11 @@ def _why_down(
     if leader.stuck_s is not None:
         method = f"{leader.stuck_method} of {leader.stuck_object!r}"
         return f"The method {method} does not return, so writes wait."
-    return f"The disks are full: {report.writes_held}." if report.writes_held else None
+    if report.writes_held:
+        return f"The disks are full: {report.writes_held}."
+    if report.stalled_s >= MAX_STALL_S:
+        return f"Writes wait, and none has been committed for {report.stalled_s:,.0f} s."
+    return None
 
 
 def _why_degraded(

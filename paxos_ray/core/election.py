@@ -143,6 +143,8 @@ class Proposer(Role):
     def superseded(self) -> None:
         """End the attempt: this citizen has promised a higher ballot than its own."""
         if self.ballot is not None:
+            if self.failures:  # the candidates leave each other too little time
+                self.state.patience.failed(self.state.now)
             self._fail()
         self.stand_at = max(self.stand_at, self.state.now + self._random_delay())
 
@@ -236,6 +238,7 @@ class Proposer(Role):
         position = chain[-1].position if chain else state.log.top
         self._chain = (*chain, Entry(elected.position, position, stamp, elected))
         state.register = Register(ballot, self._chain)
+        state.expect(self._chain)
         self._waiting = [id for id in self._electorate if id != state.id]
         self._unsent = [state.census.contact(id, state.now) for id in self._waiting]
         # replies to the prepare requests are no longer needed
@@ -273,5 +276,5 @@ class Proposer(Role):
         self.stand_at += self._random_delay()
 
     def _random_delay(self) -> int:
-        ping = self.state.limits.ping
+        ping = self.state.election_ping_ms
         return self.state.random.randint(ping // 2, ping * min(2 + self.failures, 8))

@@ -18,17 +18,21 @@ class Follower(Dissemination):
     def __init__(self, state: State, successor: str | None = None) -> None:
         super().__init__(state)
         self.successor = successor  # the new leader, if this citizen led before it
-        self.heard()
+        self._heard_at = state.now
+        self.stand_at = state.now + state.timeout_ms
 
     @override
     def heard(self) -> None:
         """Give the leader another `timeout`."""
-        self.stand_at = self.state.now + self.state.limits.timeout
+        state = self.state
+        state.patience.succeeded(state.now - self._heard_at - state.limits.ping, state.now)
+        self._heard_at = state.now
+        self.stand_at = state.now + state.timeout_ms
 
     @override
     def superseded(self) -> None:
         """Wait at least two more pings for the candidate that was promised."""
-        self.stand_at = max(self.stand_at, self.state.now + 2 * self.state.limits.ping)
+        self.stand_at = max(self.stand_at, self.state.now + 2 * self.state.election_ping_ms)
 
     def may_stand(self) -> bool:
         """Whether this citizen is in the majority of the committed government, or of a government
@@ -65,6 +69,7 @@ class Follower(Dissemination):
     def tick(self) -> None:
         """Run for election if the leader has not been heard from for too long."""
         if self.stand_at <= self.state.now and self.may_stand():
+            self.state.patience.failed(self.state.now)
             self.state.succession.collapse(0)
 
     @override

@@ -170,7 +170,7 @@ class Leader(ChangeRequests):
         if not all(answered) or state.exiled:
             # A refusal means that another candidate is running: give it time to win.
             refused = any(isinstance(reply, Refused) for reply in replies.values())
-            ping = state.limits.ping
+            ping = state.election_ping_ms
             state.succession.collapse(state.random.randint(ping, 2 * ping) if refused else 0)
         elif not round.waiting:
             self._complete(round)
@@ -260,6 +260,7 @@ class Leader(ChangeRequests):
     ) -> CommitRound:
         if proposals:
             self.state.register = Register(self.government.ballot, proposals)
+            self.state.expect(proposals)
         return CommitRound(proposals, tickets, len(self.reads), list(contacts), list(contacts))
 
     def _batch(self) -> tuple[tuple[Entry, ...], tuple[int, ...]]:

@@ -42,7 +42,8 @@ class Legislator(LegislatorView):
     install the application's snapshot. Batches and catch-up are limited in entries and in bytes. A
     leader refuses proposals while its queue weighs `queue_bytes` or more, or the log that is not
     trimmed yet `log_bytes` or more. The number of voters is odd: an even `parliament_floor` counts
-    as the next odd number. Raises `InvalidArgument`.
+    as the next odd number. Time limits grow up to `max_stretch` times while messages are large or
+    slow, see `patience`. Raises `InvalidArgument`.
     """
 
     def __init__(
@@ -61,6 +62,7 @@ class Legislator(LegislatorView):
         catch_up_bytes: int = 4 << 20,
         queue_bytes: int = 16 << 20,
         log_bytes: int = 64 << 20,
+        max_stretch: int = 1,
     ) -> None:
         if type(id) is not str or not id:
             raise InvalidArgument(f"id must be a non-empty string, not {id!r}")
@@ -68,6 +70,7 @@ class Legislator(LegislatorView):
             parliament_size, parliament_floor, ping, timeout,
             60 * timeout if acclimation is None else acclimation,
             batch_entries, batch_bytes, catch_up_entries, catch_up_bytes, queue_bytes, log_bytes,
+            max_stretch,
         )  # fmt: skip
         for name in ProtocolLimits.__slots__:
             value = getattr(limits, name)
@@ -297,8 +300,9 @@ class Legislator(LegislatorView):
         as lost."""
         state = self._set_time(now)
         for flight in list(state.flights.values()):
-            late = state.now - flight.first_at >= state.limits.timeout
+            late = state.now - flight.first_at >= state.timeout_ms
             if late and state.flights.pop(flight.pulse.id, None) is not None:
+                state.patience.failed(state.now)
                 self._deliver_replies(flight, {})
         state.role.tick()
         self._advance()
@@ -312,10 +316,15 @@ class Legislator(LegislatorView):
         state = self._state
         soonest = state.role.wakeup()
         for flight in state.flights.values():
-            due = min(flight.last_at + state.resend_ms, flight.first_at + state.limits.timeout)
+            due = min(flight.last_at + state.resend_ms, flight.first_at + state.timeout_ms)
             if soonest is None or due < soonest:
                 soonest = due
         return soonest
+
+    @property
+    def timeout_ms(self) -> int:
+        """How long the results of a pulse are waited for at present: `timeout`, or a multiple."""
+        return self._state.timeout_ms
 
     def _set_time(self, now: int) -> State:
         if type(now) is not int:
@@ -375,4 +384,6 @@ class Legislator(LegislatorView):
         for id, request in flight.pulse.envelopes:
             reply = replies.get(id)
             checked[id] = reply if reply is None or is_reply(reply, request, last) else None
+        if all(checked.values()):  # the wait for a dead citizen says nothing about the others
+            state.patience.succeeded(state.now - flight.first_at, state.now)
         state.role.sent(flight, checked)

@@ -107,6 +107,7 @@ def _act_on(state: State, request: Request) -> Reply:
         if proposals[0].previous != state.log.top:
             return Denied("malformed")
         state.register = Register(ballot, proposals)
+        state.expect(proposals)
     if from_ballot_owner:  # replication by another citizen does not show that the leader is alive
         state.role.heard()
     return Received(state.log.top, state.report())

@@ -33,6 +33,6 @@ class RoleSwitch:
     def collapse(self, delay: int | None = None) -> None:
         """Run for election after `delay` ms, by default a random time."""
         if delay is None:
-            timeout = self._state.limits.timeout
+            timeout = self._state.timeout_ms
             delay = self._state.random.randint(timeout // 2, timeout)
         self._state.become(Proposer(self._state, delay))

@@ -14,8 +14,9 @@ from typing import Any, Protocol
 
 from paxos_ray.core.census import Census, Contact
 from paxos_ray.core.government import Cookie, Government, Republic
-from paxos_ray.core.log import NOTHING, Entry, Log, governments_in
+from paxos_ray.core.log import NOTHING, Entry, Log, governments_in, heft
 from paxos_ray.core.messages import Envelope, Kept, Outcome, Pulse, Register, Report, Request
+from paxos_ray.core.patience import Patience
 from paxos_ray.core.position import NO_BALLOT, Ballot, Position
 
 RequestType = Callable[..., Request]
@@ -40,6 +41,7 @@ class ProtocolLimits:
     catch_up_bytes: int
     queue_bytes: int  # of the proposals that are queued
     log_bytes: int  # of the committed entries that are not trimmed
+    max_stretch: int  # the largest factor for time limits, see `Patience`
 
 
 @dataclass(slots=True)
@@ -115,8 +117,7 @@ class State:
     def __init__(self, id: str, limits: ProtocolLimits, seed: int) -> None:
         self.id = id
         self.limits = limits
-        # ms after which an unanswered pulse is sent again: well before it counts as lost
-        self.resend_ms = max(1, limits.timeout // 4)
+        self.patience = Patience(limits.timeout, limits.max_stretch)
         # With the seed alone, citizens that share one would run for election in lockstep.
         self.random = Random(f"{seed}/{id}")
         self.now = 0
@@ -158,12 +159,34 @@ class State:
         self._pulses = 0
         self._tickets = 0
 
+    @property
+    def timeout_ms(self) -> int:
+        """How long to wait for the leader, or for the results of a pulse, at present."""
+        return self.limits.timeout * self.patience.stretch
+
+    @property
+    def resend_ms(self) -> int:
+        """When an unanswered pulse is sent again: well before it counts as lost."""
+        return max(1, self.timeout_ms // 4)
+
+    @property
+    def election_ping_ms(self) -> int:
+        """The unit of the time that a citizen leaves to another candidate."""
+        return self.limits.ping * self.patience.stretch
+
+    def expect(self, entries: Sequence[Entry]) -> None:
+        """Make time for carrying and storing these entries. Only the first of a batch can exceed
+        its limit of bytes."""
+        self.patience.expect(heft(entries[0].body), self.now)
+
     def resume(self, kept: Kept) -> None:
         """Restore the state that this citizen had when its process ended. It does not lead, even if
         it did: it may have written entries at its ballot that it does not know any more."""
         self.republic, self.cookie = kept.republic, kept.cookie
         self.stateful, self.stateless_since = kept.stateful, self.now
         self.promised, self.register = kept.promised, kept.register
+        if kept.register is not None:
+            self.expect(kept.register.entries)
         self.note_number(kept.promised.number)
         self._pulses = kept.starts * _PULSES_PER_START
         self.arrived = True
@@ -322,6 +345,7 @@ class State:
             else:
                 entries, start = self.since(contact.top)
                 contact.expected = entries[-1].position
+                self.expect(entries)
         contact.needs_more = contact.expected != top
         return kind(
             self.republic, self.id, self.cookie, contact.id, contact.cookie, ballot, top,

@@ -11,6 +11,7 @@ from paxos_ray.recording.recorder import Recording
 from paxos_ray.simulation.schedules.disks import ScheduleWithDisks
 from paxos_ray.simulation.schedules.plan import SchedulePlan
 from paxos_ray.simulation.schedules.schedule import Schedule, Summary
+from paxos_ray.simulation.schedules.slow import SlowSchedule
 from paxos_ray.simulation.workloads.actor_schedule import ActorSchedule
 from paxos_ray.simulation.workloads.counter_schedule import CounterSchedule
 from paxos_ray.simulation.workloads.object_schedule import ObjectSchedule
@@ -33,6 +34,7 @@ class Workload(StrEnum):
     OBJECTS = "objects"  # use locks, queues, maps and other objects in sessions
     RESTARTS = "restarts"  # write entries, while processes crash and restart from their disks
     ACTORS = "actors"  # call durable actors, whose hosts fail; the island is one atomic log
+    SLOW = "slow"  # write large entries, too, while links and processes are slow
 
 
 _SCHEDULES = {
@@ -40,6 +42,7 @@ _SCHEDULES = {
     Workload.CUSTOMERS: CounterSchedule,
     Workload.OBJECTS: ObjectSchedule,
     Workload.RESTARTS: ScheduleWithDisks,
+    Workload.SLOW: SlowSchedule,
 }
 
 

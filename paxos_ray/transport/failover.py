@@ -4,6 +4,9 @@ away.
 When an actor that it will restart has died, Ray tells callers only after a second or more. So if
 calls are unanswered, the client checks whether the relay answers at all, and if not, changes to the
 other. Calls may then arrive at both relays, which sessions make safe.
+
+On a starved machine both relays are slow, and each change adds to their work. So the limits double
+whenever a client has left a relay in vain. A relay whose process has ended is still left at once.
 """
 
 from __future__ import annotations
@@ -16,6 +19,7 @@ from typing import Any
 import ray
 from ray.exceptions import RayError
 
+from paxos_ray.core.patience import Patience
 from paxos_ray.transport.lookup import holds_name
 from paxos_ray.transport.peer import Peer
 from paxos_ray.transport.ray_calls import named
@@ -53,6 +57,8 @@ class Failover:
         self._check: Future[Any] | None = None
         self._checked_at = 0.0
         self._answered_at = 0.0
+        self._patience = Patience(DEPUTY_TIMEOUT_S)
+        self._coordinator_lost = False  # it was left for that reason, not for its silence
 
     def choose_relay(self, silent_s: float, lost: bool) -> bool:
         """Decide which relay to use. `silent_s` is how long the oldest call has been unanswered,
@@ -68,12 +74,18 @@ class Failover:
         needs_deputy = self.deputy is None or self._deputy_suspected
         if needs_deputy and now - self._looked_up_at >= LOOKUP_INTERVAL_S:
             self._start_lookup(now)
+        if silent_s < CHECK_AFTER_S:
+            self._patience.succeeded(silent_s, now)
+        check_timeout_s = CHECK_TIMEOUT_S * self._patience.stretch
         if self.relay is not self.coordinator:
-            lost = lost or silent_s >= DEPUTY_TIMEOUT_S
+            is_overdue = silent_s >= DEPUTY_TIMEOUT_S * self._patience.stretch
+            lost = lost or is_overdue
             self._deputy_suspected = self._deputy_suspected or lost
             if lost or self._coordinator_answers(now):
                 self.relay = self.coordinator
-            elif now - self._checked_at >= CHECK_TIMEOUT_S:
+                if is_overdue or not self._coordinator_lost:
+                    self._patience.failed(now)
+            elif now - self._checked_at >= check_timeout_s:
                 self._check = None  # the check may have been lost in the network
             return lost
         if silent_s < CHECK_AFTER_S and not lost:
@@ -81,13 +93,13 @@ class Failover:
             return False
         if not lost:
             alive = self._coordinator_answers(now)
-            if alive or (alive is None and now - self._checked_at < CHECK_TIMEOUT_S):
+            if alive or (alive is None and now - self._checked_at < check_timeout_s):
                 return False
         self._check = None
         if self.deputy is None:  # the next call may know it
             self._start_lookup(now)
             return False
-        self.relay = self.deputy
+        self.relay, self._coordinator_lost = self.deputy, lost
         return True
 
     def _coordinator_answers(self, now: float) -> bool | None:

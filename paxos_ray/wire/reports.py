@@ -247,6 +247,7 @@ class IslandReport:
     writes_held: str = ""  # why the coordinator holds writes back
     lost_values: int = 0  # large values of which no citizen has a copy
     lost_environments: dict[str, list[str]] = field(default_factory=dict)  # names, by the group
+    stalled_s: float = 0.0  # for how long writes have waited while none was committed
 
     @property
     def stores(self) -> dict[str, BacklogCounts]:

@@ -123,7 +123,8 @@ class Settings:
     - `parliament_floor`: the parliament never shrinks below this number of citizens; odd.
     - `ping_ms`: the interval between the leader's pulses.
     - `timeout_ms`: how long a citizen waits for the leader before it runs for election; at least
-      four times `ping_ms`. The default is longer than Ray takes to restart a coordinator, so that a
+      four times `ping_ms`. It grows while entries are large or processes slow.
+      The default is longer than Ray takes to restart a coordinator, so that a
       restart causes no election. Citizens that Ray reports dead, or that are silent while others
       answer, are suspected sooner.
     - `num_cpus`: the CPUs that each citizen requests from Ray.

@@ -7,6 +7,7 @@ import contextlib
 import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future
+from enum import StrEnum
 from types import SimpleNamespace
 from typing import Any
 
@@ -18,12 +19,14 @@ from paxos_ray.client import client as client_module
 from paxos_ray.client import event_loop
 from paxos_ray.client.client import Client
 from paxos_ray.client.interfaces import ProcessEnded, ProcessLost
+from paxos_ray.client.leader_calls import CALL_TIMEOUT_S, LeaderCalls
 from paxos_ray.client.response import Response
 from paxos_ray.core import Position
-from paxos_ray.machines import OK, Batch, Reply, decode, encode_replies
+from paxos_ray.machines import GAP, OK, Batch, Reply, decode, encode_replies
+from paxos_ray.machines.errors import Malformed, OperationFailed
 from paxos_ray.transport.link import RayLink
 from paxos_ray.wire.codec import MARK, VERSION, seal, unseal
-from paxos_ray.wire.errors import IslandShutDown, WrongVersion
+from paxos_ray.wire.errors import InvalidArgument, IslandShutDown, TimedOut, WrongVersion
 from paxos_ray.wire.messages import ClientAnswer, SessionOpened
 from paxos_ray.wire.signing import NO_SECRET
 from tests.support.collector import comes_in_between
@@ -369,3 +372,81 @@ def test_a_call_that_one_relay_has_lost_is_not_blamed_on_the_next_relay(
     deputy.call("write")
     deputy.call("read")
     assert seen == [coordinator]
+
+
+@pytest.mark.parametrize("kind", ["write", "read"])
+def test_a_call_that_cannot_be_encoded_fails_alone(kind: str) -> None:
+    class Name(StrEnum):
+        SOLD = "sold"
+        INCREMENT = "increment"
+
+    deep: Any = ()
+    for _ in range(100_000):
+        deep = (deep,)
+    coordinator = Applying()
+    client = Client(RayLink("rome", coordinator))  # type: ignore[arg-type]
+    send = getattr(client, kind)
+    for bad in (("a", "b", deep), ("a", "b", (threading.Lock(),)), ("a", 7, ())):
+        before, failed, after = send(CALL), send(bad), send((Name.SOLD, Name.INCREMENT, (1,)))
+        with pytest.raises(InvalidArgument, match="cannot send"):
+            failed.result(SOON_S)
+        assert before.result(SOON_S) == after.result(SOON_S) == CALL
+    assert coordinator.applied == (list(range(1, 10)) if kind == "write" else [])
+    assert client.flow_control.calls == client.flow_control.weight == 0
+    client.close(IslandShutDown("the test has ended"))
+
+
+def test_a_query_that_the_leader_refuses_fails_alone(
+    coordinator: Coordinator, client: Client
+) -> None:
+    def read(body: bytes) -> bytes:
+        if unseal(body) != [CALL]:
+            raise Malformed("no answer to that")
+        return answer_with(1)
+
+    bad = client.read(("sold", "bad", ()))
+    first = coordinator.call("read")
+    good = client.read(CALL)
+    coordinator.answers["read"] = read
+    first.set_exception(TimedOut("both are sent together next"))
+    assert good.result(SOON_S) == 1
+    with pytest.raises(OperationFailed, match="no answer to that"):
+        bad.result(SOON_S)
+
+
+@pytest.mark.parametrize("kind", ["write", "read"])
+def test_a_late_answer_counts(
+    coordinator: Coordinator, client: Client, kind: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    coordinator.answers["open"] = opens
+    response = getattr(client, kind)(CALL)
+    first, switches = coordinator.call(kind), iter([True])
+    monkeypatch.setattr(client.link, "fail_over", lambda *_: next(switches, False))
+    coordinator.call(kind, 2)
+    first.set_result(answer_with(7))
+    assert response.result(SOON_S) == 7
+
+
+def test_a_late_answer_does_not_count_for_a_newer_query() -> None:
+    calls = LeaderCalls()
+    calls.read(CALL, Response())
+    late = calls.next(0.0)
+    assert late
+    calls.failed(late, TimedOut(), 0.0, pauses=False)
+    calls.read(CALL, Response())
+    assert calls.next(0.0)
+    assert calls.repetition_of(late, unseal(answer_with(7)), 0.0) is None
+
+
+def test_a_repeated_write_gets_more_time_and_ignores_a_late_gap() -> None:
+    calls = LeaderCalls()
+    calls.waiting.append((CALL, Response()))
+    opening = calls.next(0.0)
+    assert opening
+    calls.opened(opening, ANSWERED, 60_000)
+    late = calls.next(0.0)
+    assert late and calls.overdue(CALL_TIMEOUT_S) == [late]
+    calls.failed(late, TimedOut(), CALL_TIMEOUT_S, pauses=False)
+    assert calls.next(CALL_TIMEOUT_S) and not calls.overdue(2.5 * CALL_TIMEOUT_S)
+    gap = ClientAnswer(ANSWERED, encode_replies([Reply(GAP, None)]))
+    assert calls.repetition_of(late, gap, CALL_TIMEOUT_S) is None

@@ -187,3 +187,11 @@ def test_damage_that_only_the_citizen_finds_is_named(name: str, tmp_path: Path, 
         base.execute("UPDATE piece SET sum = 0")
     assert launch(name, storage=tmp_path).counter("visits").value() == 5
     assert f"{harmed}: the stored state is damaged" in caplog.text
+
+
+@pytest.mark.slow
+def test_a_very_large_write_succeeds(name: str, tmp_path: Path) -> None:
+    values = launch(name, storage=tmp_path).map("values")
+    values.put("large", "x" * (60 << 20), timeout_s=5 * SOON_S)
+    values.put("small", 1, timeout_s=5 * SOON_S)
+    assert values.get("small", timeout_s=5 * SOON_S) == 1

@@ -15,7 +15,7 @@ from tests.scenarios.bugs import BUGS
 def pulses_are_waited_for_in_vain(patch: pytest.MonkeyPatch) -> None:
     """A pulse whose relay has died is neither sent again nor counted as lost."""
     plant(patch, Legislator, "outbox", "flight.last_at <= resend_before", "False")
-    plant(patch, Legislator, "tick", "state.now - flight.first_at >= state.limits.timeout", "False")
+    plant(patch, Legislator, "tick", "state.now - flight.first_at >= state.timeout_ms", "False")
 
 
 @mutant(*FORK, "no stale read", PROGRESS, VALUE_ERROR)

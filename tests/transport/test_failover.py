@@ -69,9 +69,9 @@ class Scene:
         return found.actor if isinstance(found, Peer) else found
 
     def lose_the_coordinator(self) -> None:
-        self.coordinator.answers = False
+        self.coordinator.answers, began = False, self.now
         while not self.choose_relay(CHECK_AFTER_S):
-            assert self.now < 100.0 + 2 * (CHECK_AFTER_S + CHECK_TIMEOUT_S)
+            assert self.now < began + 2 * (CHECK_AFTER_S + CHECK_TIMEOUT_S)
 
 
 @pytest.fixture
@@ -190,3 +190,13 @@ def test_the_automatic_start_of_ray_is_bypassed(monkeypatch: pytest.MonkeyPatch)
     monkeypatch.setattr(ray, "is_initialized", lambda: connected.pop(0))
     with pytest.raises(RayNotInitialised):
         ray_calls.call_ray(dict.__getitem__, {}, "missing")
+
+
+def test_slow_relays_get_more_time_but_a_lost_one_is_left_at_once(scene: Scene) -> None:
+    scene.coordinator.answers = False
+    silent_s = 0.0
+    while silent_s < 5 * DEPUTY_TIMEOUT_S:  # the time of each answer
+        silent_s = 0.0 if scene.choose_relay(silent_s) else silent_s + 0.1
+        assert scene.now < 200.0, "each call is given up"
+    for _ in range(2):
+        assert scene.choose_relay(0.0, lost=True)

@@ -21,6 +21,7 @@ from paxos_ray.client.interfaces import Link, ProcessEnded
 from paxos_ray.client.streams.cursor import MAX_RETRY_DELAY_S, RETRY_DELAY_S
 from paxos_ray.client.streams.event_buffer import EventBuffer
 from paxos_ray.client.streams.event_groups import group_buffers
+from paxos_ray.core.patience import Patience
 from paxos_ray.core.position import Position
 from paxos_ray.machines.replica.event_buffer import ABSENT, GONE, HELD, FoundEvents
 from paxos_ray.retry import Backoff, spawn
@@ -34,7 +35,7 @@ LONG_POLL_S = 2.0
 
 _UNTRUSTED_POLL_S = 0.25  # the same, until the starting position is known to be in the log
 _SHORT_POLL_S = 0.005  # the same, for a watch whose time is up
-_ANSWER_TIMEOUT_S = 1.0  # how late an answer may be
+_ANSWER_TIMEOUT_S = 1.0  # how late an answer may be at first
 _STALLED_S = 3.0  # a citizen without new entries for this time may be cut off
 _CHECK_INTERVAL_S = 0.5
 
@@ -99,6 +100,7 @@ class EventReader:
         self._finding = False
         self._locating = False
         self._not_before = 0.0
+        self._patience = Patience(_ANSWER_TIMEOUT_S + LONG_POLL_S)
         self._backoff = Backoff(RETRY_DELAY_S, MAX_RETRY_DELAY_S)
 
     def add(self, buffer: EventBuffer) -> None:
@@ -182,13 +184,16 @@ class EventReader:
         if poll.short:
             wait_s = _SHORT_POLL_S
         arguments = self._id, seal([tuple(group.request()) for group in poll.groups]), wait_s
+        began, limit_s = time.monotonic(), wait_s + _ANSWER_TIMEOUT_S * self._patience.stretch
         try:
-            result = await self._directory.result_of(
-                id, "watch", *arguments, limit_s=wait_s + _ANSWER_TIMEOUT_S
-            )
+            result = await self._directory.result_of(id, "watch", *arguments, limit_s=limit_s)
+            now = time.monotonic()
+            self._patience.succeeded(now - began - wait_s, now)
         except Exception as error:
             if isinstance(error, NotAdmitted):
                 raise
+            if isinstance(error, TimeoutError):
+                self._patience.failed(time.monotonic())
             result = None
         is_current = self._polls.get(id) is poll  # else it was replaced or abandoned
         if is_current:
@@ -244,15 +249,17 @@ class EventReader:
     async def _ask_coordinator(self, method: str, *arguments: Any) -> Any:
         """The result of a call to the coordinator; None if it does not answer. Raises
         `NotAdmitted`, and `IslandShutDown` if it has ended and no other has replaced it."""
-        link = self._client.link
+        link, limit_s = self._client.link, _ANSWER_TIMEOUT_S * self._patience.stretch
         try:
-            return await result_of(link.coordinator, method, *arguments, limit_s=_ANSWER_TIMEOUT_S)
+            return await result_of(link.coordinator, method, *arguments, limit_s=limit_s)
         except ProcessEnded:
             if not await in_thread(self._client.follow):
                 raise shut_down_error(link.island) from None
         except Exception as error:
             if isinstance(error, NotAdmitted):
                 raise
+            if isinstance(error, TimeoutError):
+                self._patience.failed(time.monotonic())
         return None
 
     def _locate(

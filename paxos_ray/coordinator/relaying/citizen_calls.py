@@ -15,6 +15,7 @@ from paxos_ray.coordinator.relaying.members import (
     Member,
     PendingAnswer,
 )
+from paxos_ray.core.patience import Patience
 from paxos_ray.retry import spawn
 from paxos_ray.transport.peer import forward_outcome
 
@@ -27,7 +28,7 @@ HUNG_REQUEST_INTERVAL_S = 1.0
 
 class CitizenCalls:
     """Calls the citizens `members`, and those that `discovery` finds. `failures` is told of calls
-    without a result. An answer is due within `limit_s` seconds."""
+    without a result. An answer is due within `limit_s` seconds, stretched by `patience`."""
 
     def __init__(
         self,
@@ -40,6 +41,7 @@ class CitizenCalls:
         self._discovery = discovery
         self._failures = failures
         self._limit_s = limit_s
+        self.patience = Patience(limit_s)
         self._loop = asyncio.get_running_loop()
 
     def deliver(self, id: str, request: bytes, done: Done) -> None:
@@ -57,20 +59,24 @@ class CitizenCalls:
         if member is None or member.dead or member.stopped:
             done(LOST)
             return
-        now, limit_s = self._loop.time(), self._limit_s
+        now = self._loop.time()
         if member.hung_at is not None:
             # Unanswered requests stay in memory, and grow with the citizen's backlog.
             if now - member.probed_at < HUNG_REQUEST_INTERVAL_S:
                 done(LOST)
                 return
             member.probed_at, limit_s = now, HUNG_TIMEOUT_S
+        else:
+            self.patience.expect(len(request), now)
+            limit_s = self._limit_s * self.patience.stretch
         answer = PendingAnswer(member, done, self._failures, now, limit_s)
         member.citizen.submit("receive", (request,), answer.answered)
 
     def send(self, member: Member, method: str, arguments: tuple[Any, ...], done: Done) -> None:
         """Call a method of a citizen, by its line if there is one. `done` gets the result, or
         `LOST`."""
-        answer = PendingAnswer(member, done, self._failures, self._loop.time(), self._limit_s)
+        limit_s = self._limit_s * self.patience.stretch
+        answer = PendingAnswer(member, done, self._failures, self._loop.time(), limit_s)
         member.citizen.submit(method, arguments, answer.answered)
 
     async def by_line(self, member: Member, method: str, *arguments: Any) -> Any:
@@ -102,7 +108,8 @@ class CitizenCalls:
                 future.set_result(result)
 
         now = self._loop.time()
-        answer = PendingAnswer(member, done, self._failures, now, limit_s or self._limit_s, owed)
+        limit_s = limit_s or self._limit_s * self.patience.stretch
+        answer = PendingAnswer(member, done, self._failures, now, limit_s, owed)
         spawn(forward_outcome(awaitable, answer.answered))
         try:
             result = await future

@@ -10,7 +10,7 @@ citizen's process, which then still answers (see `transport.probes`).
 A citizen that answers none of this is suspected if another one answers. If no citizen answers, or
 if this process got no CPU time itself, the fault is here, and none is suspected.
 
-The timeout grows with recent response times (`AnswerTimes`).
+The timeout grows with recent response times (`AnswerTimes`), and with each false suspicion.
 
 A citizen that answers, is not busy, and yet keeps calls on its line waiting has lost its line.
 
@@ -27,6 +27,7 @@ from typing import Any
 from ray.exceptions import ActorUnavailableError, RayError
 
 from paxos_ray.coordinator.relaying.members import Member
+from paxos_ray.core.patience import Patience
 from paxos_ray.retry import spawn
 from paxos_ray.transport.probes import process_answers
 from paxos_ray.wire.errors import NotAdmitted
@@ -82,14 +83,17 @@ class AnswerTimes:
         self._ends = now + WINDOW_S
         self._last = longest_s
         self._present = 0.0
+        self._patience = Patience(QUIET_S + PROBE_LIMIT_S)  # for the upper limits
+        self._silent: set[str] = set()
         self._seen: dict[str, tuple[float, float]] = {}
 
     def note(self, took_s: float) -> None:
         """Note the duration of an answer, or of this process's wait for the CPU."""
         self._present = max(self._present, took_s)
 
-    def observe(self, members: Iterable[Member], now: float) -> None:
-        """Note how long the citizens took for the calls that have ended since the last poll.
+    def observe(self, members: Iterable[Member], now: float) -> float:
+        """Note how long the citizens took for the calls that have ended since the last poll, and
+        return the longest time.
 
         One that does not answer at all says nothing about the others. But one that is suspected,
         and answers within the longest limits, was only slow: its silence counts as an answer."""
@@ -97,21 +101,32 @@ class AnswerTimes:
             self._ends = now + WINDOW_S
             self._last, self._present = self._present, 0.0
         pending = {}
+        silent, longest_s = set(), 0.0
+        slow_s = (QUIET_S + PROBE_LIMIT_S) * self._patience.stretch
         for member in members:
             began = min(member.calls.values(), default=now)
             before, took_s = self._seen.get(member.id, (began, 0.0))
             if not member.able:
-                if member.id in self._seen and now - before < QUIET_S + PROBE_LIMIT_S:
+                silent.add(member.id)
+                if member.id in self._seen and now - before < slow_s:
                     pending[member.id] = before, now - before
                 continue
+            if member.id in self._silent:
+                self._patience.failed(now)
             if before != began:
-                self.note(took_s)
+                longest_s = max(longest_s, took_s)
             if began != now:
                 pending[member.id] = began, now - began
-        self._seen = pending
+        self._seen, self._silent = pending, silent
+        self.note(longest_s)
+        if self._patience.stretch > 1:  # only a false suspicion begins a stretch
+            self._patience.succeeded(longest_s, now)
+        return longest_s
 
     def limit(self, min_s: float, max_s: float) -> float:
-        """After how many seconds silence is suspicious, within these limits."""
+        """After how many seconds silence is suspicious, within these limits. The upper one grows
+        while suspected citizens keep coming back."""
+        max_s *= self._patience.stretch
         return min(max_s, max(min_s, TIMEOUT_FACTOR * max(self._last, self._present)))
 
 
@@ -120,7 +135,8 @@ class FailureDetector:
 
     `suspect` is called once for each citizen that does not answer, with the unanswered probe.
     `on_held` is called repeatedly for a citizen that is busy with a long piece of work, with the
-    time in ms since the last such call. For `longest_s` see `AnswerTimes`."""
+    time in ms since the last such call. For `longest_s` see `AnswerTimes`. `patience`, that of the
+    calls to citizens, is told how they end."""
 
     def __init__(
         self,
@@ -128,11 +144,13 @@ class FailureDetector:
         suspect: Callable[[Member, Any], None],
         on_held: Callable[[Member, int], None] = lambda member, past_ms: None,
         longest_s: float = float("inf"),
+        patience: Patience | None = None,
     ) -> None:
         self._loop = asyncio.get_running_loop()
         self._members = members
         self._suspect = suspect
         self._on_held = on_held
+        self._patience = patience or Patience(QUIET_S, max_stretch=1)
         self._next_witness = 0
         self._starved_at = float("-inf")
         self._times = AnswerTimes(self._loop.time(), longest_s)
@@ -149,10 +167,13 @@ class FailureDetector:
             if now - due > STARVED_AFTER_S:
                 self._starved_at = now
             self._times.note(now - due)
-            self._times.observe(self._members.values(), now)
+            self._patience.succeeded(self._times.observe(self._members.values(), now), now)
             quiet_s = self._times.limit(QUICK_QUIET_S, QUIET_S)
             for member in list(self._members.values()):
+                was_able = member.able
                 member.expire(now)
+                if was_able and not member.able:
+                    self._patience.failed(now)
                 if not member.able or member.is_checked:
                     continue
                 left_s = _quiet_since(member) + quiet_s - now
@@ -183,8 +204,11 @@ class FailureDetector:
             if is_alive and not stuck:
                 if not probe.done() or (isinstance(result := probe.result(), int) and result > 0):
                     self._extend(member, since, now)
+                elif (stretch := self._patience.stretch) > 1 and now - since < QUIET_S * stretch:
+                    self._extend(member, since, now)  # it may be reading or storing a large entry
                 elif (line := member.citizen.line) is not None and line.silent_s > QUIET_S:
                     line.close()  # nothing gets through; calls go by Ray until there is another
+                    self._patience.failed(now)
                 member.excused_at = now
             elif not stuck and now - member.held_at < HELD_GRACE_S:
                 member.excused_at = now  # it was held, and may have had no CPU time to answer

@@ -10,6 +10,7 @@ from typing import Any
 
 from ray.exceptions import ActorUnavailableError
 
+from paxos_ray.machines.errors import Malformed
 from paxos_ray.wire import messages
 from paxos_ray.wire.codec import reply_version, seal
 from paxos_ray.wire.errors import NotAdmitted, Overloaded, TimedOut
@@ -30,6 +31,9 @@ MAX_DURATIONS = 50_000
 
 FULL_RETRY_DELAY_S = 0.03
 """The pause before a leader with a full log is given another entry, and only one."""
+
+REPEAT_WITHIN_S = 5.0
+"""A client that still waits for an expired write repeats it within this time."""
 
 _CLIENT_KINDS = (messages.WRITE, messages.READ)
 
@@ -106,6 +110,8 @@ class LeaderQueue:
         self.write_s: deque[float] = deque(maxlen=MAX_DURATIONS)
         """How long the latest writes took, in seconds. Readers empty it."""
         self._expired_since: float | None = None  # see `take_waiting_since`
+        self._written_at = float("-inf")  # when a write was last answered
+        self._stall = (0.0, float("-inf"))  # its start, and when a write last expired in it
         self.on_write_ended: Callable[[float, bool], None] | None = None
         """Gets the time at which a write arrived, and whether it was answered or has expired."""
         self._left = False
@@ -222,7 +228,8 @@ class LeaderQueue:
         if call.kind in self.answered:
             self.answered[call.kind] += 1
             if call.kind == messages.WRITE:
-                self.write_s.append(self._loop.time() - call.asked_at)
+                self._written_at = self._loop.time()
+                self.write_s.append(self._written_at - call.asked_at)
                 if self.on_write_ended is not None:
                     self.on_write_ended(call.asked_at, True)
         if call.future.done():
@@ -230,7 +237,9 @@ class LeaderQueue:
         if isinstance(value, NotAdmitted):
             call.future.set_exception(value)
         elif status == messages.REFUSED:
-            call.future.set_exception(ValueError(value))
+            # Only errors of this package reach a client with their type.
+            refusal = Malformed if call.kind == messages.READ else ValueError
+            call.future.set_exception(refusal(value))
         else:
             call.future.set_result(value)
 
@@ -238,6 +247,7 @@ class LeaderQueue:
         """Let calls of clients that are older than `age_s` seconds fail, with the error `why`.
         Clients that still wait call again."""
         now = self._loop.time()
+        stalled_since = now - self.stalled_s
         for call in [*self._writes, *self._others, *self._open.values()]:
             is_being_answered = why is None and call.note == messages.ANSWER_PENDING
             limit_s = age_s + (messages.PENDING_ANSWER_TIMEOUT_S if is_being_answered else 0.0)
@@ -245,12 +255,24 @@ class LeaderQueue:
             if late and not call.future.done():
                 call.future.set_exception(why or TimedOut("the leader has not answered"))
                 if call.kind == messages.WRITE:
+                    self._stall = stalled_since, now
                     self._expired_since = min(call.asked_at, self._expired_since or now)
                     if self.on_write_ended is not None:
                         self.on_write_ended(call.asked_at, False)
         self._writes = deque(call for call in self._writes if self._is_needed(call))
         self._others = deque(call for call in self._others if self._is_needed(call))
         self._open = {number: call for number, call in self._open.items() if self._is_needed(call)}
+
+    @property
+    def stalled_s(self) -> float:
+        """For how long writes have waited while none was answered. The time goes on when they
+        expire and are repeated."""
+        now, calls = self._loop.time(), (*self._writes, *self._open.values())
+        since = min((call.asked_at for call in calls if call.kind == messages.WRITE), default=now)
+        began, expired_at = self._stall
+        if self._written_at < expired_at and since - expired_at < REPEAT_WITHIN_S:
+            since = began
+        return now - max(since, self._written_at)
 
     def take_waiting_since(self) -> float | None:
         """When the oldest write arrived that still waits, or has expired since the last call of

@@ -120,7 +120,9 @@ class Router:
             self.citizens,
             self.continue_round,
         )
-        self._detector = FailureDetector(self.members, handler.suspect, handler.on_held, longest_s)
+        self._detector = FailureDetector(
+            self.members, handler.suspect, handler.on_held, longest_s, self.citizens.patience
+        )
         spawn(self._detector.run())
 
     # -- calls to the leader ------------------------------------------------------------------
@@ -176,6 +178,8 @@ class Router:
             leader.turn_pending = True
             return
         calls = self.queue.take(leader.id, leader.citizen.version) if self._ready else None
+        if calls is not None:
+            self.citizens.patience.expect(len(calls), self._loop.time())
         self._start_round(leader, calls)
 
     def _on_turn_due(self, member: Member) -> None:
@@ -448,8 +452,9 @@ class Router:
         now, unknown = self._loop.time(), self.discovery.unknown
         leader = self.leader
         if leader is None or not leader.able or now - leader.held_at > HELD_GRACE_S:
-            self.queue.resend(RESEND_AFTER_S)
-            self.queue.expire(CALL_TIMEOUT_S)
+            stretch = self.citizens.patience.stretch
+            self.queue.resend(RESEND_AFTER_S * stretch)
+            self.queue.expire(CALL_TIMEOUT_S * stretch)
         if leader is None and self.government is not None:
             self.discovery.look_for(self.government.leader)
         no_quorum = self._quorum.check(self.government, self.members, now, unknown)

@@ -34,6 +34,7 @@ class LivenessChecker:
         plan: SchedulePlan,
     ) -> None:
         self.rested_ms = 0
+        self.limit_ms = patience_ms(plan.settings)
         self._world = world
         self._coordinator = coordinator
         self._clients = clients
@@ -43,7 +44,7 @@ class LivenessChecker:
         """Run a healed island until it is at rest. Raises `Violation` if that takes too long."""
         world, settings = self._world, self._plan.settings
         healed_ms = world.clock.now
-        deadline = healed_ms + patience_ms(settings)
+        deadline = healed_ms + self.limit_ms
         acknowledged = self._clients.acknowledged
         why: str | None = "no time has passed"
         while why is not None and world.clock.now < deadline:

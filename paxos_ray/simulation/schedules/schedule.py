@@ -191,6 +191,10 @@ class Schedule:
         self.nemesis.stop()
 
     def _heal(self) -> None:
+        self._end_faults()
+        self.progress.run()
+
+    def _end_faults(self) -> None:
         world = self.world
         self.healed_ms = world.clock.now
         world.network.heal_all()
@@ -199,7 +203,6 @@ class Schedule:
         world.load_ms = self.plan.settings.ping
         self.clients.stop()
         self.coordinator.stops_removed = 1.0
-        self.progress.run()
 
     def _fill(self, summary: Summary) -> None:
         world, clients = self.world, self.clients

@@ -195,7 +195,10 @@ class SimulatedClient:
             answer(call, self._answered, ClientAnswer(position, encode_replies(replies)))
 
     def _receive(self, call: LeaderCall, handle: Callable[..., None], *arguments: Any) -> None:
-        """Handle an answer, unless it is a duplicate or the call was given up."""
+        """Handle an answer, unless it is a duplicate. That to a call that was given up may count
+        for its repetition."""
+        if call not in self._calls.open and handle == self._answered:
+            call = self._calls.repetition_of(call, arguments[0], self._now_s) or call
         if call in self._calls.open:
             handle(call, *arguments)
             self._send_due()

@@ -43,6 +43,7 @@ class CitizenSettings:
     queue_bytes: int = 1 << 20
     log_bytes: int = 1 << 30
     acclimation: int | None = None
+    max_stretch: int = 1
 
     @property
     def odd_floor(self) -> int:

@@ -14,6 +14,7 @@ from random import Random
 from typing import Any
 
 from paxos_ray.core.messages import Envelope, Pulse, Reply, Request
+from paxos_ray.core.patience import Patience
 from paxos_ray.simulation.world.clock import VirtualClock
 
 Deliver = Callable[[Envelope, Callable[["Reply | None"], None]], None]
@@ -48,10 +49,11 @@ class Carrier:
     """Carries a pulse that was sent. `alive` until the results are returned, or the carrier has
     died."""
 
-    __slots__ = ("alive", "pulse", "replies", "void")
+    __slots__ = ("alive", "pulse", "replies", "sent_at", "void")
 
-    def __init__(self, pulse: Pulse) -> None:
+    def __init__(self, pulse: Pulse, sent_at: int) -> None:
         self.pulse = pulse
+        self.sent_at = sent_at
         self.replies: dict[str, Reply | None] = {}
         self.alive = True
         self.void = False  # requests that have not arrived are lost
@@ -71,6 +73,10 @@ class Network:
     ) -> None:
         self.conditions = conditions
         self.delivered = 0
+        self.lag: Callable[[str, str, Request | Reply], int] | None = None
+        """Returns the additional ms that a message takes from one citizen to another."""
+        self.patience: Patience | None = None
+        """If set, it stretches the time that carriers wait, as that of a relay does."""
         self._clock = clock
         self._random = random.random
         self._deliver = deliver
@@ -150,7 +156,7 @@ class Network:
     def carry(self, pulse: Pulse) -> None:
         """Send a pulse."""
         conditions, random, clock = self.conditions, self._random, self._clock
-        carrier = Carrier(pulse)
+        carrier = Carrier(pulse, clock.now)
         envelopes = pulse.envelopes
         if conditions.dies and random() < conditions.dies:
             carrier.alive = False
@@ -163,14 +169,17 @@ class Network:
                 continue
             if conditions.lose_request and random() < conditions.lose_request:
                 continue
-            clock.after(self._delay(), self._arrive, carrier, envelope)
+            lag = self.lag(sender, envelope.to, envelope.request) if self.lag else 0
+            clock.after(lag + self._delay(), self._arrive, carrier, envelope)
             if conditions.double and random() < conditions.double:
-                clock.after(2 * self._delay(), self._arrive, carrier, envelope)
+                clock.after(lag + 2 * self._delay(), self._arrive, carrier, envelope)
         if carrier.alive:
             self._last_carrier += 1
             self._carriers[self._last_carrier] = carrier
             patience = conditions.patience + (1 - conditions.patience) * random()
             limit = int(conditions.limit_ms * patience)
+            if self.patience is not None:
+                limit *= self.patience.stretch
             clock.after(limit, self._expire, carrier, self._last_carrier)
 
     def _delay(self) -> int:
@@ -192,7 +201,7 @@ class Network:
     def _replied(self, carrier: Carrier, envelope: Envelope, reply: Reply | None) -> None:
         if reply is not None:
             self.delivered += 1
-        if not carrier.alive:
+        if not carrier.alive and self.patience is None:
             return
         conditions = self.conditions
         if reply is None:
@@ -201,10 +210,13 @@ class Network:
         elif (envelope.to, carrier.pulse.sender) in self._blocked:
             return
         elif not conditions.lose_reply or self._random() >= conditions.lose_reply:
-            self._clock.after(self._delay(), self._collect, carrier, envelope.to, reply)
+            lag = self.lag(envelope.to, carrier.pulse.sender, reply) if self.lag else 0
+            self._clock.after(lag + self._delay(), self._collect, carrier, envelope.to, reply)
 
     def _collect(self, carrier: Carrier, to: str, reply: Reply | None) -> None:
         """A reply arrives at the carrier. If the request was duplicated, the first reply counts."""
+        if self.patience is not None and reply is not None:
+            self.patience.succeeded(self._clock.now - carrier.sent_at, self._clock.now)
         if not carrier.alive:
             return
         if reply is not None:

@@ -50,6 +50,8 @@ def with_dead(count: int) -> IslandReport:
         (report("a"), "down", "2 of the 3 voters do not answer"),
         (report(stuck_s=6.0, stuck_method="M.m", stuck_object="m"), "down", "does not return"),
         (replace(report(), writes_held="writes wait"), "down", "The disks are full"),
+        (replace(report(), stalled_s=1.0), "healthy", "a leads"),
+        (replace(report(), stalled_s=9.0), "down", "none has been committed for 9 s"),
     ],
 )
 def test_health(given: IslandReport, health: str, reason: str) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -16,6 +17,7 @@ from paxos_ray.coordinator.relaying.leader_queue import (
     FULL_RETRY_DELAY_S,
     LeaderQueue,
 )
+from paxos_ray.machines.errors import Malformed
 from paxos_ray.wire.codec import unseal
 from paxos_ray.wire.messages import (
     ANSWER_PENDING,
@@ -211,3 +213,32 @@ async def test_a_call_that_waits_at_the_leader_is_not_sent_to_it_again(queue: Le
     assert numbers(queue, "d") == [1, 2], "there is another leader"
     queue.resend(age_s=1e-9)
     assert numbers(queue, "d") == [1, 2], "which has said nothing yet"
+
+
+@within_a_loop
+async def test_a_stall_lasts_until_a_write_is_answered_or_none_waits(queue: LeaderQueue) -> None:
+    now = 0.0
+    clock: Any = SimpleNamespace(time=lambda: now)
+    queue._loop = clock
+    first = add(queue, WRITE, b"a")
+    now = 11.0
+    queue.expire(10.0)
+    add(queue, WRITE, b"a")
+    last = add(queue, WRITE, b"b")
+    now = 20.0
+    assert first.exception() and queue.stalled_s == 20.0, "the client has repeated it"
+    queue.take("a")
+    queue.take_results([CallResult(2, DONE, b"")], "a")
+    now = 22.0
+    assert queue.stalled_s == 2.0
+    queue.expire(10.0)
+    now = 40.0
+    assert last.exception() and queue.stalled_s == 0.0, "the client has left"
+
+
+@within_a_loop
+async def test_a_refused_read_has_an_error_that_reaches_the_client(queue: LeaderQueue) -> None:
+    read = add(queue, READ, b"a")
+    queue.take("a")
+    queue.take_results([CallResult(1, REFUSED, "why")], "a")
+    assert isinstance(read.exception(), Malformed)

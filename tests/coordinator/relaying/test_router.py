@@ -352,3 +352,17 @@ def test_a_leader_that_died_with_the_coordinator_is_reported_at_once(
         router.close()
 
     asyncio.run(run())
+
+
+def test_the_limit_of_a_call_grows_with_its_bytes_and_after_a_timeout() -> None:
+    async def run() -> None:
+        router = Router("island", Settings(ping_ms=10, timeout_ms=40))
+        router.members.update({id: Member(id, Silent()) for id in "ab"})
+        assert await delivered(router, "a") is None
+        assert router.citizens.patience.stretch == 2
+        router.citizens.deliver("b", bytes(16 << 20), lambda _: None)
+        ((answer, began),) = router.members["b"].calls.items()
+        assert answer.due - began == pytest.approx(5 * 0.032)
+        router.close()
+
+    asyncio.run(run())

@@ -1,0 +1,21 @@
+"""Islands with slow links and slow processes make progress, because their time limits grow."""
+
+from __future__ import annotations
+
+import pytest
+
+from paxos_ray.simulation.schedules import slow
+from paxos_ray.simulation.seeds import Workload, run_schedule
+
+
+@pytest.mark.parametrize("seed", range(1, 21))
+def test_a_slow_island_makes_progress(seed: int) -> None:
+    summary = run_schedule(seed, workload=Workload.SLOW)
+    assert summary.failure is None, summary.detail
+
+
+def test_with_fixed_limits_it_does_not(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(slow, "MAX_STRETCH", 1)
+    monkeypatch.setattr(slow, "PROGRESS_TIMEOUTS", 200)
+    failures = (run_schedule(seed, workload=Workload.SLOW).failure for seed in range(1, 21))
+    assert slow.SLOW_PROGRESS in failures
