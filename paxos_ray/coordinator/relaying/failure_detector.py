@@ -10,7 +10,7 @@ citizen's process, which then still answers (see `transport.probes`).
 A citizen that answers none of this is suspected if another one answers. If no citizen answers, or
 if this process got no CPU time itself, the fault is here, and none is suspected.
 
-The timeout grows with recent response times (`AnswerTimes`), and with each false suspicion.
+The timeout grows with recent response times (`AnswerTimes`), and with false suspicions.
 
 A citizen that answers, is not busy, and yet keeps calls on its line waiting has lost its line.
 
@@ -111,7 +111,7 @@ class AnswerTimes:
                 if member.id in self._seen and now - before < slow_s:
                     pending[member.id] = before, now - before
                 continue
-            if member.id in self._silent:
+            if member.id in self._silent and len(self._silent) > 1:
                 self._patience.failed(now)
             if before != began:
                 longest_s = max(longest_s, took_s)
@@ -125,7 +125,8 @@ class AnswerTimes:
 
     def limit(self, min_s: float, max_s: float) -> float:
         """After how many seconds silence is suspicious, within these limits. The upper one grows
-        while suspected citizens keep coming back."""
+        when several citizens were suspected together, and come back. A single slow one is better
+        left out of the majority at once."""
         max_s *= self._patience.stretch
         return min(max_s, max(min_s, TIMEOUT_FACTOR * max(self._last, self._present)))
 

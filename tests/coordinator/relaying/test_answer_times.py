@@ -74,3 +74,12 @@ def test_a_citizen_that_was_only_slow_makes_the_limits_longer(
 def test_time_without_the_cpu_counts(quiet: Setup) -> None:
     quiet.times.note(10.0)
     assert quiet.observe(WINDOW_S + 1) == MOST_S
+
+
+def test_the_upper_limit_grows_for_a_while_if_several_were_suspected_in_vain(quiet: Setup) -> None:
+    quiet.times.note(10.0)
+    quiet.first.able = quiet.second.able = False
+    assert quiet.observe(WINDOW_S + 1) == MOST_S
+    quiet.first.able = True
+    assert quiet.observe(WINDOW_S + 2) == 2 * MOST_S
+    assert quiet.observe(WINDOW_S + 12) == MOST_S
