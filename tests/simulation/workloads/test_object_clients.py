@@ -88,7 +88,7 @@ def test_a_stale_query_is_found(
             on_outcome(citizen, citizen.top)
 
     monkeypatch.setattr(ClientNetwork, "read", read)
-    assert run_objects(54).failure == "linearizable"
+    assert run_objects(402).failure == "linearizable"
 
 
 def test_the_same_seed_is_the_same_run() -> None:
