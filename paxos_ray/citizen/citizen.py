@@ -258,6 +258,8 @@ class Citizen:
         self._apply()
         self.snapshots.sender.expire()
         if self.persistence is not None:
+            # The disk catches up after the last entry, and a full log takes no further one.
+            self.persistence.report_stored(self._now)
             self.persistence.checkpoint_if_due()
         replica = state.applied_log.replica
         if not self._paused and replica.needs_clock() and self._wall_clock.correct(self._now):

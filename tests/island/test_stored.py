@@ -15,6 +15,7 @@ import pytest
 from paxos_ray import (
     Island,
     IslandStatus,
+    Limits,
     MissingFiles,
     NameTaken,
     RecoveryRefused,
@@ -192,6 +193,13 @@ def test_damage_that_only_the_citizen_finds_is_named(name: str, tmp_path: Path, 
 @pytest.mark.slow
 def test_a_very_large_write_succeeds(name: str, tmp_path: Path) -> None:
     values = launch(name, storage=tmp_path).map("values")
-    values.put("large", "x" * (60 << 20), timeout_s=5 * SOON_S)
+    values.put("large", "x" * ((64 << 20) - 100), timeout_s=5 * SOON_S)
     values.put("small", 1, timeout_s=5 * SOON_S)
     assert values.get("small", timeout_s=5 * SOON_S) == 1
+
+
+@pytest.mark.slow
+def test_a_full_log_is_trimmed_without_a_further_entry(name: str, tmp_path: Path) -> None:
+    values = launch(name, storage=tmp_path, limits=Limits(log_bytes=1 << 20)).map("values")
+    for _ in range(3):
+        values.put("large", "x" * (1 << 20), timeout_s=SOON_S)
