@@ -27,6 +27,7 @@ from paxos_ray.machines.level import Feature
 from paxos_ray.retry import Deadline
 from paxos_ray.wire import messages
 from paxos_ray.wire.codec import unseal
+from paxos_ray.wire.errors import Overloaded
 from paxos_ray.wire.reports import Digests, Divergence
 from paxos_ray.wire.story import sentence
 
@@ -88,6 +89,8 @@ class StateAudit:
                 leader = self._router.leader
                 if leader is not None and leader.top not in (None, self._audited_at):
                     took_s = await self._audit()
+            except Overloaded:
+                pass  # clients' writes fill the queue, and the next audit covers them
             except Exception:
                 log.exception("island %s: an audit failed", self._router.island)
             pause_s = max(self._every_s, PAUSE_FACTOR * took_s)
