@@ -25,6 +25,7 @@ from paxos_ray.machines.errors import (
     NestedCall,
     NoContext,
     TooLarge,
+    TurnCancelled,
     UnknownMethod,
 )
 from paxos_ray.machines.pickling.annotations import signature_of
@@ -37,6 +38,11 @@ from paxos_ray.wire.errors import InvalidArgument
 MAX_TIMERS: Final = 1_000
 """The most timers of one actor."""
 
+SPARE_MESSAGES: Final = 20_000
+SPARE_MESSAGE_BYTES: Final = 8_192
+"""One turn can send more messages than a low `max_waiting`. So that these can branch out, their
+methods may fill their own group with this many messages of up to this size."""
+
 _ORDER_BYTES: Final = 100  # of a message or timer, besides its arguments
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 
@@ -48,6 +54,7 @@ class ActorGroup(Protocol):
     id: str
     island: Any
     functions: Mapping[str, Callable[..., Any]]
+    max_waiting: int
     full: Callable[[], Mapping[str, int]]
 
     def now_ms(self) -> int:
@@ -203,18 +210,21 @@ class ActorContext:
                 f"the arguments of a message must together be {PLAIN.description}"
             )
         with self._lock:
-            if not self._has_room_in(message.store):
+            if not self._has_room_in(message.store, message.size):
                 self._full_store = message.store
                 raise too_many_messages(message.store)
             self._count(message.size)
             self.messages.append(Outgoing(message.operation, message.delay_ms, message.size))
 
-    def _has_room_in(self, store: str) -> bool:
+    def _has_room_in(self, store: str, size: int) -> bool:
         """A turn that handles a message may fill a store twice, or none could drain. It may always
         pass one on to a store that is no fuller than its own: that adds none."""
         full = self._group.full()
         if self._turn.stream is not None:
             return store not in full
+        if store == self._group.name and size <= SPARE_MESSAGE_BYTES and not self._turn.timer:
+            if full.get(store, 0) < SPARE_MESSAGES // self._group.max_waiting:
+                return True
         passes_on = not self.messages and not self._turn.timer
         return full.get(store, 0) <= (full.get(self._group.name, 1) if passes_on else 1)
 
@@ -249,7 +259,7 @@ class ActorContext:
         self, island: str, target: ActorName | None, response: Response[Any]
     ) -> Origin | None:
         """Note a call of another actor, for `waits_for`. It has no `target` if it does not wait for
-        that actor's turns. Returns its origin. Raises `NestedCall`."""
+        that actor's turns. Returns its origin. Raises `NestedCall`, `TurnCancelled`."""
         if target is not None and is_concurrent(self._group.functions.get(self._turn.method)):
             if self.closed:  # so it is the query, and no constructor or migration
                 raise NestedCall(
@@ -258,6 +268,8 @@ class ActorContext:
                 )
         if island != self._group.island.name:
             return None
+        if self._turn.is_cancelled and target == (self._group.name, self._turn.actor.key):
+            raise TurnCancelled(f"{self._turn.method} was cancelled, and cannot call its actor")
         with self._lock:
             if len(self._calls) % 64 == 63:
                 self._calls = {each: name for each, name in self._calls.items() if not each.done()}

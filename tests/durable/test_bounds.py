@@ -80,6 +80,10 @@ class Node:
     def pass_on(self, target):
         getattr(context().island.actors(target)["sum"], Event.ADD).send()
 
+    def branch(self, *counts):
+        for key in range(counts[0]) if counts else ():
+            context().actors[key].branch.send(*counts[1:])
+
     def send_nested(self, depth):
         context().island.map("values").put.send("key", reduce(lambda v, _: [v], range(depth), 0))
 
@@ -196,6 +200,15 @@ def test_accepted_messages_drain(island, target, own_limit):
     outside.event("go").set()
     island.advance(600_000)
     assert not nodes.dead() and nodes["sum"].add() + others["sum"].add() == 332
+
+
+@pytest.mark.parametrize("spare", [20_000, 0])
+def test_handlers_can_branch_out_within_a_limit(island, monkeypatch, spare):
+    monkeypatch.setattr("paxos_ray.durable.context.SPARE_MESSAGES", spare)
+    nodes = island.actors("nodes", Node, hosts=1, max_waiting=100, attempts=1)
+    nodes["first"].branch(300, 2, 2)
+    island.advance(0)
+    assert bool(nodes.dead()) == (not spare)
 
 
 def test_a_large_exception_arrives_as_its_text(nodes):

@@ -62,6 +62,8 @@ class Job:
     def fail(self, how):
         if how == "large":
             self.done.append(bytes(2 << 20))
+        elif how == "group":
+            raise ExceptionGroup("tasks", [Declined(how)])
         else:
             raise Declined(how) if how == "final" else KeyError(how)
 
@@ -184,7 +186,9 @@ def test_a_failing_message_speaks_at_once_and_can_be_dropped(island, jobs, caplo
     assert jobs[1].add(3) == [0, 2, 3] and not jobs.dead() and not host_of(jobs).failing
 
 
-@pytest.mark.parametrize(("how", "error"), [("final", "Declined"), ("large", "TooLarge")])
+@pytest.mark.parametrize(
+    ("how", "error"), [("final", "Declined"), ("group", "Declined"), ("large", "TooLarge")]
+)
 def test_a_message_that_cannot_succeed_is_dead_at_once(island, jobs, how, error):
     jobs[1].fail.send(how)
     with pytest.warns(UnheardError):
@@ -247,6 +251,10 @@ class Relay:
     def ask(self, group, key, method, *args):
         return getattr(context().island.actors(group)[key], method)(*args)
 
+    def ask_itself_later(self):
+        world().hold("asking")
+        self.ask("relays", context().key, "nap", 0)
+
     def repeat(self, *call):
         if "stop" not in world().faults:
             if call:
@@ -269,6 +277,15 @@ class Relay:
 def relays(island):
     yield island.actors("relays", Relay, hosts=1)
     outside.faults.add("stop")
+
+
+def test_an_abandoned_thread_does_not_bring_its_actor_back(relays):
+    relays[1].ask_itself_later.send()
+    outside.wait("asking")
+    relays.delete(1, force=True)
+    outside.release("asking")
+    until(lambda: not host_of(relays).abandoned)
+    assert 1 not in relays
 
 
 def test_a_message_does_not_wait_for_a_concurrent_query(relays):

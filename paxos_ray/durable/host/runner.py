@@ -114,6 +114,7 @@ class Runner:
         self.name, self.id, self.full = name, deployment["id"], full
         self.island, self.now_ms = HostIsland(client), client.link.hosts.now_ms
         self.functions: Mapping[str, Callable[..., Any]] = self._class.functions
+        self.max_waiting = deployment["max_waiting"]
         self.package = self._class.cls.__module__.partition(".")[0]
         self.running: dict[Turn, ActorContext] = {}
         """The contexts of the turns that run now."""
@@ -172,7 +173,7 @@ class Runner:
 
     def _failed(self, turn: Turn, error: BaseException, reply: bytes, text: str) -> Outcome:
         retry = None
-        if isinstance(error, DoNotRetry | TooLarge):
+        if BaseExceptionGroup("", [error]).subgroup((DoNotRetry, TooLarge)):  # also in a TaskGroup
             retry = False
         elif isinstance(error, TooManyMessages) and self.running[turn]._awaits_room:  # noqa: SLF001
             retry = True
