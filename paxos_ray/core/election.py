@@ -143,7 +143,7 @@ class Proposer(Role):
     def superseded(self) -> None:
         """End the attempt: this citizen has promised a higher ballot than its own."""
         if self.ballot is not None:
-            if self.failures:  # the candidates leave each other too little time
+            if self.failures or self._chain:  # the candidates leave each other too little time
                 self.state.patience.failed(self.state.now)
             self._fail()
         self.stand_at = max(self.stand_at, self.state.now + self._random_delay())

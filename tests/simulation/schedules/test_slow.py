@@ -19,3 +19,7 @@ def test_with_fixed_limits_it_does_not(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(slow, "PROGRESS_TIMEOUTS", 200)
     failures = (run_schedule(seed, workload=Workload.SLOW).failure for seed in range(1, 21))
     assert slow.SLOW_PROGRESS in failures
+
+
+def test_citizens_that_fail_in_turn_reach_a_limit_that_is_long_enough():
+    assert run_schedule(16119, workload=Workload.SLOW).failure is None
