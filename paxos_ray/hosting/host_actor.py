@@ -106,6 +106,7 @@ class Host:
         Client.is_in_host = True
         replace_exit_actor(exit_actor)
         use_asyncios_loops()
+        os.environ.setdefault("RAY_WARN_BLOCKING_GET_INSIDE_ASYNC", "0")  # turns have threads
         raise_file_limit()  # a thousand methods may have connections
         client = await in_thread(connect, island, self._credentials)
         deployment = await ask_island(client, (name, "actors.deployment", ([],)), is_query=True)
