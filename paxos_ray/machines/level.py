@@ -120,6 +120,10 @@ class Feature:
     """Hosts can stop turns. A periodic timer that always fails does not fill its store."""
     HOST_ALARMS: Final = 11
     """Stores of durable actors have the method `note_alarm`."""
+    DISMISSED_HOSTS: Final = 11
+    """Stores of durable actors have the methods `dismiss` and `evict`."""
+    RETIRED_TARGETS: Final = 11
+    """Messages to a retired object or group are dead, and never reach another of its name."""
     HOLD: Final = 11
     """A restored island can be held: no host runs, no timer fires and no message is delivered."""
     UPGRADE_HISTORY: Final = 11

@@ -51,6 +51,16 @@ class MessageRouter:
         """See `IslandServices.send`."""
         self.sent.append((operation, delay_ms, size))
 
+    def retire(self, stamp: int, name: str, has_code: bool) -> None:
+        """See `ObjectMessages.retire`. It includes the messages of the present entry."""
+        for _ in range(len(self.sent)):
+            (target, _, _), _, _ = message = self.sent.popleft()
+            if target == name:
+                self.waiting.add(stamp, *message)
+            else:
+                self.sent.append(message)
+        self.waiting.retire(stamp, name, has_code)
+
     def full(self) -> dict[str, int]:
         """See `IslandServices.full`."""
         stores: dict[str, ObjectMessages | ActorStore] = {"": self.waiting, **self.stores}
@@ -77,6 +87,7 @@ class MessageRouter:
                 if (
                     delay_ms
                     or waiting.has_waiting(operation[0])
+                    or waiting.is_in_vain(operation)
                     or (is_method and steps >= MAX_STEPS)
                 ):
                     waiting.add(stamp, operation, delay_ms, size)

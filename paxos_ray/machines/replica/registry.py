@@ -279,8 +279,11 @@ class ObjectRegistry:
             ):
                 return self._upgrade(name, present, Successor.checked(tuple(successor)), context)
             case "retire", (str(name),):
+                has_code = name in self._deployed or name in self.messages.stores
                 self._retire(name)
                 self.keys.retire(name)
+                if context.level >= Feature.RETIRED_TARGETS:
+                    self.messages.retire(context.stamp, name, has_code)
                 with context.about(name):
                     context.publish(RETIRED)
                 return Reply(OK, None)
@@ -421,6 +424,7 @@ class ObjectRegistry:
 
     def _add(self, name: str, kind: str, machine: Machine | DeployedObject) -> None:
         self._kinds[name] = kind
+        self.messages.waiting.note_created(name)
         if isinstance(machine, DeployedObject):
             machine.failures = self.failures
             self.messages.sent.extend(machine.sent)  # by its constructor

@@ -13,6 +13,7 @@ from typing import Any, Final, NamedTuple, NotRequired, Self, TypedDict
 
 from paxos_ray.machines.context import Context
 from paxos_ray.machines.errors import AlreadyDeployed
+from paxos_ray.machines.level import Feature
 from paxos_ray.machines.standard.actor_answers import (
     HOSTS_CHANGED,
     ClaimedSlot,
@@ -103,11 +104,12 @@ class HostRecord(NamedTuple):
 
 
 class ActorHosts:
-    """Each deployment has a version. Hosts of an older one are replaced one by one."""
+    """Each deployment has a version. Hosts of an older one are *outdated*, as are dismissed
+    hosts. They are replaced one by one."""
 
     __slots__ = (
         *("_declared", "_deployments", "_error", "_hosts", "_last_host", "_last_version"),
-        *("_wanted", "group_id", "slots"),
+        *("_wanted", "dismissed", "group_id", "slots"),
     )
 
     def __init__(self) -> None:
@@ -120,6 +122,8 @@ class ActorHosts:
         self._wanted = self._declared = 0
         self._error: StartError | None = None
         self._hosts: dict[str, HostRecord] = {}
+        self.dismissed: list[str] = []
+        """The hosts that are to be replaced whatever their code."""
 
     @property
     def version(self) -> int:
@@ -158,6 +162,11 @@ class ActorHosts:
         self._wanted, self._declared = hosts, hosts if is_declared else self._declared
         self._plan(context)
 
+    def dismiss(self, context: Context, hosts: list[str]) -> None:
+        """Have these hosts replaced. Each serves until a successor has joined."""
+        self.dismissed += hosts
+        self._plan(context)
+
     def routes(self) -> list[str]:
         """The owner of each slot; empty for one without."""
         return [slot.host for slot in self.slots]
@@ -171,7 +180,7 @@ class ActorHosts:
         ]
         is_settled = (
             len(hosts) == self._wanted
-            and all(host.node and host.version == version for host in hosts)
+            and all(host.node and self._is_current(host.id) for host in hosts)
             and all(slot.host and slot.host == slot.assigned for slot in self.slots)
         )
         return {
@@ -205,13 +214,16 @@ class ActorHosts:
                         self._hosts[id] = other._replace(evicted=False)
         self._plan(context)
 
-    def make_room(self, context: Context, host: str) -> None:
-        """The new host `host` finds no room on the cluster: let an outdated one leave first. Until
-        a new host has joined, only one leaves: there may be no room for them at all."""
+    def make_room(self, context: Context, host: str, old: str | None = None) -> None:
+        """The new host `host` finds no room on the cluster: let the outdated host `old` leave
+        first, by default the oldest. Until a new host has joined, only one leaves: there may be no
+        room for them at all."""
         waiting, hosts = self._hosts.get(host), self._hosts
-        outdated = [id for id in hosts if hosts[id].version != self.version]
-        joined = [record.version for record in hosts.values() if record.node]
-        can_spare = len(joined) >= self._wanted or self.version in joined
+        if context.level >= Feature.DISMISSED_HOSTS and any(h.evicted for h in hosts.values()):
+            return  # its turns are still ending
+        outdated = [id for id in hosts if not self._is_current(id) and old in (None, id)]
+        joined = [id for id in hosts if hosts[id].node]
+        can_spare = len(joined) >= self._wanted or any(map(self._is_current, joined))
         if waiting and not waiting.node and outdated and len(hosts) > self._wanted and can_spare:
             hosts[outdated[0]] = hosts[outdated[0]]._replace(evicted=True)
             self._plan(context)
@@ -221,6 +233,7 @@ class ActorHosts:
     def drop_all(self) -> None:
         """Give up all hosts. They have not died, so no message becomes suspicious."""
         self._hosts.clear()
+        self.dismissed = []
         for slot in self.slots:
             slot.host, slot.assigned, slot.epoch = "", "", slot.epoch + 1
 
@@ -284,20 +297,26 @@ class ActorHosts:
 
     # -- planning -----------------------------------------------------------------------------
 
+    def _is_current(self, host: str) -> bool:
+        return self._hosts[host].version == self.version and host not in self.dismissed
+
     def _plan(self, context: Context) -> None:
         """Choose the hosts that serve, assign the slots to them, and add and remove hosts."""
         hosts, version = self._hosts, self.version
-        ranked = sorted(
-            hosts, key=lambda id: (hosts[id].version != version, not hosts[id].node, hosts[id])
-        )
+
+        def rank(id: str) -> tuple[bool, bool, bool, HostRecord]:
+            return hosts[id].version != version, id in self.dismissed, not hosts[id].node, hosts[id]
+
+        ranked = sorted(hosts, key=rank)
         serving = [id for id in ranked if hosts[id].node and not hosts[id].evicted][: self._wanted]
-        starting = [id for id in ranked[: self._wanted] if hosts[id].version == version]
+        starting = [id for id in ranked[: self._wanted] if self._is_current(id)]
         self._assign(serving)
         owners = self.routes()
         for id in ranked:
             if id not in serving and id not in starting and id not in owners:
                 del hosts[id]
-        current = sum(host.version == version for host in hosts.values())
+        self.dismissed = [id for id in hosts if id in self.dismissed]
+        current = sum(map(self._is_current, hosts))
         most = self._wanted + (current < len(hosts))  # one more, while outdated ones are replaced
         for _ in range(min(self._wanted - current, most - len(hosts))):
             self._last_host += 1
@@ -337,6 +356,7 @@ class ActorHosts:
             "deployments": self._deployments.copy(),
             "hosts": [(id, *host) for id, host in self._hosts.items()],
             "slots": [slot.plain() for slot in self.slots],
+            **({"dismissed": self.dismissed.copy()} if self.dismissed else {}),
         }
 
     def load(self, snapshot: Any) -> None:
@@ -346,5 +366,6 @@ class ActorHosts:
         self._error = None if error is None else StartError._make(error)
         self._wanted, self._deployments = natural(wanted), dict(snapshot["deployments"])
         self._hosts = {id: HostRecord(*fields) for id, *fields in snapshot["hosts"]}
+        self.dismissed = list(snapshot.get("dismissed", ()))
         self.slots = list(map(Slot.parse, snapshot["slots"]))
         assert len(self.slots) == SLOTS and DEPLOYMENT.fits(self.deployment)

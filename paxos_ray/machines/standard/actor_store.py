@@ -177,6 +177,18 @@ class ActorStore(Standard):
         """The coordinator finds no room for a new host."""
         self._hosts.make_room(context, host)
 
+    @since_level(Feature.DISMISSED_HOSTS)
+    @change(host=TEXT, old=TEXT)
+    def evict(self, context: Context, host: str, old: str) -> None:
+        """As `make_room`, where it is the host `old` that is in the way."""
+        self._hosts.make_room(context, host, old)
+
+    @since_level(Feature.DISMISSED_HOSTS)
+    @change(hosts=list_of(TEXT))
+    def dismiss(self, context: Context, hosts: list[str]) -> None:
+        """Replace these hosts by new ones with the same code."""
+        self._hosts.dismiss(context, hosts)
+
     @change(host=TEXT, version=POSITIVE, node=TEXT, pid=NATURAL)
     def join(self, context: Context, host: str, version: int, node: str, pid: int) -> bool:
         """A host is ready for slots."""
@@ -470,7 +482,7 @@ class ActorStore(Standard):
             for digest, error in self._failed_migrations.items()
             if type(migrations) is list and digest in migrations
         }
-        return {
+        summary: Summary = {
             **self._hosts.summary(),
             **self.backlog(),
             "actors": len(self._states),
@@ -479,6 +491,9 @@ class ActorStore(Standard):
             "held": self._is_held,
             "alarms": self._alarms.copy() if self._alarms_version == self._hosts.version else [],
         }
+        if self._hosts.dismissed:
+            summary["dismissed"] = self._hosts.dismissed.copy()
+        return summary
 
     # -- calls: below all uses of the decorator `query`, which the method would hide -------------
 

@@ -5,11 +5,12 @@
 
 from __future__ import annotations
 
+from itertools import islice
 from typing import Any, Final, NamedTuple
 
 from paxos_ray.machines.context import Context
 from paxos_ray.machines.level import Feature
-from paxos_ray.machines.operations import Operation, without_key
+from paxos_ray.machines.operations import Operation, kind_in_name, runs_code, without_key
 from paxos_ray.machines.paging.paged_map import Pages
 from paxos_ray.machines.standard.backlog import (
     MAX_WAITING,
@@ -36,6 +37,12 @@ OBJECT_ATTEMPTS: Final = 20
 """The attempts of a message to an object. The pauses between them add up to ten minutes. It is part
 of `Feature.DURABLE_ACTORS`."""
 
+MAX_RETIRED: Final = 1_000
+"""How many retired names are remembered; more only while messages to them wait. It is part of
+`Feature.RETIRED_TARGETS`, as is the following error."""
+
+_RETIRED: Final = "UnknownObject: the receiver of this message was retired"
+
 _ARGUMENTS = ArgumentKind("a tuple", lambda value: type(value) is tuple and PLAIN.fits(value))
 _NEXT_ATTEMPT: Final = 0  # in place of a message's number, in the name of a timer
 
@@ -48,11 +55,19 @@ class _Waiting(NamedTuple):
     operation: Operation
 
 
+class _Retired(NamedTuple):
+    """A name whose messages up to the number `last` were meant for an object that is retired. It
+    `is_vacant` until another object takes it."""
+
+    last: int
+    is_vacant: bool
+
+
 class ObjectMessages(Standard):
     """The messages to objects that could not be delivered at once: they are delayed, have failed,
     or wait behind one that has. Each replica has one; see `replica.message_router`."""
 
-    __slots__ = ("_backlog", "_last", "_timers", "_waiting")
+    __slots__ = ("_backlog", "_last", "_retired", "_timers", "_waiting")
 
     kind = "messages"
     since = Feature.DURABLE_ACTORS
@@ -63,11 +78,12 @@ class ObjectMessages(Standard):
         self._waiting: Pages[tuple[str, int], Fields] = Pages()  # `_Waiting` by object and number
         # (object, number) -> (size, operation); and the next attempt of each object that has any
         self._timers: Schedule[tuple[str, int]] = Schedule()
+        self._retired: dict[str, _Retired] = {}  # the oldest first
 
     @property
     def was_used(self) -> bool:
         """Whether it differs from a new one."""
-        return self._last > 0
+        return self._last > 0 or bool(self._retired)
 
     @property
     def fullness(self) -> int:
@@ -119,12 +135,40 @@ class ObjectMessages(Standard):
     def add(self, stamp: int, operation: Operation, delay_ms: int, size: int) -> None:
         """Keep a message, whatever the limit."""
         self._backlog.add(size)
-        if delay_ms:
+        if self.is_in_vain(operation):
+            self._bury(operation, 1, size, _RETIRED)
+        elif delay_ms:
             name, _, _ = operation
             self._last += 1
             self._timers.set((name, self._last), stamp + delay_ms, None, size, operation)
         else:
             self._enqueue(stamp, operation, size)
+
+    def retire(self, stamp: int, name: str, has_code: bool) -> None:
+        """The object `name` is retired, so its messages die: delayed ones when they are due. So do
+        later ones, if it `has_code` and cannot be created by a message."""
+        if not has_code and not self._has_any(name):
+            return
+        self._retired.pop(name, None)
+        unused = (each for each in self._retired if not self._has_any(each))
+        for each in list(islice(unused, max(len(self._retired) + 1 - MAX_RETIRED, 0))):
+            del self._retired[each]
+        self._retired[name] = _Retired(self._last, has_code)
+        if self.has_waiting(name):
+            self._timers.set((name, _NEXT_ATTEMPT), stamp, None, 0, None)
+
+    def note_created(self, name: str) -> None:
+        """There is an object called `name` now."""
+        if name in self._retired:
+            self._retired[name] = self._retired[name]._replace(is_vacant=False)
+
+    def is_in_vain(self, operation: Operation) -> bool:
+        """Whether a message needs an object that was retired, and has no successor."""
+        retired = self._retired.get(operation[0])
+        if retired is None or not retired.is_vacant:
+            return False
+        _, method, _ = call = without_key(operation)
+        return runs_code(call) or kind_in_name(method) == "actors"
 
     def has_waiting(self, name: str) -> bool:
         """Whether a new message to this object has to wait for earlier ones."""
@@ -138,11 +182,17 @@ class ObjectMessages(Standard):
         """Take the next step that is due, see `due`. Returns the message to deliver now, if there
         is one; the caller must then call `finish`."""
         (name, number), (size, operation) = self._timers.take(stamp)
-        if number != _NEXT_ATTEMPT:
+        last_retired = self._retired[name].last if name in self._retired else 0
+        if number == _NEXT_ATTEMPT:
+            (_, number), message = self._head(name)
+            if number > last_retired and not self.is_in_vain(message.operation):
+                return message.operation
+            self.finish(stamp, name, _RETIRED, final=True)
+        elif number > last_retired:
             self._enqueue(stamp, operation, size)
-            return None
-        _, message = self._head(name)
-        return message.operation
+        else:
+            self._bury(operation, 1, size, _RETIRED)
+        return None
 
     def finish(self, stamp: int, name: str, error: str | None, final: bool = False) -> None:
         """Note an attempt at the first message to `name`, which has failed if there is an `error`.
@@ -157,9 +207,7 @@ class ObjectMessages(Standard):
             if error is None:
                 self._backlog.remove(message.size)
             else:
-                _, method, _ = without_key(message.operation)
-                letter = DeadLetter(name, method, attempts, message.size, error, message.operation)
-                self._backlog.bury(letter)
+                self._bury(message.operation, attempts, message.size, error)
         if self.has_waiting(name):
             self._timers.set((name, _NEXT_ATTEMPT), due, None, 0, None)
         else:
@@ -177,11 +225,13 @@ class ObjectMessages(Standard):
 
     def snapshot(self) -> dict[str, Any]:
         """All messages."""
+        retired = [(name, *each) for name, each in self._retired.items()]
         return {
             **self._backlog.snapshot(),
             "last": self._last,
             "waiting": Frozen(self._waiting, opaque=True),
             "timers": self._timers.frozen(),
+            **({"retired": retired} if retired else {}),
         }
 
     def load(self, snapshot: Any) -> None:
@@ -190,6 +240,15 @@ class ObjectMessages(Standard):
         self._last = natural(snapshot["last"])
         self._waiting = load_rows(snapshot["waiting"], len(_Waiting._fields))
         self._timers.load(snapshot["timers"], 2)
+        self._retired = {name: _Retired(*each) for name, *each in snapshot.get("retired", ())}
+
+    def _has_any(self, name: str) -> bool:
+        """Whether a message to this object waits or is delayed."""
+        return any(self._timers.rows((name, 0), (name, self._last + 1)))
+
+    def _bury(self, operation: Operation, attempts: int, size: int, error: str) -> None:
+        name, method, _ = without_key(operation)
+        self._backlog.bury(DeadLetter(name, method, attempts, size, error, operation))
 
     def _head(self, name: str) -> tuple[tuple[str, int], _Waiting]:
         """The first message to an object that has any, and its key."""

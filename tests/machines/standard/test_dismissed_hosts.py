@@ -1,0 +1,53 @@
+"""Hosts are replaced without new code."""
+
+from __future__ import annotations
+
+import pytest
+
+from paxos_ray.machines import Replica
+from tests.machines.classes.test_deployed_object import Shop
+from tests.machines.conftest import ScriptedLog
+from tests.machines.standard.actors import Store
+
+
+@pytest.fixture
+def store() -> Store:
+    return Store(Shop(ScriptedLog())).start(2)
+
+
+def test_dismissed_hosts_serve_until_their_successors_have_joined(store: Store) -> None:
+    for _ in range(2):
+        store.change("dismiss", ["h-1", "h-2", "unknown"])
+    assert store.hosts() == {"h-1": (1, 64), "h-2": (1, 64), "h-3": (1, 0)}
+    copy = Replica()
+    copy.restore(store.shop.replica.snapshot())
+    assert copy.query("carts", "actors.summary", ()) == store.ask("summary")
+    store.change("join", "h-3", 1, "node", 1)
+    assert store.hosts()["h-2"] == (1, 64), "it keeps its slots until it releases them"
+    store.move_slots()
+    assert not store.ask("summary")["settled"]
+    store.join("h-4")
+    assert store.hosts() == {"h-3": (1, 64), "h-4": (1, 64)}
+    assert store.ask("summary")["settled"] and "dismissed" not in store.ask("summary")
+
+
+def test_only_one_outdated_host_is_evicted_at_a_time(store: Store) -> None:
+    store.change("dismiss", ["h-2"])
+    store.change("evict", "h-3", "h-1")  # it is not outdated yet
+    store.change("dismiss", ["h-1"])
+    for old in ("h-2", "h-1"):
+        store.change("evict", "h-3", old)
+    store.change("make_room", "h-3")
+    store.move_slots()
+    assert store.hosts() == {"h-1": (1, 128), "h-3": (1, 0), "h-4": (1, 0)}
+    store.change("evict", "h-3", "h-1")
+    store.move_slots()
+    assert store.hosts()["h-1"] == (1, 128)
+
+
+def test_the_only_host_with_new_code_keeps_its_slots_when_it_is_dismissed(store: Store) -> None:
+    store.deploy(2, replaces=1)
+    store.join("h-3")
+    store.change("dismiss", ["h-3"])
+    store.move_slots()
+    assert all(store.ask("routes"))
