@@ -73,6 +73,12 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "Island {{ $labels.island }}: actors of {{ $labels.group }} have no host, so their calls wait. `paxos-ray status` says why."
+      - alert: ActorsStalled
+        expr: ray_paxos_ray_actor_stalled > 0
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "Island {{ $labels.island }}: work of {{ $labels.group }} waits, and does not move. `paxos-ray status` says why."
       - alert: HostsMissing
         expr: ray_paxos_ray_actor_hosts_missing > 0
         for: 5m

@@ -266,6 +266,9 @@ class Coordinator:
             writes_held=router.queue.held,
             lost_values=self._values.lost,
             lost_environments=self._hosts.environments.lost.copy(),
+            host_activity=self._hosts.activity.copy(),
+            silent_hosts=self._hosts.silent_hosts(),
+            starting_groups=self._hosts.starting_groups(),
         )
         if any(report.stores):  # those of durable actors have names
             self._hosts.wake()

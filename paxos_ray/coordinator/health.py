@@ -9,7 +9,13 @@ from collections.abc import Iterable, Iterator, Sequence
 from typing import Literal
 
 from paxos_ray.core.government import Government
-from paxos_ray.durable.status import Alarm, alarms_of, describe_lost_environment, status_of
+from paxos_ray.durable.status import (
+    Alarm,
+    alarms_of,
+    describe_lost_environment,
+    stalls_of,
+    status_of,
+)
 from paxos_ray.wire.reports import CitizenReport, Divergence, IslandReport
 from paxos_ray.wire.story import counted, sentence
 
@@ -90,10 +96,11 @@ def alarms_in(island: str, report: IslandReport) -> dict[str, str]:
         *_memory_alarms(citizens, report),
         *_archive_alarms(citizens),
         *_hold_alarms(island, report),
+        *_group_stall_alarms(report),
         *(
             each
-            for store in report.stores.items()
-            for each in alarms_of(island, *store, limits.alarm)
+            for name, store in report.stores.items()
+            for each in alarms_of(island, name, store, limits.alarm, name in report.starting_groups)
         ),
         *(
             (f"the lost environment of the actors {name!r}", describe_lost_environment(name, lost))
@@ -142,6 +149,12 @@ def _archive_alarms(citizens: Iterable[CitizenReport]) -> Iterator[Alarm]:
                 line = f"the archive is {lag_s:,.0f} s behind: it lacks the latest writes"
                 yield "the lag of the archive", line
             return
+
+
+def _group_stall_alarms(report: IslandReport) -> Iterator[Alarm]:
+    """The alarms about durable actors whose waiting work does not move."""
+    for name, summary in report.groups.items():
+        yield from stalls_of(status_of(name, summary, report.host_activity), report.silent_hosts)
 
 
 def _hold_alarms(island: str, report: IslandReport) -> Iterator[Alarm]:

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import shlex
-from collections.abc import Iterator
-from dataclasses import dataclass
+from collections.abc import Iterable, Iterator, Mapping
+from dataclasses import dataclass, field
+from operator import add
 
+from paxos_ray.durable.activity import HostActivity, MethodStats, RunningTurn, stall_alarms
 from paxos_ray.machines.standard.actor_answers import (
     Summary,
     group_summary,
@@ -14,6 +16,7 @@ from paxos_ray.machines.standard.actor_answers import (
 )
 from paxos_ray.machines.standard.actor_keys import SLOTS
 from paxos_ray.machines.standard.backlog import MAX_WAITING_BYTES, BacklogCounts
+from paxos_ray.machines.values.paged_snapshot import Fields
 
 Alarm = tuple[str, str]
 """The name of an alarm, which stays the same while it lasts, and its line."""
@@ -22,13 +25,15 @@ Alarm = tuple[str, str]
 @dataclass(frozen=True, slots=True)
 class HostStatus:
     """One host. Its `node_id` and `pid` are None while it starts. It owns `slots` of the 128 parts
-    of the keys. An `outdated` one runs earlier code, and is about to be replaced."""
+    of the keys. An `outdated` one is about to be replaced: it runs earlier code, its node is being
+    drained, or the island is being renewed. Only `Island.status` has its last known `activity`."""
 
     id: str
     node_id: str | None
     pid: int | None
     slots: int
     outdated: bool
+    activity: HostActivity | None = field(default=None, compare=False)
 
 
 @dataclass(frozen=True, slots=True)
@@ -72,10 +77,19 @@ class ActorsStatus:
         return SLOTS - sum(host.slots for host in self.hosts)
 
 
-def status_of(name: str, summary: Summary) -> ActorsStatus:
-    """The status, from the `summary` of a store."""
+def status_of(
+    name: str, summary: Summary, activity: Mapping[str, Fields] | None = None
+) -> ActorsStatus:
+    """The status, from the `summary` of a store and the plain `activity` of hosts."""
     hosts = tuple(
-        HostStatus(id, node or None, pid if node else None, slots, version != summary["version"])
+        HostStatus(
+            id,
+            node or None,
+            pid if node else None,
+            slots,
+            version != summary["version"] or id in summary.get("dismissed", ()),
+            HostActivity.parse(activity[id]) if activity and id in activity else None,
+        )
         for id, version, node, pid, slots in hosts_in(summary)
     )
     failed = start_error_in(summary)
@@ -97,18 +111,49 @@ def status_of(name: str, summary: Summary) -> ActorsStatus:
     )
 
 
+def turns_in(hosts: Iterable[HostActivity]) -> list[RunningTurn]:
+    """The turns that these hosts list: first those that others wait for, and the oldest first."""
+    turns = (turn for host in hosts for turn in host.turns)
+    return sorted(turns, key=lambda turn: (not turn.waiting, -turn.age_s))
+
+
+def methods_in(hosts: Iterable[HostActivity]) -> dict[str, MethodStats]:
+    """The figures of each method, added up over these hosts, and sorted by name."""
+    totals: dict[str, MethodStats] = {}
+    for host in hosts:
+        for method, stats in host.methods.items():
+            totals[method] = MethodStats._make(map(add, stats, totals.get(method, (0, 0, 0.0))))
+    return dict(sorted(totals.items()))
+
+
+def stalls_of(group: ActorsStatus, silent_hosts: Mapping[str, float]) -> Iterator[Alarm]:
+    """An alarm for each reason for which waiting work of a group does not move."""
+    if silent := [host for host in group.hosts if host.id in silent_hosts]:
+        host = silent[0]
+        line = (
+            f"the host {host.id} of the actors {group.name!r} has not answered for "
+            f"{silent_hosts[host.id]:,.0f} s, so its actors wait. Its process {host.pid} lives: a "
+            "method may hold Python's global interpreter lock. If it hangs, kill that process"
+        )
+        yield f"a silent host of the actors {group.name!r}", line
+    yield from stall_alarms(group.name, (host.activity for host in group.hosts if host.activity))
+
+
 def fill_of(backlog: BacklogCounts) -> float:
     """The share of its limit that a store's messages take, by their number or by their bytes."""
     by_number = (backlog["waiting"] + backlog["dead"]) / backlog["max_waiting"]
     return max(by_number, backlog["bytes"] / MAX_WAITING_BYTES)
 
 
-def alarms_of(island: str, name: str, summary: BacklogCounts, share: float) -> Iterator[Alarm]:
+def alarms_of(
+    island: str, name: str, summary: BacklogCounts, share: float, is_starting: bool = False
+) -> Iterator[Alarm]:
     """An alarm for each problem of the actors called `name`; if that is empty, of the messages to
-    objects. Messages cause one from this `share` of their limit on."""
+    objects. Messages cause one from this `share` of their limit on. A group that `is_starting`
+    need not have hosts yet."""
     whose = f"the actors {name!r}" if name else "objects"
     if (group := group_summary(name, summary)) is not None:
-        yield from _host_alarms(whose, name, group)
+        yield from _host_alarms(whose, name, group, is_starting)
     if dead := summary["dead"]:
         command = shlex.join(["messages", "dead", island, *(["--actors", name] if name else [])])
         line = (
@@ -136,7 +181,7 @@ def describe_lost_environment(name: str, lost: list[str]) -> str:
     )
 
 
-def _host_alarms(whose: str, name: str, summary: Summary) -> Iterator[Alarm]:
+def _host_alarms(whose: str, name: str, summary: Summary, is_starting: bool) -> Iterator[Alarm]:
     status, failed = status_of(name, summary), start_error_in(summary)
     if failed is not None:
         kept = "" if failed.version == status.version else " The earlier code goes on."
@@ -145,7 +190,7 @@ def _host_alarms(whose: str, name: str, summary: Summary) -> Iterator[Alarm]:
             "ray_options, and deploy it again"
         )
         yield f"a host of {whose} that cannot start", line
-    if status.slots_without_host and not summary.get("held"):
+    if status.slots_without_host and not (is_starting or summary.get("held")):
         line = (
             f"{status.slots_without_host} of the {SLOTS} slots of {whose} have no host, so their "
             "calls and messages wait. If this lasts, check that the cluster has free resources for "

@@ -213,14 +213,18 @@ class Island(IslandActors):
 
         Citizens are replaced one at a time, the leader last: each one leaves after a new citizen
         has caught up. Then the coordinator and its deputy are restarted. Clients only notice two
-        short pauses, one for the leader and one for the coordinator.
+        short pauses, one for the leader and one for the coordinator. Last, the hosts of durable
+        actors are replaced as in a deployment, which waits for their running turns.
 
         `progress` is as for `scale`. Raises `TimedOut` after `timeout_s` seconds: the island
         continues to replace its citizens, and another `renew` replaces all that exist by then.
+        The time limit is put off while hosts wait for turns. Raises `InvalidClass`
+        if a new host cannot start.
         Raises `NotEnoughCitizens` if the island has only one voter, as with one or two citizens;
         `Superseded`, `IslandShutDown`, `ClusterTooSmall`, `InvalidArgument`.
         """
         from paxos_ray.coordinator.membership import placement
+        from paxos_ray.island.host_renewal import renew_hosts, restart_starters
 
         timeout_s = seconds_of(timeout_s)
         deadline = Deadline(timeout_s)
@@ -241,7 +245,9 @@ class Island(IslandActors):
 
         task = f"island {self.name!r}: {len(old_ids)} citizens renewed"
         renewed = self._control.await_target(task, current.target, timeout_s, progress, poll)
+        restart_starters(self.name)
         self._control.restart(Deadline(deadline.left_s(at_least=ATTEMPT_TIMEOUT_S)))
+        renew_hosts(self._client, deadline, progress)
         text = "The renewal is complete: all replicas, the coordinator and its deputy are new."
         tell_coordinator(self._control, event_now("renewal", "info", text))
         return renewed

@@ -264,7 +264,10 @@ def status_from_report(name: str, report: IslandReport) -> IslandStatus:
         reads_per_s=report.reads_per_s,
         storage=None if directory is None else str(Path(directory).parent),
         archive=archive,
-        actors=tuple(status_of(group, summary) for group, summary in report.groups.items()),
+        actors=tuple(
+            status_of(group, summary, report.host_activity)
+            for group, summary in report.groups.items()
+        ),
         waiting_messages=backlog["waiting"] if backlog else 0,
         dead_messages=backlog["dead"] if backlog else 0,
         health=health,

@@ -12,7 +12,7 @@ import os
 import tempfile
 from collections.abc import Callable, Collection
 from functools import update_wrapper
-from typing import Any, TypeVar
+from typing import Any, NamedTuple, TypeVar
 
 import ray
 from ray._private.state import actors, state
@@ -118,13 +118,63 @@ def copy_method_options(method: Callable[..., Any], wrapper: Callable[..., Any])
 
 
 def draining_nodes() -> Collection[str]:
-    """The ids of the nodes that are about to be removed, so that citizens can leave them in time.
+    """The ids of the nodes that are about to be removed, so that processes can leave them in time.
     `ray.nodes` does not show that. Empty under Ray Client, which cannot ask."""
     return () if RAY_CLIENT.is_connected() else state.get_draining_nodes()
 
 
 HEAD_RESOURCE = "node:__internal_head__"
 """The resource that only the head node has. Nothing else in `ray.nodes` marks it."""
+
+
+# -- resources --------------------------------------------------------------------------------
+
+Resources = dict[str, float]
+
+_GCS_TIMEOUT_S = 30
+
+
+class ActorRecord(NamedTuple):
+    """The `resources` that an actor asks for, its `node`, and the `address` of its process's gRPC
+    port, once it has a process."""
+
+    resources: Resources
+    node: str
+    address: RayAddress | None
+
+
+class ResourceUsage(NamedTuple):
+    """The `free` resources of each node that is not being drained, and the requests that are
+    `queued` until others free theirs."""
+
+    free: dict[str, Resources]
+    queued: list[Resources]
+
+
+def _gcs_client() -> Any:
+    worker: Any = ray._private.worker.global_worker  # noqa: SLF001
+    return worker.gcs_client
+
+
+async def actor_record(handle: Any) -> ActorRecord:
+    """Ray's record of an actor that may be unable to answer. The public one needs the dashboard."""
+    id = handle._actor_id  # noqa: SLF001
+    found = await _gcs_client().async_get_all_actor_info(actor_id=id, timeout=_GCS_TIMEOUT_S)
+    place = found[id].address
+    address = (place.ip_address, place.port) if place.port else None
+    return ActorRecord(dict(found[id].required_resources), place.node_id.hex(), address)
+
+
+def resource_usage() -> ResourceUsage:
+    """The figures of Ray's autoscaler. Nothing public tells an actor that waits for resources from
+    one that has them, and waits for its `runtime_env`."""
+    usage = _gcs_client().get_all_resource_usage(timeout=_GCS_TIMEOUT_S).resource_usage_data
+    free, leaving = state.available_resources_per_node(), draining_nodes()
+    demands = usage.resource_load_by_shape.resource_demands
+    return ResourceUsage(
+        {node: resources for node, resources in free.items() if node not in leaving},
+        [dict(demand.shape) for demand in demands if demand.num_ready_requests_queued],
+    )
 
 
 # -- runtime environments ---------------------------------------------------------------------

@@ -247,6 +247,9 @@ class IslandReport:
     writes_held: str = ""  # why the coordinator holds writes back
     lost_values: int = 0  # large values of which no citizen has a copy
     lost_environments: dict[str, list[str]] = field(default_factory=dict)  # names, by the group
+    host_activity: dict[str, tuple[Any, ...]] = field(default_factory=dict)  # plain, by the host
+    silent_hosts: dict[str, float] = field(default_factory=dict)  # for how many seconds
+    starting_groups: tuple[str, ...] = ()  # those whose first hosts are starting
 
     @property
     def stores(self) -> dict[str, BacklogCounts]:

@@ -229,3 +229,14 @@ def test_earlier_code_goes_on_if_new_hosts_cannot_start(island: Island) -> None:
     with pytest.raises(UnknownObject):
         until(lambda: not actors[0].add(timeout_s=SOON_S))
     until(lambda: f"host/{host.id}" not in names(island.name))
+
+
+@pytest.mark.slow
+def test_renew_replaces_the_hosts(island: Island, tallies: paxos_ray.Actors) -> None:
+    await_status(island, is_whole)
+    before = tallies.status()
+    with under_load(tallies):
+        island.renew()
+    after = tallies.status()
+    assert after.settled and after.version == before.version
+    assert not {host.pid for host in before.hosts} & {host.pid for host in after.hosts}

@@ -123,6 +123,15 @@ def histories(shop: Shop) -> None:
     value_of(*shop.send((REGISTRY, "upgrade", ("diary", present, *successor, migration, True))))
 
 
+def leaving(shop: Shop) -> None:
+    """Dismiss a host, and retire objects. A delayed message to one is due within `LATER_MS`."""
+    actors(shop)
+    timers(shop)
+    Store(shop).change("dismiss", ["h-1"])
+    shop.send(("visits", "increment", (1,)))
+    shop.send((REGISTRY, "retire", ("visits",)), (REGISTRY, "retire", ("diary",)))
+
+
 def held(shop: Shop) -> None:
     """Hold an island with timers and messages."""
     actors(shop)
@@ -171,7 +180,7 @@ def answers(replica: Replica) -> list[str]:
 def main() -> None:
     """Write the file."""
     written = {}
-    for fill in (standard, timers, clock, keys, actors, histories, held):
+    for fill in (standard, timers, clock, keys, actors, histories, held, leaving):
         shop = Shop(ScriptedLog())
         shop.log.append(encode_raise(LEVEL, ()))
         fill(shop)

@@ -10,13 +10,16 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
+import time
 from collections import defaultdict
+from collections.abc import Callable
 from functools import partial
 from typing import Any
 
 import ray
-from ray.exceptions import RayError
+from ray.exceptions import GetTimeoutError, RayError, RpcError
 
+from paxos_ray.client import feature_level
 from paxos_ray.client.interfaces import ProcessEnded
 from paxos_ray.coordinator.maintenance.host_environments import (
     FIELDS,
@@ -24,20 +27,27 @@ from paxos_ray.coordinator.maintenance.host_environments import (
     HostEnvironments,
 )
 from paxos_ray.coordinator.maintenance.host_events import HostEvents
+from paxos_ray.coordinator.maintenance.host_room import host_in_the_way
 from paxos_ray.coordinator.membership import placement
 from paxos_ray.coordinator.relaying.router import Router
+from paxos_ray.durable.activity import STALL_S
+from paxos_ray.durable.status import ActorsStatus, status_of
 from paxos_ray.hosting.host_actor import HostIntroduction
 from paxos_ray.machines import OK, decode_replies
+from paxos_ray.machines.level import Feature
 from paxos_ray.machines.operations import REGISTRY, Operation
 from paxos_ray.machines.pickling.by_value import unpack
 from paxos_ray.machines.standard.actor_answers import Summary, hosts_in
+from paxos_ray.machines.values.paged_snapshot import Fields
 from paxos_ray.retry import Backoff, spawn
 from paxos_ray.transport import registry
 from paxos_ray.transport.hosts import HostPeer
 from paxos_ray.transport.probes import process_answers
 from paxos_ray.transport.ray_calls import find_named
+from paxos_ray.transport.ray_internals import actor_record
 from paxos_ray.wire import messages
 from paxos_ray.wire.codec import seal, unseal
+from paxos_ray.wire.reports import RayAddress
 from paxos_ray.wire.settings import HOST, namespace
 
 log = logging.getLogger("paxos_ray")
@@ -53,10 +63,13 @@ PROBE_TIMEOUT_S = 1.5
 given up if that does not answer within this time, twice. A method cannot block the probe."""
 
 INTRODUCTION_TIMEOUT_S = 5.0
-"""A new coordinator cannot probe the hosts yet. It gives up one that is silent for this time."""
+"""A running host that has not answered a new coordinator is probed at this interval."""
 
 NO_ROOM_S = 15.0
-"""If Ray has not started a new host by then, an outdated one is stopped to make room."""
+"""If Ray has not started a new host by then, an outdated one is stopped if that makes room."""
+
+FIRST_START_S = 120.0
+"""For this time, it is no alarm that a new or released group still waits for its hosts."""
 
 _SILENT = "its process does not answer"
 _BEFORE_RECOVERY = "it ran before the recovery"
@@ -76,11 +89,27 @@ class HostSupervisor:
         self._tasks: dict[str, asyncio.Task[None]] = {}  # by the id of their host
         self._homes: dict[str, tuple[str, str]] = {}  # the group and the node of each host
         self._joined: set[str] = set()
+        self._groups: dict[str, ActorsStatus] = {}
+        self._first_starts: dict[str, float] = {}  # when each that is under way began, by group
+        self._answered_at: dict[str, float] = {}  # of each host that has joined
+        self._dismissing: asyncio.Task[None] | None = None
+        self.activity: dict[str, Fields] = {}
+        """The plain `HostActivity` with which each host has last answered."""
         self._backoffs: dict[tuple[str, int], Backoff] = defaultdict(lambda: Backoff(0.25, 30.0))
 
     def wake(self) -> None:
         """Read the stores now: a program may have deployed or scaled durable actors."""
         self._changed.set()
+
+    def silent_hosts(self) -> dict[str, float]:
+        """The hosts that live, but have not answered for long, and for how many seconds."""
+        now = time.monotonic()
+        return {id: now - at for id, at in self._answered_at.items() if now - at >= STALL_S}
+
+    def starting_groups(self) -> tuple[str, ...]:
+        """The groups whose first hosts are starting, and are not overdue."""
+        now = time.monotonic()
+        return tuple(name for name, at in self._first_starts.items() if now - at < FIRST_START_S)
 
     async def run(self) -> None:
         """Run for ever."""
@@ -92,7 +121,10 @@ class HostSupervisor:
                 log.debug("island %s: cannot list its actors: %s", self._router.island, error)
                 await asyncio.sleep(POLL_INTERVAL_S)
                 continue
+            self._note_groups(groups)
             self._follow(groups)
+            if self._dismissing is None or self._dismissing.done():
+                self._dismissing = spawn(self._leave_draining_nodes(groups))
             self._follow_versions(groups)
             self._events.on_summaries(groups)
             is_settled = all(group["settled"] or group.get("held") for group in groups.values())
@@ -106,6 +138,24 @@ class HostSupervisor:
         groups: dict[str, Summary] = reply.value if reply.status is OK else {}  # an earlier release
         return groups
 
+    def _note_groups(self, groups: dict[str, Summary]) -> None:
+        """Keep the status of the groups that should have hosts, and follow their first starts."""
+        known, starts = self._groups, self._first_starts
+        self._groups = {name: status_of(name, g) for name, g in groups.items() if not g.get("held")}
+        self._first_starts = {
+            name: starts.get(name, time.monotonic())
+            for name, group in self._groups.items()
+            if not group.settled and (name in starts or not (name in known or group.running_hosts))
+        }
+
+    async def _leave_draining_nodes(self, groups: dict[str, Summary]) -> None:
+        draining = {node.id for node in self._nodes.all if node.draining}
+        for name, group in groups.items():
+            ids = [host.id for host in hosts_in(group) if host.node in draining]
+            if not set(ids) <= set(group.get("dismissed", ())):
+                with contextlib.suppress(Exception):  # the next poll tries again
+                    await self._ask((name, "actors.dismiss", (ids,)), level=Feature.DISMISSED_HOSTS)
+
     def _follow(self, groups: dict[str, Summary]) -> None:
         """Have one task for each host of these groups, and end the other hosts."""
         wanted, self._joined = {}, set()
@@ -115,6 +165,8 @@ class HostSupervisor:
                 if host.node:
                     self._homes[host.id] = name, host.node
                     self._joined.add(host.id)
+        self._answered_at = {id: self._answered_at.get(id, time.monotonic()) for id in self._joined}
+        self.activity = {id: each for id, each in self.activity.items() if id in self._joined}
         for id in [id for id in self._tasks if id not in wanted]:
             self._tasks.pop(id).cancel()
             self._homes.pop(id, None)
@@ -173,11 +225,12 @@ class HostSupervisor:
         try:
             limit_s = INTRODUCTION_TIMEOUT_S if has_joined else NO_ROOM_S
             while not (await asyncio.wait([introducing], timeout=limit_s))[0]:
-                if has_joined:  # it has frozen since
+                has_joined = id in self._joined
+                if not has_joined:
+                    await self._make_room(name, id, actor)
+                elif not await _lives((await actor_record(actor)).address):
                     self._events.on_lost(name, id, _SILENT)
                     return None
-                await self._ask((name, "actors.make_room", (id,)))
-                has_joined = id in self._joined
             introduction: HostIntroduction = introducing.result()
             if introduction.error is not None:
                 backoff.next_s()
@@ -187,8 +240,10 @@ class HostSupervisor:
             # After a recovery, a host may know commits that the island has lost.
             how = "" if introduction.republic == self._router.republic else _BEFORE_RECOVERY
             while not how:
-                how = await _check(peer, introduction)
+                how = await _check(peer, introduction, partial(self._note_answer, id))
             self._events.on_lost(name, id, how, was_watched=how != _BEFORE_RECOVERY)
+        except (RpcError, GetTimeoutError):  # Ray's control service is away, not the host
+            raise
         except RayError as error:
             if has_joined:
                 self._events.on_lost(name, id, "Ray cannot reach its process")
@@ -199,12 +254,32 @@ class HostSupervisor:
             peer.close()
         return None
 
+    def _note_answer(self, id: str, activity: Fields | None) -> None:
+        self._answered_at[id] = time.monotonic()
+        if activity is not None:  # hosts before release 0.8 have none
+            self.activity[id] = activity
+
+    async def _make_room(self, name: str, id: str, actor: Any) -> None:
+        """Let an outdated host leave, if the new host `id` waits for its resources."""
+        outdated = [host.id for host in self._groups[name].hosts if host.outdated]
+        island = self._router.island
+        found = {old: await asyncio.to_thread(find_named, HOST + old, island) for old in outdated}
+        running = {old: handle for old, handle in found.items() if handle is not None}
+        if not running or (old := await host_in_the_way(actor, running)) is None:
+            return
+        if old == outdated[0]:  # this works at every feature level
+            await self._ask((name, "actors.make_room", (id,)))
+        else:
+            await self._ask((name, "actors.evict", (id, old)), level=Feature.DISMISSED_HOSTS)
+
     async def _create(self, name: str, id: str) -> Any:
         router, settings = self._router, self._router.settings
         deployment = await self._read_deployment(name)
         options = unpack(deployment["ray_options"])
         if _RESOURCES.isdisjoint(options):
-            occupied = [node for group, node in self._homes.values() if group == name]
+            leaving = {host.id for host in self._groups[name].hosts if host.outdated}
+            homes = (home for host, home in self._homes.items() if host not in leaving)
+            occupied = [node for group, node in homes if group == name]
             node = placement.choose(self._nodes.eligible, occupied, None, self._nodes.shunned())
             self._homes[id] = name, node or ""
             options.setdefault("scheduling_strategy", placement.strategy(node))
@@ -233,23 +308,39 @@ class HostSupervisor:
             if actor is not None:
                 ray.kill(actor)
 
-    async def _ask(self, operation: Operation, is_query: bool = False) -> Any:
+    async def _ask(self, operation: Operation, is_query: bool = False, level: int = 0) -> Any:
         client = registry.connect(self._router.island, self._router.credentials)
+        await feature_level.require_async(client, level)
         submit = client.read_async if is_query else client.write_async
         return await (await submit(operation))
 
 
-async def _check(peer: HostPeer, introduction: HostIntroduction) -> str:
+async def _check(
+    peer: HostPeer, introduction: HostIntroduction, on_answer: Callable[[Fields | None], None]
+) -> str:
     """Ping a host. If that fails or is late, probe its process. Returns how its loss was noticed;
-    empty if it lives."""
+    empty if it lives. `on_answer` also gets an answer that comes later."""
     outcome: asyncio.Future[Exception | None] = asyncio.get_running_loop().create_future()
-    peer.ask("ping", (PING_S,), lambda _, error: outcome.set_result(error))
+
+    def done(activity: Fields | None, error: Exception | None) -> None:
+        outcome.set_result(error)
+        if error is None:
+            on_answer(activity)
+
+    peer.ask("ping", (PING_S,), done)
     await asyncio.wait([outcome], timeout=2 * PING_S)
     if outcome.done() and (outcome.result() is None or isinstance(outcome.result(), ProcessEnded)):
         return "" if outcome.result() is None else "its process ended"
     if introduction.ray_address is None:
         await asyncio.sleep(PING_S)
         return ""
-    probe = partial(process_answers, introduction.ray_address, PROBE_TIMEOUT_S)
-    lives = await probe() or await probe()  # this process may have been the slow one
+    lives = await _lives(introduction.ray_address)
     return "" if lives else "its connection was closed" if outcome.done() else _SILENT
+
+
+async def _lives(address: RayAddress | None) -> bool:
+    """Whether there is a process that answers a probe."""
+    if address is None:
+        return False
+    probe = partial(process_answers, address, PROBE_TIMEOUT_S)
+    return await probe() or await probe()  # this process may have been the slow one

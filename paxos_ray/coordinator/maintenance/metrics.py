@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import os
 import time
+from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator
 from math import ceil, inf
 from typing import NamedTuple, get_args
@@ -18,7 +19,8 @@ from paxos_ray.coordinator.health import Health, health_of
 from paxos_ray.coordinator.maintenance.samples import QueueMeter
 from paxos_ray.coordinator.relaying.leader_queue import LeaderQueue
 from paxos_ray.coordinator.relaying.router import Router
-from paxos_ray.durable.status import fill_of, status_of
+from paxos_ray.durable.activity import MethodStats
+from paxos_ray.durable.status import fill_of, stalls_of, status_of, turns_in
 from paxos_ray.machines.standard.actor_answers import group_summary
 from paxos_ray.machines.standard.backlog import BacklogCounts
 from paxos_ray.wire import messages
@@ -77,6 +79,16 @@ METRICS = {
         ("group",), "migrations that have failed, and are not corrected"
     ),
     "actor_timers": Metric(("group",), "timers and delayed messages"),
+    "actor_stalled": Metric(
+        ("group",), "1 if waiting work has not moved for 30 s, or a host is silent"
+    ),
+    "actor_turns_running": Metric(("group",), "methods that run now"),
+    "actor_longest_turn_seconds": Metric(
+        ("group",), "age of the oldest running turn that the hosts list"
+    ),
+    "actor_turns_total": Metric(("group", "method"), "turns that have ended"),
+    "actor_turn_errors_total": Metric(("group", "method"), "turns that have failed"),
+    "actor_turn_seconds_total": Metric(("group", "method"), "time of the turns that have ended"),
     "messages_waiting": Metric(("group",), "messages that are delayed, or wait for an attempt"),
     "messages_dead": Metric(("group",), "messages whose last attempt has failed"),
     "messages_fill_ratio": Metric(("group",), "share of their limit that the messages take"),
@@ -85,6 +97,10 @@ METRICS = {
 
 Reading = tuple[str, tuple[str, ...], float]
 """The name of a metric, the values of its tags, and its value."""
+
+
+_METHOD_METRICS = "actor_turns_total", "actor_turn_errors_total", "actor_turn_seconds_total"
+"""The metric for each field of `MethodStats`."""
 
 
 class Exporter:
@@ -132,7 +148,7 @@ def metrics_listener(router: Router, meter: QueueMeter) -> Callable[[IslandRepor
 
 
 class Totals:
-    """The counters that must be added up here, because citizens come and go."""
+    """The counters that must be added up here, because citizens and hosts come and go."""
 
     def __init__(self) -> None:
         self.leader_changes = 0
@@ -142,6 +158,9 @@ class Totals:
         self._divergences: tuple[Divergence, ...] = ()  # in the last report
         self._leader: tuple[int, str] | None = None  # the latest government, and its leader
         self._reads: dict[str, int] = {}
+        self.methods: dict[str, dict[tuple[str, str], float]] = {}
+        """For each group, the totals by metric and method."""
+        self._hosts: dict[str, dict[str, MethodStats]] = {}  # the figures that are in these totals
 
     def add(self, report: IslandReport) -> None:
         """Add the changes since the last report."""
@@ -155,6 +174,20 @@ class Totals:
             count = citizen.reads or 0
             self.reads += max(0, count - self._reads.get(citizen.id, 0))
             self._reads[citizen.id] = count
+
+    def add_turns(self, report: IslandReport) -> None:
+        """Add the turns of durable actors that have ended since the last report."""
+        if not report.citizen_reports:  # so the groups are not known
+            return
+        self.methods = {name: self.methods.get(name, defaultdict(float)) for name in report.groups}
+        earlier, self._hosts = self._hosts, {}
+        for name, summary in report.groups.items():
+            for host in status_of(name, summary, report.host_activity).hosts:
+                self._hosts[host.id] = host.activity.methods if host.activity else {}
+                for method, stats in self._hosts[host.id].items():
+                    before = earlier.get(host.id, {}).get(method, MethodStats(0, 0, 0.0))
+                    for metric, new, old in zip(_METHOD_METRICS, stats, before, strict=True):
+                        self.methods[name][metric, method] += new - old
 
 
 def readings(
@@ -200,6 +233,22 @@ def readings(
             yield "archive_lag_seconds", (), citizen.archive_lag_s
     for name, backlog in report.stores.items():
         yield from _store_readings(name, backlog)
+    yield from turn_readings(report, totals)
+
+
+def turn_readings(report: IslandReport, totals: Totals) -> Iterator[Reading]:
+    """The readings that come from the hosts of durable actors."""
+    totals.add_turns(report)
+    for name, counters in totals.methods.items():
+        for (metric, method), total in counters.items():
+            yield metric, (name, method), total
+    for name, summary in report.groups.items():
+        group = status_of(name, summary, report.host_activity)
+        hosts = [host.activity for host in group.hosts if host.activity]
+        longest_s = max((turn.age_s for turn in turns_in(hosts)), default=0)
+        yield "actor_stalled", (name,), float(any(stalls_of(group, report.silent_hosts)))
+        yield "actor_turns_running", (name,), sum(host.running for host in hosts)
+        yield "actor_longest_turn_seconds", (name,), longest_s
 
 
 def _store_readings(name: str, backlog: BacklogCounts) -> Iterator[Reading]:

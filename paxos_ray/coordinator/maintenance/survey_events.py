@@ -181,7 +181,7 @@ class SurveyEvents:
             is_due = report.progress.shaped and all(
                 e.severity == "info" or wall_time - e.time > CALM_S for e in causes
             )
-        elif recorded == health:
+        elif recorded == health or (health == "degraded" and report.starting_groups):
             return
         else:
             is_planned = {event.severity for event in causes} == {"info"}

@@ -209,7 +209,7 @@ class Summary(HostsSummary, BacklogCounts, _Contents, _Hold):
     """A group of actors: `ActorsStatus` describes its fields."""
 
     alarms: NotRequired[list[str]]  # from release 0.8 on
-    dismissed: NotRequired[list[str]]  # likewise, and only if there are any
+    dismissed: NotRequired[list[str]]  # likewise
 
 
 def group_summary(name: str, backlog: BacklogCounts) -> Summary | None:

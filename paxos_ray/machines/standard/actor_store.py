@@ -482,7 +482,7 @@ class ActorStore(Standard):
             for digest, error in self._failed_migrations.items()
             if type(migrations) is list and digest in migrations
         }
-        summary: Summary = {
+        return {
             **self._hosts.summary(),
             **self.backlog(),
             "actors": len(self._states),
@@ -490,10 +490,8 @@ class ActorStore(Standard):
             "failed migrations": failed,
             "held": self._is_held,
             "alarms": self._alarms.copy() if self._alarms_version == self._hosts.version else [],
+            "dismissed": self._hosts.dismissed.copy(),
         }
-        if self._hosts.dismissed:
-            summary["dismissed"] = self._hosts.dismissed.copy()
-        return summary
 
     # -- calls: below all uses of the decorator `query`, which the method would hide -------------
 

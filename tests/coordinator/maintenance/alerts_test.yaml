@@ -162,6 +162,15 @@ tests:
         eval_time: 2m
         exp_samples: [{ value: 1 }]
 
+  - name: a method hangs
+    interval: 1m
+    input_series:
+      - { series: 'ray_paxos_ray_actor_stalled{island="shop", group="carts"}', values: 0 1 1 }
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="ActorsStalled", alertstate="firing"})
+        eval_time: 2m
+        exp_samples: [{ value: 1 }]
+
   - name: messages die
     interval: 1m
     input_series:

@@ -63,6 +63,7 @@ def test_the_metrics_follow_the_activity_of_an_island(
 
     island.counter("sold").increment(1)
     island.actors("carts", Cart, hosts=1)["ann"].add("rope")
+    await_status(island, lambda s: (seen := s.actors[0].hosts[0].activity) and seen.methods)
     island.counter("sold").value.options(consistency="eventual")()
     export()
     assert set(exported) == set(METRICS) - {"archive_lag_seconds"}
@@ -72,6 +73,7 @@ def test_the_metrics_follow_the_activity_of_an_island(
     assert exported["reads_total"] == {("leader",): 2, ("citizen",): 1}
     assert exported["writes_total"] == {(): 7} and exported["sessions"][()] >= 1
     assert exported["actors"] == exported["actor_hosts"] == {("carts",): 1}
+    assert exported["actor_turns_total"] == {("carts", "add"): 1}
     assert exported["messages_dead"] == {("carts",): 0, ("(objects)",): 0}
     assert (
         len(exported["storage_writes_total"]) == 3

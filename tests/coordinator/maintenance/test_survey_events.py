@@ -9,9 +9,10 @@ from typing import Any
 
 import pytest
 
-from paxos_ray import IslandEvent, Position
+from paxos_ray import HostActivity, IslandEvent, MethodStats, Position, RunningTurn
 from paxos_ray.coordinator.health import health_of
 from paxos_ray.coordinator.maintenance.host_events import HostEvents
+from paxos_ray.coordinator.maintenance.metrics import Totals, turn_readings
 from paxos_ray.coordinator.maintenance.survey_events import SurveyEvents
 from paxos_ray.coordinator.relaying.event_log import EventLog
 from paxos_ray.wire.reports import CitizenReport, IslandReport, Node, Progress
@@ -37,6 +38,13 @@ def with_dead(count: int) -> IslandReport:
     return report(stores={"": {**BACKLOG, "dead": count}})
 
 
+def with_turn(age_s: float, waiting: int, host: str = "h-1") -> IslandReport:
+    turn, methods = RunningTurn("ann", "pay", age_s, "", waiting), {"add": MethodStats(5, 1, 2.0)}
+    activity = HostActivity(1, (turn,), 0, 0, 0, methods, "", False)
+    given = report(stores={"carts": {**SUMMARY, "hosts": [(host, 2, "node", 17, 128)]}})
+    return replace(given, host_activity={host: activity.plain()})
+
+
 @pytest.mark.parametrize(
     ("given", "health", "reason"),
     [
@@ -46,6 +54,10 @@ def with_dead(count: int) -> IslandReport:
         (with_dead(1), "degraded", "1 message to objects is dead"),
         (replace(report(), lost_values=2), "degraded", "2 large values"),
         (report(stores={"carts": {**SUMMARY, "wanted": 2}}), "degraded", "1 of their 2 hosts"),
+        (with_turn(99, 0), "healthy", ""),
+        (with_turn(1, 2), "healthy", ""),
+        (with_turn(99, 2), "degraded", "carts['ann'] has been running for 99 s"),
+        (replace(with_turn(1, 0), silent_hosts={"h-1": 40}), "degraded", "not answered for 40 s"),
         (report("bc"), "down", "The leader a does not answer"),
         (report("a"), "down", "2 of the 3 voters do not answer"),
         (report(stuck_s=6.0, stuck_method="M.m", stuck_object="m"), "down", "does not return"),
@@ -152,3 +164,24 @@ def test_the_life_of_a_group_of_actors() -> None:
     changed = {"hosts": successor, "settled": False, "wanted": 2}
     assert show(**changed, version=3) == ["actors_deployed", "actors_scaled"]
     assert show(**changed) == ["actors_deployed"] and "cannot start" in log.story.events[-1].text
+
+
+def test_a_slow_first_start_is_no_incident_until_it_is_overdue() -> None:
+    starting = report(stores={"carts": {**SUMMARY, "hosts": [("h-1", 2, "", 0, 0)]}})
+    scene = Scene()
+    assert scene.show(replace(starting, starting_groups=("carts",)), 100) == []
+    assert sorted(scene.show(starting, 10)) == ["alarm", "degraded"]
+
+
+def test_the_counters_of_methods_outlast_their_hosts() -> None:
+    totals = Totals()
+    for given in (with_turn(1, 0), report(""), with_turn(1, 0), with_turn(99, 2, "h-2")):
+        values = {name: value for name, _, value in turn_readings(given, totals)}
+    assert values == {
+        "actor_turns_total": 10,
+        "actor_turn_errors_total": 2,
+        "actor_turn_seconds_total": 4.0,
+        "actor_stalled": 1,
+        "actor_turns_running": 1,
+        "actor_longest_turn_seconds": 99,
+    }

@@ -1,0 +1,33 @@
+"""Finds the old host whose end would make room for a new one."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Mapping
+from typing import Any
+
+from paxos_ray.transport.ray_internals import Resources, actor_record, resource_usage
+
+_PRECISION = 1e-4  # of Ray's amounts
+
+
+async def host_in_the_way(new: Any, old: Mapping[str, Any]) -> str | None:
+    """The id of the first of the `old` Ray actors that holds resources for which the actor `new`
+    waits, and enough of them. None if `new` is only slow to start, or would not fit anyway."""
+    record, usage = await actor_record(new), await asyncio.to_thread(resource_usage)
+    needed = record.resources
+    if record.address is not None or needed not in usage.queued:
+        return None
+    for id, actor in old.items():
+        holder = await actor_record(actor)
+        free = usage.free.get(holder.node)
+        if free is not None and not _fits(needed, free) and _fits(needed, free, holder.resources):
+            return id
+    return None
+
+
+def _fits(needed: Resources, *offers: Resources) -> bool:
+    return all(
+        sum(offer.get(name, 0.0) for offer in offers) > amount - _PRECISION / 2
+        for name, amount in needed.items()
+    )

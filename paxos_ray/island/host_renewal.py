@@ -1,0 +1,69 @@
+"""The part of `Island.renew` that concerns durable actors."""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+import time
+
+import ray
+
+from paxos_ray.client import feature_level
+from paxos_ray.client.client import Client
+from paxos_ray.durable.actors import Actors
+from paxos_ray.island.control import ATTEMPT_TIMEOUT_S, RETRY_DELAY_S
+from paxos_ray.machines.errors import UnknownMethod, UnknownObject
+from paxos_ray.machines.level import Feature
+from paxos_ray.machines.operations import REGISTRY
+from paxos_ray.machines.standard.actor_answers import Summary, hosts_in
+from paxos_ray.retry import Deadline
+from paxos_ray.transport.ray_calls import call_ray, find_named, names
+from paxos_ray.wire.errors import UpgradeNeeded
+from paxos_ray.wire.settings import STARTER
+
+log = logging.getLogger("paxos_ray")
+
+LEVEL_TIMEOUT_S = 30.0
+"""The time that a new coordinator gets to raise the feature level."""
+
+
+def restart_starters(island: str) -> None:
+    """Let Ray restart the starters. They keep their jobs' environments, and their hosts go on."""
+    for name in names(island):
+        if name.startswith(STARTER) and (actor := find_named(name, island)) is not None:
+            call_ray(ray.kill, actor, no_restart=False)
+
+
+def renew_hosts(client: Client, deadline: Deadline, progress: bool | None) -> None:
+    """Replace the hosts of all groups, and wait for that as `Actors.await_hosts` does."""
+    limit_s = deadline.left_s(at_least=ATTEMPT_TIMEOUT_S)
+    groups: dict[str, Summary] = {}
+    with contextlib.suppress(UnknownMethod):  # a release without durable actors
+        groups = client.read((REGISTRY, "actors", ())).result(limit_s)
+    # A group of which no host runs has none with the old package, and may never settle.
+    groups = {name: each for name, each in groups.items() if any(h.node for h in hosts_in(each))}
+    if groups and not _can_dismiss(client):
+        log.warning("island %s: its hosts stay, as it runs a release before 0.8", client.island)
+        return
+    for name, group in groups.items():
+        ids = [host.id for host in hosts_in(group)]
+        with contextlib.suppress(UnknownObject):  # it was retired meanwhile
+            client.write((name, "actors.dismiss", (ids,))).result(limit_s)
+    for name in groups:
+        own = Deadline(limit_s)  # the turns of earlier groups may have outlasted the deadline
+        with contextlib.suppress(UnknownObject):
+            Actors(client, name).await_hosts(_is_renewed, None, own, progress, awaits_turns=True)
+
+
+def _is_renewed(summary: Summary) -> bool:
+    return summary["settled"]
+
+
+def _can_dismiss(client: Client) -> bool:
+    deadline = Deadline(LEVEL_TIMEOUT_S)
+    while not deadline.expired:
+        with contextlib.suppress(UpgradeNeeded):
+            feature_level.require(client, Feature.DISMISSED_HOSTS)
+            return True
+        time.sleep(RETRY_DELAY_S)
+    return False
