@@ -7,6 +7,8 @@ from contextlib import suppress
 from itertools import islice
 from typing import Any, NamedTuple
 
+from paxos_ray.durable.activity import HostActivity
+from paxos_ray.durable.actors import ask_activity, running_turn
 from paxos_ray.durable.deployment_fields import Layouts
 from paxos_ray.durable.inspection import ActorInspection, inspection_of, load_without_code
 from paxos_ray.durable.status import ActorsStatus, status_of
@@ -20,6 +22,7 @@ from paxos_ray.machines.standard.map import prefix_end
 from paxos_ray.retry import Deadline
 
 TIMEOUT_S = 5.0
+HOST_TIMEOUT_S = 2.0
 
 
 class StoredMessage(NamedTuple):
@@ -65,6 +68,11 @@ class Viewer:
         """See `Actors.status`."""
         return status_of(group, self.read(group, "actors.summary"))
 
+    def activity(self, group: ActorsStatus) -> dict[str, HostActivity]:
+        """See `Actors.activity`."""
+        started = [host.id for host in group.hosts if host.pid]
+        return ask_activity(self._client, started, None, HOST_TIMEOUT_S)
+
     def keys(self, group: str, prefix: str, start: ActorKey | None, most: int) -> list[ActorKey]:
         """The first `most` keys from `start` on. With a prefix, only texts that begin with it."""
         low, high = (encode_key(prefix), prefix_end(encode_key(prefix))) if prefix else ("", None)
@@ -78,7 +86,8 @@ class Viewer:
     def inspect(self, group: str, key: ActorKey) -> ActorInspection:
         """See `Actors.inspect`. It is empty if the island has nothing of this actor."""
         found = self.read(group, "actors.inspect", encode_key(key))
-        return inspection_of(key, found, self._deployment(group))
+        running = running_turn(self._client, found["host"], key)
+        return inspection_of(key, found, self._deployment(group), running)
 
     def waiting(self, group: str, most: int) -> list[StoredMessage]:
         """Up to `most` of the messages that wait for the group's hosts, slot by slot."""

@@ -1,15 +1,17 @@
-"""The stored state of a durable actor, and messages, as text and as JSON."""
+"""The states, messages and running turns of durable actors, as text and as JSON."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from typing import TYPE_CHECKING, Any
 
 from paxos_ray.cli.commands.actor_lookup import key_json
 from paxos_ray.cli.commands.data import value_json
+from paxos_ray.cli.output.render import cell, print_table, table
+from paxos_ray.cli.output.status_table import turn_json
 
 if TYPE_CHECKING:
-    from paxos_ray import ActorInspection, DeadMessage, WaitingMessage
+    from paxos_ray import ActorInspection, DeadMessage, HostActivity, WaitingMessage
 
 
 def inspection_lines(group: str, found: ActorInspection) -> Iterator[str]:
@@ -17,6 +19,9 @@ def inspection_lines(group: str, found: ActorInspection) -> Iterator[str]:
     size = "not created yet" if found.attributes is None else f"{found.state_bytes:,} bytes"
     host = "without a host" if found.host is None else f"on host {found.host}"
     yield f"{group}[{found.key!r}]: {found.class_name}, {size}, {host}"
+    if turn := found.running:
+        place = f" at {turn.line}," if turn.line else ""
+        yield f"  running: {turn.method} for {turn.age_s:,.1f} s,{place} {turn.waiting:,} waiting"
     for attribute, value in (found.attributes or {}).items():
         yield f"  {attribute} = {value!r}"
     for timer in found.timers:
@@ -26,7 +31,11 @@ def inspection_lines(group: str, found: ActorInspection) -> Iterator[str]:
         yield f"  timer{name}: {timer.method}{due}{every}"
     for message in found.messages:
         failed = f", failed attempts: {message.attempts}" if message.attempts else ""
-        yield f"  message: {message_text(message)}{failed}"
+        yield f"  message: {message_text(message)}{failed}{message.id and f', id {message.id}'}"
+        if message.error is not None:
+            yield f"    last error: {message.error}"
+        if message.next_attempt is not None:
+            yield f"    next attempt: {message.next_attempt:%Y-%m-%d %H:%M:%S} UTC"
 
 
 def inspection_json(found: ActorInspection) -> dict[str, Any]:
@@ -47,8 +56,41 @@ def inspection_json(found: ActorInspection) -> dict[str, Any]:
             }
             for timer in found.timers
         ],
-        "messages": [message_json(message) for message in found.messages],
+        "messages": [
+            {
+                **message_json(message),
+                "id": message.id,
+                "error": message.error,
+                "next_attempt": message.next_attempt and message.next_attempt.isoformat(),
+            }
+            for message in found.messages
+        ],
+        "running": found.running and turn_json(found.running),
     }
+
+
+def show_activity(group: str, hosts: Collection[HostActivity], silent: list[str]) -> None:
+    """Print the running turns of these hosts, and the figures of their methods."""
+    from paxos_ray.durable.status import methods_in, turns_in  # `--help` need not load it
+
+    turns = table("key", "method", "age", "waiting", "line", right=(2, 3))
+    for key, method, age_s, line, waiting in turns_in(hosts):
+        turns.add_row(*map(cell, (repr(key), method, f"{age_s:,.1f} s", f"{waiting:,}", line)))
+    counts = {
+        "Running turns that are not listed": sum(host.running - len(host.turns) for host in hosts),
+        "Turns that wait for their host": sum(host.ready for host in hosts),
+        "Cancelled turns whose threads still run": sum(host.abandoned for host in hosts),
+        "Actors whose messages wait for another attempt": sum(host.failing for host in hosts),
+    }
+    notes = [f"{label}: {count:,}" for label, count in counts.items() if count]
+    notes += [f"Work waits: {host.stall}" for host in hosts if host.stall]
+    notes += [f"The host {id} does not answer, or runs a release before 0.8." for id in silent]
+    print_table(f"{group}: running turns", turns, notes)
+    methods = table("method", "turns", "errors", "mean time", right=(1, 2, 3))
+    for method, (ended, errors, time_s) in methods_in(hosts).items():
+        mean = f"{1000 * time_s / ended:,.1f} ms"
+        methods.add_row(*map(cell, (method, f"{ended:,}", f"{errors:,}", mean)))
+    print_table(f"{group}: methods, since their hosts started", methods)
 
 
 def message_text(message: DeadMessage | WaitingMessage) -> str:

@@ -24,7 +24,7 @@ from paxos_ray.cli.commands.actor_lookup import (
     type_of,
     within,
 )
-from paxos_ray.cli.commands.actor_output import inspection_json, inspection_lines
+from paxos_ray.cli.commands.actor_output import inspection_json, inspection_lines, show_activity
 from paxos_ray.cli.commands.data import (
     Arguments,
     Exact,
@@ -56,7 +56,7 @@ from paxos_ray.cli.output.render import (
     say,
     to_json,
 )
-from paxos_ray.cli.output.status_table import actors_json, actors_table
+from paxos_ray.cli.output.status_table import activity_json, actors_json, actors_table
 from paxos_ray.cli.signals import until_pipe_closes
 
 if TYPE_CHECKING:
@@ -147,7 +147,7 @@ def inspect(
     timeout: Timeout = 30.0,
     as_json: Json = False,
 ) -> None:
-    """Show the stored attributes of an actor, its timers and its waiting messages.
+    """Show the attributes, running turn, timers and waiting messages of an actor.
 
     This does not create the actor, runs none of its code, and needs no host.
     """
@@ -161,6 +161,26 @@ def inspect(
     else:
         for line in inspection_lines(group, found):
             print_row(line)
+
+
+def activity(
+    name: IslandName,
+    group: Group,
+    address: Address = None,
+    timeout: Timeout = 10.0,
+    as_json: Json = False,
+) -> None:
+    """Show the running turns, and the count, errors and time of each method."""
+    with cluster.running(address):
+        actors = find_actors(name, group, timeout)
+        started = [host.id for host in actors.status(timeout_s=timeout).hosts if host.pid]
+        hosts = actors.activity(timeout_s=timeout)
+    silent = [id for id in started if id not in hosts]
+    if as_json:
+        answers = {id: activity_json(host) for id, host in hosts.items()}
+        print_json({"island": name, "group": group, "hosts": answers, "silent_hosts": silent})
+    else:
+        show_activity(group, hosts.values(), silent)
 
 
 def call(
@@ -241,10 +261,51 @@ def _actor_json(name: str, group: str, key: ActorKey) -> dict[str, Any]:
     return {"island": name, "group": group, **key_json(key)}
 
 
+def cancel(
+    name: IslandName,
+    group: Group,
+    actor: Key,
+    key_type: OfType = KeyType.TEXT,
+    address: Address = None,
+    timeout: Timeout = 30.0,
+    as_json: Json = False,
+) -> None:
+    """Stop the method that an actor runs. Print 1 if there was one, else 0.
+
+    The turn changes nothing: its call fails, or its message is dead.
+    """
+    key = parse_key(actor, key_type)
+    with cluster.running(address):
+        cancelled = int(find_actors(name, group, timeout, key).cancel(key, timeout_s=timeout))
+    print_result(as_json, cancelled, **_actor_json(name, group, key), cancelled=cancelled)
+
+
+def drop(
+    name: IslandName,
+    group: Group,
+    actor: Key,
+    id: Annotated[str, typer.Argument(metavar="ID", help="The id that `inspect` shows.")],
+    key_type: OfType = KeyType.TEXT,
+    address: Address = None,
+    timeout: Timeout = 30.0,
+    as_json: Json = False,
+) -> None:
+    """Delete a message that waits for an actor."""
+    key = parse_key(actor, key_type)
+    with cluster.running(address):
+        if not find_actors(name, group, timeout, key).drop_waiting(key, id, timeout_s=timeout):
+            raise CommandError(f"no message {id!r} waits for {group}[{key!r}]", Exit.REFUSED)
+    if as_json:
+        print_json({**_actor_json(name, group, key), "id": id})
+
+
 def delete(
     name: IslandName,
     group: Group,
     actor: Key,
+    force: Annotated[
+        bool, typer.Option("--force", help="Cancel its running turn, and all that waits for it.")
+    ] = False,
     key_type: OfType = KeyType.TEXT,
     address: Address = None,
     timeout: Timeout = 30.0,
@@ -258,7 +319,7 @@ def delete(
     with cluster.running(address):
         actors = find_actors(name, group, timeout, key)
         deleted = int(within(timeout, lambda: key in actors))
-        actors.delete(key, timeout_s=timeout)
+        actors.delete(key, force=force, timeout_s=timeout)
     print_result(as_json, deleted, **_actor_json(name, group, key), deleted=deleted)
 
 
@@ -290,5 +351,6 @@ def scale(
 
 registration.add(app, ls)
 registration.add(app, keys)
-for _command in (inspect, call, send, delete, scale):
+registration.add(app, activity)
+for _command in (inspect, call, send, cancel, drop, delete, scale):
     registration.add(app, _command, cls=TakesNumbers)

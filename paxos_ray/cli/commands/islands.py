@@ -221,10 +221,11 @@ def autoscale(
 def renew(
     name: IslandName, address: Address = None, timeout: Timeout = 600.0, as_json: Json = False
 ) -> None:
-    """Replace all citizens of an island by new ones, one at a time.
+    """Replace all citizens and hosts of an island, one at a time.
 
-    The new citizens run the paxos_ray that is now installed on their nodes. So this command
-    upgrades an island after a new release was installed.
+    The new ones run the paxos_ray that is now installed on their nodes. So this command
+    upgrades an island after a new release was installed. --timeout is put off while hosts wait for
+    their running turns.
     """
     with cluster.running(address):
         island = secret.attach(name)

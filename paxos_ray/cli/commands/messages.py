@@ -13,7 +13,7 @@ from paxos_ray.cli.commands import registration
 from paxos_ray.cli.commands.actor_lookup import find_actors, key_json, within
 from paxos_ray.cli.commands.actor_output import message_json, message_text
 from paxos_ray.cli.commands.data import print_result
-from paxos_ray.cli.exit_codes import exit_codes
+from paxos_ray.cli.exit_codes import CommandError, Exit, exit_codes
 from paxos_ray.cli.options import Address, IslandName, Json, JsonLines, Timeout
 from paxos_ray.cli.output.render import print_row, say, to_json
 from paxos_ray.cli.signals import until_pipe_closes
@@ -93,6 +93,7 @@ def revive(
     with cluster.running(address):
         count = within(timeout, partial(_messages(name, group, timeout).revive, id))
     print_result(as_json, count, island=name, group=group, revived=count)
+    _check_found(id, count, group)
 
 
 def drop(
@@ -107,6 +108,14 @@ def drop(
     with cluster.running(address):
         count = within(timeout, partial(_messages(name, group, timeout).drop, id))
     print_result(as_json, count, island=name, group=group, dropped=count)
+    _check_found(id, count, group)
+
+
+def _check_found(id: int | None, count: int, group: str | None) -> None:
+    if id is not None and not count:
+        whose = "an object" if group is None else f"the actors {group!r}"
+        hint = ". For those to durable actors, pass --actors" if group is None else ""
+        raise CommandError(f"no dead message to {whose} has the id {id}{hint}", Exit.REFUSED)
 
 
 for _command in (dead, revive, drop):

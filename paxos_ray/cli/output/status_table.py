@@ -6,6 +6,7 @@ from collections.abc import Iterable, Iterator
 from typing import TYPE_CHECKING, Any
 
 from paxos_ray import redact_url
+from paxos_ray.cli.commands.actor_lookup import key_json
 from paxos_ray.cli.output.events import STYLES, show_event
 from paxos_ray.cli.output.render import (
     beginning,
@@ -20,7 +21,14 @@ from paxos_ray.cli.output.render import (
 if TYPE_CHECKING:
     from rich.table import Table
 
-    from paxos_ray import ActorsStatus, CitizenStatus, IslandStatus, NodeStatus
+    from paxos_ray import (
+        ActorsStatus,
+        CitizenStatus,
+        HostActivity,
+        IslandStatus,
+        NodeStatus,
+        RunningTurn,
+    )
 
 COLUMNS = ("citizen", "seat", "process", "node", "applied")
 """The first columns of each table of citizens, see `cells_of`."""
@@ -56,7 +64,22 @@ def status_json(status: IslandStatus) -> dict[str, Any]:
 
 def actors_json(group: ActorsStatus) -> dict[str, Any]:
     """The status of a group of durable actors as a JSON object."""
-    return {**fields_json(group), "hosts": [fields_json(host) for host in group.hosts]}
+    hosts = [
+        {**fields_json(host), "activity": host.activity and activity_json(host.activity)}
+        for host in group.hosts
+    ]
+    return {**fields_json(group), "hosts": hosts}
+
+
+def activity_json(activity: HostActivity) -> dict[str, Any]:
+    """The activity of a host as a JSON object."""
+    methods = {name: stats._asdict() for name, stats in activity.methods.items()}
+    return {**activity._asdict(), "turns": list(map(turn_json, activity.turns)), "methods": methods}
+
+
+def turn_json(turn: RunningTurn) -> dict[str, Any]:
+    """A running turn as a JSON object."""
+    return {**turn._asdict(), **key_json(turn.key)}
 
 
 def actors_table(groups: Iterable[ActorsStatus]) -> Table:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from contextlib import suppress
 from typing import TYPE_CHECKING
 from uuid import UUID
@@ -10,26 +11,30 @@ from paxos_ray.cli.commands.messages import last_exception
 from paxos_ray.cli.ui import texts
 from paxos_ray.cli.ui.objects import Request
 from paxos_ray.cli.ui.sheets import PAGE_ROWS, Cell, Sheet, Table, code, first_rows, link
+from paxos_ray.durable.status import methods_in, turns_in
 from paxos_ray.durable.viewer import StoredMessage, Viewer
 
 if TYPE_CHECKING:
-    from paxos_ray import ActorsStatus, HostStatus
+    from paxos_ray import ActorsStatus, HostActivity, HostStatus, RunningTurn, WaitingMessage
 
 ActorKey = str | int | UUID
 
 _KEY_TYPES = {"text": str, "integer": int, "uuid": UUID}
 _TYPE_NAMES = {kind: name for name, kind in _KEY_TYPES.items()}
 _TRACEBACK_LENGTH = 8_000
+_TURN_COLUMNS = ["Method", "For", "Waiting behind it", "Now at"]
 
 
 def group_sheet(request: Request, dead_after: int) -> Sheet:
     """The sheet of a group. Its dead messages begin after the id `dead_after`."""
     viewer, group = request.viewer, request.name
     status = viewer.status(group)
+    activity = viewer.activity(status)
     facts = {
         "Class": texts.plain(status.class_name),
         "Actors": f"{status.actors:,}",
         "Hosts": f"{status.running_hosts} of {status.wanted_hosts}",
+        "Running turns": f"{sum(host.running for host in activity.values()):,}",
         "Waiting messages": f"{status.waiting:,}",
         "Dead messages": f"{status.dead:,}",
         "Timers": f"{status.timers:,}",
@@ -41,7 +46,9 @@ def group_sheet(request: Request, dead_after: int) -> Sheet:
     no_waiting = "Only delayed messages wait." if status.waiting else "No message waits."
     return request.sheet(
         facts,
-        _hosts(status),
+        _hosts(status, activity),
+        _turns(group, activity.values()),
+        _methods(activity.values()),
         _dead_messages(viewer, group, dead_after),
         first_rows("Waiting messages", ["Actor", "Call", "Failed attempts"], waiting, no_waiting),
         _keys(request),
@@ -51,7 +58,8 @@ def group_sheet(request: Request, dead_after: int) -> Sheet:
 def actor_sheet(request: Request, parameter: str) -> Sheet:
     """The sheet of the actor whose key has this form in a URL."""
     found = request.viewer.inspect(request.name, _parse_key(parameter))
-    if found.attributes is None and not found.timers and not found.messages:
+    is_known = found.attributes is not None or found.timers or found.messages or found.running
+    if not is_known and not request.viewer.status(request.name).dead:  # a dead message links here
         raise LookupError(f"there is no actor with the key {texts.literal(found.key, 200)}")
     facts = {
         "Class": texts.plain(found.class_name),
@@ -71,14 +79,12 @@ def actor_sheet(request: Request, parameter: str) -> Sheet:
         ]
         for timer in found.timers
     ]
-    messages: list[list[Cell]] = [
-        [{"code": texts.call(each.method, each.args, each.kwargs)}, str(each.attempts)]
-        for each in found.messages
-    ]
+    running = [_turn(found.running)] if found.running else []
     stateless = "It has no attributes." if found.attributes == {} else "It is not created yet."
     tables = [
         first_rows("State", ["Attribute", "Value"], attributes, stateless),
-        first_rows("Waiting messages", ["Call", "Failed attempts"], messages, "No message waits."),
+        Table("Running turn", _TURN_COLUMNS, running, "Its host reports none."),
+        _waiting_messages(found.messages),
         first_rows("Timers", ["Method", "Name", "Due", "Every"], timers, "It has no timers."),
     ]
     return Sheet(texts.plain(str(found.key)), "durable actor", facts, tables)
@@ -91,11 +97,50 @@ def messages_sheet(viewer: Viewer, dead_after: int) -> Sheet:
     return Sheet("Messages to objects", "", facts, [_dead_messages(viewer, None, dead_after)])
 
 
-def _hosts(status: ActorsStatus) -> Table:
+def _turns(group: str, hosts: Collection[HostActivity]) -> Table:
+    rows = [[_actor(group, turn.key), *_turn(turn)] for turn in turns_in(hosts)]
+    return first_rows("Running turns", ["Actor", *_TURN_COLUMNS], rows, "The hosts report none.")
+
+
+def _turn(turn: RunningTurn) -> list[Cell]:
+    method, line = texts.plain(turn.method), texts.plain(turn.line)
+    return [{"code": method}, f"{turn.age_s:,.1f} s", f"{turn.waiting:,}", line]
+
+
+def _methods(hosts: Collection[HostActivity]) -> Table:
+    rows: list[list[Cell]] = [
+        [
+            {"code": texts.plain(name)},
+            f"{turns:,}",
+            f"{errors:,}",
+            f"{1000 * time_s / turns:,.1f} ms",
+        ]
+        for name, (turns, errors, time_s) in methods_in(hosts).items()
+    ]
+    columns = ["Method", "Turns", "Errors", "Mean time"]
+    return first_rows("Methods", columns, rows, "No turn has ended since the hosts started.")
+
+
+def _waiting_messages(messages: Collection[WaitingMessage]) -> Table:
+    rows: list[list[Cell]] = [
+        [
+            {"code": texts.call(each.method, each.args, each.kwargs)},
+            str(each.attempts),
+            texts.plain(each.error or ""),
+            f"{each.next_attempt:%H:%M:%S} UTC" if each.next_attempt else "",
+            each.id,
+        ]
+        for each in messages
+    ]
+    columns = ["Call", "Failed attempts", "Last error", "Next attempt", "Id"]
+    return first_rows("Waiting messages", columns, rows, "No message waits.")
+
+
+def _hosts(status: ActorsStatus, answering: Collection[str]) -> Table:
     def state(host: HostStatus) -> str:
-        return (
-            "starting" if host.pid is None else "has earlier code" if host.outdated else "serving"
-        )
+        if host.id not in answering:
+            return "starting" if host.pid is None else "gives no report"
+        return "to be replaced" if host.outdated else "serving"
 
     rows: list[list[Cell]] = [
         [host.id, state(host), f"{host.slots}", (host.node_id or "")[:8], str(host.pid or "")]

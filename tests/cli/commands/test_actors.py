@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import sys
 from collections.abc import Iterator
@@ -18,6 +19,7 @@ import paxos_ray
 from paxos_ray import testing
 from paxos_ray.cli import cluster, secret
 from paxos_ray.cli.output.render import only_results
+from tests.support.soon import SOON_S, until
 
 ID = UUID(int=7)
 
@@ -42,6 +44,14 @@ class Cart:
 
     def call(self) -> str:
         return repr(paxos_ray.context().key)
+
+
+class Job:
+    async def hang(self) -> None:
+        await asyncio.sleep(600)
+
+    def fail(self) -> None:
+        raise ValueError("no stock")
 
 
 @paxos_ray.replicated
@@ -161,3 +171,36 @@ def test_dead_messages_of_objects(shop: Any, program: Any) -> None:
     line = program("messages", "dead", "shop").out
     assert line == "1\t20\ttill.ring(amount=3)\tValueError: closed\\nfor today\n"
     assert json.loads(program("messages", "drop", "shop", "--json").out)["dropped"] == 1
+
+
+@pytest.mark.parametrize("command", ["revive", "drop"])
+def test_an_unknown_id_is_refused(shop: Any, program: Any, command: str) -> None:
+    for group in ((), ("--actors", "carts")):
+        ran = program("messages", command, "shop", 9, *group)
+        assert (ran.code, "has the id 9" in ran.err) == (4, True)
+        assert program("messages", command, "shop", *group).code == 0
+
+
+def test_turns_are_shown_and_stopped(shop: Any, program: Any) -> None:
+    def run(command: str, *words: object) -> Any:
+        key = () if command == "activity" else (ID, "--key-type", "uuid")
+        return program("actors", command, "shop", "jobs", *key, *words)
+
+    job = shop.actors("jobs", Job, hosts=1)[ID]
+    calls = [job.hang.remote() for _ in range(3)]
+    until(lambda: "in hang, 2 waiting" in run("inspect").out)
+    assert json.loads(run("inspect", "--json").out)["running"]["key"] == str(ID)
+    assert "hang" in run("activity").out
+    assert [run("cancel").out, run("delete", "--force").code] == ["1\n", 0]
+    for call in calls:
+        with pytest.raises(paxos_ray.TurnCancelled):
+            call.result(SOON_S)
+    assert run("cancel").out == "0\n"
+
+    job.fail.send()
+    shown = until(lambda: "next attempt: " in (out := run("inspect").out) and out)
+    assert "last error: ValueError: no stock" in shown
+    (host,) = json.loads(run("activity", "--json").out)["hosts"].values()
+    assert host["methods"]["fail"]["errors"] and "fail" in run("activity").out
+    (message,) = json.loads(run("inspect", "--json").out)["messages"]
+    assert [run("drop", id).code for id in (message["id"], message["id"], "x")] == [0, 4, 4]

@@ -14,6 +14,8 @@ from paxos_ray.cli.ui.live import live_endpoints
 from paxos_ray.cli.ui.objects import SHEETS
 from paxos_ray.cli.ui.sheets import PAGE_ROWS
 from paxos_ray.machines.standard.kinds import KINDS
+from tests.cli.commands.test_actors import Job
+from tests.support.soon import until
 
 
 class Parcel:
@@ -189,3 +191,23 @@ def test_dead_messages_to_objects_are_shown(shop: Any, page: Page) -> None:
     shop.deploy("till", Till).ring.send(5)
     shop.advance(3_600_000)
     assert page.rows("", "Dead messages")[0][1:3] == ["till", "ring(5)"]
+
+
+def test_a_dead_message_links_to_an_actor_that_was_never_created(shop: Any, page: Page) -> None:
+    shop.actors("jobs", Job, attempts=1)["ann"].fail.send()
+    ((_, actor, *_),) = until(lambda: page.sheet("jobs")["Dead messages"]["rows"])
+    assert (
+        page.sheet("jobs", key=actor["link"]["key"])["State"]["empty"] == "It is not created yet."
+    )
+
+
+def test_running_turns_methods_and_last_errors(shop: Any, page: Page) -> None:
+    jobs = shop.actors("jobs", Job)
+    jobs["ann"].hang.send()
+    jobs["bob"].fail.send()
+    until(lambda: [row[:2] for row in page.rows("jobs", "Running turns")] == [["ann", "hang"]])
+    until(lambda: "in hang" in str(page.rows("jobs", "Running turn", key="text:ann")))
+    until(lambda: "no stock" in str(page.rows("jobs", "Waiting messages", key="text:bob")))
+    until(lambda: [row[:3] for row in page.rows("jobs", "Methods")] == [["fail", "1", "1"]])
+    for key in ("ann", "bob"):
+        jobs.delete(key, force=True)
