@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Collection, Iterator
 from typing import TYPE_CHECKING, Any
 
@@ -12,6 +13,9 @@ from paxos_ray.cli.output.status_table import turn_json
 
 if TYPE_CHECKING:
     from paxos_ray import ActorInspection, DeadMessage, HostActivity, WaitingMessage
+
+_FRAMES = re.compile(r"\A.*^  File [^\n]*\n( [^\n]*\n)*", re.DOTALL | re.MULTILINE)
+"""All of a traceback before its last exception."""
 
 
 def inspection_lines(group: str, found: ActorInspection) -> Iterator[str]:
@@ -33,7 +37,7 @@ def inspection_lines(group: str, found: ActorInspection) -> Iterator[str]:
         failed = f", failed attempts: {message.attempts}" if message.attempts else ""
         yield f"  message: {message_text(message)}{failed}{message.id and f', id {message.id}'}"
         if message.error is not None:
-            yield f"    last error: {message.error}"
+            yield f"    last error: {last_exception(message.error)}"
         if message.next_attempt is not None:
             yield f"    next attempt: {message.next_attempt:%Y-%m-%d %H:%M:%S} UTC"
 
@@ -109,3 +113,8 @@ def message_json(message: DeadMessage | WaitingMessage) -> dict[str, Any]:
         "kwargs": {name: value_json(value) for name, value in message.kwargs.items()},
         "attempts": message.attempts,
     }
+
+
+def last_exception(traceback: str) -> str:
+    """The type and the message of the last exception in a traceback."""
+    return _FRAMES.sub("", traceback).strip()

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from functools import partial
 from typing import TYPE_CHECKING, Annotated
 
@@ -11,7 +10,7 @@ import typer
 from paxos_ray.cli import cluster, secret
 from paxos_ray.cli.commands import registration
 from paxos_ray.cli.commands.actor_lookup import find_actors, key_json, within
-from paxos_ray.cli.commands.actor_output import message_json, message_text
+from paxos_ray.cli.commands.actor_output import last_exception, message_json, message_text
 from paxos_ray.cli.commands.data import print_result
 from paxos_ray.cli.exit_codes import CommandError, Exit, exit_codes
 from paxos_ray.cli.options import Address, IslandName, Json, JsonLines, Timeout
@@ -20,9 +19,6 @@ from paxos_ray.cli.signals import until_pipe_closes
 
 if TYPE_CHECKING:
     from paxos_ray import DeadMessage, Messages
-
-_FRAMES = re.compile(r"\A.*^  File [^\n]*\n( [^\n]*\n)*", re.DOTALL | re.MULTILINE)
-"""All of a traceback before its last exception."""
 
 
 app = registration.new_app("messages", "List, revive and drop dead messages.", exit_codes())
@@ -74,11 +70,6 @@ def _dead_row(message: DeadMessage, group: str | None, as_json: bool) -> list[ob
         return [to_json({"id": id, **receiver, **message_json(message), "error": error})]
     call = f"{target if group is None else f'{group}[{target!r}]'}.{message_text(message)}"
     return [id, message.attempts, call, last_exception(error)]
-
-
-def last_exception(traceback: str) -> str:
-    """The type and the message of the last exception in a traceback."""
-    return _FRAMES.sub("", traceback).strip()
 
 
 def revive(

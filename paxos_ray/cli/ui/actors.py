@@ -7,7 +7,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING
 from uuid import UUID
 
-from paxos_ray.cli.commands.messages import last_exception
+from paxos_ray.cli.commands.actor_output import last_exception
 from paxos_ray.cli.ui import texts
 from paxos_ray.cli.ui.objects import Request
 from paxos_ray.cli.ui.sheets import PAGE_ROWS, Cell, Sheet, Table, code, first_rows, link
@@ -126,7 +126,7 @@ def _waiting_messages(messages: Collection[WaitingMessage]) -> Table:
         [
             {"code": texts.call(each.method, each.args, each.kwargs)},
             str(each.attempts),
-            texts.plain(each.error or ""),
+            _error(each.error) if each.error else "",
             f"{each.next_attempt:%H:%M:%S} UTC" if each.next_attempt else "",
             each.id,
         ]
@@ -175,9 +175,9 @@ def _dead_messages(viewer: Viewer, group: str | None, after: int) -> Table:
     dead = viewer.dead(group, after, PAGE_ROWS + 1)
     rows = []
     for message in dead[:PAGE_ROWS]:
-        name, error = str(message.target), texts.lines(message.error, _TRACEBACK_LENGTH)
+        name = str(message.target)
         target = link(name, object=name) if group is None else _actor(group, message.target)
-        why = {"code": error, "summary": texts.plain(last_exception(message.error))}
+        why = _error(message.error)
         rows.append([str(message.id), target, _call(message), str(message.attempts), why])
     return Table(
         "Dead messages",
@@ -188,6 +188,11 @@ def _dead_messages(viewer: Viewer, group: str | None, after: int) -> Table:
         cursor="dead",
         next=str(dead[PAGE_ROWS - 1].id) if len(dead) > PAGE_ROWS else None,
     )
+
+
+def _error(traceback: str) -> Cell:
+    summary = texts.plain(last_exception(traceback))
+    return {"code": texts.lines(traceback, _TRACEBACK_LENGTH), "summary": summary}
 
 
 def _call(message: StoredMessage) -> Cell:

@@ -157,7 +157,8 @@ def test_dead_messages_of_actors(shop: Any, run: Any, program: Any) -> None:
     run("call", "ann", "call")  # after the message
     assert messages("dead").startswith("1\t1\tcarts['ann'].add('rope', '2')\tTypeError")
     assert [messages("revive", 9), messages("revive", 1)] == ["0\n", "1\n"]
-    shop.advance(1)
+    with pytest.warns(testing.UnheardError):
+        shop.advance(1)
     printed = json.loads(messages("dead", "--json"))
     assert (printed["id"], printed["key"], printed["args"][0]) == (2, "ann", {"value": "rope"})
     assert [messages("drop"), messages("dead")] == ["1\n", ""]
