@@ -113,7 +113,7 @@ def test_contributing_lists_every_use_of_rays_private_parts() -> None:
     deployment = (PACKAGE / "durable" / "code_reader.py").read_text()
     attributes = re.findall(r'(?:attr|get)\((?:\w+, )?"(_\w*[a-z]|__ray\w+)"', deployment)
     source = (PACKAGE / "transport" / "ray_internals.py").read_text()
-    defined = re.findall(r"^def (\w+)|^([A-Z][A-Z_]+)\b.* = ", source, re.MULTILINE)
+    defined = re.findall(r"^(?:async )?def ([a-z]\w+)|^([A-Z][A-Z_]+)\b.* = ", source, re.MULTILINE)
     listed = {name for names, _ in rows for name in quoted(names)}
     assert listed == {function or constant for function, constant in defined} | set(attributes)
 

@@ -12,6 +12,8 @@ from paxos_ray.durable.actors import ask_activity, running_turn
 from paxos_ray.durable.deployment_fields import Layouts
 from paxos_ray.durable.inspection import ActorInspection, inspection_of, load_without_code
 from paxos_ray.durable.status import ActorsStatus, status_of
+from paxos_ray.durable.status import methods_in as methods_in
+from paxos_ray.durable.status import turns_in as turns_in
 from paxos_ray.handles.island_objects import IslandObjects
 from paxos_ray.machines.operations import REGISTRY, Operation, runs_code, without_key
 from paxos_ray.machines.standard.actor_answers import MailPage

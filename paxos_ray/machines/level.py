@@ -17,7 +17,7 @@ that needs the new level is refused at its caller, with `UpgradeNeeded`.
 | 8 | 0.4.0 | methods have the wall-clock time and UUIDs, and cannot call other objects; upgrades match fields by name and moved classes, and check the arguments of timers |
 | 9 | 0.5.0 | calls can have idempotency keys; items of queues can be removed by their id, and results kept for a time; a delivery that nobody received is no attempt |
 | 10 | 0.6.0 | durable actors; messages, also from methods of replicated objects |
-| 11 | 0.8.0 | objects remember their upgrades; hosts can raise alarms; a restored island can hold its hosts, timers and messages |
+| 11 | 0.8.0 | objects remember their upgrades; hosts can raise alarms, and be dismissed; messages to retired objects die at once; failing timers do not fill a store; a restored island can hold its hosts, timers and messages |
 """  # noqa: E501 - a table
 
 from __future__ import annotations

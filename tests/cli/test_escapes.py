@@ -35,7 +35,8 @@ def shop() -> Iterator[testing.LocalIsland]:
         jobs.bury(jobs.take().delivery, TEXT)
         island.actors(TEXT, Echo, attempts=1)[TEXT].echo(TEXT)
         island.actors(TEXT)[TEXT].fail.send(TEXT)
-        island.advance(0)
+        with pytest.warns(testing.UnheardError):
+            island.advance(0)
         yield island
 
 

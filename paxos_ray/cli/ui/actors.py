@@ -11,8 +11,7 @@ from paxos_ray.cli.commands.actor_output import last_exception
 from paxos_ray.cli.ui import texts
 from paxos_ray.cli.ui.objects import Request
 from paxos_ray.cli.ui.sheets import PAGE_ROWS, Cell, Sheet, Table, code, first_rows, link
-from paxos_ray.durable.status import methods_in, turns_in
-from paxos_ray.durable.viewer import StoredMessage, Viewer
+from paxos_ray.durable.viewer import StoredMessage, Viewer, methods_in, turns_in
 
 if TYPE_CHECKING:
     from paxos_ray import ActorsStatus, HostActivity, HostStatus, RunningTurn, WaitingMessage

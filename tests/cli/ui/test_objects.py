@@ -128,6 +128,7 @@ def test_objects_are_searched_by_name_and_kind(shop: Any, page: Page) -> None:
     assert (rows_of(rest), rest["next"]) == ([["Sold 50", "counter", "1,050"]], None)
 
 
+@pytest.mark.filterwarnings("ignore::paxos_ray.testing.UnheardError")
 def test_pages_have_each_key_and_value_once(shop: Any, page: Page) -> None:
     keys = [f"k{number:03}" for number in range(2 * PAGE_ROWS + 1)]
     carts = shop.actors("carts", Cart, attempts=1)
@@ -164,6 +165,7 @@ def test_a_lock_shows_its_holder_and_those_that_wait(shop: Any, page: Page) -> N
     assert page.rows("door", "Waiting for the lock")[0][:2] == ["2", "'bob'"]
 
 
+@pytest.mark.filterwarnings("ignore::paxos_ray.testing.UnheardError")
 def test_actors_and_their_messages_are_shown_without_running_their_code(
     shop: Any, page: Page, monkeypatch: pytest.MonkeyPatch
 ) -> None:
