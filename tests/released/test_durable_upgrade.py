@@ -48,9 +48,6 @@ def test_each_call_message_and_timer_counts_once(tmp_path: Path) -> None:
 
         renewed = new.ask("list(island.renew(timeout_s=LIMIT_S, progress=False).citizens)")
         assert len(renewed) == 3 and not set(renewed) & set(citizens)
-        assert second_host in run_stage(), "an old and a new host beside new citizens"
-
-        new.ask(f"os.kill({second_host}, 9)")
         assert not run_stage() & {first_host, second_host}, "only a client is old"
 
         results = {payer: client.ask("paying.stop()") for payer, client in clients.items()}
