@@ -183,7 +183,8 @@ def test_actors_and_their_messages_are_shown_without_running_their_code(
     ]
     waiting = ["refuse(parcel=Parcel(weight=5))", "1"]
     assert page.rows("carts", "Waiting messages") == [["7", *waiting]]
-    assert page.rows("carts", "Waiting messages", key="text:7") == [waiting]
+    (row,) = page.rows("carts", "Waiting messages", key="text:7")
+    assert row[:3] == [*waiting, "ValueError: too heavy"]
     key = page.sheet("carts")["Actors"]["rows"][-1][0]["link"]["key"]
     assert page.rows("carts", "State", key=key) == [["parcel", "Parcel(weight=3)"]]
     assert page.rows("carts", "Timers", key=key)[0][:2] == ["refuse", "later"]
