@@ -237,7 +237,7 @@ from types import MappingProxyType
 from typing import ClassVar
 
 def note(number):
-    sys.modules["tests.durable.outside"].notes.append((__name__, number))
+    sys.modules["tests.durable.outside"].lives.append((__name__, number))
 """
 
 
@@ -333,7 +333,7 @@ def _check_finalizers(module: str) -> None:
     """`__del__` notes the negated id. It may run only for objects whose methods have run."""
     gc.collect()
     used: set[int] = set()
-    for note in [number for name, number in outside.notes if name == module]:
+    for note in [number for name, number in outside.lives if name == module]:
         assert note > 0 or -note in used, "__del__ has run for a copy"
         used = used | {note} if note > 0 else used - {-note}
 

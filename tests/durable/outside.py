@@ -10,6 +10,7 @@ from typing import Any
 LIMIT_S = 60.0
 
 notes: list[Any] = []
+lives: list[Any] = []  # the notes of finalizers, which may run during a later test
 faults: set[str] = set()
 _events: dict[str, threading.Event] = defaultdict(threading.Event)
 _lock = threading.Lock()
@@ -37,5 +38,5 @@ def release(name: str) -> None:
 def reset() -> None:
     for each in _events.values():
         each.set()
-    for collection in (notes, faults, _events):
+    for collection in (notes, lives, faults, _events):
         collection.clear()
