@@ -7,10 +7,9 @@ likely to be quick, or that cannot wait.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
-if TYPE_CHECKING:
-    from paxos_ray.durable.host.slots import Actor, Slot, Turn
+from paxos_ray.durable.host.slots import Actor, Slot, Turn
 
 QUICK_S: Final = 0.2
 """A turn that takes longer is slow. While no slow one runs, a leaving slot begins nothing."""

@@ -106,7 +106,7 @@ class Host:
         self._first_serial = 0
         self._to_tell: dict[Caller, None] = {}
         self._confirming: dict[Slot, list[Callable[[], None]]] = {}
-        self._leaving: dict[Slot, None] = {}
+        self._leaving = self.turns.handovers
         self._drain_s = settings.drain_s
         self._confirmed: dict[Stream, None] = {}  # their marks free large replies in the store
         self._had_room_at = 0.0
@@ -194,10 +194,6 @@ class Host:
             if stream.stored_mark < min(stream.mark, stream.last_stored):
                 if not (stream.slot.forgotten or stream.slot.draining):
                     self._store.batch(stream.slot).replies.setdefault(stream, {})
-        for handover in filter(None, (slot.handover for slot in self._leaving)):
-            handover.waiting = {actor: at for actor, at in handover.waiting.items() if actor.queue}
-            for actor in list(handover.waiting):
-                self.turns.advance(actor)
         self.turns.tick()
         self.flush(now)
 
@@ -404,13 +400,12 @@ class Host:
                 self._forget(slot)
             elif seen.epoch == slot.epoch:  # a lower one was read before the claim
                 self._need_mail(slot, seen.last_message)
-                if is_assigned and slot.handover is not None:
+                if is_assigned and slot in self._leaving:
                     del self._leaving[slot]
-                    slot.handover, slot.draining = None, True  # so that its actors are advanced
+                    slot.draining = True  # so that its actors are advanced
                     self._set_draining(slot, False)
-                elif not is_assigned and slot.handover is None:
-                    slot.handover = Handover(slot, self.turns.now, self._drain_s)
-                    self._leaving[slot] = None
+                elif not is_assigned and slot not in self._leaving:
+                    self._leaving[slot] = Handover(slot, self.turns.now, self._drain_s)
 
     def _change_slots(self) -> None:
         """Release or claim slots that are not in memory."""
@@ -434,13 +429,13 @@ class Host:
 
     def _drain(self, slot: Slot, now: float) -> None:
         """Release a slot that is assigned to another host as soon as nothing is lost by that."""
-        assert slot.handover is not None
-        slot.handover.update(now)
-        if slot.handover.is_over and not slot.batches:
+        handover = self._leaving[slot]
+        handover.update(now)
+        if handover.is_over and not slot.batches:
             self._forget(slot)
             self._to_release.append(slot.index)
         else:
-            self._set_draining(slot, slot.handover.is_paused)
+            self._set_draining(slot, handover.is_paused)
 
     def _set_draining(self, slot: Slot, draining: bool) -> None:
         was_draining, slot.draining = slot.draining, draining

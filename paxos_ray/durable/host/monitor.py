@@ -53,7 +53,7 @@ def activity_of(host: Host, package: str, key: str | None) -> HostActivity:
 
 def _left_waiting(host: Host) -> dict[Actor, float]:
     """See `Handover.waiting`."""
-    handovers = filter(None, (slot.handover for slot in host.slots.values()))
+    handovers = host.turns.handovers.values()
     return {actor: since for each in handovers for actor, since in each.waiting.items()}
 
 
@@ -79,7 +79,7 @@ def _stall_of(host: Host) -> str:
         **{t.actor: t.began for t in scheduler.held},
         **_left_waiting(host),
     }.items():
-        if since <= long_ago and (slot := actor.slot).handover and slot.running:
+        if since <= long_ago and (slot := actor.slot) in turns.handovers and slot.running:
             first = next(iter(slot.running))
             return (
                 f"its slot moves to another host when {first.method} of "

@@ -7,7 +7,6 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple
 
-from paxos_ray.durable.host.handover import Handover
 from paxos_ray.durable.protocol import HostResponse, Keyed, Origin, WireCall
 from paxos_ray.machines.operations import Operation
 from paxos_ray.machines.standard.actor_rows import (
@@ -140,7 +139,6 @@ class Slot:
     sent: int = 0  # the number of the last commit that was sent
     committed: int = 0
     last_timer: int = 0
-    handover: Handover | None = None  # once it is assigned to another host
     draining: bool = False  # no turns begin, so that it can be released
 
 

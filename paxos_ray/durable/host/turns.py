@@ -82,6 +82,8 @@ class Turns:
         self.cache, self.scheduler = ActorCache(settings), Scheduler(self._must_wait)
         self.nested: dict[Turn, None] = {}
         """The calls of other actors' methods that wait in a queue."""
+        self.handovers: dict[Slot, Handover] = {}
+        """The slots that are assigned to another host."""
         self.failing: dict[Actor, float] = {}
         """The actors whose first message has failed, and since when."""
         self.abandoned: set[Turn] = set()
@@ -152,6 +154,10 @@ class Turns:
                 f"{turn.method} was cancelled after {limit_s:g} s (turn_timeout_s), and was undone"
             )
             self.abort(turn, failure(TurnCancelled(why)))
+        for handover in self.handovers.values():
+            handover.waiting = {actor: at for actor, at in handover.waiting.items() if actor.queue}
+            for actor in list(handover.waiting):
+                self.advance(actor)
         self.scheduler.review()
         self.cache.evict(self.now)
 
@@ -206,7 +212,7 @@ class Turns:
             elif turn.stream is None and turn.number <= actor.dropped_until:
                 self._take(actor).timer = None
                 self.record(turn, Outcome(NO_RESULT))
-            elif slot.handover is not None and self._waits_for_handover(turn, slot.handover):
+            elif slot in self.handovers and self._waits_for_handover(turn, self.handovers[slot]):
                 break
             elif actor.state is None:
                 actor.waiting = True
@@ -286,7 +292,7 @@ class Turns:
             return True
         if turn.counted:  # it would be blamed for a start without an outcome
             return False
-        handover, stream = turn.actor.slot.handover, turn.stream
+        handover, stream = self.handovers.get(turn.actor.slot), turn.stream
         if handover is not None and not handover.allows(turn):
             return True
         return (
