@@ -32,6 +32,7 @@ from paxos_ray.durable.protocol import (
 from paxos_ray.machines.errors import IslandHeld, TurnCancelled
 from paxos_ray.machines.operations import Operation
 from paxos_ray.machines.standard.actor_keys import SLOTS, slot_of
+from paxos_ray.machines.standard.actor_rows import named
 from paxos_ray.retry import Backoff
 from paxos_ray.wire.errors import OutcomeUnknown
 
@@ -261,17 +262,16 @@ class ActorCalls:
         lost_until = 0 if stream.last_host in (None, id) else stream.last_sent
         first, stream.sent = max(stream.sent, stream.mark) + 1, stream.mark + len(stream.calls)
         stream.last_host, stream.last_sent = id, stream.sent
-        calls = self._confirm(stream)
+        rows = []
         for number in range(first, stream.sent + 1):
             call = stream.calls[number]
             if number <= lost_until:
                 call.lost_hosts += 1
             key = "" if call.answered else call.key
-            calls.append(
-                WireCall(
-                    number, key, call.method, call.payload, call.lost_hosts, call.keyed, call.origin
-                )
+            rows.append(
+                (number, key, call.method, call.payload, call.lost_hosts, call.keyed, call.origin)
             )
+        calls = self._confirm(stream) + named(WireCall, rows)
         return SlotCalls(stream.slot, stream.mark, stream.last_message, calls)
 
     def _add_confirmations(self, parts: dict[_Host, list[SlotCalls]]) -> None:

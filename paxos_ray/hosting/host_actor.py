@@ -7,6 +7,7 @@ it starts.
 from __future__ import annotations
 
 import asyncio
+import gc
 import os
 import sys
 from collections.abc import Callable
@@ -30,6 +31,7 @@ LINGER_S = 2.0
 _SWITCH_INTERVAL_S = 0.001  # so that a method that computes delays the host's calls less
 _SWITCH_INTERVAL_PER_TURN_S = 0.000_1
 _SWITCH_CHECK_S = 0.05
+_GC_THRESHOLD = 5_000  # with the default, one batch of calls causes several collections
 
 
 class HostIntroduction(NamedTuple):
@@ -114,6 +116,8 @@ class Host:
             self._service = await in_thread(HostService, client, name, id, deployment)
         except InvalidClass as error:
             return None, str(error)
+        gc.freeze()  # modules and deployed code stay in use
+        gc.set_threshold(_GC_THRESHOLD)
         line = await self._accept_lines(settings) if settings.lines else None
         spawn(self._serve(str(ray.get_runtime_context().get_node_id())))
         spawn(_adapt_switch_interval(self._service))

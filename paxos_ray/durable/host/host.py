@@ -61,7 +61,7 @@ from paxos_ray.machines.standard.actor_answers import (
     Owner,
     RepliesPage,
 )
-from paxos_ray.machines.standard.actor_rows import NO_CALLER, Mail
+from paxos_ray.machines.standard.actor_rows import NO_CALLER, Mail, named
 from paxos_ray.machines.values.paged_snapshot import Fields
 
 VIEW_INTERVAL_S: Final = 1.0
@@ -291,17 +291,16 @@ class Host:
             return
         replies, size = [], 0
         for (index, number), reply in caller.replies.items():
-            replies.append(CallReply(index, number, reply))
+            replies.append((index, number, reply))
             size += len(reply)
             if size >= RESPONSE_BYTES:
                 break
         caller.replies = dict(islice(caller.replies.items(), len(replies), None))
         caller.reply_bytes -= size
         caller.serial += 1
+        has_ended = caller.has_ended and not caller.replies
         moved, caller.moved = caller.moved, []
-        respond(
-            HostResponse(caller.serial, replies, moved, caller.has_ended and not caller.replies)
-        )
+        respond(HostResponse(caller.serial, named(CallReply, replies), moved, has_ended))
         if caller.reply_bytes < MAX_REPLY_BYTES <= caller.reply_bytes + size:
             self.turns.scheduler.review()
 
