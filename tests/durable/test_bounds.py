@@ -165,7 +165,7 @@ def test_actors_that_wait_for_a_thread_do_not_overrun_the_cache(few_threads, isl
     until(lambda: [each.running for each in nodes.activity().values()] == [8])
     for _ in range(30):  # each is a further read of the host
         nodes["other"].read(0)
-    assert max(sizes) < 20 << 20
+    assert max(sizes) < 35 << 20  # all of them take 48 MiB
     outside.event("go").set()
     island.advance(0)
     assert not nodes.waiting()

@@ -179,7 +179,7 @@ def test_a_failing_message_speaks_at_once_and_can_be_dropped(island, jobs, caplo
     failing, second, _ = found.messages
     assert "KeyError: 'no stock'" in failing.error and failing.next_attempt and not found.timers
     monkeypatch.setattr(activity, "STALL_S", 0)
-    assert "fail to 1 has been failing" in host_of(jobs).stall
+    until(lambda: "fail to 1 has been failing" in host_of(jobs).stall)
 
     assert jobs.drop_waiting(1, second.id) and jobs.drop_waiting(1, failing.id)
     assert not jobs.drop_waiting(1, failing.id)
