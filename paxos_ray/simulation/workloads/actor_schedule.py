@@ -66,7 +66,10 @@ RATES: Final = {
 }
 """The highest probability of each event, wherever it can happen. A schedule has half of them."""
 
-FAULTS: Final = ("kill", "freeze", "give up", "clock jump", "scale", "new version", "end session")
+FAULTS: Final = (
+    *("kill", "freeze", "give up", "clock jump"),
+    *("scale", "new version", "dismiss", "end session"),
+)
 """The faults that happen at chosen times."""
 
 _KEYS: Final = keys_in_few_slots(3, 2)
@@ -163,6 +166,8 @@ class ActorSchedule:
             case "new version":
                 summary = island.ask("summary")
                 self._deploy(summary["version"], summary["wanted"])
+            case "dismiss":
+                island.change("dismiss", [each.name for each in random.choice(([host], hosts))])
             case "end session":
                 caller.end_session()
             case "snapshot":
