@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import sys
+import time
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 
@@ -255,6 +256,11 @@ class Relay:
         world().hold("asking")
         self.ask("relays", context().key, "nap", 0)
 
+    def dawdle(self, *call):
+        world().event("dawdling").set()
+        time.sleep(2 * handover.QUICK_S)
+        return self.ask(*call)
+
     def repeat(self, *call):
         if "stop" not in world().faults:
             if call:
@@ -360,3 +366,19 @@ def test_forced_deletions_stop_an_actor_that_sends_to_itself(island, relays):
             list(pool.map(partial(relays.delete, force=True), [key] * (1 + key % 2)))
     island.advance(0)
     assert list(relays) == []
+
+
+def test_a_handover_lets_through_a_chain_that_keeps_coming_back(island, relays):
+    island.actors("others", Relay, hosts=1)
+    keys = [key for key in range(2, 2_000) if slot_of(encode_key(key)) == slot_of(encode_key(1))]
+    first = relays[1].read.remote()
+    outside.wait("reading")
+    with ThreadPoolExecutor() as pool:
+        deploying = pool.submit(island.actors, "relays", Relay, attempts=3)
+        until(lambda: sorted(host.slots for host in relays.status().hosts) == [1, 127])
+        hops = [hop for key in keys[1:6] for hop in ("others", key, "ask", "relays", key, "dawdle")]
+        chain = relays[keys[0]].dawdle.remote(*hops, "others", 0, "nap", 0)
+        outside.wait("dawdling")
+        outside.release("reading")
+        assert chain.result(60) is first.result(60) is None
+        deploying.result(60)

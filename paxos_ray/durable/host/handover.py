@@ -2,7 +2,12 @@
 
 Beginning no more turns would do that, but all actors of the slot would wait for its longest turn.
 Going on as before would never end. So while long turns run, the slot begins only turns that are
-likely to be quick, or that cannot wait.
+likely to be quick.
+
+But a running turn may need one of those that are held back, by way of other actors. So the slot
+waits in rounds, each for the turns that ran at its start. A round that outlasts its patience serves
+calls until it ends. The next round gets more patience than that took, so the turns that were only
+slow then end in time.
 """
 
 from __future__ import annotations
@@ -14,10 +19,11 @@ from paxos_ray.durable.host.slots import Actor, Slot, Turn
 QUICK_S: Final = 0.2
 """A turn that takes longer is slow. While no slow one runs, a leaving slot begins nothing."""
 
+NESTED_PATIENCE_S: Final = 0.5
 PATIENCE_S: Final = 10.0
-"""If the turns that ran at first take longer than this, all others go on until these have ended.
-After that, the calls that wait may begin at this interval, which doubles: a running turn may need
-one of them."""
+"""The patience of the first round for the calls of methods, and for all other turns."""
+
+_MARGIN: Final = 1.25
 
 
 class Handover:
@@ -26,10 +32,10 @@ class Handover:
 
     def __init__(self, slot: Slot, now: float, drain_s: float) -> None:
         self._slot, self._since, self._drain_s = slot, now, drain_s
-        self._first = set(slot.running)
+        self._round, self._is_first_round = set(slot.running), True
         self._slow: dict[str, set[str]] = {}  # by method, the actors for which it was slow
-        self._serves_all = self._serves_calls = False
-        self._calls_served_at, self._interval_s = now, PATIENCE_S
+        self._patience_s = NESTED_PATIENCE_S
+        self._serves_nested = self._serves_calls = False
         self.waiting: dict[Actor, float] = {}
         """The actors whose next turns were not allowed, and since when."""
         self.is_over = False
@@ -43,15 +49,13 @@ class Handover:
         slow = [turn for turn in turns if now - turn.began >= QUICK_S]
         for turn in slow:
             self._slow.setdefault(turn.method, set()).add(turn.actor.key)
-        self._first.intersection_update(turns)
-        self._serves_all = bool(self._first) and now - self._since >= PATIENCE_S
-        if self._first:
-            self._calls_served_at = now
-        elif now - self._calls_served_at >= self._interval_s:
-            self._calls_served_at, self._serves_calls = now, True
-            self._interval_s *= 2
-        elif now - self._calls_served_at >= QUICK_S:
-            self._serves_calls = False
+        self._round.intersection_update(turns)
+        if not self._round:
+            self._patience_s += _MARGIN * max(now - self._since - self._patience_s, 0)
+            self._round, self._since, self._is_first_round = set(turns), now, False
+        # A turn that waits for a call must get it before it is given up.
+        self._serves_nested = now - self._since >= min(self._patience_s, self._drain_s / _MARGIN)
+        self._serves_calls = now - self._since >= max(self._patience_s, PATIENCE_S)
         self.is_over, self.is_paused = not turns, not slow
 
     def allows(self, turn: Turn) -> bool:
@@ -59,16 +63,9 @@ class Handover:
         actor = turn.actor
         if self.is_paused:
             return False
-        if self._serves_all:
-            return True
-        if turn.stream is None and not actor.calls:
-            return False  # nobody waits for this message
+        if turn.stream is None and not actor.calls:  # nobody waits for this message
+            return self._serves_calls and self._is_first_round
         slow = self._slow.get(turn.method, ())
-        is_quick = actor.key not in slow if self._first else not slow
-        return is_quick or self._serves_calls or self._is_needed(turn)
-
-    def _is_needed(self, turn: Turn) -> bool:
-        """Whether a running turn of the slot has made this call, or one behind it."""
-        calls = (turn, *(turn.actor.queue if turn.actor.nested else ()))
-        origins = {call.origin.turn_id for call in calls if call.origin is not None}
-        return bool(origins) and any(each.id in origins for each in self._slot.running)
+        is_quick = actor.key not in slow if self._is_first_round else not slow
+        is_nested = turn.origin is not None or actor.nested > 0
+        return is_quick or (self._serves_nested if is_nested else self._serves_calls)
