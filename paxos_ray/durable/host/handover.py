@@ -35,7 +35,11 @@ class Handover:
         self._round, self._is_first_round = set(slot.running), True
         self._slow: dict[str, set[str]] = {}  # by method, the actors for which it was slow
         self._patience_s = NESTED_PATIENCE_S
-        self._serves_nested = self._serves_calls = False
+        self._serves_calls = False
+        self.is_overdue = False
+        """Whether the round has outlasted its patience for the calls of methods."""
+        self.serves_nested = False
+        """Whether any slot of the host `is_overdue`: its turns may wait for a call of this one."""
         self.waiting: dict[Actor, float] = {}
         """The actors whose next turns were not allowed, and since when."""
         self.is_over = False
@@ -54,7 +58,7 @@ class Handover:
             self._patience_s += _MARGIN * max(now - self._since - self._patience_s, 0)
             self._round, self._since, self._is_first_round = set(turns), now, False
         # A turn that waits for a call must get it before it is given up.
-        self._serves_nested = now - self._since >= min(self._patience_s, self._drain_s / _MARGIN)
+        self.is_overdue = now - self._since >= min(self._patience_s, self._drain_s / _MARGIN)
         self._serves_calls = now - self._since >= max(self._patience_s, PATIENCE_S)
         self.is_over, self.is_paused = not turns, not slow
 
@@ -68,4 +72,4 @@ class Handover:
         slow = self._slow.get(turn.method, ())
         is_quick = actor.key not in slow if self._is_first_round else not slow
         is_nested = turn.origin is not None or actor.nested > 0
-        return is_quick or (self._serves_nested if is_nested else self._serves_calls)
+        return is_quick or (self.serves_nested if is_nested else self._serves_calls)

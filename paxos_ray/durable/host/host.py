@@ -165,7 +165,9 @@ class Host:
     def flush(self, now: float) -> None:
         """Send what can be sent. `now` is the time in seconds."""
         self.turns.now = now
-        for slot in list(self._leaving):
+        is_overdue = any(handover.is_overdue for handover in self._leaving.values())
+        for slot, handover in list(self._leaving.items()):
+            handover.serves_nested = is_overdue
             self._drain(slot, now)
         if not self._changing and (self._to_release or self._to_claim):
             self._change_slots()
