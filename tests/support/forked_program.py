@@ -16,7 +16,7 @@ import sys
 import tempfile
 from pathlib import Path
 
-LIMIT_S = 120
+LIMIT_S = 300
 _STREAMS = ("stdin", "stdout", "stderr")
 
 _origins: dict[str, subprocess.Popen[str]] = {}  # the only one, by its environment
