@@ -19,6 +19,7 @@ that needs the new level is refused at its caller, with `UpgradeNeeded`.
 | 10 | 0.6.0 | durable actors; messages, also from methods of replicated objects |
 | 11 | 0.8.0 | objects remember their upgrades; hosts can raise alarms, and be dismissed; messages to retired objects die at once; failing timers do not fill a store; a restored island can hold its hosts, timers and messages |
 | 12 | 0.9.0 | durable actors have collections and workflows; an island can have a quota; `context` takes a kind |
+| 13 | 0.9.0 | deleting a run returns the length of its journal |
 """  # noqa: E501 - a table
 
 from __future__ import annotations
@@ -28,7 +29,7 @@ from typing import Final, final
 FIRST: Final = 1
 """The level of an island that was never raised, and of a citizen that reports no level."""
 
-LEVEL: Final = 12
+LEVEL: Final = 13
 """The highest level that this release knows."""
 
 
@@ -140,6 +141,9 @@ class Feature:
     """An island can have a quota, and refuses growth while the log says that it is full."""
     CONTEXT_KINDS: Final = 12
     """`context` takes the kind of context that the method expects."""
+
+    CHECKED_DELETIONS: Final = 13
+    """`delete_run` returns which run it has removed, and the length of its journal."""
 
 
 # Earlier releases have these names here.

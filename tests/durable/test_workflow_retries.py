@@ -7,6 +7,8 @@ from __future__ import annotations
 import pytest
 
 import paxos_ray
+from paxos_ray.durable.workflows import reports
+from paxos_ray.machines.level import LEVEL, Feature
 from paxos_ray.machines.replica import idempotency
 from tests.durable import outside
 from tests.durable.test_workflows import deploy, pytestmark, reaches, start  # noqa: F401
@@ -165,6 +167,35 @@ def test_a_late_attempt_repeats_no_call_after_its_run_was_deleted(island, start,
     outside.wait("late")
     island.advance(100_000, hanging="pay")
     island.advance(1_000)
+    run.delete()
+    outside.release("late")
+    outside.wait("done")
+    assert island.counter("paid").value() == 1
+
+
+@pytest.mark.parametrize("needed_level", [LEVEL, LEVEL + 1])
+def test_a_retry_during_a_deletion_keeps_its_keys(island, start, monkeypatch, needed_level):
+    monkeypatch.setattr(Feature, "CHECKED_DELETIONS", needed_level)
+
+    def read_and_retry(*arguments):
+        keys = reports.read_kept_keys(*arguments)
+        run.retry()
+        outside.wait("late")
+        run.cancel()
+        reaches(run, "cancelled")
+        return keys
+
+    run = start("""
+        def pay():
+            from tests.durable import outside
+            if is_late := bool(outside.notes): outside.hold("late")
+            context().island.counter("paid").increment()
+            if is_late: outside.event("done").set()
+            raise Declined(note("paid"))
+        await step(pay)
+    """)
+    reaches(run, "failed")
+    monkeypatch.setattr("paxos_ray.durable.workflows.run.read_kept_keys", read_and_retry)
     run.delete()
     outside.release("late")
     outside.wait("done")

@@ -169,11 +169,11 @@ def read_history(ask: Callable[..., Any], key: str, id: str) -> RunHistory:
     return RunHistory(status, list(steps.values()), events, result)
 
 
-def read_kept_keys(ask: Callable[..., Any], key: str, id: str) -> list[tuple[str, str]]:
+def read_kept_keys(ask: Callable[..., Any], run: RunRecord) -> list[tuple[str, str]]:
     """The `Entry.kept_keys` of a run's steps that have begun only once. A second attempt may
     outlive the run, and would repeat the calls of the first without their keys."""
     kept: dict[str, tuple[tuple[str, str], ...]] = {}
-    for entry in _entries(ask, RunRecord._make(ask("run", key, id, False))):
+    for entry in _entries(ask, run):
         if entry.kept_keys:
             kept[entry.name] = entry.kept_keys
         for step in entry.began:

@@ -44,6 +44,7 @@ from paxos_ray.machines.standard.run_rows import (
     ENDED,
     SIGNAL_RUN,
     RunPage,
+    RunRecord,
     topic,
 )
 from paxos_ray.machines.values.checks import Duration, flag, integer, text
@@ -146,8 +147,11 @@ class Run(Generic[R]):
         """Delete a run that has ended, so that its id is free. It also frees the idempotency keys
         of each failed step that had only one attempt. Raises `WrongRunState`."""
         feature_level.require(self._client, Feature.WORKFLOWS)
-        keys = read_kept_keys(self._read, self._actor, self.id)
-        self._write((self.group, "actors.delete_run", (self._actor, self.id)))
+        record = RunRecord._make(self._read("run", self._actor, self.id, False))
+        keys = read_kept_keys(self._read, record)
+        deleted = self._write((self.group, "actors.delete_run", (self._actor, self.id)))
+        if deleted != (record.number, record.entries):
+            return  # it may have been retried meanwhile, and that attempt may still need the keys
         for start in range(0, len(keys), _KEYS_PER_WRITE):  # only now, when there can be no retry
             self._write((self.group, "actors.free_keys", (keys[start : start + _KEYS_PER_WRITE],)))
 

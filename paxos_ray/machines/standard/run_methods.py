@@ -126,11 +126,12 @@ class RunMethods(Standard):
 
     @_for_runs
     @change(key=TEXT, id=TEXT)
-    def delete_run(self, context: Context, key: str, id: str) -> None:
-        """Remove a run that has ended."""
+    def delete_run(self, context: Context, key: str, id: str) -> tuple[int, int] | None:
+        """Remove a run that has ended. Returns its number, and the length of its journal."""
         if (run := self._known(key, id)).state not in ENDED:
             raise WrongRunState(f"the run {id!r} is {run.state}: cancel it before you delete it")
         self._runs.delete(run)
+        return (run.number, run.entries) if context.level >= Feature.CHECKED_DELETIONS else None
 
     @_for_runs
     @change(keys=list_of(_KEY))
