@@ -92,6 +92,8 @@ def test_a_host_dies_at_each_step(island, deploy):
         ("await step(list.append, [], 1)", "an argument of append"),
         ("await step(note, len(outside.notes)); await asyncio.sleep(1)", "step note"),
         ("note(1); return [len(outside.notes)]", r"result\[0\] is 2 instead of 1"),
+        ("note(1); context().emit(Declined(len(outside.notes)))", "the output differs"),
+        ("note(1); context().actors['b'].add.send(Declined(len(outside.notes)))", "orders.add"),
         ("note(1); self.log.append(len(outside.notes))", r"self.log\[0\] is 2"),
         ("note(1); context().actors['b'].add.send(len(outside.notes))", "message to orders.add"),
     ],
@@ -111,6 +113,8 @@ def test_a_run_that_is_not_deterministic_fails(island, start, body, text):
         "if not context().is_replaying: time.time()",
         "self.n = context().random.choice(range(99)), random.Random(1).random(), context().uuid()",
         "context().actors['b'].add.send(Item('x')); context().after(5000, self.add, 1)",
+        "items = set(map(Declined, range(30))); context().emit(items)",
+        "items = set(map(Declined, range(30))); context().actors['b'].add.send(items)",
         "import attrs; self.n = eval('f()', {'__name__': 'attrs', 'f': time.time_ns})",
     ],
 )

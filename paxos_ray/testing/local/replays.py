@@ -20,6 +20,7 @@ from paxos_ray.durable.host.state_pickling import attributes_of
 from paxos_ray.durable.workflows.execution import Effects, Misfit
 from paxos_ray.durable.workflows.identity import digest_of
 from paxos_ray.durable.workflows.journal import RETRY, Entry, History
+from paxos_ray.machines.errors import InvalidArguments
 from paxos_ray.machines.pickling.user_modules import is_user_module
 from paxos_ray.machines.standard.run_rows import WAITING
 from paxos_ray.testing.determinism.diff import difference, digest, view
@@ -50,7 +51,9 @@ class _TracedRun(LoadedRun):
 
         def traced(recipient: str, content: Outgoing | bytes) -> None:
             send(recipient, content)
-            sent.append((recipient, content))
+            sent.append(
+                (recipient, content if isinstance(content, bytes) else content._replace(size=0))
+            )
 
         self.execution.send = traced  # type: ignore[method-assign]
 
@@ -80,6 +83,17 @@ class _TracedRun(LoadedRun):
             with suppress(Exception):  # storing it will say why it cannot be pickled
                 ending[name] = code.load_value(code.pack_value(value), code.generation)
         return ending
+
+    def has_same_values(self, first: Any, second: Any) -> bool:
+        """Compare two messages or outputs. Equal values, such as sets, can have unequal pickles."""
+        if first == second:
+            return True
+        if isinstance(first, tuple) and isinstance(second, tuple):
+            return len(first) == len(second) and all(map(self.has_same_values, first, second))
+        with suppress(InvalidArguments):  # they are no pickles
+            load = self._runner.code.arguments
+            return digest(load(first)) == digest(load(second)) != b""
+        return False
 
     def _attributes(self) -> Iterator[tuple[str, Any]]:
         for name, value in attributes_of(self.instance.object).copy().items():
@@ -182,7 +196,7 @@ def _differences(run: _TracedRun, ending: dict[str, Any], replay: _TracedRun) ->
     # The timestamps and ids that a library makes can be anywhere in the values.
     is_exact = not replay.watch.has_library_calls
     for (to, content), (other, again) in zip_longest(run.sent, replay.sent, fillvalue=(None, b"")):
-        if to != other or (is_exact and content != again):
+        if to != other or (is_exact and not run.has_same_values(content, again)):
             name, _, _ = (to or other or "").rpartition(":")
             yield f"a message to {name} differs" if name else "the output differs"
     replayed = replay.ending()
