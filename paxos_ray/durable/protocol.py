@@ -163,8 +163,9 @@ DELETE: Final = "<delete>"
 CANCEL_TURN: Final = "<cancel>"
 DROP_MESSAGE: Final = "<drop>"
 FORCE_DELETE: Final = "<force>"
-STOPPING: Final = frozenset((CANCEL_TURN, DROP_MESSAGE, FORCE_DELETE))
-"""Likewise, for the calls that stop other turns: see `host.stopping`."""
+RESTART_STEP: Final = "<restart step>"
+STOPPING: Final = frozenset((CANCEL_TURN, DROP_MESSAGE, FORCE_DELETE, RESTART_STEP))
+"""Likewise, for the calls that stop other turns or steps: see `host.stopping`."""
 
 CONFIRM_BYTES: Final = 4_096
 """Replies of this size in one slot are confirmed soon. Smaller ones are by the next call."""

@@ -19,7 +19,7 @@ that needs the new level is refused at its caller, with `UpgradeNeeded`.
 | 10 | 0.6.0 | durable actors; messages, also from methods of replicated objects |
 | 11 | 0.8.0 | objects remember their upgrades; hosts can raise alarms, and be dismissed; messages to retired objects die at once; failing timers do not fill a store; a restored island can hold its hosts, timers and messages |
 | 12 | 0.9.0 | durable actors have collections and workflows; an island can have a quota; `context` takes a kind |
-| 13 | 0.9.0 | deleting a run returns the length of its journal |
+| 13 | 0.9.0 | deleting a run returns the length of its journal; hosts can restart steps |
 """  # noqa: E501 - a table
 
 from __future__ import annotations
@@ -144,6 +144,8 @@ class Feature:
 
     CHECKED_DELETIONS: Final = 13
     """`delete_run` returns which run it has removed, and the length of its journal."""
+    RESTARTED_STEPS: Final = 13
+    """Hosts can restart a step."""
 
 
 # Earlier releases have these names here.

@@ -12,7 +12,7 @@ from paxos_ray.machines.level import LEVEL, Feature
 from paxos_ray.machines.replica import idempotency
 from tests.durable import outside
 from tests.durable.test_workflows import deploy, pytestmark, reaches, start  # noqa: F401
-from tests.support.soon import SOON_S
+from tests.support.soon import SOON_S, until
 
 
 def retried(run):
@@ -200,3 +200,35 @@ def test_a_retry_during_a_deletion_keeps_its_keys(island, start, monkeypatch, ne
     outside.release("late")
     outside.wait("done")
     assert island.counter("paid").value() == 1
+
+
+def test_a_restart_repeats_only_its_step_and_none_of_its_calls(island, start):
+    run = start("""
+        def pay():
+            from tests.durable import outside
+            context().island.counter("paid").increment()
+            if not outside.notes: hold(note("first"))
+            return context().attempt
+        return await asyncio.gather(step(pay), step(hold, "other"))
+    """)
+    outside.wait("first")
+    outside.wait("other")
+    assert run.restart_step(run.steps()[0].id) == 1
+    island.advance(1_000, hanging="hold")
+    outside.release("first")
+    outside.release("other")
+    assert (run.result(SOON_S), island.counter("paid").value()) == ([2, "other"], 1)
+    assert [len(each.attempts) for each in run.steps()] == [2, 1]
+    assert run.restart_step("pay") == 0
+
+
+def test_a_step_that_blocks_a_deployment_is_restarted_with_the_new_code(island, deploy, start):
+    run = start("return await step.options(key='work')(hang, 'old')")
+    outside.wait("old")
+    with pytest.raises(paxos_ray.TimedOut):
+        deploy("return await step.options(key='work')(note, 'new')", timeout_s=0.5)
+    assert run.restart_step("work") == 1
+    outside.wait("old ended")
+    until(lambda: island.actors("orders").status().settled)
+    island.advance(1_000)
+    assert run.result(SOON_S) == "new"

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from enum import StrEnum
 from functools import partial
 from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
+import paxos_ray
 from paxos_ray.cli import cluster
 from paxos_ray.cli.commands import registration
 from paxos_ray.cli.commands.actor_lookup import (
@@ -64,7 +65,7 @@ from paxos_ray.cli.output.render import (
 from paxos_ray.cli.signals import until_pipe_closes
 
 if TYPE_CHECKING:
-    from paxos_ray import HostStatus, Run
+    from paxos_ray import HostStatus, Run, RunStatus
 
 _PAGE_RUNS = 1_000
 _ANSWER_TIMEOUT_S = 30.0
@@ -243,13 +244,15 @@ def signal(
             f"false for the boolean, or '\"{value}\"' for the text."
         )
     with _found(name, group, actor, id, key_type, address, timeout) as run:
-        before = run.status(timeout_s=timeout)
+        state = "deleted"
+        with suppress(paxos_ray.UnknownRun):  # a repeat with an idempotency key still succeeds
+            state = _state_text(run.status(timeout_s=timeout))
         within(timeout, partial(run.signal, signal, parsed, idempotency_key=idempotency_key))
     if as_json:
         print_json({**_run_json(name, run), "signal": signal})
     else:  # any name is accepted, since a signal may come early
-        state = f"waiting for {before.waits_for}" if before.waits_for else before.state
-        say(f"Sent the signal {signal!r}. The run was {state}.")
+        kept = ", and gets the signal when it continues" if state == State.PAUSED else ""
+        say(f"Sent the signal {signal!r}. The run was {state}{kept}.")
 
 
 def cancel(
@@ -294,6 +297,29 @@ def retry(
         print_json(_run_json(name, run))
 
 
+def restart_step(
+    name: IslandName,
+    group: Group,
+    actor: Key,
+    id: RunId,
+    step: Annotated[str, typer.Argument(metavar="STEP", help="The name or the id of the step.")],
+    key_type: OfType = KeyType.TEXT,
+    address: Address = None,
+    timeout: Timeout = 30.0,
+    as_json: Json = False,
+) -> None:
+    """Give a step that hangs another attempt.
+
+    Prints how many running steps had that name. A step in a thread cannot be interrupted, so the
+    old attempt may still finish its work.
+    """
+    with _found(name, group, actor, id, key_type, address, timeout) as run:
+        if not (restarted := run.restart_step(step, timeout_s=timeout)):
+            state = _state_text(run.status(timeout_s=timeout))
+            raise CommandError(f"no step {step!r} is running: the run is {state}", Exit.REFUSED)
+    print_result(as_json, restarted, **_run_json(name, run), restarted=restarted)
+
+
 def delete(
     name: IslandName,
     group: Group,
@@ -333,12 +359,16 @@ def _host_of(name: str, run: Run[Any], timeout: float) -> HostStatus | None:
     return next((host for host in actors.status().hosts if found and host.id == found.host), None)
 
 
+def _state_text(status: RunStatus) -> str:
+    return f"waiting for {status.waits_for}" if status.waits_for else status.state
+
+
 def _run_json(name: str, run: Run[Any]) -> dict[str, Any]:
     return {**actor_json(name, run.group, run.key), "id": run.id}
 
 
 registration.add(app, ls)
-for _command in (start, show, signal, cancel, retry, delete):
+for _command in (start, show, signal, cancel, retry, restart_step, delete):
     registration.add(app, _command, cls=TakesNumbers)
 registration.add(
     app,

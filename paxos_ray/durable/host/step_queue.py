@@ -10,7 +10,7 @@ from typing import Final
 
 from paxos_ray.durable.host.handover import Handover
 from paxos_ray.durable.host.slots import ActiveRun, Actor, Slot
-from paxos_ray.durable.workflows.journal import OUTPUT, Entry
+from paxos_ray.durable.workflows.journal import FAILED_ATTEMPT, OUTPUT, Entry
 from paxos_ray.durable.workflows.steps import Attempt, Event, error_entry
 from paxos_ray.wire.errors import TimedOut
 
@@ -96,6 +96,15 @@ class StepQueue:
         """Stop the attempts of a run."""
         for attempt in list(run.attempts):
             self.stop(attempt)
+
+    def restart(self, run: ActiveRun, name: str) -> int:
+        """End the running attempts at the steps with this name or key, so that each gets another.
+        Returns their number."""
+        chosen = [a for a in run.attempts if a in self.running and name in (a.method, a.step.key)]
+        for attempt in chosen:
+            self.report(attempt, Entry(FAILED_ATTEMPT, attempt.step.key, error="it was restarted"))
+            self.interrupt(attempt)
+        return len(chosen)
 
     def tick(self, now: float) -> None:
         """End the attempts whose time is up, and release those that need not wait any more."""

@@ -7,7 +7,14 @@ import pickle
 
 from paxos_ray.durable.host.slots import Actor, Outcome, Turn
 from paxos_ray.durable.host.turns import Turns, failure
-from paxos_ray.durable.protocol import CANCEL_TURN, DELETE, DROP_MESSAGE, FORCE_DELETE, NO_RESULT
+from paxos_ray.durable.protocol import (
+    CANCEL_TURN,
+    DELETE,
+    DROP_MESSAGE,
+    FORCE_DELETE,
+    NO_RESULT,
+    RESTART_STEP,
+)
 from paxos_ray.machines.errors import TurnCancelled
 
 _DELETIONS = DELETE, FORCE_DELETE
@@ -17,10 +24,13 @@ def stop(turns: Turns, call: Turn) -> None:
     """Carry out a call of one of the methods in `STOPPING`."""
     actor = call.actor
     if call.method == CANCEL_TURN:
-        found = _cancel(turns, actor)
+        found: int = _cancel(turns, actor)
     elif call.method == DROP_MESSAGE:
         (id,), _ = pickle.loads(call.payload)
         found = _drop(turns, actor, id)
+    elif call.method == RESTART_STEP:
+        (id, name), _ = pickle.loads(call.payload)
+        found = turns.runs.steps.restart(actor.run, name) if actor.run and actor.run.id == id else 0
     else:
         _clear(turns, actor)
         turns.enqueue(call)

@@ -16,7 +16,7 @@ from paxos_ray.client.event_loop import shared_loop
 from paxos_ray.client.home import AtHome
 from paxos_ray.client.live_iterator import ANSWER_S, limit_of
 from paxos_ray.client.response import Response
-from paxos_ray.durable.protocol import ActorName, decode_reply
+from paxos_ray.durable.protocol import RESTART_STEP, ActorName, decode_reply
 from paxos_ray.durable.values import pack_arguments
 from paxos_ray.durable.workflows.journal import OutputRow
 from paxos_ray.durable.workflows.reports import (
@@ -42,6 +42,7 @@ from paxos_ray.machines.standard.run_rows import (
     CANCEL_RUN,
     END_RUN,
     ENDED,
+    RUNNING,
     SIGNAL_RUN,
     RunPage,
     RunRecord,
@@ -142,6 +143,22 @@ class Run(Generic[R]):
         An `asyncio.timeout` that has expired stays expired. The other timers of a failed run stand
         still until the retry, and its signals are kept."""
         self._write((self.group, "actors.retry_run", (self._actor, self.id)))
+
+    def restart_step(self, name: str, *, timeout_s: Duration = TIMEOUT_S) -> int:
+        """Cancel the attempt at a step that hangs, and give the step another, even if that was its
+        last. `name` is the `name` or the `id` of a `RunStep`. Returns how many such steps were
+        running. Raises `TimedOut`, `UpgradeNeeded`.
+
+        The cancelled attempt counts as a failed one, but the method does not notice it. A thread
+        cannot be interrupted, so it may still finish its work beside the new attempt."""
+        from paxos_ray.durable.handles import ActorMethod  # it imports this module
+
+        name, limit_s = text("a step's name", name), limit_of(timeout_s)
+        feature_level.require(self._client, Feature.RESTARTED_STEPS, limit_s)
+        if self.status(timeout_s=timeout_s).state != RUNNING:
+            return 0
+        call = ActorMethod(self._client, self.group, self._actor, RESTART_STEP)
+        return int(call.remote(self.id, name).result(limit_s))
 
     def delete(self) -> None:
         """Delete a run that has ended, so that its id is free. It also frees the idempotency keys

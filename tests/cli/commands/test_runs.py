@@ -241,3 +241,24 @@ def test_a_retried_step_counts_once_and_its_process_is_shown(refunds: Any, comma
     assert f"host {host.id}: process {host.pid} " in command("show", "ann", run.id).out
     outside.release("pay")
     assert reaches(run, "completed").status().steps == 1
+
+
+def test_a_signal_with_a_key_can_be_repeated_after_its_run_was_deleted(refunds, command) -> None:
+    run = refunds["ann"].request.start(1)
+    signal = "signal", "ann", run.id, "approval", "--idempotency-key", "once"
+    assert command(*signal).code == 0
+    reaches(run, "completed").delete()
+    assert command(*signal).code == 0
+
+
+def test_a_step_that_hangs_is_restarted(shop: Any, refunds: Any, command: Any) -> None:
+    outside.faults.add("slow")
+    run = refunds["ann"].grant.start(1)
+    outside.wait("pay")
+    outside.faults.clear()
+    misspelled = command("restart-step", "ann", run.id, "pya")
+    assert misspelled.code == 4 and "the step pay" in misspelled.err
+    assert command("restart-step", "ann", run.id, "pay")[:2] == (0, "1\n")
+    shop.advance(1_000)
+    assert run.result(0).count == 1
+    assert "it was restarted" in command("show", "ann", run.id).out
