@@ -232,3 +232,13 @@ def test_a_step_that_blocks_a_deployment_is_restarted_with_the_new_code(island, 
     until(lambda: island.actors("orders").status().settled)
     island.advance(1_000)
     assert run.result(SOON_S) == "new"
+
+
+def test_a_run_that_a_late_patch_has_paused_names_the_patch(deploy, start):
+    body = "if {}: await step(note, 'check')\nreturn await context().receive('go')"
+    reaches(run := start(body.format(True)), "waiting")
+    deploy(body.format("context().patched('check')"))
+    run.signal("go", 7)
+    assert "patched('check') is False" in reaches(run, "paused").error
+    deploy(body.format(f"context().patched('check') or context().run_id == {run.id!r}"))
+    assert (run.result(SOON_S), outside.notes) == (7, ["check"])

@@ -366,7 +366,9 @@ class Execution:
         name = name_in(key)
         is_alike = any(step.target.name == name for step in self._steps.values())
         other = ", with other arguments" if is_alike and not self.has_ended else ""
-        return Misfit(f"the journal has the step {name}, but {self._position()}{other}")
+        unpatched = [patch for patch, is_taken in self._patches.items() if not is_taken]
+        hint = f"; patched({unpatched[-1]!r}) is False in this run" if unpatched else ""
+        return Misfit(f"the journal has the step {name}, but {self._position()}{other}{hint}")
 
     def _position(self) -> str:
         if self.main is None or not self.main.done():
