@@ -60,6 +60,24 @@ def test_a_stored_island_keeps_its_events(name: str, tmp_path: Path) -> None:
     assert not any(NOTHING_LOST in event.text for event in events), "there is only one voter"
 
 
+@pytest.mark.slow
+@pytest.mark.filterwarnings("ignore::paxos_ray.FewCitizens", "ignore::paxos_ray.SharedDisk")
+def test_hosts_that_ended_with_their_island_cause_no_warning(name: str, tmp_path: Path) -> None:
+    island = launch(name, 1, storage=tmp_path)
+    (old,) = island.actors("carts", Cart, hosts=1).status().hosts
+    island.shutdown()
+    island, alarms = launch(name, 1, storage=tmp_path), []
+
+    def has_new_host() -> bool:
+        status = island.status()
+        alarms.extend(status.alarms)
+        return any(group.settled and group.hosts[0].id != old.id for group in status.actors)
+
+    until(has_new_host)
+    assert "host_died" not in [event.kind for event in island.events()]
+    assert not any("no host" in alarm for alarm in alarms)
+
+
 def test_a_local_island_has_no_events() -> None:
     with testing.island() as island:
         assert island.events(timeout_s=1) == ()

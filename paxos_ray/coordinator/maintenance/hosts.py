@@ -45,6 +45,7 @@ from paxos_ray.transport.hosts import HostPeer
 from paxos_ray.transport.probes import process_answers
 from paxos_ray.transport.ray_calls import find_named
 from paxos_ray.transport.ray_internals import actor_record
+from paxos_ray.transport.worker_process import was_restarted
 from paxos_ray.wire import messages
 from paxos_ray.wire.codec import seal, unseal
 from paxos_ray.wire.reports import RayAddress
@@ -69,10 +70,10 @@ NO_ROOM_S = 15.0
 """If Ray has not started a new host by then, an outdated one is stopped if that makes room."""
 
 FIRST_START_S = 120.0
-"""For this time, it is no alarm that a new or released group still waits for its hosts."""
+"""For this time, it is no alarm that a new, resumed or released group still waits for its hosts."""
 
 _SILENT = "its process does not answer"
-_UNKNOWN_TO_RAY = "Ray no longer has its process, which is normal after a restart or a restore"
+_UNKNOWN_TO_RAY = "Ray no longer has its process"
 _BEFORE_RECOVERY = "it ran before the recovery"
 
 _RESOURCES = {"num_cpus", "num_gpus", "memory", "resources", "accelerator_type", "label_selector"}
@@ -92,6 +93,7 @@ class HostSupervisor:
         self._joined: set[str] = set()
         self._groups: dict[str, ActorsStatus] = {}
         self._first_starts: dict[str, float] = {}  # when each that is under way began, by group
+        self._inherited: set[str] = set()  # the hosts of an earlier launch of the island
         self._answered_at: dict[str, float] = {}  # of each host that has joined
         self._dismissing: asyncio.Task[None] | None = None
         self.activity: dict[str, Fields] = {}
@@ -114,6 +116,7 @@ class HostSupervisor:
 
     async def run(self) -> None:
         """Run for ever."""
+        is_new_launch = not was_restarted()
         while True:
             self._changed.clear()
             try:
@@ -124,6 +127,8 @@ class HostSupervisor:
                 continue
             self._note_groups(groups)
             self._follow(groups)
+            if is_new_launch:
+                self._inherited, is_new_launch = set(self._joined), False
             if self._dismissing is None or self._dismissing.done():
                 self._dismissing = spawn(self._leave_draining_nodes(groups))
             self._follow_versions(groups)
@@ -143,10 +148,16 @@ class HostSupervisor:
         """Keep the status of the groups that should have hosts, and follow their first starts."""
         known, starts = self._groups, self._first_starts
         self._groups = {name: status_of(name, g) for name, g in groups.items() if not g.get("held")}
+        served = {
+            name for name, group in self._groups.items() if name in known or group.running_hosts
+        }
+        resumed = {
+            name for name in known for host in known[name].hosts if host.id in self._inherited
+        }
         self._first_starts = {
             name: starts.get(name, time.monotonic())
             for name, group in self._groups.items()
-            if not group.settled and (name in starts or not (name in known or group.running_hosts))
+            if not group.settled and (name in starts or name in resumed or name not in served)
         }
 
     async def _leave_draining_nodes(self, groups: dict[str, Summary]) -> None:
@@ -207,8 +218,9 @@ class HostSupervisor:
                     backoff.next_s()
                     error = str(refused)
             if actor is not None:
+                self._inherited.discard(id)
                 error = await self._watch(name, id, actor, backoff, has_joined)
-            elif has_joined:
+            elif has_joined and id not in self._inherited:
                 self._events.on_lost(name, id, _UNKNOWN_TO_RAY)
             await self._ask((name, "actors.remove", (id, error)))
             self._changed.set()
