@@ -12,7 +12,7 @@ from paxos_ray.client.client import Client
 from paxos_ray.client.flow_control import CALL_BYTES
 from paxos_ray.client.home import AtHome
 from paxos_ray.client.interfaces import ArgumentFailed
-from paxos_ray.client.reads.read_batches import Consistency
+from paxos_ray.client.reads.read_batches import Consistency, check_consistency
 from paxos_ray.client.response import Response
 from paxos_ray.client.tracing import trace
 from paxos_ray.durable.caller import ActorCaller
@@ -107,11 +107,16 @@ class ActorMethod(ObjectMethod):
         delay_ms: Duration | None = None,
         run_id: str | None = None,
     ) -> Self:
-        """See `Method.options`. `run_id` is for `start`."""
+        """See `Method.options`. `run_id` is for `start`. The only `consistency` is
+        `"linearizable"`."""
+        if consistency is not None and check_consistency(consistency) != "linearizable":
+            raise InvalidArgument(
+                f"durable actors have no consistency {consistency!r}: {self!r} is answered by its "
+                "host, and is always linearizable"
+            )
         changed = super().options(
             overload=overload,
             timeout_s=timeout_s,
-            consistency=consistency,
             idempotency_key=idempotency_key,
             idempotency_ttl_ms=idempotency_ttl_ms,
             delay_ms=delay_ms,

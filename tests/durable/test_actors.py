@@ -155,6 +155,15 @@ def test_all_ways_to_call(carts: Actors[Cart]) -> None:
     assert "add_later" in dir(ann)
 
 
+def test_a_query_accepts_only_the_consistency_that_it_has(carts: Actors[Cart]) -> None:
+    ann = carts["ann"]
+    ann.add(1)
+    assert ann.read.options(consistency="linearizable")() == [1]
+    for weaker in ("session", "eventual"):
+        with pytest.raises(paxos_ray.InvalidArgument, match="always linearizable"):
+            ann.read.options(consistency=weaker)
+
+
 def test_pipelined_calls_and_queries_keep_their_order(carts: Actors[Cart]) -> None:
     calls = [(carts[n % 3].add.remote(n), carts[n % 3].read.remote()) for n in range(90)]
     for n, (added, read) in enumerate(calls):
