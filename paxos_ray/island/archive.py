@@ -4,7 +4,6 @@ launch, and flushes it at a shutdown."""
 from __future__ import annotations
 
 import contextlib
-import logging
 import time
 import uuid
 from collections.abc import Callable
@@ -25,8 +24,6 @@ from paxos_ray.wire.reports import Progress
 from paxos_ray.wire.settings import Settings
 from paxos_ray.wire.signing import root_of
 from paxos_ray.wire.urls import redact_url
-
-log = logging.getLogger("paxos_ray")
 
 _RETRY_DELAY_S = 0.1
 _CLOSE_TIMEOUT_S = 5.0
@@ -133,13 +130,14 @@ def flush_archive(
 ) -> Callable[[], None]:
     """Have the leader, which knows every acknowledged write, write the rest of the log to the
     archive. Returns a function that does so again, for the time when nobody can write to the island
-    any more. `poll` returns the island's current progress. Raises `StorageError`, `TimedOut`."""
+    any more; it raises `StorageError` unless the archive is complete. `poll` returns the island's
+    current progress. Raises `StorageError`, `TimedOut`."""
     limit_s = deadline.left_s()
     progress = poll()
     _close_parts(link, progress, deadline)
     while True:
-        government = progress.government
-        leader = None if government is None else link.citizen(government.leader)
+        leader_id = None if progress.government is None else progress.government.leader
+        leader = None if leader_id is None else link.citizen(leader_id)
         if leader is not None and _flush(leader, deadline):
             break
         if deadline.expired:
@@ -153,12 +151,21 @@ def flush_archive(
 
     def final_flush() -> None:
         try:
-            written = _flush(leader, Deadline(limit_s))  # checkpoints may have used up `deadline`
+            if _flush(leader, Deadline(limit_s)):  # checkpoints may have used up `deadline`
+                return
+            why = f"the leader has died, or has not written them within {limit_s:.0f} s"
         except StorageError as error:
-            log.error("the last entries are missing in the archive: %s", error)
-        else:
-            if not written:
-                log.error("the last entries are missing in the archive: the leader is silent")
+            why = error.why
+        # The others save all that they can, but may not know of the leader's last commit.
+        others_deadline = Deadline(limit_s)
+        for id in progress.living:
+            if id != leader_id and (other := link.citizen(id)) is not None:
+                with contextlib.suppress(StorageError):
+                    _flush(other, others_deadline)
+        raise StorageError(
+            str(progress.settings.archive),
+            f"the island has ended, but its last writes may be missing in this archive: {why}",
+        )
 
     return final_flush
 

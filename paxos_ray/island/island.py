@@ -6,6 +6,7 @@ call its objects, and their first call should not wait for the code of citizens 
 from __future__ import annotations
 
 import contextlib
+import logging
 import os
 import time
 from collections.abc import Callable, Mapping, Sequence
@@ -30,6 +31,7 @@ from paxos_ray.wire.errors import (
     IslandShutDown,
     NotAdmitted,
     NotEnoughCitizens,
+    StorageError,
     TimedOut,
     shut_down_error,
 )
@@ -42,6 +44,8 @@ if TYPE_CHECKING:
     from paxos_ray.island.recovery_plan import Prospect
     from paxos_ray.island.status import IslandStatus
     from paxos_ray.storage.backup import Backup
+
+log = logging.getLogger("paxos_ray")
 
 _SETTINGS_TIMEOUT_S = 30.0
 _RELEASE_TIMEOUT_S = 1.0  # to end this process's session before a shutdown
@@ -316,7 +320,8 @@ class Island(IslandActors):
         If the island has an archive, the rest of the log is written there first. If that fails, the
         island keeps running, and the error is raised: `StorageError` or `TimedOut`. With
         `archive=False`, that step is skipped. Entries that arrive meanwhile are archived at the
-        end, within another `timeout_s`.
+        end, within another `timeout_s`. If that fails, the island ends, and a `StorageError` says
+        so. If the coordinator does not answer, the island ends with only a warning in the log.
 
         A second call does nothing, even if a new island has the name by then. Raises `TimedOut`,
         `RayNotInitialised`, `InvalidArgument`."""
@@ -328,9 +333,17 @@ class Island(IslandActors):
         current: Progress | None = None
         final_flush: Callable[[], None] | None = None
         # Any program on the Ray cluster can end the island's actors, also without its secret.
-        with contextlib.suppress(IslandShutDown, NotAdmitted, TimedOut):
-            client.check()
-            current = self._control.progress(deadline)
+        with contextlib.suppress(IslandShutDown):
+            try:
+                client.check()
+                current = self._control.progress(deadline)
+            except (NotAdmitted, TimedOut) as error:
+                if archive:
+                    log.warning(
+                        "if island %s has an archive, its last writes may be missing there: %s",
+                        self.name,
+                        error,
+                    )
         if archive and current is not None and current.settings.archive is not None:
             final_flush = flush_archive(
                 client.link, lambda: self._control.progress(deadline), deadline
@@ -343,7 +356,11 @@ class Island(IslandActors):
                 save_all(client.link, current, deadline, progress)
         if not isinstance(client.closed_by, IslandReplaced):
             left_s = deadline.left_s(at_least=1.0)
-            kill_actors(self.name, client.coordinator, left_s, final_flush)
+            try:
+                kill_actors(self.name, client.coordinator, left_s, final_flush)
+            except StorageError:  # the island has ended nevertheless
+                client.close(shut_down_error(self.name))
+                raise
             client.close(shut_down_error(self.name))
 
     def singleton(

@@ -22,7 +22,7 @@ from paxos_ray.transport.lookup import STRANGER, root_at, roots_of
 from paxos_ray.transport.peer import Peer
 from paxos_ray.transport.ray_calls import call_ray, find_named, names
 from paxos_ray.transport.ray_internals import actor_id
-from paxos_ray.wire.errors import NotAdmitted, TimedOut
+from paxos_ray.wire.errors import NotAdmitted, StorageError, TimedOut
 from paxos_ray.wire.reports import Holdings, Progress
 from paxos_ray.wire.settings import CITIZEN, COORDINATOR, DEPUTY, RECOVERY
 from paxos_ray.wire.signing import Credentials
@@ -145,9 +145,11 @@ def kill_actors(
     """Kill all actors of the island to which this `coordinator` belongs, and wait until Ray has
     released their names. Returns at once if there are none, even if another island has the name
     `island` now. When nobody can write any more, `final_flush` is called, and only then the
-    citizens are killed. Raises `TimedOut`, `RayNotInitialised`."""
+    citizens are killed. Its `StorageError` is raised after that. Raises `TimedOut`,
+    `RayNotInitialised`."""
     deadline = Deadline(timeout_s)
     killed: set[str] = set()  # by their ids
+    flush_error: StorageError | None = None
     while listed := names(island):
         actors = {name: actor for name in listed if (actor := find_named(name, island)) is not None}
         own, unknown = _find_own_actors(island, coordinator, actors, killed)
@@ -156,7 +158,10 @@ def kill_actors(
             if relays:
                 own = [name for name in own if name in relays]
             else:
-                final_flush()
+                try:
+                    final_flush()
+                except StorageError as error:
+                    flush_error = error
                 final_flush, deadline = None, Deadline(timeout_s)
         # The coordinator comes first, since it would replace the others.
         for name in sorted(own, key=lambda name: (name != COORDINATOR, name != DEPUTY)):
@@ -167,10 +172,14 @@ def kill_actors(
         ending = [name for name in listed if name not in actors]  # Ray lists them a little longer
         left = ", ".join(sorted({*own, *unknown, *ending}))
         if not left:
-            return
+            break
         if deadline.expired:
-            raise TimedOut(f"island {island!r}: these actors are still running: {left}")
+            raise TimedOut(
+                f"island {island!r}: these actors are still running: {left}"
+            ) from flush_error
         time.sleep(_POLL_INTERVAL_S)
+    if flush_error is not None:
+        raise flush_error
 
 
 def _find_own_actors(

@@ -2,17 +2,20 @@
 
 from __future__ import annotations
 
+import os
 import shutil
+import signal
 import time
 from datetime import datetime
 from pathlib import Path
+from typing import Any
 
 import pytest
 import ray
 
 import paxos_ray
 from paxos_ray import InvalidArgument, Island, StorageError, archived, launch, restore
-from paxos_ray.island import archive
+from paxos_ray.island import archive, shutdown
 from paxos_ray.storage.archive import archiving_citizen
 from paxos_ray.wire.settings import CITIZEN, Settings, namespace
 from tests.machines.users import Inventory
@@ -97,6 +100,39 @@ def test_an_archive_that_cannot_be_written_is_no_secret(name: str, tmp_path: Pat
     await_status(island, lambda seen: not seen.alarms)
     island.shutdown()
     assert restore(name, folder, 1).counter("visits").value() == 3
+
+
+def test_a_shutdown_raises_if_the_leader_dies_before_the_final_flush(
+    name: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    island = launch(name, archive=tmp_path)
+    leader_pid = island.status().leader_pid
+
+    def write_and_kill_leader(*arguments: Any) -> None:
+        monkeypatch.undo()
+        island.counter("visits").increment(1)
+        island.counter("visits").increment(1)  # so the others know that the first is committed
+        os.kill(leader_pid, signal.SIGKILL)
+        shutdown.kill_actors(*arguments)
+
+    monkeypatch.setattr(shutdown, "kill_actors", write_and_kill_leader)
+    with pytest.raises(StorageError, match="has ended, but its last writes may be missing"):
+        island.shutdown()
+    assert name not in paxos_ray.islands()
+    island.shutdown()
+    assert restore(name, tmp_path, 1).counter("visits").value() >= 1
+
+
+def test_a_shutdown_without_the_coordinator_warns_of_the_archive(
+    name: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    def time_out(*_: object) -> None:
+        raise paxos_ray.TimedOut("the coordinator does not answer")
+
+    island = launch(name, 1, archive=tmp_path)
+    monkeypatch.setattr(type(island._control), "progress", time_out)
+    island.shutdown()
+    assert "last writes may be missing" in caplog.text
 
 
 def test_a_node_that_can_only_read_the_archive_is_named(
