@@ -195,10 +195,10 @@ class IslandObjects:
           with their next commit, or within a second.
         - Calls that are not refused can still add data, such as the timers of a replicated class.
 
-        A busy leader spends about 2 % of its time on measuring, or 6 % with a quota, in slices of a
-        few milliseconds. A new leader first measures everything, and `state_bytes` in the status is
-        None until then. With a quota, it spends up to half of its time on that, in slices of up to
-        0.1 s, and does the same while the state is about to reach the quota.
+        Measuring takes some of a busy leader's time, and more with a quota. A new leader first
+        measures everything, and `state_bytes` in the status is None until then. With a quota, it
+        hurries to do so, which slows calls down, and does the same while the state is about to
+        reach the quota.
 
         Raises `InvalidArgument`, `TimedOut`, `OutcomeUnknown`, `UpgradeNeeded`."""
         limit, timeout_s = check_quota_bytes(quota_bytes), seconds("timeout_s", timeout_s)
