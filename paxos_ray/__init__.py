@@ -61,6 +61,7 @@ if TYPE_CHECKING:  # the names that `_WHERE` lists, for type checkers
     from paxos_ray.durable.status import ActorsStatus as ActorsStatus
     from paxos_ray.durable.status import HostStatus as HostStatus
     from paxos_ray.durable.transient import transient as transient
+    from paxos_ray.durable.typed_methods import typed_method as typed_method
     from paxos_ray.durable.workflows.api import StepCaller as StepCaller
     from paxos_ray.durable.workflows.api import step as step
     from paxos_ray.durable.workflows.api import workflow as workflow
@@ -232,6 +233,7 @@ _WHERE = {
     "durable.inspection": "ActorInspection ActorTimer StoredCollection StoredObject WaitingMessage",
     "durable.status": "ActorsStatus HostStatus",
     "durable.transient": "transient",
+    "durable.typed_methods": "typed_method",
     "durable.workflows.api": "StepCaller step workflow",
     "durable.workflows.contexts": "RunContext StepContext",
     "durable.workflows.reports": "RunEvent RunHistory RunOutput RunStatus RunStep StepAttempt",

@@ -254,7 +254,7 @@ def typed(handle: ClassHandle[T]) -> T:
     """Return the same handle, typed as an instance of the user's class, so that editors and type
     checkers know its methods with their arguments and results: `typed(stock).reserve("sku", 2)` has
     the type that `Stock.reserve` returns. This only covers calls that wait; use `Handle.call` to
-    get a typed response.
+    get a typed response, and `typed_method` for all other forms of a call.
 
     Raises `InvalidArgument` if `handle` is not the handle of a deployed object or a durable
     actor."""

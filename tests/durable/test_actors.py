@@ -155,6 +155,13 @@ def test_all_ways_to_call(carts: Actors[Cart]) -> None:
     assert "add_later" in dir(ann)
 
 
+def test_a_typed_method_is_that_of_the_handle(carts: Actors[Cart]) -> None:
+    assert paxos_ray.typed_method(carts["ann"], Cart.add).remote(1).result() == 1
+    for wrong in ((carts, Cart.add), (carts["ann"], "add")):
+        with pytest.raises(paxos_ray.InvalidArgument, match="a handle and a method"):
+            paxos_ray.typed_method(*wrong)
+
+
 def test_a_query_accepts_only_the_consistency_that_it_has(carts: Actors[Cart]) -> None:
     ann = carts["ann"]
     ann.add(1)

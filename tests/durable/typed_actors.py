@@ -14,6 +14,7 @@ from paxos_ray import (
     context,
     transient,
     typed,
+    typed_method,
 )
 
 
@@ -40,6 +41,13 @@ async def with_a_class(island: Island) -> None:
     assert_type(island.actors("carts"), Actors[Any])
     typed(cart).add(1)  # type: ignore[arg-type]
     carts[1.5]  # type: ignore[index]
+
+
+def with_a_typed_method(cart: ActorHandle[Cart]) -> None:
+    add = typed_method(cart, Cart.add)
+    assert_type(add.remote("rope"), Response[int])
+    assert_type(add.send.remote("rope"), Response[None])
+    add.options(delay_ms=5).send(1)  # type: ignore[arg-type]
 
 
 def with_collections(lines: DurableList[str]) -> None:

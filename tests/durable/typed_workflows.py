@@ -6,7 +6,8 @@ from typing import Any, assert_type
 
 import ray
 
-from paxos_ray import Actors, Island, Run, step, typed, workflow
+from paxos_ray import Actors, Island, Response, Run, step, typed, typed_method, workflow
+from paxos_ray.durable.typed_methods import TypedMethod
 
 
 def price(article: str) -> int:
@@ -44,6 +45,17 @@ async def runs(orders: Actors[Order]) -> None:
     assert_type(run.result(), int)
     assert_type(await run, int)
     assert_type(await step(run.result), int)
+
+
+async def typed_methods(orders: Actors[Order]) -> TypedMethod[..., Any]:
+    place = typed_method(orders["ann"], Order.place)
+    assert_type(place.start("rope").result(), int)
+    assert_type(place.options(run_id="first").start(article="rope"), Run[int])
+    assert_type(await place.submit("rope"), Response[int])
+    assert_type(await step(place, "rope"), int)
+    place.options(run_id="first").start(1)  # type: ignore[arg-type]
+    place.options(id="first")  # type: ignore[call-arg]
+    return orders["ann"].place  # the real method has all that the protocol promises
 
 
 async def mistakes(island: Island) -> None:

@@ -1,0 +1,84 @@
+"""A method of a handle as type checkers see it.
+
+`typed_method` is a function, since each new member of a handle would hide the user's method of that
+name, and `start` and `send` are common names."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Coroutine
+from typing import Any, Concatenate, Literal, ParamSpec, Protocol, Self, TypeVar, overload
+
+from paxos_ray.client.reads.read_batches import Consistency
+from paxos_ray.client.response import Response
+from paxos_ray.durable.workflows.run import Run
+from paxos_ray.handles.objects import ClassHandle
+from paxos_ray.machines.values.checks import Duration
+from paxos_ray.wire.errors import InvalidArgument
+
+T = TypeVar("T")
+P = ParamSpec("P")
+R = TypeVar("R")
+
+
+class TypedSend(Protocol[P]):
+    """A `Send` with the parameters `P`."""
+
+    def __call__(self, /, *args: P.args, **kwargs: P.kwargs) -> None:
+        """Send the message."""
+
+    def remote(self, /, *args: P.args, **kwargs: P.kwargs) -> Response[None]:
+        """Send the message without waiting."""
+
+
+class TypedMethod(Protocol[P, R]):
+    """A method of a handle with the parameters `P` and the result `R`."""
+
+    def __call__(self, /, *args: P.args, **kwargs: P.kwargs) -> R:
+        """Send the call, and wait for its result."""
+
+    def remote(self, /, *args: P.args, **kwargs: P.kwargs) -> Response[R]:
+        """Send the call, and return a response."""
+
+    async def submit(self, /, *args: P.args, **kwargs: P.kwargs) -> Response[R]:
+        """Async version of `remote`."""
+
+    def start(self, /, *args: P.args, **kwargs: P.kwargs) -> Run[R]:
+        """Start a run of this workflow."""
+
+    @property
+    def send(self) -> TypedSend[P]:
+        """Sends the call as a message."""
+
+    def options(
+        self,
+        *,
+        overload: Literal["wait", "raise"] = "wait",
+        timeout_s: Duration | None = None,
+        consistency: Consistency | None = None,
+        idempotency_key: str | None = None,
+        idempotency_ttl_ms: Duration | None = None,
+        delay_ms: Duration | None = None,
+        run_id: str | None = None,
+    ) -> Self:
+        """See `Method.options`. `run_id` is for `start`."""
+
+
+@overload
+def typed_method(
+    handle: ClassHandle[T], method: Callable[Concatenate[T, P], Coroutine[Any, Any, R]], /
+) -> TypedMethod[P, R]: ...
+@overload
+def typed_method(
+    handle: ClassHandle[T], method: Callable[Concatenate[T, P], R], /
+) -> TypedMethod[P, R]: ...
+def typed_method(handle: object, method: object, /) -> Any:
+    """Return a method of the handle of a durable actor or a deployed object, with its types.
+    `typed_method(order, Order.place)` is `order.place`, but type checkers know the arguments and
+    results of a call, `remote`, `submit`, `send` and `start`, also after `options`. They do not
+    know that only a workflow has `start`. Raises `InvalidArgument`, `UnknownMethod`."""
+    name = getattr(method, "__name__", None)
+    if not isinstance(handle, ClassHandle) or type(name) is not str:
+        raise InvalidArgument(
+            f"typed_method takes a handle and a method of its class, not {handle!r} and {method!r}"
+        )
+    return handle._method(name)  # noqa: SLF001 - of this package
