@@ -13,6 +13,7 @@ from types import MethodType
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from paxos_ray.client.response import Response
+from paxos_ray.durable.calling_context import CallingContext
 from paxos_ray.durable.host.slots import Actor, Outgoing, TimerOrder, Turn
 from paxos_ray.durable.protocol import ActorName, Awaited, Origin
 from paxos_ray.durable.values import MESSAGE_BYTES, too_large
@@ -36,6 +37,10 @@ from paxos_ray.machines.values.argument_kinds import PLAIN
 from paxos_ray.machines.values.checks import Duration, milliseconds, native, text
 from paxos_ray.wire.errors import InvalidArgument
 
+if TYPE_CHECKING:
+    from paxos_ray.durable.actors import Actors
+    from paxos_ray.durable.island_actors import HostIsland
+
 MAX_TIMERS: Final = 1_000
 """The most timers of one actor."""
 
@@ -53,7 +58,7 @@ class ActorGroup(Protocol):
 
     name: str
     id: str
-    island: Any
+    island: HostIsland
     functions: Mapping[str, Callable[..., Any]]
     max_waiting: int
     full: Callable[[], Mapping[str, int]]
@@ -69,7 +74,7 @@ class ActorGroup(Protocol):
         many different texts, so they should not contain keys or values."""
 
 
-class ActorContext:
+class ActorContext(CallingContext):
     """The context of one run of a method. Its timers, messages and `delete` take effect together
     with the new state, if the method succeeds. A query cannot use them. Several threads can
     use it at once.
@@ -136,12 +141,12 @@ class ActorContext:
             return self._now
 
     @property
-    def island(self) -> Any:
+    def island(self) -> HostIsland:
         """The actor's island, to get handles of its objects and of other actors."""
         return self._group.island
 
     @property
-    def actors(self) -> Any:
+    def actors(self) -> Actors[Any]:
         """The group of this actor: `context().actors[key]` is another one of it."""
         return self._group.island.actors(self._group.name)
 

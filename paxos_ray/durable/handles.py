@@ -16,8 +16,8 @@ from paxos_ray.client.reads.read_batches import Consistency, check_consistency
 from paxos_ray.client.response import Response
 from paxos_ray.client.tracing import trace
 from paxos_ray.durable.caller import ActorCaller
+from paxos_ray.durable.calling_context import CallingContext
 from paxos_ray.durable.calls import Call
-from paxos_ray.durable.context import ActorContext
 from paxos_ray.durable.deployment_fields import About
 from paxos_ray.durable.protocol import STOPPING, ActorName, Keyed
 from paxos_ray.durable.values import pack_arguments
@@ -135,7 +135,7 @@ class ActorMethod(ObjectMethod):
         client, context = self._client, current_context.get()
         payload, digest = self._start_arguments(args, kwargs)
         id = self._run_id or uuid4().hex
-        if self._run_id is None and isinstance(context, ActorContext):
+        if self._run_id is None and isinstance(context, CallingContext):
             id = context.id_for((self, args, kwargs))
 
         def operation(is_committed: bool) -> Operation:
@@ -242,11 +242,11 @@ class ActorMethod(ObjectMethod):
         client, name = self._client, self._object
         call = Call(self._actor, self._method, _payload_of(operation), response, _key_of(operation))
         context, caller = current_context.get(), ActorCaller.of(client, name)
-        if caller.concurrent is None and isinstance(context, ActorContext):
+        if caller.concurrent is None and isinstance(context, CallingContext):
             with suppress(PaxosError):  # the call gets that error, too
                 caller.concurrent = _concurrent(_read_about(client, name))
         call.is_concurrent = self._method in (caller.concurrent or ()) and not call.keyed
-        if isinstance(context, ActorContext):
+        if isinstance(context, CallingContext):
             waits = not call.is_concurrent and self._method not in STOPPING
             target = ActorName(name, self._actor) if waits else None
             if current_step.get() and context.is_of(client.island, target) and self._is_query:

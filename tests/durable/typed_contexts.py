@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
-from typing import assert_type
+from typing import Any, assert_type
 
-from paxos_ray import ActorContext, Context, RunContext, StepContext, context
+from paxos_ray import ActorContext, Actors, Context, Counter, RunContext, StepContext, context
 
 
 def kinds() -> None:
     assert_type(context(Context), Context)
     assert_type(context(ActorContext).attempt, int)
+    assert_type(context(ActorContext).island.counter("sold"), Counter)
+    assert_type(context(ActorContext).actors, Actors[Any])
     assert_type(context(RunContext).patched("tax"), bool)
     assert_type(context(StepContext).is_cancelled, bool)
 
@@ -26,4 +28,6 @@ def mistakes() -> None:
     context(ActorContext).emit(1)  # type: ignore[attr-defined]
     context(RunContext).publish(1)  # type: ignore[attr-defined]
     context(StepContext).patched("tax")  # type: ignore[attr-defined]
+    context(StepContext).after(5, "expire")  # type: ignore[misc]
+    context(ActorContext).island.shutdown()  # type: ignore[attr-defined]
     context("actor")  # type: ignore[call-overload]

@@ -127,7 +127,13 @@ class StepContext(ActorContext):
         self.run_id = run_id
         """The id of the step's run."""
 
-    if not TYPE_CHECKING:  # or a type checker would allow every name
+    if TYPE_CHECKING:  # these raise `NoContext`, so a type checker should reject their calls
+        after: None  # type: ignore[assignment]
+        at: None  # type: ignore[assignment]
+        every: None  # type: ignore[assignment]
+        cancel: None  # type: ignore[assignment]
+        delete: None  # type: ignore[assignment]
+    else:  # or a type checker would allow every name
 
         def __getattr__(self, name: str) -> Any:
             raise AttributeError(

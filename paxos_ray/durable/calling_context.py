@@ -1,0 +1,30 @@
+"""The part of `ActorContext` that handles use. They cannot import that class, since its types
+refer to them."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from paxos_ray.client.response import Response
+from paxos_ray.durable.protocol import ActorName, Origin
+from paxos_ray.handles.sending import Call
+
+
+class CallingContext:
+    """The context of the durable actor that makes a call."""
+
+    __slots__ = ()
+
+    def id_for(self, call: Call) -> str:
+        """See `ActorContext.id_for`."""
+        raise NotImplementedError
+
+    def is_of(self, island: str, actor: ActorName | None) -> bool:
+        """See `ActorContext.is_of`."""
+        raise NotImplementedError
+
+    def note_call(
+        self, island: str, target: ActorName | None, response: Response[Any]
+    ) -> Origin | None:
+        """See `ActorContext.note_call`."""
+        raise NotImplementedError
