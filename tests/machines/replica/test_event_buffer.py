@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 
 from paxos_ray.core.log import NOTHING
@@ -161,6 +161,7 @@ def test_entries_must_be_in_order() -> None:
     st.integers(0, 20),
     st.integers(0, 4 * ONE),
 )
+@example(737, [[("a", "k")], [("a", "k"), ("a", "k")]], 0, 0)  # a gap after an event that is kept
 def test_all_events_since_the_earliest_are_kept(
     limit: int, entries: list[list[tuple[str, str]]], since: int, size: int
 ) -> None:
@@ -184,6 +185,11 @@ def test_all_events_since_the_earliest_are_kept(
                 continue
             while published and after < ring.top:
                 found = found_after(ring, after, name, keys, size + 1)
+                if found.verdict == GONE:
+                    gap = [one for one in published[found.earliest.entry - 1] if one.object == name]
+                    assert sum(event_size(one.key, one.value) for one in gap) > limit
+                    assert after < found.earliest <= ring.earliest
+                    break
                 assert found.verdict == HELD
                 assert found.upto > after
                 received += [value for _, _, _, value in found.events]
@@ -192,7 +198,7 @@ def test_all_events_since_the_earliest_are_kept(
                 one.value
                 for each in published
                 for one in each
-                if one.position > began and one.object == name
+                if began < one.position <= after and one.object == name
                 if keys is None or one.key in keys
             ]
 
