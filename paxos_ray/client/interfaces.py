@@ -160,7 +160,8 @@ class Hosts(Protocol):
         """Whether the Ray actor of this handle is, or was, one of the hosts' cluster."""
 
     def cancel_task(self, awaitable: Any) -> None:
-        """Cancel the task of an ObjectRef that a step has returned; ignore anything else."""
+        """Cancel the task of an ObjectRef that a step has returned; ignore anything else. Call it
+        in the event loop of the step."""
 
     def now_ms(self) -> int:
         """The wall clock of hosts, in milliseconds since 1970."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import time
 from collections.abc import Callable, Mapping
@@ -24,6 +25,10 @@ from paxos_ray.wire.settings import HOST
 
 MAX_KNOWN = 1_024
 """The most hosts that a client remembers. It is not told of those that end."""
+
+CANCEL_GRACE_S = 30.0
+"""A cancelled Ray task is killed after this time. Ray cannot interrupt a system call, so the task
+could hold its resources for ever."""
 
 _SURVEY_TIMEOUT_S = 1.0
 
@@ -75,8 +80,8 @@ class RayHosts:
     def cancel_task(self, awaitable: Any) -> None:
         """See `Hosts.cancel_task`."""
         if isinstance(awaitable, ray.ObjectRef):
-            with contextlib.suppress(Exception):  # it may be of `ray.put`, or of another process
-                ray.cancel(awaitable)
+            _cancel(awaitable, force=False)
+            asyncio.get_running_loop().call_later(CANCEL_GRACE_S, _cancel, awaitable, True)
 
     def now_ms(self) -> int:
         """See `Hosts.now_ms`."""
@@ -112,3 +117,9 @@ class RayHosts:
         peer = self._peers.pop(host, None)
         if peer is not None:
             peer.close()
+
+
+def _cancel(reference: Any, force: bool) -> None:
+    # It may be of `ray.put` or of another process, and Ray refuses force for an actor's method.
+    with contextlib.suppress(Exception):
+        ray.cancel(reference, force=force)

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import os
+import socket
 import time
 from pathlib import Path
 
@@ -43,6 +45,14 @@ def job_class() -> type:
             raise
 
     @ray.remote(num_cpus=0)
+    def block_once(trace):
+        if not trace.exists():
+            trace.write_text(str(os.getpid()))
+            near, _far = socket.socketpair()
+            near.recv(1)  # Ray cannot interrupt this
+        return "done"
+
+    @ray.remote(num_cpus=0)
     class Model:
         async def double(self, number):
             return 2 * checked(number), ray.get_runtime_context().get_task_name()
@@ -73,6 +83,16 @@ def job_class() -> type:
         @workflow
         async def wait(self, trace):
             await step((self.model.hang if hasattr(self, "model") else hang).remote, trace)
+
+        def set_grace(self, seconds):
+            from paxos_ray.transport import hosts
+
+            before, hosts.CANCEL_GRACE_S = hosts.CANCEL_GRACE_S, seconds
+            return before
+
+        @workflow
+        async def block(self, trace):
+            return await step(block_once.remote, trace)
 
         @workflow
         async def await_reference(self):
@@ -145,3 +165,13 @@ def test_a_run_goes_on_in_a_restored_island_with_a_secret(name: str, tmp_path: P
     assert copy.result(SOON_S) == (1, 11)
     assert [output.value for output in copy.follow()] == [1]
     assert (island.counter("steps").value(), run.status().state) == (1, "waiting")
+
+
+def test_a_task_that_ignores_its_cancellation_is_killed(jobs, tmp_path: Path) -> None:
+    job, trace = jobs["blocked"], tmp_path / "pid"
+    grace_s = job.set_grace(0.5)
+    run = job.block.start(trace)
+    until(lambda: trace.exists() and trace.read_text())
+    assert (run.restart_step("block_once"), run.result(SOON_S)) == (1, "done")
+    until(lambda: not Path("/proc", trace.read_text(), "cwd").exists())
+    job.set_grace(grace_s)
