@@ -214,7 +214,6 @@ def test_a_restart_repeats_only_its_step_and_none_of_its_calls(island, start):
     outside.wait("first")
     outside.wait("other")
     assert run.restart_step(run.steps()[0].id) == 1
-    island.advance(1_000, hanging="hold")
     outside.release("first")
     outside.release("other")
     assert (run.result(SOON_S), island.counter("paid").value()) == ([2, "other"], 1)
@@ -242,3 +241,19 @@ def test_a_run_that_a_late_patch_has_paused_names_the_patch(deploy, start):
     assert "patched('check') is False" in reaches(run, "paused").error
     deploy(body.format(f"context().patched('check') or context().run_id == {run.id!r}"))
     assert (run.result(SOON_S), outside.notes) == (7, ["check"])
+
+
+def test_a_restart_has_no_pause_and_uses_up_no_attempt(island, start):
+    run = start("""
+        def pay():
+            if note(context().attempt) == 1: hold("first")
+            raise Declined
+        await step.options(attempts=3, pause_s=50)(pay)
+    """)
+    outside.wait("first")
+    run.restart_step("pay")
+    reaches(run, "waiting")
+    assert outside.notes == [1, 2]
+    island.kill_hosts()
+    island.advance(150_000)
+    assert (run.status().state, outside.notes) == ("failed", [1, 2, 3, 4])

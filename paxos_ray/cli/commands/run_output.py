@@ -101,6 +101,8 @@ def _step_lines(step: RunStep) -> Iterator[str]:
             line += f" after {duration(attempt.ended - attempt.began)}"
         if attempt.state == "completed":
             line += f": {texts.literal(step.result, 200)}"
+        elif attempt.state == "running":
+            line += f", id {step.id}"
         yield f"{line}: {last_exception(attempt.error)}" if attempt.error else line
 
 

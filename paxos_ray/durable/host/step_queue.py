@@ -102,7 +102,10 @@ class StepQueue:
         Returns their number."""
         chosen = [a for a in run.attempts if a in self.running and name in (a.method, a.step.key)]
         for attempt in chosen:
-            self.report(attempt, Entry(FAILED_ATTEMPT, attempt.step.key, error="it was restarted"))
+            entry = Entry(
+                FAILED_ATTEMPT, attempt.step.key, error="it was restarted", is_restart=True
+            )
+            self.report(attempt, entry)
             self.interrupt(attempt)
         return len(chosen)
 

@@ -29,7 +29,7 @@ def stop(turns: Turns, call: Turn) -> None:
         (id,), _ = pickle.loads(call.payload)
         found = _drop(turns, actor, id)
     elif call.method == RESTART_STEP:
-        (id, name), _ = pickle.loads(call.payload)
+        id, name = pickle.loads(call.payload)
         found = turns.runs.steps.restart(actor.run, name) if actor.run and actor.run.id == id else 0
     else:
         _clear(turns, actor)

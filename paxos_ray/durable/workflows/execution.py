@@ -238,7 +238,7 @@ class Execution:
                 self._with_output.add(step.key)
                 self._record(Entry(journal.OUTPUT, step.key), now_ms)
         elif entry.kind == journal.FAILED_ATTEMPT:
-            due_ms = max(now_ms, self.loop.now_ms) + step.pause_ms
+            due_ms = max(now_ms, self.loop.now_ms) + (0 if entry.is_restart else step.pause_ms)
             self._record(entry._replace(due_ms=due_ms), now_ms)
         else:
             self._effects.steps += entry.kind == journal.RESULT
@@ -313,6 +313,7 @@ class Execution:
         self._end_attempt(step)
         if entry.kind == journal.FAILED_ATTEMPT:
             step.failures, step.due_ms, step.is_new = step.failures + 1, entry.due_ms, False
+            step.restarts += entry.is_restart
             if not self.is_replaying:
                 self._due.add(step)
             return

@@ -44,6 +44,7 @@ class Entry(NamedTuple):
       `patched`.
     - `kept_keys`: the idempotency keys of a step whose only attempt has failed, each with its
       object. A retry of the run needs them.
+    - `is_restart`: the attempt was ended by `Run.restart_step`.
     """
 
     kind: str
@@ -59,6 +60,7 @@ class Entry(NamedTuple):
     sent: tuple[str, ...] = ()
     patches: tuple[str, ...] = ()
     kept_keys: tuple[tuple[str, str], ...] = ()
+    is_restart: bool = False
 
     def pack(self) -> bytes:
         """As it is stored."""

@@ -13,9 +13,12 @@ from typing import Any, Final, Generic, Self, TypeVar
 from paxos_ray.client import feature_level
 from paxos_ray.client.client import Client
 from paxos_ray.client.event_loop import shared_loop
+from paxos_ray.client.flow_control import CALL_BYTES
 from paxos_ray.client.home import AtHome
 from paxos_ray.client.live_iterator import ANSWER_S, limit_of
 from paxos_ray.client.response import Response
+from paxos_ray.durable.caller import ActorCaller
+from paxos_ray.durable.calls import Call
 from paxos_ray.durable.protocol import RESTART_STEP, ActorName, decode_reply
 from paxos_ray.durable.values import pack_arguments
 from paxos_ray.durable.workflows.journal import OutputRow
@@ -145,20 +148,21 @@ class Run(Generic[R]):
         self._write((self.group, "actors.retry_run", (self._actor, self.id)))
 
     def restart_step(self, name: str, *, timeout_s: Duration = TIMEOUT_S) -> int:
-        """Cancel the attempt at a step that hangs, and give the step another, even if that was its
-        last. `name` is the `name` or the `id` of a `RunStep`. Returns how many such steps were
-        running. Raises `TimedOut`, `UpgradeNeeded`.
+        """Cancel the running attempts at the steps with this `name` or `id`, and begin new ones at
+        once. Returns their number, which is 0 if no such step is running. Raises `TimedOut`,
+        `UpgradeNeeded`.
 
-        The cancelled attempt counts as a failed one, but the method does not notice it. A thread
-        cannot be interrupted, so it may still finish its work beside the new attempt."""
-        from paxos_ray.durable.handles import ActorMethod  # it imports this module
-
+        A restart does not use up any of the step's `attempts`, and the method does not notice it. A
+        thread cannot be interrupted, so it may still finish its work beside the new attempt."""
         name, limit_s = text("a step's name", name), limit_of(timeout_s)
         feature_level.require(self._client, Feature.RESTARTED_STEPS, limit_s)
         if self.status(timeout_s=timeout_s).state != RUNNING:
             return 0
-        call = ActorMethod(self._client, self.group, self._actor, RESTART_STEP)
-        return int(call.remote(self.id, name).result(limit_s))
+        payload, response = pickle.dumps((self.id, name), 5), Response[int](CALL_BYTES)
+        self._client.flow_control.force(CALL_BYTES)  # calls behind the run may take all capacity
+        call = Call(self._actor, RESTART_STEP, payload, response)
+        ActorCaller.of(self._client, self.group).add(call)
+        return response.result(limit_s)
 
     def delete(self) -> None:
         """Delete a run that has ended, so that its id is free. It also frees the idempotency keys

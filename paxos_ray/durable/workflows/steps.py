@@ -58,13 +58,14 @@ class Step:
     future: asyncio.Future[tuple[Any, BaseException | None]]
     is_new: bool  # no attempt at it has been lost, or has failed
     failures: int = 0
+    restarts: int = 0  # these failures use up no attempt
     due_ms: int = 0  # of its next attempt
     attempt: Attempt | None = None  # the one that is under way
 
     @property
     def pause_ms(self) -> int:
         """The time between its present attempt, if that fails, and the next."""
-        pause_s = self.options.pause_s * (1 << min(self.failures, 40))
+        pause_s = self.options.pause_s * (1 << min(self.failures - self.restarts, 40))
         return int(1000 * min(pause_s, self.options.max_pause_s, 1e9))
 
     def note_losses(self, lost: Unfinished) -> None:
@@ -108,7 +109,7 @@ class Event(NamedTuple):
 def error_entry(step: Step, error: BaseException, text: str = "", is_final: bool = False) -> Entry:
     """The entry for an attempt that has failed."""
     text = text or format_error(error)
-    if is_final or step.failures + 1 >= step.options.attempts:
+    if is_final or step.failures - step.restarts + 1 >= step.options.attempts:
         return Entry(ERROR, step.key, pack_raised(error), error=text)
     return Entry(FAILED_ATTEMPT, step.key, error=text)
 

@@ -251,14 +251,14 @@ def test_a_signal_with_a_key_can_be_repeated_after_its_run_was_deleted(refunds, 
     assert command(*signal).code == 0
 
 
-def test_a_step_that_hangs_is_restarted(shop: Any, refunds: Any, command: Any) -> None:
+def test_a_step_that_hangs_is_restarted(refunds: Any, command: Any) -> None:
     outside.faults.add("slow")
     run = refunds["ann"].grant.start(1)
     outside.wait("pay")
     outside.faults.clear()
     misspelled = command("restart-step", "ann", run.id, "pya")
     assert misspelled.code == 4 and "the step pay" in misspelled.err
-    assert command("restart-step", "ann", run.id, "pay")[:2] == (0, "1\n")
-    shop.advance(1_000)
-    assert run.result(0).count == 1
+    (id,) = re.findall(r"step pay, running, id (.+)", command("show", "ann", run.id).out)
+    assert command("restart-step", "ann", run.id, id)[:2] == (0, "1\n")
+    assert run.result(SOON_S).count == 1
     assert "it was restarted" in command("show", "ann", run.id).out
