@@ -213,12 +213,12 @@ def test_a_restart_repeats_only_its_step_and_none_of_its_calls(island, start):
     """)
     outside.wait("first")
     outside.wait("other")
-    assert run.restart_step(run.steps()[0].id) == 1
+    assert run.restart_step(run.steps()[0].id)
     outside.release("first")
     outside.release("other")
     assert (run.result(SOON_S), island.counter("paid").value()) == ([2, "other"], 1)
     assert [len(each.attempts) for each in run.steps()] == [2, 1]
-    assert run.restart_step("pay") == 0
+    assert not run.restart_step("pay")
 
 
 def test_a_step_that_blocks_a_deployment_is_restarted_with_the_new_code(island, deploy, start):
@@ -226,7 +226,7 @@ def test_a_step_that_blocks_a_deployment_is_restarted_with_the_new_code(island, 
     outside.wait("old")
     with pytest.raises(paxos_ray.TimedOut):
         deploy("return await step.options(key='work')(note, 'new')", timeout_s=0.5)
-    assert run.restart_step("work") == 1
+    assert run.restart_step("work")
     outside.wait("old ended")
     until(lambda: island.actors("orders").status().settled)
     island.advance(1_000)
@@ -257,3 +257,41 @@ def test_a_restart_has_no_pause_and_uses_up_no_attempt(island, start):
     island.kill_hosts()
     island.advance(150_000)
     assert (run.status().state, outside.notes) == ("failed", [1, 2, 3, 4])
+
+
+@pytest.mark.parametrize("is_handed_over", [False, True])
+def test_an_interrupted_attempt_cannot_undo_the_calls_of_the_next(island, deploy, is_handed_over):
+    body = """
+        async def book():
+            from tests.durable import outside
+            paid = context().island.counter("paid")
+            await paid.increment.remote(30)
+            try:
+                if not outside.notes: await hang(note("first"))
+            except asyncio.CancelledError:
+                try: await paid.increment.remote(-30)
+                finally: outside.event("cleaned up").set()
+                raise
+        await step(book)
+    """
+    run = deploy(body, drain_s=0.1)["a"].place.start()
+    outside.wait("first")
+    if is_handed_over:
+        deploy(body + "    return 1")
+    else:
+        run.restart_step("book")
+    run.result(SOON_S)
+    outside.wait("cleaned up")
+    assert island.counter("paid").value() == 30
+
+
+def test_a_name_of_several_running_steps_restarts_none(start):
+    run = start("await asyncio.gather(step(hold, 'a'), step(hold, 'b'))")
+    for name in "ab":
+        outside.wait(name)
+    with pytest.raises(paxos_ray.InvalidArgument, match="2 steps"):
+        run.restart_step("hold")
+    for name in "ab":
+        outside.release(name)
+    run.result(SOON_S)
+    assert [len(each.attempts) for each in run.steps()] == [1, 1]

@@ -172,6 +172,6 @@ def test_a_task_that_ignores_its_cancellation_is_killed(jobs, tmp_path: Path) ->
     grace_s = job.set_grace(0.5)
     run = job.block.start(trace)
     until(lambda: trace.exists() and trace.read_text())
-    assert (run.restart_step("block_once"), run.result(SOON_S)) == (1, "done")
+    assert (run.restart_step("block_once"), run.result(SOON_S)) == (True, "done")
     until(lambda: not Path("/proc", trace.read_text(), "cwd").exists())
     job.set_grace(grace_s)

@@ -310,14 +310,14 @@ def restart_step(
 ) -> None:
     """Give a step that hangs another attempt.
 
-    Prints how many running steps had that name. A step in a thread cannot be interrupted, so the
-    old attempt may still finish its work.
+    A step in a thread cannot be interrupted, so the old attempt may still finish its work.
     """
     with _found(name, group, actor, id, key_type, address, timeout) as run:
-        if not (restarted := run.restart_step(step, timeout_s=timeout)):
+        if not run.restart_step(step, timeout_s=timeout):
             state = _state_text(run.status(timeout_s=timeout))
             raise CommandError(f"no step {step!r} is running: the run is {state}", Exit.REFUSED)
-    print_result(as_json, restarted, **_run_json(name, run), restarted=restarted)
+    if as_json:
+        print_json({**_run_json(name, run), "step": step})
 
 
 def delete(

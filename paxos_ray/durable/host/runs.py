@@ -118,7 +118,7 @@ class Runs:
         """Stop the steps of a slot's runs, and drop these from memory."""
         for actor in slot.actors.values():
             if actor.run is not None:
-                self.steps.stop_all(actor.run)
+                self.steps.stop_all(actor.run, continues=True)
                 self._turns.cache.set_instance(actor, None)
 
     def recorded(self, turn: Turn, update: RunUpdate) -> None:
@@ -146,7 +146,7 @@ class Runs:
 
     def _unload(self, turn: Turn, run: ActiveRun, state: str) -> None:
         actor = turn.actor
-        self.steps.stop_all(run)
+        self.steps.stop_all(run, continues=state not in ENDED)
         self._turns.cache.set_instance(actor, None)
         if state not in ENDED:  # a new one, since a cancelled activation may still take its events
             actor.run = ActiveRun(run.id, mail=run.mail, is_paused=state == PAUSED)

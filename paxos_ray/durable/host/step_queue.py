@@ -92,16 +92,19 @@ class StepQueue:
             if has_begun:
                 self.interrupt(attempt)
 
-    def stop_all(self, run: ActiveRun) -> None:
-        """Stop the attempts of a run."""
+    def stop_all(self, run: ActiveRun, continues: bool) -> None:
+        """Stop the attempts of a run. If it `continues`, a replay begins them again."""
         for attempt in list(run.attempts):
+            attempt.is_replaced = continues
             self.stop(attempt)
 
     def restart(self, run: ActiveRun, name: str) -> int:
-        """End the running attempts at the steps with this name or key, so that each gets another.
-        Returns their number."""
+        """Returns the number of running steps with this name or key. If that is 1, the step gets
+        another attempt."""
         chosen = [a for a in run.attempts if a in self.running and name in (a.method, a.step.key)]
-        for attempt in chosen:
+        if len(chosen) == 1:
+            (attempt,) = chosen
+            attempt.is_replaced = True
             entry = Entry(
                 FAILED_ATTEMPT, attempt.step.key, error="it was restarted", is_restart=True
             )

@@ -173,7 +173,9 @@ class StepContext(ActorContext):
 
     def id_for(self, call: Call) -> str:
         """See `ActorContext.id_for`. A function may make other calls when it runs again, so all of
-        their arguments count."""
+        their arguments count. Raises `TurnCancelled`."""
+        if self._attempt.is_replaced:  # it might undo calls that the next attempt takes as made
+            raise TurnCancelled(f"another attempt at {self._attempt.method} has replaced this one")
         if self._attempt.step.target.is_repeatable:  # the step is this one call
             return self._new_id("")
         method, args, kwargs = call

@@ -147,22 +147,28 @@ class Run(Generic[R]):
         still until the retry, and its signals are kept."""
         self._write((self.group, "actors.retry_run", (self._actor, self.id)))
 
-    def restart_step(self, name: str, *, timeout_s: Duration = TIMEOUT_S) -> int:
-        """Cancel the running attempts at the steps with this `name` or `id`, and begin new ones at
-        once. Returns their number, which is 0 if no such step is running. Raises `TimedOut`,
-        `UpgradeNeeded`.
+    def restart_step(self, name: str, *, timeout_s: Duration = TIMEOUT_S) -> bool:
+        """Cancel the running attempt at the step with this `name` or `id`, and begin a new one at
+        once. Returns False if no such step is running. Raises `InvalidArgument` if several are;
+        `TimedOut`, `UpgradeNeeded`.
 
         A restart does not use up any of the step's `attempts`, and the method does not notice it. A
-        thread cannot be interrupted, so it may still finish its work beside the new attempt."""
+        thread cannot be interrupted, so it may still finish its work beside the new attempt. This
+        call has no idempotency key, so repeating it restarts the step again."""
         name, limit_s = text("a step's name", name), limit_of(timeout_s)
         feature_level.require(self._client, Feature.RESTARTED_STEPS, limit_s)
         if self.status(timeout_s=timeout_s).state != RUNNING:
-            return 0
+            return False
         payload, response = pickle.dumps((self.id, name), 5), Response[int](CALL_BYTES)
         self._client.flow_control.force(CALL_BYTES)  # calls behind the run may take all capacity
         call = Call(self._actor, RESTART_STEP, payload, response)
         ActorCaller.of(self._client, self.group).add(call)
-        return response.result(limit_s)
+        if (count := response.result(limit_s)) > 1:
+            raise InvalidArgument(
+                f"{count:,} steps named {name!r} are running, so none was restarted. Pass the id "
+                "of one, from run.steps() or `paxos-ray runs show`"
+            )
+        return count == 1
 
     def delete(self) -> None:
         """Delete a run that has ended, so that its id is free. It also frees the idempotency keys

@@ -82,12 +82,14 @@ class Step:
 @dataclass(slots=True, eq=False)
 class Attempt:
     """One attempt at a step. The host sets its `actor`, and when it `began`. It `is_over` once its
-    outcome has arrived or is not wanted. `task` and `context` belong to whoever runs it."""
+    outcome has arrived or is not wanted, and `is_replaced` if another one takes its place although
+    it has not failed. `task` and `context` belong to whoever runs it."""
 
     step: Step
     actor: Any = None
     began: float = 0.0
     is_over: bool = False
+    is_replaced: bool = False
     task: Any = None
     context: Any = None
     keys: StepKeys = field(default_factory=StepKeys)

@@ -259,6 +259,6 @@ def test_a_step_that_hangs_is_restarted(refunds: Any, command: Any) -> None:
     misspelled = command("restart-step", "ann", run.id, "pya")
     assert misspelled.code == 4 and "the step pay" in misspelled.err
     (id,) = re.findall(r"step pay, running, id (.+)", command("show", "ann", run.id).out)
-    assert command("restart-step", "ann", run.id, id)[:2] == (0, "1\n")
+    assert command("restart-step", "ann", run.id, id).code == 0
     assert run.result(SOON_S).count == 1
     assert "it was restarted" in command("show", "ann", run.id).out
