@@ -168,6 +168,8 @@ def _started_from_files(
     if options is None:
         raise StorageError(directory, "the island's settings are damaged in all its files")
     settings, target = replace(options[0], storage=directory), options[1]
+    # Only the settings say which of the nodes that share a file can hold its citizen.
+    plan = plan_restart(name, list_files(directory, settings.num_cpus)[1]) or plan
     if keep_running:
         settings = for_next_launch(settings, plan)
     with started(

@@ -56,7 +56,7 @@ def list_unused_files(name: str, settings: Settings, shared: bool) -> list[Store
     """The files in the directory of an island that is about to start. Raises `StorageError` if the
     directory is unsuitable, and `NameTaken` if citizens on this cluster still use their files."""
     assert settings.storage is not None
-    directories, files = list_files(settings.storage, create_for=settings.num_cpus)
+    directories, files = list_files(settings.storage, settings.num_cpus, create=True)
     check_storage_directories(directories, settings, shared)
     if any(file.used for file in files) and actors_of(name, CITIZEN):
         raise without_coordinator(name)

@@ -4,7 +4,7 @@ from them."""
 from __future__ import annotations
 
 import os
-from collections.abc import Iterable, Sequence
+from collections.abc import Container, Iterable, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
@@ -207,16 +207,18 @@ def _is_old_copy(
     return in_force and file.id in government.majority and file.reach < top
 
 
-def distinct_files(files: Iterable[StoredCitizen]) -> list[StoredCitizen]:
+def distinct_files(
+    files: Iterable[StoredCitizen], unfit: Container[str] = ()
+) -> list[StoredCitizen]:
     """These files without duplicates: nodes may share a disk. The citizens are spread over the
-    nodes that see their files."""
+    nodes that see their files, and get an `unfit` node only if no other does."""
     seen: dict[tuple[str, str], list[StoredCitizen]] = {}
     for file in files:
         seen.setdefault((file.path, file.cookie), []).append(file)
     load: dict[str, int] = {}
     distinct = []
     for copies in seen.values():
-        node = min((file.node for file in copies), key=lambda node: load.get(node, 0))
+        node = min((file.node for file in copies), key=lambda id: (id in unfit, load.get(id, 0)))
         load[node] = load.get(node, 0) + 1
         distinct.append(copies[0]._replace(node=node))
     return distinct

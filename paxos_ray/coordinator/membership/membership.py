@@ -223,7 +223,9 @@ class Membership:
         elif {*government.parliament} <= {*living}:
             return
         self._search_at = now + self._search_backoff.next_s()
-        _, files = await asyncio.to_thread(list_files, storage, living=living)
+        _, files = await asyncio.to_thread(
+            list_files, storage, router.settings.num_cpus, living=living
+        )
         if government is None:
             restart = plan_restart(router.island, files)
             files = list(restart.returning) if restart is not None and restart.enough else []

@@ -40,24 +40,26 @@ READ_BYTES_PER_S = 30e6
 
 
 def list_files(
-    directory: str, create_for: float | None = None, living: Sequence[str] = ()
+    directory: str, num_cpus: float = 0.0, create: bool = False, living: Sequence[str] = ()
 ) -> tuple[dict[Node, NodeDirectory], list[StoredCitizen]]:
     """The contents of this directory on each node, see `inspect_directory`; and all files, each
     once. If processes that are ending still use some of them, waits for that, but not for the files
-    of citizens that are `living`. With `create_for`, the CPUs of a citizen, the directory is made
-    on the nodes that can hold one. Other nodes need not have it, but may have files of an earlier
-    launch. Raises `StorageError`."""
+    of citizens that are `living`. A shared file is listed for a node that has a citizen's
+    `num_cpus`, if there is one. With `create`, the directory is made on such nodes. Other nodes
+    need not have it, but may have files of an earlier launch. Raises `StorageError`."""
     deadline = Deadline(ENDING_S)
     while True:
         nodes = placement.living_nodes()
-        eligible = [node for node in nodes if create_for is not None and node.holds(create_for)]
+        eligible = [node for node in nodes if create and node.holds(num_cpus)]
         tasks = {n: run_on_node(n.id, inspect_directory, directory, n in eligible) for n in nodes}
         directories = _gather(tasks)
-        files = distinct_files(
+        copies = (
             file._replace(node=node.id)
             for node, listing in directories.items()
             for file in listing.citizens
         )
+        unfit = {node.id for node in nodes if node.draining or not node.holds(num_cpus)}
+        files = distinct_files(copies, unfit)
         ending = [file for file in files if file.used and citizen_id_of(file.path) not in living]
         if not ending or deadline.expired:
             return directories, files
