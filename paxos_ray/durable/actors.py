@@ -55,8 +55,9 @@ _POLL_INTERVAL_S = 0.02
 _REMINDER_INTERVAL_S = 2.0
 _WARN_AFTER_S = 10.0
 _WAITING_WARNING = (
-    "the old hosts of %r still run %d methods or steps, and each may take the drain_s with which "
-    "its host was started. To find those that hang, see activity() and runs('running')"
+    "waiting for the old hosts of %r to finish their methods and steps (%d left). Each may take up "
+    "to drain_s, by default ten minutes. To find those that hang, see activity() and "
+    "runs('running')"
 )
 
 log = logging.getLogger("paxos_ray")

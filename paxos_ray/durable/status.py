@@ -195,11 +195,12 @@ def _run_alarms(island: str, whose: str, name: str, summary: Summary) -> Iterato
         state, remedy = "has failed", "use `runs retry` or `runs delete`"
         if run.state == PAUSED:
             state, remedy = "is paused", "deploy code that fits, or use `runs cancel --force`"
-        key, others = decode_key(run.key), summary["runs"][run.state] - 1
+        key, count = decode_key(run.key), summary["runs"][run.state]
+        latest = f"It is the latest of {count:,} {run.state} runs. " if count > 1 else ""
         why = last_exception(run.note).partition("\n")[0].rstrip(".")
         line = (
-            f"the run {run.id!r} of {name}[{key!r}].{run.method} {state}"
-            f"{f', like {others:,} more' if others else ''}: {why:.500}. See it with "
+            f"the run {run.id!r} of {name}[{key!r}].{run.method} {state}: {why:.500}. "
+            f"{latest}See it with "
             f"`{_show_command(island, name, key, run.id)}`, then {remedy}"
         )
         yield f"{run.state} runs of {whose}", line

@@ -182,9 +182,9 @@ def _check_hold(name: str, holdings: Holdings, hold: bool | None) -> None:
         more = ", …" if len(holdings.pending) > _MAX_NAMED else ""
         warnings.warn(
             f"the restored island {name!r} fires the timers and delivers the messages that wait "
-            f"for {named}{more}, even if the original has done so, too. To look at the past "
-            "without their effects, restore with hold=True (--hold). hold=False (--no-hold) "
-            "allows them without this warning",
+            f"for {named}{more}, even if the original has done so, too. Unfinished runs repeat "
+            "their steps since the backup. To look at the past without these effects, restore "
+            "with hold=True (--hold). hold=False (--no-hold) allows them without this warning",
             TimersPending,
             stacklevel=7,
         )

@@ -376,3 +376,9 @@ def test_steps_that_await_share_a_thread(deploy):
     for key in map(str, range(300)):
         outside.wait(key)
     assert threading.active_count() - before < 150
+
+
+def test_a_parent_names_the_actor_of_its_child(start):
+    run = start("await (context().receive('go') if x else step(context().actors[7].place, 1))")
+    until(lambda: run.status().waits_for)
+    assert run.status().waits_for == "the step orders.place at the actor 7"

@@ -40,6 +40,8 @@ def moment(time: datetime) -> str:
 
 def remark(run: RunStatus) -> str:
     """The error of a run, or what it waits for; else empty."""
+    if run.state == "queued":
+        return "waits for its actor"
     return f"waits for {run.waits_for}" if run.waits_for else last_exception(run.error or "")
 
 

@@ -295,6 +295,8 @@ def retry(
         within(timeout, run.retry)
     if as_json:
         print_json(_run_json(name, run))
+    else:
+        say("The run is being retried. `paxos-ray runs follow` waits for its end.")
 
 
 def restart_step(
@@ -318,6 +320,8 @@ def restart_step(
             raise CommandError(f"no step {step!r} is running: the run is {state}", Exit.REFUSED)
     if as_json:
         print_json({**_run_json(name, run), "step": step})
+    else:
+        say(f"Restarted the step {step!r}.")
 
 
 def delete(

@@ -27,6 +27,7 @@ from paxos_ray.durable.workflows.steps import (
 )
 from paxos_ray.machines.errors import NoContext, TooLarge, format_error
 from paxos_ray.machines.standard.actor_items import ITEM_BYTES
+from paxos_ray.machines.standard.actor_keys import decode_key
 
 log = logging.getLogger("paxos_ray")
 
@@ -380,6 +381,8 @@ class Execution:
     def _open_steps(self) -> str:
         names = dict.fromkeys(step.target.name for step in islice(self._steps.values(), 5))
         listed, count = ", ".join(names), len(self._steps)
+        if count == 1 and (actor := next(iter(self._steps.values())).target.actor):
+            listed += f" at the actor {decode_key(actor)!r}"
         return f"the step {listed}" if count == 1 else f"{count:,} steps ({listed})"
 
     def _report(self, details: dict[str, Any]) -> None:

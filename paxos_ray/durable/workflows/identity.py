@@ -37,7 +37,8 @@ def target_of(function: Callable[..., Any]) -> Target:
     owner = getattr(function, "__self__", function)
     if isinstance(owner, Method):
         blocks = getattr(function, "__name__", "") == "start"
-        return Target(f"{owner._object}.{unqualified(owner._method)}", True, True, blocks)
+        method = f"{owner._object}.{unqualified(owner._method)}"
+        return Target(method, True, True, blocks, getattr(owner, "_actor", ""))
     if name := remote_name(function):
         return Target(name, is_remote=True)
     is_run = type(owner).__module__ == "paxos_ray.durable.workflows.run"

@@ -26,12 +26,13 @@ _PROMPT_LOSSES: Final = 3  # from then on it waits, so that the steps beside it 
 class Target(NamedTuple):
     """What a step calls. If it `is_remote`, its work is done in another process. If it
     `is_repeatable`, beginning it again has no further effect. One that `blocks` needs a thread
-    for all its work."""
+    for all its work. `actor` is the encoded key of the durable actor that it calls, if any."""
 
     name: str
     is_remote: bool = False
     is_repeatable: bool = False
     blocks: bool = False
+    actor: str = ""
 
 
 class StepOptions(NamedTuple):

@@ -165,7 +165,7 @@ def test_the_alarm_about_failed_runs_names_a_command_that_works(
     for _ in range(2):
         run = reaches(refunds[key].grant.start(1), "failed")
     (alarm,) = alarms(shop)
-    assert "grant has failed, like 1 more: ValueError: declined. " in alarm
+    assert "grant has failed: ValueError: declined. It is the latest of 2 failed runs." in alarm
     assert run.id in program(*shlex.split(alarm.split("`")[1])[1:]).out
 
 
@@ -223,6 +223,12 @@ def test_a_step_under_way_is_counted_and_named_if_it_delays_a_handover(
     until(lambda: "when the step pay of the run 'r' of 'ann' has ended" in str(refunds.activity()))
     outside.release("pay")
     run.result(SOON_S)
+
+
+def test_a_queued_run_is_listed_with_its_reason(refunds: Any, command: Any) -> None:
+    for amount in (1, 2):
+        refunds["ann"].request.start(amount)
+    assert command("ls", "--count", 1).out.endswith("\twaits for its actor\n")
 
 
 def test_a_misspelled_signal_shows_what_the_run_waits_for(refunds: Any, command: Any) -> None:
