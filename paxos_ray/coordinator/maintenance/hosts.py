@@ -112,7 +112,17 @@ class HostSupervisor:
     def starting_groups(self) -> tuple[str, ...]:
         """The groups whose first hosts are starting, and are not overdue."""
         now = time.monotonic()
-        return tuple(name for name, at in self._first_starts.items() if now - at < FIRST_START_S)
+        # The status can see that an inherited host was removed before the next poll does.
+        starts = dict.fromkeys(self._resumed_groups(), now) | self._first_starts
+        return tuple(name for name, at in starts.items() if now - at < FIRST_START_S)
+
+    def _resumed_groups(self) -> list[str]:
+        """The groups that had a host of an earlier launch at the last poll."""
+        return [
+            name
+            for name, group in self._groups.items()
+            if any(host.id in self._inherited for host in group.hosts)
+        ]
 
     async def run(self) -> None:
         """Run for ever."""
@@ -146,13 +156,10 @@ class HostSupervisor:
 
     def _note_groups(self, groups: dict[str, Summary]) -> None:
         """Keep the status of the groups that should have hosts, and follow their first starts."""
-        known, starts = self._groups, self._first_starts
+        known, starts, resumed = self._groups, self._first_starts, self._resumed_groups()
         self._groups = {name: status_of(name, g) for name, g in groups.items() if not g.get("held")}
         served = {
             name for name, group in self._groups.items() if name in known or group.running_hosts
-        }
-        resumed = {
-            name for name in known for host in known[name].hosts if host.id in self._inherited
         }
         self._first_starts = {
             name: starts.get(name, time.monotonic())
