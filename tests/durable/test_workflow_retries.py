@@ -226,9 +226,11 @@ def test_a_step_that_blocks_a_deployment_is_restarted_with_the_new_code(island, 
     outside.wait("old")
     with pytest.raises(paxos_ray.TimedOut):
         deploy("return await step.options(key='work')(note, 'new')", timeout_s=0.5)
+    orders = island.actors("orders")
+    until(lambda: orders.activity()[orders.inspect("a").host].is_leaving)
     assert run.restart_step("work")
     outside.wait("old ended")
-    until(lambda: island.actors("orders").status().settled)
+    until(lambda: orders.status().settled)
     island.advance(1_000)
     assert run.result(SOON_S) == "new"
 
