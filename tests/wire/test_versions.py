@@ -9,6 +9,7 @@ import os
 import pickle
 import re
 import signal
+import time
 import uuid
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
@@ -330,7 +331,12 @@ def launched(name: str, version: int) -> tuple[Any, str]:
     status = island.status(timeout_s=SOON_S)
     id, settings = uuid.uuid4().hex[:8], replace(Settings(), limits=status.limits)
     identity = Identity(id, status.republic, uuid.uuid4().hex, founder=False)
-    launch_citizen(name, identity, settings, TargetSize(1, 3), None, None, NO_SECRET, version)
+    # The island will have one citizen too many. Unless the target names another, the new one may be
+    # removed as soon as it has joined.
+    leaving = island.government(SOON_S).parliament[-1:]
+    target = island.ask("want", time.monotonic() + SOON_S, 3, leaving, 1)
+    assert target.leaving == leaving
+    launch_citizen(name, identity, settings, target, None, None, NO_SECRET, version)
     os.kill(status.coordinator_pid, signal.SIGKILL)
     return island, id
 
