@@ -7,6 +7,7 @@ import asyncio
 from paxos_ray.client.client import Client
 from paxos_ray.client.event_loop import in_thread, shared_loop
 from paxos_ray.client.flow_control import in_event_loop
+from paxos_ray.client.program_end import result_of, result_of_async
 from paxos_ray.client.response import Response
 from paxos_ray.machines.classes.running_method import refuse_nested_call
 from paxos_ray.machines.level import Feature
@@ -50,7 +51,7 @@ def require(
     checked = asyncio.run_coroutine_threadsafe(_check_level(client, level), shared_loop())
     is_in_loop = is_brief and in_event_loop()
     try:
-        checked.result(MAX_LOOP_BLOCK_S if is_in_loop else wait_s)
+        result_of(checked, MAX_LOOP_BLOCK_S if is_in_loop else wait_s)
     except TimeoutError as timeout:
         if isinstance(timeout, TimedOut):
             raise
@@ -66,7 +67,7 @@ async def require_async(client: Client, level: int) -> None:
     if client.level < level:
         refuse_nested_call(client.island)
         checked = asyncio.run_coroutine_threadsafe(_check_level(client, level), shared_loop())
-        await asyncio.wrap_future(checked)
+        await result_of_async(checked)
 
 
 async def _check_level(client: Client, level: int) -> None:

@@ -8,6 +8,7 @@ from functools import partial
 from typing import Any, Literal, TypeVar, overload
 
 from paxos_ray.client.live_iterator import limit_of
+from paxos_ray.client.program_end import end_daemon_thread
 from paxos_ray.client.ready_response import Answer
 from paxos_ray.client.response import Response
 from paxos_ray.machines.values.checks import Duration, native
@@ -111,6 +112,7 @@ class _JointResponse(Response[list[Any]]):
         return next((part.error for part in self._parts if self.settles(part)), None)
 
     def _outcome(self) -> list[Any]:
+        end_daemon_thread()
         if not self.done():
             raise next(part.interruption for part in self._parts if part.interruption is not None)
         error = self.error

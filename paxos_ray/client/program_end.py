@@ -2,15 +2,20 @@
 
 At exit the clients end their sessions and close, which fails every call that still waits. The
 threads that made these calls are about to be killed, and should neither print the error nor handle
-it and call again. They are ended rather than blocked, because an exit handler may join them.
+it and call again. They get no results either: a result may show that the session's locks and
+requests are gone. They are ended rather than blocked, because an exit handler may join them.
 """
 
 from __future__ import annotations
 
 import asyncio
 import threading
+from concurrent.futures import Future
+from typing import TypeVar
 
 from paxos_ray.client.flow_control import in_event_loop
+
+T = TypeVar("T")
 
 _NOT_THE_PROGRAMS = ("paxos_ray ", "Dummy-")  # the threads of this package, and those of Ray's core
 
@@ -25,7 +30,7 @@ def begin() -> None:
 
 
 def end_daemon_thread() -> None:
-    """Call this before a wait fails. If the program is ending and this is one of its daemon
+    """Call this when a wait is over. If the program is ending and this is one of its daemon
     threads, it raises `SystemExit`, which ends a thread silently."""
     if _ending and _in_daemon_thread() and not in_event_loop():
         raise SystemExit
@@ -37,6 +42,25 @@ async def suspend_daemon_task() -> None:
         never: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         _suspended.append(never)
         await never
+
+
+def result_of(future: Future[T], limit_s: float | None = None) -> T:
+    """`future.result`, followed by `end_daemon_thread`."""
+    try:
+        return future.result(limit_s)
+    finally:
+        end_daemon_thread()
+
+
+async def result_of_async(future: Future[T]) -> T:
+    """Async version of `result_of`. Cancelling it cancels the future."""
+    try:
+        result = await asyncio.wrap_future(future)
+    except Exception:
+        await suspend_daemon_task()
+        raise
+    await suspend_daemon_task()
+    return result
 
 
 def _in_daemon_thread() -> bool:

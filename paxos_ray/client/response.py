@@ -95,13 +95,13 @@ class Response(Generic[T], metaclass=_WithAdvice):
         return self._outcome()
 
     def _outcome(self) -> T:
+        end_daemon_thread()
         if not self._done:
             assert self._interruption is not None
             raise self._interruption
         value: T = self._value
         if self._error is not None:
             if self.error is not None:
-                end_daemon_thread()
                 raise self.error
             value = self._if_unknown
         return value
@@ -130,8 +130,7 @@ class Response(Generic[T], metaclass=_WithAdvice):
                 yield from future
             finally:
                 self._forget(wake)
-        if self.error is not None:
-            yield from suspend_daemon_task().__await__()
+        yield from suspend_daemon_task().__await__()
         return self._outcome()
 
     @classmethod

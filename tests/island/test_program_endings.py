@@ -63,6 +63,22 @@ def work():
 def forever(call):
     while True:
         call()
+def check_lock():
+    assert lock.holder() is not None
+async def check_lock_in_a_task():
+    while True:
+        assert await lock.holder.remote() is not None
+class Order:
+    @paxos_ray.workflow
+    async def place(self):
+        await paxos_ray.context().receive("never")
+order = island.actors(name + " orders", Order, hosts=1)[1]
+placed = order.place.start()
+async def follow():
+    async for _ in placed.follow():
+        pass
+async def wait_in_tasks():
+    await asyncio.gather(placed, follow())
 async def take_in_tasks():
     await asyncio.gather(jobs.take_async(), jobs.take_async())
 for call in (
@@ -78,10 +94,24 @@ for call in (
     lambda: copy.wait_for(1, 600),
     lambda: forever(count.increment),
     lambda: forever(island.status),
+    lambda: forever(check_lock),
+    lambda: asyncio.run(check_lock_in_a_task()),
+    lambda: forever(lambda: copy.get("a") or time.sleep(0.01)),
+    order.place,
+    lambda: paxos_ray.gather(order.place.remote()).result(),
+    placed.result,
+    lambda: list(placed.follow()),
+    lambda: asyncio.run(wait_in_tasks()),
 ):
     threading.Thread(target=call, daemon=True).start()
 while len(jobs.waiters()) < 4 or not lock.waiters():
     time.sleep(0.01)
+# As on a busy machine, the threads have time to see the end of the session, and then of the client.
+def close_slowly(client, error, close=type(lock.client).close):
+    time.sleep(0.3)
+    close(client, error)
+    time.sleep(0.3)
+type(lock.client).close = close_slowly
 """
 
 END = {"program": "", "ray.shutdown": "\nray.shutdown()\nray.shutdown()"}
@@ -115,6 +145,7 @@ def test_daemon_threads_that_wait_at_the_end_print_nothing(
 ) -> None:
     assert run(WAITERS, cluster, island, name) == ""
     assert island.queue(name).waiters() == []
+    island.retire(f"{name} orders")
 
 
 @pytest.mark.parametrize("end", END)

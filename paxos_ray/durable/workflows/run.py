@@ -16,6 +16,7 @@ from paxos_ray.client.event_loop import shared_loop
 from paxos_ray.client.flow_control import CALL_BYTES
 from paxos_ray.client.home import AtHome
 from paxos_ray.client.live_iterator import ANSWER_S, limit_of
+from paxos_ray.client.program_end import result_of, result_of_async
 from paxos_ray.client.response import Response
 from paxos_ray.durable.caller import ActorCaller
 from paxos_ray.durable.calls import Call
@@ -96,12 +97,12 @@ class Run(Generic[R]):
         try:
             if not wait([reply], limit_s).done:
                 self._check_ended(limit_s)
-            return self._value(reply.result())
+            return self._value(result_of(reply))
         finally:
             reply.cancel()
 
     def __await__(self) -> Generator[Any, None, R]:
-        return self._value((yield from asyncio.wrap_future(self._reply())))
+        return self._value((yield from result_of_async(self._reply()).__await__()))
 
     def status(self, *, timeout_s: Duration = TIMEOUT_S) -> RunStatus:
         """Its state, and what it waits for or why it has failed."""
@@ -154,7 +155,10 @@ class Run(Generic[R]):
 
         A restart does not use up any of the step's `attempts`, and the method does not notice it. A
         thread cannot be interrupted, so it may still finish its work beside the new attempt. This
-        call has no idempotency key, so repeating it restarts the step again."""
+        call has no idempotency key, so repeating it restarts the step again.
+
+        It first reads the run's status. Like any read, that waits while this process has too many
+        unanswered calls; then use another process, or `paxos-ray runs restart-step`."""
         name, limit_s = text("a step's name", name), limit_of(timeout_s)
         feature_level.require(self._client, Feature.RESTARTED_STEPS, limit_s)
         if self.status(timeout_s=timeout_s).state != RUNNING:
@@ -255,7 +259,7 @@ class RunFollower:
     def __next__(self) -> RunOutput:
         if not self._rows:
             refuse_nested_call(self._client.island)
-            self._rows += _submit(self._next_rows()).result()
+            self._rows += result_of(_submit(self._next_rows()))
         if not self._rows:
             raise StopIteration
         return self._take()
@@ -263,7 +267,7 @@ class RunFollower:
     async def __anext__(self) -> RunOutput:
         if not self._rows:
             refuse_nested_call(self._client.island)
-            self._rows += await asyncio.wrap_future(_submit(self._next_rows()))
+            self._rows += await result_of_async(_submit(self._next_rows()))
         if not self._rows:
             raise StopAsyncIteration
         return self._take()
