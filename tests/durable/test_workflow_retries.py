@@ -245,6 +245,24 @@ def test_a_run_that_a_late_patch_has_paused_names_the_patch(deploy, start):
     assert (run.result(SOON_S), outside.notes) == (7, ["check"])
 
 
+@pytest.mark.parametrize(
+    "change",
+    [
+        "if not ({}): await step(note, 'removed')",
+        "if {}: context().island.counter('sent').increment.send(1)",
+        "if not ({}): return",
+    ],
+)
+def test_a_late_patch_is_named_whatever_it_has_changed(deploy, start, change):
+    body = change + "\nawait context().receive('first')\nawait context().receive('second')"
+    reaches(run := start(body.format(True)), "waiting")
+    run.signal("first")
+    until(lambda: "second" in run.status().waits_for)
+    deploy(body.format("context().patched('late')"))
+    run.signal("second")
+    assert "patched('late') is False" in reaches(run, "paused").error
+
+
 def test_a_restart_has_no_pause_and_uses_up_no_attempt(island, start):
     run = start("""
         def pay():

@@ -295,7 +295,7 @@ class Execution:
         if kind in (journal.RESULT, journal.ERROR, journal.FAILED_ATTEMPT):
             self._apply_outcome(entry)
         elif kind in journal.FOR_THE_METHOD and self.has_ended:
-            raise Misfit(f"the journal goes on with a {kind}, but {self._position()}")
+            raise self._misfit(f"the journal goes on with a {kind}, but {self._position()}")
         elif kind == journal.BEGIN:
             variables = copy_context()
             variables.run(current_execution.set, self)
@@ -310,7 +310,7 @@ class Execution:
 
     def _apply_outcome(self, entry: Entry) -> None:
         if (step := self._steps.get(entry.name)) is None or self.has_ended:
-            raise self._misfit(entry.name)
+            raise self._missing_step(entry.name)
         self._end_attempt(step)
         if entry.kind == journal.FAILED_ATTEMPT:
             step.failures, step.due_ms, step.is_new = step.failures + 1, entry.due_ms, False
@@ -347,7 +347,8 @@ class Execution:
         """A step in a part that the run has passed would make it repeat the waits after it."""
         if not self.has_ended and history.entries[-1].kind not in (journal.RETRY, journal.HANDOVER):
             for key in (each for each in self._steps if each not in history.known):
-                raise Misfit(f"the code asks for the step {name_in(key)}, which the journal lacks")
+                why = f"the code asks for the step {name_in(key)}, which the journal lacks"
+                raise self._misfit(why)
 
     def _drop_repeated(self, recorded: Counter[str], expected: Counter[str]) -> None:
         """After a replay, drop what was sent before: rule 4. But mended code can get further with
@@ -360,17 +361,21 @@ class Execution:
         for recipient in (each for each in expected - seen if each != EMITTED):
             name, _, _ = recipient.rpartition(":")
             why = f"the journal has a message to {name} that the code does not send"
-            raise Misfit(f"{why}; {self._position()}")
+            raise self._misfit(f"{why}; {self._position()}")
 
     # -- texts ----------------------------------------------------------------------------------
 
-    def _misfit(self, key: str) -> Misfit:
+    def _missing_step(self, key: str) -> Misfit:
         name = name_in(key)
         is_alike = any(step.target.name == name for step in self._steps.values())
         other = ", with other arguments" if is_alike and not self.has_ended else ""
+        return self._misfit(f"the journal has the step {name}, but {self._position()}{other}")
+
+    def _misfit(self, why: str) -> Misfit:
+        """Name the last patch that was not taken, since it may have been deployed too late."""
         unpatched = [patch for patch, is_taken in self._patches.items() if not is_taken]
         hint = f"; patched({unpatched[-1]!r}) is False in this run" if unpatched else ""
-        return Misfit(f"the journal has the step {name}, but {self._position()}{other}{hint}")
+        return Misfit(why + hint)
 
     def _position(self) -> str:
         if self.main is None or not self.main.done():
