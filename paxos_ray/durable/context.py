@@ -366,9 +366,10 @@ class ActorContext(CallingContext):
             actor = getattr(self._turn.instance, "object", None)
             if actor is not None and method.__self__ is not actor:
                 raise UnknownMethod(f"a timer takes a method of this actor, not {method!r}")
-            if method.__name__ not in self._group.functions:  # it is private, or decorated
-                functions = self._group.functions.items()
-                return next((name for name, each in functions if each is method.__func__), method)
+            functions, function = self._group.functions, method.__func__
+            if functions.get(method.__name__) is not function:  # private, decorated, or an alias
+                names = (name for name, each in functions.items() if each is function)
+                return next(names, method.__name__ if method.__name__ in functions else method)
         return native(getattr(method, "__name__", method))
 
     def _timers_with(self, name: str) -> int:

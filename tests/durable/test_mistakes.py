@@ -435,6 +435,28 @@ def test_a_timer_takes_any_method_of_its_own_actor_only(island: LocalIsland) -> 
     assert parents.inspect(1).attributes == {"has_rung": True}
 
 
+class Bell:
+    def ring(self) -> None:
+        self.sound = "soft"
+
+
+class LoudBell(Bell):
+    ring_softly = Bell.ring
+
+    def ring(self) -> None:
+        self.sound = "loud"
+
+    def wind(self) -> None:
+        paxos_ray.context().after(1, self.ring_softly)
+
+
+def test_a_timer_calls_an_alias_and_not_the_method_with_its_name(island: LocalIsland) -> None:
+    bells = island.actors("bells", LoudBell)
+    bells[1].wind()
+    island.advance(1)
+    assert bells.inspect(1).attributes == {"sound": "soft"}
+
+
 def test_a_task_that_is_left_behind_warns(
     island: LocalIsland, caplog: pytest.LogCaptureFixture
 ) -> None:
