@@ -75,7 +75,8 @@ def typed_method(handle: object, method: object, /) -> Any:
     """Return a method of the handle of a durable actor or a deployed object, with its types.
     `typed_method(order, Order.place)` is `order.place`, but type checkers know the arguments and
     results of a call, `remote`, `submit`, `send` and `start`, also after `options`. They do not
-    know that only a workflow has `start`. Raises `InvalidArgument`, `UnknownMethod`."""
+    know that only a workflow has `start`. The method is looked up by its `__name__`, so it must
+    not be an alias. Raises `InvalidArgument`, `UnknownMethod`."""
     name = getattr(method, "__name__", None)
     if not isinstance(handle, ClassHandle) or type(name) is not str:
         raise InvalidArgument(

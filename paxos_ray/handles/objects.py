@@ -191,7 +191,8 @@ class ClassHandle(Generic[T]):
     def call(self, /, *args: Any, **kwargs: Any) -> Response[Any]:
         """Like `remote` of the method, but with types: `handle.call(Inventory.reserve, "sku", 2)`
         is a `Response` of the type that `Inventory.reserve` returns. Raises the errors of `remote`,
-        and `InvalidArgument` if `method` is not a method."""
+        and `InvalidArgument` if `method` is not a method. It is looked up by its `__name__`, so it
+        must not be an alias."""
         method, *rest = args or (kwargs.pop("method", None),)
         name = getattr(method, "__name__", None)
         if type(name) is not str:

@@ -51,6 +51,7 @@ class _TracedRun(LoadedRun):
 
         def traced(recipient: str, content: Outgoing | bytes) -> None:
             send(recipient, content)
+            # Equal values can have pickles of different sizes.
             sent.append(
                 (recipient, content if isinstance(content, bytes) else content._replace(size=0))
             )
