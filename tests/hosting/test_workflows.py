@@ -6,6 +6,7 @@ import asyncio
 import os
 import socket
 import time
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
@@ -14,6 +15,7 @@ import ray
 import paxos_ray
 from paxos_ray import context, step, workflow
 from paxos_ray.chaos import kill
+from tests.island.test_recovery import await_lost, kill_but
 from tests.support.soon import SOON_S, until
 
 pytestmark = [pytest.mark.slow, pytest.mark.filterwarnings("ignore::paxos_ray.FewCitizens")]
@@ -165,6 +167,38 @@ def test_a_run_goes_on_in_a_restored_island_with_a_secret(name: str, tmp_path: P
     assert copy.result(SOON_S) == (1, 11)
     assert [output.value for output in copy.follow()] == [1]
     assert (island.counter("steps").value(), run.status().state) == (1, "waiting")
+
+
+def test_runs_and_their_callers_go_on_after_a_recovery(name: str, tmp_path: Path) -> None:
+    def pay(counter, permit):
+        count = counter.increment()
+        while not permit.exists():
+            time.sleep(0.01)
+        return count
+
+    class Order:
+        @workflow
+        async def place(self, counter, permit):
+            return await step(pay, counter, permit), await context().receive("go")
+
+    island = paxos_ray.launch(name)
+    orders, paid = island.actors("orders", Order, hosts=1), island.counter("paid")
+    await_signal_wait(waiting := orders["a"].place.start(paid, tmp_path))
+    running = orders["b"].place.start(paid, permit := tmp_path / "permit")
+    running.signal("go", "before")
+    until(lambda: paid.value() == 2)
+    (host,) = orders.status().hosts
+    with ThreadPoolExecutor() as callers:
+        results = [callers.submit(run.result, SOON_S) for run in (waiting, running)]
+        island.settled(timeout_s=SOON_S)
+        kill_but(island, 1)
+        await_lost(paid)
+        island.recover(accept_loss=True)
+        until(lambda: host.id not in [each.id for each in orders.status().hosts])
+        permit.touch()
+        waiting.signal("go", "after")
+        assert [each.result() for each in results] == [(1, "after"), (2, "before")]
+    assert paid.value() == 2
 
 
 def test_a_task_that_ignores_its_cancellation_is_killed(jobs, tmp_path: Path) -> None:
