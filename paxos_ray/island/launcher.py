@@ -168,6 +168,7 @@ class Launcher:
                     client = self._restart(stored, credentials.under(stored.republic))
             if stored is not None:
                 return self._await_target(client)
+        _check_no_citizens(name)
         check_archive(settings)
         republic = uuid.uuid4().hex
         credentials = credentials.under(republic)
@@ -276,6 +277,21 @@ def _name_taken(name: str, reason: str) -> NameTaken:
 
 
 # -- an existing island ----------------------------------------------------------------------
+
+
+def _check_no_citizens(name: str) -> None:
+    """Raise `NameTaken` if an island of this name has citizens, unless it is just being shut down.
+    They can be recovered, but would be killed together with a new island."""
+    shutdown_over = Deadline(_SHUTDOWN_S)
+    while True:
+        actors = names(name)
+        if COORDINATOR in actors:
+            raise _name_taken(name, "runs on this cluster already")
+        if not any(actor.startswith(CITIZEN) for actor in actors):
+            return
+        if shutdown_over.expired:
+            raise without_coordinator(name)
+        time.sleep(RETRY_DELAY_S)
 
 
 def _attach_if_exists(

@@ -101,6 +101,8 @@ def test_an_island_without_a_coordinator_is_not_replaced_by_an_empty_one(
     ray.kill(ray.get_actor(COORDINATOR, namespace=namespace(name)))
     with pytest.raises(NameTaken, match="recover"):
         get(name)
+    with pytest.raises(NameTaken, match="recover"):
+        launch(name, timeout_s=10, progress=False)
     recover(name, timeout_s=SOON_S, progress=False)
     assert get(name).counter("count").increment(1, timeout_s=SOON_S) == 2
 
