@@ -50,6 +50,7 @@ from paxos_ray.released_names import keep_names
 from paxos_ray.retry import Deadline
 from paxos_ray.storage.inventory import plan_restart
 from paxos_ray.storage.paths import PathName
+from paxos_ray.transport.killed_actors import await_exit
 from paxos_ray.transport.lookup import replaced, root_at
 from paxos_ray.transport.ray_calls import as_remote, call_ray, create_named, named, names, unknown
 from paxos_ray.transport.registry import connect
@@ -465,6 +466,8 @@ def _kill_relays(name: str, credentials: Credentials, deadline: Deadline) -> Non
                 if root not in (None, credentials.root):
                     raise replaced(name)
                 call_ray(ray.kill, actor)
+                if relay == COORDINATOR:  # it may be creating a deputy
+                    await_exit([actor])
         if deadline.expired:
             raise TimedOut(f"island {name!r}: these actors are still running: {', '.join(running)}")
         time.sleep(_POLL_INTERVAL_S)

@@ -18,13 +18,14 @@ from paxos_ray.client.progress import display
 from paxos_ray.core.position import Position
 from paxos_ray.machines.level import Feature
 from paxos_ray.retry import Deadline
+from paxos_ray.transport.killed_actors import await_exit
 from paxos_ray.transport.lookup import STRANGER, root_at, roots_of
 from paxos_ray.transport.peer import Peer
 from paxos_ray.transport.ray_calls import call_ray, find_named, names
 from paxos_ray.transport.ray_internals import actor_id
 from paxos_ray.wire.errors import NotAdmitted, StorageError, TimedOut
 from paxos_ray.wire.reports import Holdings, Progress
-from paxos_ray.wire.settings import CITIZEN, COORDINATOR, DEPUTY, RECOVERY
+from paxos_ray.wire.settings import CITIZEN, COORDINATOR, DEPUTY, RECOVERY, STARTER
 from paxos_ray.wire.signing import Credentials
 
 log = logging.getLogger("paxos_ray")
@@ -177,6 +178,8 @@ def kill_actors(
             raise TimedOut(
                 f"island {island!r}: these actors are still running: {left}"
             ) from flush_error
+        # These create other actors, which the next round must find.
+        await_exit([actors[name] for name in own if name.startswith((COORDINATOR, STARTER))])
         time.sleep(_POLL_INTERVAL_S)
     if flush_error is not None:
         raise flush_error

@@ -22,7 +22,7 @@ from paxos_ray.machines import LEVEL
 from paxos_ray.transport.peer import Peer
 from paxos_ray.transport.ray_calls import names
 from paxos_ray.transport.rpc import pack_answer
-from paxos_ray.wire.settings import CITIZEN, COORDINATOR, DEPUTY, namespace
+from paxos_ray.wire.settings import CITIZEN, COORDINATOR, DEPUTY, HOST, STARTER, namespace
 from paxos_ray.wire.signing import NO_SECRET
 from tests.support.clocks import time_with
 
@@ -67,6 +67,7 @@ class Cluster:
         monkeypatch.setattr(ray, "kill", self._kill)
         monkeypatch.setattr(ray.util, "list_named_actors", self._list)
         monkeypatch.setattr(ending, "_ANSWER_TIMEOUT_S", 0.01)
+        monkeypatch.setattr(ending, "await_exit", lambda _: None)
 
     def launch(self, republic: str, citizens: int = 2) -> Peer:
         names = [COORDINATOR, DEPUTY, *(f"{CITIZEN}{republic}{n}" for n in range(citizens))]
@@ -273,3 +274,19 @@ def test_a_slow_final_flush_leaves_time_to_kill_the_citizens(
     monkeypatch.setattr(retry, "time", time_with(monotonic=lambda: times[-1]))
     kill_actors("rome", cluster.launch("first"), 1.0, lambda: times.append(20.0))
     assert cluster.of("first") == []
+
+
+@pytest.mark.parametrize(("creator", "late"), [(COORDINATOR, CITIZEN), (STARTER + "job", HOST)])
+def test_an_actor_that_a_dying_process_creates_is_killed(
+    monkeypatch: pytest.MonkeyPatch, creator: str, late: str
+) -> None:
+    cluster, created = Cluster(monkeypatch), Actor(late + "late", "old", 101)
+    coordinator = cluster.launch("old")
+    cluster.actors.append(Actor(STARTER + "job", "old", 100))
+
+    def await_exit(actors: list[Actor]) -> None:
+        cluster.actors += [created for each in actors if each.name == creator and each.dead]
+
+    monkeypatch.setattr(ending, "await_exit", await_exit)
+    kill_actors("rome", coordinator, 60.0)
+    assert created.dead

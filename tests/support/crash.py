@@ -6,6 +6,7 @@ import contextlib
 
 import ray
 
+from paxos_ray.transport.killed_actors import await_exit
 from paxos_ray.transport.ray_calls import find_named, names
 from tests.support.soon import until
 
@@ -15,9 +16,11 @@ def crash(island: str) -> None:
 
     def gone() -> bool:
         left = sorted(names(island), reverse=True)  # the coordinator before the citizens
-        for actor in [find_named(each, island) for each in left]:
+        actors = [actor for each in left if (actor := find_named(each, island)) is not None]
+        for actor in actors:
             with contextlib.suppress(ValueError):
                 ray.kill(actor)
+        await_exit(actors)
         return not left
 
     until(gone)

@@ -1,0 +1,46 @@
+"""Waits for the processes of killed actors.
+
+`ray.kill` releases an actor's name and fails its calls before its process has ended. Until then,
+that process can still create named actors. Ray keeps their names for ever, even if it never starts
+them.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import time
+from collections.abc import Collection
+from typing import Any
+
+from ray.exceptions import RayError
+
+from paxos_ray.client.event_loop import shared_loop
+from paxos_ray.transport import ray_client
+from paxos_ray.transport.probes import process_answers
+from paxos_ray.transport.ray_calls import call_ray
+from paxos_ray.transport.ray_internals import actor_record
+
+EXIT_TIMEOUT_S = 2.0
+"""A process that has not ended after this time is stopped, or its node is cut off."""
+
+_RAY_CLIENT_PAUSE_S = 0.5
+_POLL_INTERVAL_S = 0.01
+
+
+def await_exit(actors: Collection[Any]) -> None:
+    """Wait until the processes of these killed actors have ended, at most `EXIT_TIMEOUT_S`."""
+    if actors and ray_client.is_connected():  # it cannot reach them
+        time.sleep(_RAY_CLIENT_PAUSE_S)
+        return
+    exits = [asyncio.run_coroutine_threadsafe(_await_exit(each), shared_loop()) for each in actors]
+    for each in exits:
+        call_ray(each.result)
+
+
+async def _await_exit(actor: Any) -> None:
+    with contextlib.suppress(TimeoutError, RayError, KeyError):  # Ray may have dropped its record
+        async with asyncio.timeout(EXIT_TIMEOUT_S):
+            address = (await actor_record(actor)).address
+            while address and await process_answers(address, EXIT_TIMEOUT_S):  # noqa: ASYNC110
+                await asyncio.sleep(_POLL_INTERVAL_S)
