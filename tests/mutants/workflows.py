@@ -129,7 +129,7 @@ def handover_ignores_steps(patch: pytest.MonkeyPatch) -> None:
 @mutant(PATH, run=workflows)
 def misfit_goes_on(patch: pytest.MonkeyPatch) -> None:
     """A replay skips the outcome of a step that the code does not ask for."""
-    plant(patch, Execution, "_apply_outcome", "raise self._misfit(entry.name)", "return")
+    plant(patch, Execution, "_apply_outcome", "raise self._missing_step(entry.name)", "return")
     patch.setattr(Execution, "_check_new_steps", lambda *_: None)
 
 
