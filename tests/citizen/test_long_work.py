@@ -13,6 +13,7 @@ import pytest
 from paxos_ray import Island, launch, replicated
 from paxos_ray.wire.settings import Settings
 from tests.support.soon import SOON_S, until
+from tests.support.suspend import suspend
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("cluster")]
 
@@ -48,7 +49,7 @@ def test_no_citizen_is_replaced_while_all_are_busy(island: Island) -> None:
 def test_a_leader_whose_process_is_stopped_loses_its_leadership(island: Island) -> None:
     before = island.government()
     leader = before.citizens[before.leader].properties["pid"]
-    os.kill(leader, signal.SIGSTOP)
+    suspend(leader)
     try:
         assert island.counter("stopped").increment() == 1
         assert island.government().leader != before.leader

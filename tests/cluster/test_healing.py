@@ -17,6 +17,7 @@ from paxos_ray import CitizenStatus, IslandStatus, NoQuorum, TimedOut
 from tests.cluster import work
 from tests.cluster.client import Client
 from tests.cluster.nodes import HEAD, Cluster
+from tests.support.suspend import suspend
 
 pytestmark = pytest.mark.slow
 
@@ -190,7 +191,7 @@ def test_calls_raise_no_quorum_until_the_majority_is_back(
     gone = before.citizens[1:]
     pids = [citizen.pid or 0 for citizen in gone]
     for pid in pids:
-        os.kill(pid, signal.SIGSTOP)
+        suspend(pid)
     try:
         with pytest.raises(NoQuorum) as raised:
             user.call(work.increment, NAME, "kept", None)

@@ -33,6 +33,7 @@ from paxos_ray import (
 )
 from paxos_ray.machines.operations import REGISTRY
 from tests.support.soon import SOON_S, await_status, is_whole, until
+from tests.support.suspend import suspend
 
 pytestmark = pytest.mark.usefixtures("cluster")
 
@@ -219,7 +220,7 @@ def test_each_event_arrives_once_and_in_order_though_citizens_are_killed(name: s
             assert pid is not None
             if victim.endswith("still"):
                 paused = pid
-                os.kill(pid, signal.SIGSTOP)
+                suspend(pid)
             else:
                 os.kill(pid, signal.SIGKILL)
             if victim.endswith("coordinator"):

@@ -19,6 +19,7 @@ from paxos_ray import HostCrashed, InvalidArgument, InvalidClass, Island, Unknow
 from paxos_ray.transport.ray_calls import named, names
 from paxos_ray.wire.settings import HOST
 from tests.support.soon import PAUSE_S, SOON_S, await_status, is_whole, until
+from tests.support.suspend import suspend
 
 KEYS = range(40)
 
@@ -173,7 +174,7 @@ def test_a_frozen_host_is_replaced_and_harmless_when_it_wakes(tallies: paxos_ray
     tallies.scale(2)
     victim = tallies.status().hosts[0]
     with under_load(tallies):
-        os.kill(victim.pid, signal.SIGSTOP)
+        suspend(victim.pid)
         try:
             until(lambda: victim.id not in [host.id for host in tallies.status().hosts])
             assert all(tallies[key].add(timeout_s=SOON_S) for key in KEYS)

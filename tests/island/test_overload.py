@@ -14,6 +14,7 @@ import pytest
 from paxos_ray import InvalidArgument, Island, IslandStatus, Limits, Overloaded, launch
 from paxos_ray.client.flow_control import CALL_BYTES
 from tests.support.soon import await_status
+from tests.support.suspend import suspend
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("cluster")]
 
@@ -110,7 +111,7 @@ def test_waiting_for_capacity_has_a_timeout(island: Island) -> None:
     counter = island.counter("late")
     impatient = counter.increment.options(timeout_s=0.01)
     coordinator = island.status().coordinator.pid
-    os.kill(coordinator, signal.SIGSTOP)  # so that no call is answered
+    suspend(coordinator)  # so that no call is answered
     try:
         responses = [counter.increment.remote(1) for _ in range(CALLS)]
         with pytest.raises(Overloaded):

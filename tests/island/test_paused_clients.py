@@ -17,6 +17,7 @@ from paxos_ray import Inside, Island, IslandShutDown, Lock, NotHeld, launch, rec
 from paxos_ray.simulation import HistoryRecorder
 from tests.island.test_recovery import await_lost, citizens
 from tests.support.soon import SOON_S, until
+from tests.support.suspend import suspend
 from tests.support.witness import Witness
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("cluster")]
@@ -88,7 +89,7 @@ def test_a_waiting_client_asks_again_after_its_session_has_expired(island: Islan
     asked = waiter.wait.remote()
     lines = (lock.waiters, semaphore.waiters, election.candidates, queue.waiters, barrier.waiting)
     until(lambda: own.holder() and given.waiters() and all(line() for line in lines))
-    os.kill(pid, signal.SIGSTOP)
+    suspend(pid)
     try:
         given.release(held[2])
         held[2] = given.acquire(timeout_s=SOON_S)
@@ -125,7 +126,7 @@ def test_a_waiting_client_asks_again_if_a_recovery_has_lost_its_request(name: st
     assert lock.ask(wait=False) == (False, None)  # its session begins before anything is lost
     island.settled(timeout_s=SOON_S)
     pids = list(citizens(island).items())
-    os.kill(pids[2][1], signal.SIGSTOP)  # the minority misses what follows
+    suspend(pids[2][1])  # the minority misses what follows
     with ThreadPoolExecutor(1) as threads:
         waiting = threads.submit(lock.acquire, timeout_s=3 * SOON_S)  # also during the recovery
         until(lock.waiters)

@@ -15,6 +15,7 @@ import pytest
 import paxos_ray
 from paxos_ray import InvalidArgument, Island, NoQuorum, launch
 from tests.support.soon import SOON_S, attempts, await_status, is_whole
+from tests.support.suspend import suspend
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("cluster")]
 
@@ -152,7 +153,7 @@ def test_reads_do_not_depend_on_a_silent_citizen(island: Island, name: str) -> N
     (victim,) = [c for c in status.citizens if c.seat == "minority"]
     assert victim.pid is not None
     who_answer(notes, "session")
-    os.kill(victim.pid, signal.SIGSTOP)
+    suspend(victim.pid)
     try:
         for consistency in ("session", "eventual"):
             assert victim.pid not in who_answer(notes, consistency)

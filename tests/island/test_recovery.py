@@ -35,6 +35,7 @@ from paxos_ray.wire.settings import CITIZEN
 from paxos_ray.wire.signing import NO_SECRET
 from tests.island.test_survival import kill
 from tests.support.soon import SOON_S, await_status, is_whole, until
+from tests.support.suspend import suspend
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("cluster")]
 
@@ -51,7 +52,7 @@ def kill_but(island: Island, *left: int) -> list[str]:
     are suspended meanwhile, so that no dead citizen is replaced before all are dead."""
     pids = list(citizens(island).items())
     for seat in left:
-        os.kill(pids[seat][1], signal.SIGSTOP)
+        suspend(pids[seat][1])
     for seat, (_, pid) in enumerate(pids):
         if seat not in left:
             os.kill(pid, signal.SIGKILL)
@@ -132,7 +133,7 @@ def test_a_client_is_told_if_a_recovery_has_lost_its_calls(name: str) -> None:
     assert counter.increment.remote(1).result(SOON_S) == 1
     island.settled(timeout_s=SOON_S)
     pids = list(citizens(island).items())
-    os.kill(pids[2][1], signal.SIGSTOP)  # the minority misses what follows
+    suspend(pids[2][1])  # the minority misses what follows
     for number in range(2, 12):
         assert counter.increment.remote(1).result(SOON_S) == number
     for _, pid in pids[:2]:
@@ -162,7 +163,7 @@ def test_the_most_advanced_survivor_is_the_heir(name: str) -> None:
     assert counter.increment.remote(1).result(SOON_S) == 1
     island.settled(timeout_s=SOON_S)
     pids = list(citizens(island).items())
-    os.kill(pids[4][1], signal.SIGSTOP)
+    suspend(pids[4][1])
     for number in range(2, 12):
         assert counter.increment.remote(1).result(SOON_S) == number
     for _, pid in pids[:3]:
@@ -195,7 +196,7 @@ def test_a_silent_citizen_is_not_assumed_dead(name: str) -> None:
     assert counter.increment.remote(1).result(SOON_S) == 1
     island.settled(timeout_s=SOON_S)
     pids = list(citizens(island).items())
-    os.kill(pids[2][1], signal.SIGSTOP)
+    suspend(pids[2][1])
     os.kill(pids[0][1], signal.SIGKILL)
     try:
         await_lost(counter)
@@ -224,7 +225,7 @@ def test_a_recovery_is_refused_if_a_silent_citizen_returns_in_time(
     island.settled(timeout_s=SOON_S)
     before = island.status().republic
     pids = list(citizens(island).values())
-    os.kill(pids[2], signal.SIGSTOP)
+    suspend(pids[2])
     os.kill(pids[0], signal.SIGKILL)
 
     def kill_relays(*arguments: Any) -> None:

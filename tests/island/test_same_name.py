@@ -17,6 +17,7 @@ from paxos_ray.island.legacy_handles import enter
 from paxos_ray.wire.signing import Credentials
 from tests.island.test_recovery import await_lost, kill_but
 from tests.support.soon import SOON_S
+from tests.support.suspend import suspend
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("cluster")]
 
@@ -146,6 +147,6 @@ def test_an_island_whose_coordinator_hangs_can_be_shut_down(name: str) -> None:
     coordinator = island.status(timeout_s=SOON_S).coordinator_pid
     for pid in (coordinator, *pids):
         assert pid is not None
-        os.kill(pid, signal.SIGSTOP)
+        suspend(pid)
     attach(name).shutdown(timeout_s=5)  # it waits that long for an answer
     assert name not in paxos_ray.islands()

@@ -17,6 +17,7 @@ from paxos_ray import InvalidArgument, Island, NestedObjectRef, launch
 from paxos_ray.transport.ray_calls import find_named
 from tests.released.installed import unpacked
 from tests.support.soon import SOON_S, until
+from tests.support.suspend import suspend
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("cluster")]
 
@@ -131,7 +132,7 @@ def test_a_frozen_one_ends_before_another_begins(island: Island) -> None:
     actor = island.singleton("frozen", Greeter, "cyd", ray_options={"num_cpus": 0})
     assert ray.get(actor.greet.remote(), timeout=SOON_S) == "cyd greets"
     _, _, pid, token = about(actor)
-    os.kill(pid, signal.SIGSTOP)
+    suspend(pid)
     with island.lock("singleton frozen").held(timeout_s=SOON_S) as other:
         assert other > token
         os.kill(pid, signal.SIGCONT)

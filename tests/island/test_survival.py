@@ -14,6 +14,7 @@ import pytest
 from paxos_ray import Counter, Island, IslandStatus, Superseded, launch
 from tests.machines.users import Reminders
 from tests.support.soon import SOON_S, await_status, is_whole, until
+from tests.support.suspend import suspend
 
 pytestmark = pytest.mark.usefixtures("cluster")
 
@@ -182,7 +183,7 @@ def test_a_leader_that_hangs_is_replaced(island: Island, counter: Counter) -> No
     counter.increment(1, timeout_s=SOON_S)
     pid = island.status().leader_pid
     assert pid is not None
-    os.kill(pid, signal.SIGSTOP)
+    suspend(pid)
     try:
         counter.increment(1, timeout_s=SOON_S)
         await_status(island, lambda status: is_whole(status) and status.leader_pid != pid)

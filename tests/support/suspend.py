@@ -1,0 +1,24 @@
+"""Suspends a process."""
+
+from __future__ import annotations
+
+import os
+import signal
+from pathlib import Path
+
+from tests.support.soon import until
+
+
+def suspend(pid: int) -> None:
+    """Send SIGSTOP, and wait until all threads have stopped. Linux gives the signal to one thread,
+    and until that one gets the processor, the others can still answer calls."""
+    os.kill(pid, signal.SIGSTOP)
+    until(lambda: all(map(_has_stopped, Path(f"/proc/{pid}/task").iterdir())))
+
+
+def _has_stopped(thread: Path) -> bool:
+    try:
+        state = (thread / "stat").read_text().rpartition(") ")[2][0]
+    except (FileNotFoundError, ProcessLookupError):  # it has ended
+        return True
+    return state in "TZ"
