@@ -69,7 +69,7 @@ def test_blocked_packets_are_lost_until_the_network_is_healed(nodes: Cluster) ->
 def test_a_node_is_killed_frozen_thawed_and_started_anew(nodes: Cluster) -> None:
     machines = nodes.machines
     nodes.freeze(1)
-    assert {state(pid) for pid in nodes.network.pids(1)} == {"T"}
+    until(lambda: {state(pid) for pid in nodes.network.pids(1)} == {"T"})
     nodes.thaw(1)
     nodes.kill(2)
     assert nodes.network.pids(2) == []
