@@ -150,7 +150,7 @@ def chart(
 
 
 @app.command()
-def releases(json: Json = None, versions: str = "0.6.0,0.7.0,0.8.0", rounds: int = 150) -> None:
+def releases(json: Json = None, versions: str = "0.7.0,0.8.0,0.9.0", rounds: int = 150) -> None:
     """Calls and reads with earlier releases, from 0.6.0 on, and with this checkout, in turn.
 
     Each is compared with the one before it."""
