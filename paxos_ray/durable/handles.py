@@ -24,6 +24,7 @@ from paxos_ray.durable.values import pack_arguments
 from paxos_ray.durable.workflows.run import Run, checked_id
 from paxos_ray.handles.idempotency import IdempotencyKey, current_step
 from paxos_ray.handles.messages import TIMEOUT_S
+from paxos_ray.handles.methods import Callee
 from paxos_ray.handles.objects import ClassHandle, ObjectMethod
 from paxos_ray.handles.recipients import Recipient
 from paxos_ray.handles.sending import Message, send_with_turn
@@ -95,6 +96,12 @@ class ActorMethod(ObjectMethod):
 
     def __repr__(self) -> str:
         return f"{self._method} of {self._object}[{decode_key(self._actor)!r}]"
+
+    def _identifiers(self) -> tuple[object, ...]:
+        return self._object, self._actor, self._method
+
+    def _callee(self) -> Callee:
+        return super()._callee()._replace(actor=self._actor)
 
     def options(
         self,
@@ -349,6 +356,9 @@ class ActorHandle(ClassHandle[T]):
 
     def __hash__(self) -> int:
         return hash((self._name, self._key))
+
+    def _identifiers(self) -> tuple[object, ...]:
+        return self._name, self._key
 
     def _method(self, name: str) -> ActorMethod:
         client = self._client

@@ -9,6 +9,7 @@ from typing import Any, TypeVar
 from paxos_ray.client.client import Client
 from paxos_ray.client.response import Response
 from paxos_ray.handles.idempotency import current_step
+from paxos_ray.handles.identified import Identified
 from paxos_ray.handles.methods import Method
 from paxos_ray.machines import FIRST, Operation
 from paxos_ray.machines.level import Feature
@@ -143,7 +144,7 @@ class Value(CounterMethod[int]):
         return (await super()._send_async(operation)).if_unknown(0)
 
 
-class Counter:
+class Counter(Identified):
     """A replicated integer, 0 before its first change.
 
     A handle can be passed to tasks and actors, where it has a session of its own.
@@ -177,6 +178,9 @@ class Counter:
 
     def __reduce__(self) -> tuple[Any, ...]:
         return Counter, (self._client, self.name)
+
+    def _identifiers(self) -> tuple[object, ...]:
+        return (self.name,)
 
 
 keep_names(__name__)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 from copy import copy
 from functools import partial
-from typing import TYPE_CHECKING, Any, Generic, Literal, Self, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, Literal, NamedTuple, Self, TypeVar
 
 from paxos_ray.client import feature_level
 from paxos_ray.client.client import Client
@@ -20,11 +20,12 @@ from paxos_ray.handles.idempotency import (
     needs_session,
     suits_a_step_key,
 )
+from paxos_ray.handles.identified import Identified
 from paxos_ray.handles.sending import Message, Send, send_from_replicated, sending_context
 from paxos_ray.machines import FIRST, Operation
 from paxos_ray.machines.context import Context, current_context
 from paxos_ray.machines.level import Feature
-from paxos_ray.machines.operations import REGISTRY
+from paxos_ray.machines.operations import REGISTRY, unqualified
 from paxos_ray.machines.pickling.result_size import result_size
 from paxos_ray.machines.values.checks import Duration, milliseconds, seconds
 from paxos_ray.wire.errors import InvalidArgument, IslandError, Overloaded, TimedOut
@@ -35,7 +36,15 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 
-class Method(Generic[T]):
+class Callee(NamedTuple):
+    """What a method calls. Its `name` is that of a step with this method, so journals have it.
+    `actor` is the encoded key of the durable actor, if it belongs to one."""
+
+    name: str
+    actor: str = ""
+
+
+class Method(Identified, Generic[T]):
     """A method of a replicated object. Calling it waits for the result, at most `timeout_s`
     seconds. `remote(…)` returns a response at once, and `await submit(…)` does the same in a
     coroutine.
@@ -70,6 +79,12 @@ class Method(Generic[T]):
 
     def __repr__(self) -> str:
         return f"{self._method} of {self._object!r}"
+
+    def _identifiers(self) -> tuple[object, ...]:
+        return self._object, self._method
+
+    def _callee(self) -> Callee:
+        return Callee(f"{self._object}.{unqualified(self._method)}")
 
     @property
     def _reads(self) -> bool:

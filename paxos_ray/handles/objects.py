@@ -12,6 +12,7 @@ from paxos_ray.client.client import Client
 from paxos_ray.client.interfaces import ArgumentFailed
 from paxos_ray.client.response import Response
 from paxos_ray.handles.idempotency import IdempotencyKey
+from paxos_ray.handles.identified import Identified
 from paxos_ray.handles.methods import Method
 from paxos_ray.handles.recipients import Recipient, check_message
 from paxos_ray.handles.upgrade_rules import UpgradeRules, record_of
@@ -164,7 +165,7 @@ class ObjectMethod(Method[Any]):
         return key.attach(operation, parameters, args, kwargs)
 
 
-class ClassHandle(Generic[T]):
+class ClassHandle(Identified, Generic[T]):
     """The base of the handles of an instance of the user's class `T`."""
 
     __slots__ = ()
@@ -235,6 +236,9 @@ class Handle(Watchable, ClassHandle[T]):
 
     def __reduce__(self) -> tuple[Any, ...]:
         return Handle, (self._client, self._object, dict(self._about))
+
+    def _identifiers(self) -> tuple[object, ...]:
+        return (self._object,)
 
     @property
     def _class_name(self) -> str:

@@ -27,6 +27,7 @@ from typing import (
 from paxos_ray.client.client import Client
 from paxos_ray.client.response import Response
 from paxos_ray.client.streams.event_buffer import Change
+from paxos_ray.handles.identified import Identified
 from paxos_ray.handles.methods import Method
 from paxos_ray.handles.objects import check_name
 from paxos_ray.handles.typed import Convert, DecodedResponse, convert_values, has_values
@@ -53,7 +54,7 @@ _TIMEOUT_PARAMETER = inspect.Parameter(
 )
 
 
-class StandardObject(Watchable):
+class StandardObject(Watchable, Identified):
     """Base class of the handles of standard objects. An object is created by the first call that
     changes it; until then, queries answer as for an unused object.
 
@@ -84,6 +85,9 @@ class StandardObject(Watchable):
 
             unpickled = isinstance(of, value_type.ValueType)
             self._value_type = of if unpickled else value_type.ValueType(of)
+
+    def _identifiers(self) -> tuple[object, ...]:
+        return self._object, self._object  # stored digests have the name twice
 
     @property
     def name(self) -> str:

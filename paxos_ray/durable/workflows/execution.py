@@ -14,8 +14,7 @@ from typing import Any, Final, Protocol
 from paxos_ray.durable.host.slots import BATCH_BYTES, Outgoing
 from paxos_ray.durable.values import MESSAGE_BYTES
 from paxos_ray.durable.workflows import journal
-from paxos_ray.durable.workflows.identity import name_in
-from paxos_ray.durable.workflows.journal import EMITTED, Entry, History, OutputRow
+from paxos_ray.durable.workflows.journal import EMITTED, Entry, History, OutputRow, name_in
 from paxos_ray.durable.workflows.loop import RunLoop
 from paxos_ray.durable.workflows.steps import (
     Attempt,

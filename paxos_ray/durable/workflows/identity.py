@@ -1,8 +1,6 @@
 """How a replay recognizes a step: rule 6. Journals have these names and digests, so every release
 must compute the same ones."""
 
-# ruff: noqa: SLF001 - handles, also those of Ray, do not show their names otherwise
-
 from __future__ import annotations
 
 import dataclasses
@@ -20,14 +18,14 @@ from typing import Any, Final
 from uuid import UUID
 
 from paxos_ray.durable.code_reader import remote_name
+from paxos_ray.durable.workflows.run import Run, RunFollower
 from paxos_ray.durable.workflows.steps import Target
+from paxos_ray.handles.identified import Identified
 from paxos_ray.handles.methods import Method
-from paxos_ray.machines.operations import unqualified
 from paxos_ray.machines.pickling.structural_digest import cell_content
 from paxos_ray.machines.values.checks import native
 
 _BY_TEXT: Final = (date, time, timedelta, Decimal, UUID, PurePath, range, complex)
-_NAMES_OF_HANDLES: Final = ("_object", "_name", "name", "_actor", "_method", "group", "key", "id")
 
 
 def target_of(function: Callable[..., Any]) -> Target:
@@ -36,12 +34,14 @@ def target_of(function: Callable[..., Any]) -> Target:
         function = function.func
     owner = getattr(function, "__self__", function)
     if isinstance(owner, Method):
+        callee = owner._callee()  # noqa: SLF001 - not for users
         blocks = getattr(function, "__name__", "") == "start"
-        method = f"{owner._object}.{unqualified(owner._method)}"
-        return Target(method, True, True, blocks, getattr(owner, "_actor", ""))
+        return Target(
+            callee.name, is_remote=True, is_repeatable=True, blocks=blocks, actor=callee.actor
+        )
     if name := remote_name(function):
         return Target(name, is_remote=True)
-    is_run = type(owner).__module__ == "paxos_ray.durable.workflows.run"
+    is_run = type(owner) in (Run, RunFollower)
     name = str(getattr(function, "__name__", type(function).__name__))
     is_wait = is_run and name == "result"
     return Target(name, is_run, is_wait, not (is_wait or iscoroutinefunction(function)))
@@ -50,12 +50,6 @@ def target_of(function: Callable[..., Any]) -> Target:
 def digest_of(value: Any) -> str:
     """A digest of the plain values within a value. Of any other, only the type counts."""
     return blake2b(_encode(value, {}), digest_size=8).hexdigest()
-
-
-def name_in(key: str) -> str:
-    """The name of the step with this key, which also has its digest and its occurrence."""
-    name, _, _ = key.rsplit(":", 2)
-    return name
 
 
 def _encode(value: Any, seen: dict[int, tuple[bytes, Any]]) -> bytes:
@@ -98,11 +92,9 @@ def _parts(value: Any) -> Any:
         return [str(value)]
     if (plain := native(value)) is not value:
         return [plain]
-    if kind.__module__.startswith("paxos_ray.") and hasattr(kind, "_client"):
-        names = (name for name in (*_NAMES_OF_HANDLES, "_key") if hasattr(kind, name))
-        return [
-            part for name in names if isinstance(part := getattr(value, name), str | int | UUID)
-        ]
+    if issubclass(kind, Identified) and kind.__module__.startswith("paxos_ray."):  # not a user's
+        identifiers = value._identifiers()  # noqa: SLF001 - not for users
+        return [each for each in identifiers if isinstance(each, str | int | UUID)]
     if kind.__hash__ not in (None, object.__hash__):
         if dataclasses.is_dataclass(kind):
             return [

@@ -140,3 +140,9 @@ class History:
             and not (entry.kind == ERROR and entry.name in self._last_errors)
         ]
         self.unfinished, self._last_errors = {}, set()
+
+
+def name_in(key: str) -> str:
+    """The name of the step with this key, which also has its digest and its occurrence."""
+    name, _, _ = key.rsplit(":", 2)
+    return name

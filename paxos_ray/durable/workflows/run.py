@@ -34,6 +34,7 @@ from paxos_ray.durable.workflows.reports import (
 )
 from paxos_ray.durable.workflows.waiting import read_until, reply_of
 from paxos_ray.handles.idempotency import IdempotencyKey, current_step
+from paxos_ray.handles.identified import Identified
 from paxos_ray.handles.messages import TIMEOUT_S
 from paxos_ray.handles.sending import Message, send_with_turn
 from paxos_ray.machines.classes.results import value_of
@@ -63,7 +64,7 @@ MAX_ID_LENGTH: Final = 256
 _KEYS_PER_WRITE: Final = 1_000
 
 
-class Run(Generic[R]):
+class Run(Identified, Generic[R]):
     """The run `id` of the actor `key` in the group called `group`, whose result has the type `R`.
     `method.start(…)` and `Actors.run` return one. `await run` is the async form of `result()`.
 
@@ -88,6 +89,9 @@ class Run(Generic[R]):
 
     def __hash__(self) -> int:
         return hash(self._identity)
+
+    def _identifiers(self) -> tuple[object, ...]:
+        return self._actor, self.group, self.key, self.id
 
     def result(self, timeout_s: Duration | None = None) -> R:
         """Wait until the run has ended, also while the island is away, and return its result.
