@@ -14,7 +14,8 @@ from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from paxos_ray.client.response import Response
 from paxos_ray.durable.calling_context import CallingContext
-from paxos_ray.durable.host.slots import Actor, Outgoing, TimerOrder, Turn
+from paxos_ray.durable.effects import Outgoing, TimerOrder
+from paxos_ray.durable.host.slots import Actor, Turn
 from paxos_ray.durable.protocol import ActorName, Awaited, Origin
 from paxos_ray.durable.values import MESSAGE_BYTES, too_large
 from paxos_ray.durable.workflows.identity import digest_of

@@ -13,8 +13,13 @@ from types import FunctionType
 from typing import Any, Final, cast
 
 from paxos_ray.durable.code_reader import RAY_OPTIONS, ActorCodeReader, digest_of
-from paxos_ray.durable.deployment_fields import Code, Deployment, LayoutChange, layouts_of
-from paxos_ray.durable.host.slots import HostSettings
+from paxos_ray.durable.deployment_fields import (
+    Code,
+    Deployment,
+    HostSettings,
+    LayoutChange,
+    layouts_of,
+)
 from paxos_ray.durable.migrations import Given, MigrationPlan
 from paxos_ray.durable.process_values import reduce_fresh
 from paxos_ray.durable.ray_handles import has_other_handles

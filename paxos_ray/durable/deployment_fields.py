@@ -41,6 +41,17 @@ Parts = dict[str, str]
 be unrelated has its digest in its name instead. So it is deployed once, and outdates no program."""
 
 
+class HostSettings(NamedTuple):
+    """The settings of a group of actors that concern its hosts: see `Island.actors`."""
+
+    attempts: int = 10
+    state_bytes: int = 1 << 20
+    cache_bytes: int = 256 << 20
+    idle_s: float = 300.0
+    drain_s: float = 600.0
+    turn_timeout_s: float = float("inf")
+
+
 class Description(_Named):
     """What callers need to know of the class. `methods` says of each whether it is a query.
     `fingerprint` is the digest of the code."""

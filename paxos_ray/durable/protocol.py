@@ -18,6 +18,9 @@ from paxos_ray.machines.replies import ERROR, RESULT, Reply, Status
 from paxos_ray.machines.standard.actor_rows import named, plain
 from paxos_ray.machines.values.paged_snapshot import Fields
 
+BATCH_BYTES: Final = 1 << 20
+"""A commit takes no more turns when it has this size."""
+
 
 class Keyed(NamedTuple):
     """An idempotency key, its time to live, and the digest of its call."""

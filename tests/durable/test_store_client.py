@@ -6,8 +6,9 @@ from types import SimpleNamespace
 
 import pytest
 
-from paxos_ray.durable.host.slots import BATCH_BYTES, Slot
+from paxos_ray.durable.host.slots import Slot
 from paxos_ray.durable.host.store_client import MAX_LINGER_S, StoreClient
+from paxos_ray.durable.protocol import BATCH_BYTES
 
 
 @pytest.mark.parametrize(

@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections import OrderedDict
 from typing import Any, Final
 
-from paxos_ray.durable.host.slots import Actor, HostSettings, Slot
+from paxos_ray.durable.deployment_fields import HostSettings
+from paxos_ray.durable.host.slots import Actor, Slot
 
 ACTOR_BYTES: Final = 1_500
 """The memory of an actor in a host, besides its state, which counts twice: it is also unpickled."""

@@ -30,21 +30,14 @@ from functools import partial
 from itertools import islice
 from typing import Final, Literal
 
+from paxos_ray.durable.deployment_fields import HostSettings
 from paxos_ray.durable.host.handover import Handover
-from paxos_ray.durable.host.slots import (
-    BATCH_BYTES,
-    Batch,
-    Caller,
-    FiredTimer,
-    HostSettings,
-    Slot,
-    Stream,
-    Turn,
-)
+from paxos_ray.durable.host.slots import Batch, Caller, FiredTimer, Slot, Stream, Turn
 from paxos_ray.durable.host.stopping import stop
 from paxos_ray.durable.host.store_client import StoreClient
 from paxos_ray.durable.host.turns import MAX_REPLY_BYTES, Turns
 from paxos_ray.durable.protocol import (
+    BATCH_BYTES,
     CONFIRM_BYTES,
     HOLD_S,
     STOPPING,

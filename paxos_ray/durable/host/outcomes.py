@@ -13,16 +13,8 @@ from functools import partial
 from typing import Final
 
 from paxos_ray.durable.collections.table import ItemChanges
-from paxos_ray.durable.host.slots import (
-    ActiveTimer,
-    Actor,
-    Batch,
-    Outcome,
-    RunUpdate,
-    Slot,
-    TimerOrder,
-    Turn,
-)
+from paxos_ray.durable.effects import TimerOrder
+from paxos_ray.durable.host.slots import ActiveTimer, Actor, Batch, Outcome, RunUpdate, Slot, Turn
 from paxos_ray.durable.host.store_client import StoreClient
 from paxos_ray.machines.standard.actor_items import ITEM_BYTES, ItemsRow, size_of
 from paxos_ray.machines.standard.actor_rows import (

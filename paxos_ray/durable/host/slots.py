@@ -6,13 +6,13 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from hashlib import blake2b
-from typing import Any, Final, NamedTuple
+from typing import Any, NamedTuple
 
 from paxos_ray.durable.collections.table import ItemChanges
+from paxos_ray.durable.effects import Outgoing, TimerOrder
 from paxos_ray.durable.protocol import HostResponse, Keyed, Origin, WireCall
 from paxos_ray.durable.workflows.journal import Entry
 from paxos_ray.durable.workflows.steps import Attempt, Event
-from paxos_ray.machines.operations import Operation
 from paxos_ray.machines.standard.actor_items import ItemsRow
 from paxos_ray.machines.standard.actor_rows import (
     NO_CALLER,
@@ -25,39 +25,6 @@ from paxos_ray.machines.standard.actor_rows import (
     TurnName,
 )
 from paxos_ray.machines.standard.run_rows import RunPage, RunRow
-
-BATCH_BYTES: Final = 1 << 20
-"""A commit takes no more turns when it has this size."""
-
-
-class HostSettings(NamedTuple):
-    """The settings of a group of actors that concern its hosts: see `Island.actors`."""
-
-    attempts: int = 10
-    state_bytes: int = 1 << 20
-    cache_bytes: int = 256 << 20
-    idle_s: float = 300.0
-    drain_s: float = 600.0
-    turn_timeout_s: float = float("inf")
-
-
-class TimerOrder(NamedTuple):
-    """A method sets or cancels the timer `name`: see `actor_rows` for `action` and `time_ms`."""
-
-    name: str
-    action: int
-    time_ms: int = 0
-    every_ms: int = 0
-    method: str = ""
-    payload: bytes = b""
-
-
-class Outgoing(NamedTuple):
-    """A message that a method sends: see `IslandServices.send`."""
-
-    operation: Operation
-    delay_ms: int
-    size: int
 
 
 class ActiveTimer(NamedTuple):

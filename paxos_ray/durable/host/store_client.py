@@ -9,8 +9,8 @@ from functools import partial
 from itertools import islice
 from typing import Any, Final, Literal, NamedTuple, TypeVar
 
-from paxos_ray.durable.host.slots import BATCH_BYTES, Actor, Batch, Slot
-from paxos_ray.durable.protocol import IslandPort
+from paxos_ray.durable.host.slots import Actor, Batch, Slot
+from paxos_ray.durable.protocol import BATCH_BYTES, IslandPort
 from paxos_ray.machines.operations import Operation
 from paxos_ray.machines.standard.actor_answers import (
     ClaimedSlot,

@@ -14,6 +14,7 @@ from itertools import filterfalse, takewhile
 from sys import maxsize
 from typing import Final
 
+from paxos_ray.durable.deployment_fields import HostSettings
 from paxos_ray.durable.host.cache import ActorCache
 from paxos_ray.durable.host.handover import Handover
 from paxos_ray.durable.host.item_reads import ItemReads
@@ -21,11 +22,9 @@ from paxos_ray.durable.host.outcomes import RESUME, OutcomeRecorder, unpack_time
 from paxos_ray.durable.host.runs import Runs, paused
 from paxos_ray.durable.host.scheduler import Scheduler
 from paxos_ray.durable.host.slots import (
-    BATCH_BYTES,
     ActiveRun,
     Actor,
     FiredTimer,
-    HostSettings,
     MethodTotals,
     Outcome,
     Slot,
@@ -33,7 +32,7 @@ from paxos_ray.durable.host.slots import (
     Turn,
 )
 from paxos_ray.durable.host.store_client import StoreClient
-from paxos_ray.durable.protocol import DELETE, FORCE_DELETE, NO_RESULT, encode_error
+from paxos_ray.durable.protocol import BATCH_BYTES, DELETE, FORCE_DELETE, NO_RESULT, encode_error
 from paxos_ray.machines.errors import (
     HostCrashed,
     IdempotencyConflict,

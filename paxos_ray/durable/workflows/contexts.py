@@ -12,7 +12,8 @@ from uuid import UUID
 from paxos_ray.client.home import AtHome
 from paxos_ray.client.response import Response
 from paxos_ray.durable.context import ActorContext, ActorGroup
-from paxos_ray.durable.host.slots import Outgoing, Turn
+from paxos_ray.durable.effects import Outgoing
+from paxos_ray.durable.host.slots import Turn
 from paxos_ray.durable.inspection import time_of
 from paxos_ray.durable.protocol import ActorName, Origin
 from paxos_ray.durable.workflows.execution import Execution

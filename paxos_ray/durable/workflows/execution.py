@@ -11,7 +11,8 @@ from dataclasses import dataclass, field
 from itertools import islice
 from typing import Any, Final, Protocol
 
-from paxos_ray.durable.host.slots import BATCH_BYTES, Outgoing
+from paxos_ray.durable.effects import Outgoing
+from paxos_ray.durable.protocol import BATCH_BYTES
 from paxos_ray.durable.values import MESSAGE_BYTES
 from paxos_ray.durable.workflows import journal
 from paxos_ray.durable.workflows.journal import EMITTED, Entry, History, OutputRow, name_in

@@ -13,7 +13,8 @@ from dataclasses import dataclass, field
 from random import Random
 from typing import Final
 
-from paxos_ray.durable.host.slots import Outcome, Outgoing, TimerOrder, Turn
+from paxos_ray.durable.effects import Outgoing, TimerOrder
+from paxos_ray.durable.host.slots import Outcome, Turn
 from paxos_ray.durable.protocol import CONFIRM_BYTES, DELETE, decode_reply, encode_error
 from paxos_ray.machines.errors import InvalidArguments
 from paxos_ray.machines.operations import Operation

@@ -10,7 +10,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Final
 
-from paxos_ray.durable.host.slots import HostSettings
+from paxos_ray.durable.deployment_fields import HostSettings
 from paxos_ray.durable.protocol import DELETE
 from paxos_ray.machines.errors import TooManyMessages, UnknownRun, WrongRunState
 from paxos_ray.machines.standard.actor_items import ITEM_BYTES

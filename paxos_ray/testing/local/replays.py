@@ -13,9 +13,10 @@ from typing import Any, Final
 
 from typing_extensions import override
 
+from paxos_ray.durable.effects import Outgoing
 from paxos_ray.durable.host.activations import Activations, LoadedRun
 from paxos_ray.durable.host.runner import Runner
-from paxos_ray.durable.host.slots import Outcome, Outgoing, Turn
+from paxos_ray.durable.host.slots import Outcome, Turn
 from paxos_ray.durable.host.state_pickling import attributes_of
 from paxos_ray.durable.workflows.execution import Effects, Misfit
 from paxos_ray.durable.workflows.identity import digest_of
