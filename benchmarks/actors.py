@@ -27,7 +27,7 @@ from benchmarks.calm import processor_s
 from benchmarks.counters import CITIZENS, coordinator_pid, leader_pid, local_ray, p50_ms, rate
 from benchmarks.peers.system import each_ms
 from benchmarks.report import Report
-from paxos_ray.machines.standard.actor_keys import SLOTS, encode_key, slot_of
+from paxos_ray.machines.actors.keys import SLOTS, encode_key, slot_of
 
 PIPELINED = 20_000
 PLAIN_PIPELINED = 1_500

@@ -33,7 +33,7 @@ PUBLIC |= {"paxos_ray.machines.values.reprs"}
 
 # The subpackages of a layer, from the lowest up. One may import those before it.
 SUBPACKAGES = {
-    "machines": ("paging", "values", "pickling", "standard", "classes", "replica"),
+    "machines": ("paging", "values", "pickling", "standard", "actors", "classes", "replica"),
     "simulation": ("histories", "world", "schedules", "workloads", "scenario", "exhaustive"),
     "coordinator": ("relaying", "membership", "maintenance"),
 }

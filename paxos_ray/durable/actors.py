@@ -25,18 +25,18 @@ from paxos_ray.durable.workflows import reports
 from paxos_ray.durable.workflows.reports import RunStatus
 from paxos_ray.durable.workflows.run import Run
 from paxos_ray.handles.messages import TIMEOUT_S, Messages
-from paxos_ray.machines.errors import InvalidClass, island_held
-from paxos_ray.machines.level import Feature
-from paxos_ray.machines.standard.actor_answers import Inspection, Summary, hosts_in, start_error_in
-from paxos_ray.machines.standard.actor_keys import (
+from paxos_ray.machines.actors.answers import Inspection, Summary, hosts_in, start_error_in
+from paxos_ray.machines.actors.keys import (
     SLOTS,
     ActorKey,
     bounds_of,
     decode_key,
     encode_key,
 )
-from paxos_ray.machines.standard.actor_rows import DeadMail
-from paxos_ray.machines.standard.run_rows import STATES, RunState
+from paxos_ray.machines.actors.rows import DeadMail
+from paxos_ray.machines.actors.run_rows import STATES, RunState
+from paxos_ray.machines.errors import InvalidClass, island_held
+from paxos_ray.machines.level import Feature
 from paxos_ray.machines.values.checks import Duration, flag, integer, native, seconds, text
 from paxos_ray.retry import Deadline
 from paxos_ray.wire.errors import InvalidArgument, Superseded, TimedOut

@@ -29,10 +29,10 @@ from paxos_ray.durable.protocol import (
     SlotCalls,
     WireCall,
 )
+from paxos_ray.machines.actors.keys import SLOTS, slot_of
+from paxos_ray.machines.actors.rows import named
 from paxos_ray.machines.errors import IslandHeld, TurnCancelled
 from paxos_ray.machines.operations import Operation
-from paxos_ray.machines.standard.actor_keys import SLOTS, slot_of
-from paxos_ray.machines.standard.actor_rows import named
 from paxos_ray.retry import Backoff
 from paxos_ray.wire.errors import OutcomeUnknown
 

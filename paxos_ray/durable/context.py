@@ -21,6 +21,8 @@ from paxos_ray.durable.values import MESSAGE_BYTES, too_large
 from paxos_ray.durable.workflows.identity import digest_of
 from paxos_ray.handles.recipients import GENERATOR_ADVICE
 from paxos_ray.handles.sending import Call, Message, too_many_messages
+from paxos_ray.machines.actors.keys import ActorKey, decode_key
+from paxos_ray.machines.actors.rows import AFTER, AT, CANCEL, SENT, SentRow
 from paxos_ray.machines.classes.call_shapes import is_generator
 from paxos_ray.machines.classes.decorators import is_concurrent
 from paxos_ray.machines.errors import (
@@ -32,8 +34,6 @@ from paxos_ray.machines.errors import (
     UnknownMethod,
 )
 from paxos_ray.machines.pickling.annotations import signature_of
-from paxos_ray.machines.standard.actor_keys import ActorKey, decode_key
-from paxos_ray.machines.standard.actor_rows import AFTER, AT, CANCEL, SENT, SentRow
 from paxos_ray.machines.values.argument_kinds import PLAIN
 from paxos_ray.machines.values.checks import Duration, milliseconds, native, text
 from paxos_ray.wire.errors import InvalidArgument

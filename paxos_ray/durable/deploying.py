@@ -21,9 +21,9 @@ from paxos_ray.durable.handles import about
 from paxos_ray.durable.migrations import Given
 from paxos_ray.durable.values import MESSAGE_BYTES
 from paxos_ray.handles.messages import TIMEOUT_S
+from paxos_ray.machines.actors.answers import Summary, hosts_in
 from paxos_ray.machines.errors import AlreadyDeployed, UnknownObject
 from paxos_ray.machines.level import Feature
-from paxos_ray.machines.standard.actor_answers import Summary, hosts_in
 from paxos_ray.machines.values.checks import integer, seconds
 from paxos_ray.retry import Deadline
 from paxos_ray.wire.errors import InvalidArgument, OutcomeUnknown

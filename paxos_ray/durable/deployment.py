@@ -27,6 +27,7 @@ from paxos_ray.durable.reach import Reach
 from paxos_ray.durable.transient import transient_names
 from paxos_ray.durable.values import MESSAGE_BYTES
 from paxos_ray.durable.versions import has_more_parts, resembles_former, version_of, with_code
+from paxos_ray.machines.actors.rows import plain
 from paxos_ray.machines.classes.call_digest import describe_parameters
 from paxos_ray.machines.classes.call_shapes import shapes_of
 from paxos_ray.machines.classes.constant_finder import unpicklable
@@ -47,7 +48,6 @@ from paxos_ray.machines.pickling.fingerprint import fingerprints
 from paxos_ray.machines.pickling.layouts import Layout, layout_of, layouts_in
 from paxos_ray.machines.pickling.structural_digest import examine_class
 from paxos_ray.machines.pickling.user_modules import including_package_of, is_user_module
-from paxos_ray.machines.standard.actor_rows import plain
 from paxos_ray.machines.standard.backlog import MAX_WAITING
 from paxos_ray.wire.errors import InvalidArgument
 

@@ -8,7 +8,7 @@ from paxos_ray.machines.operations import Operation
 
 
 class TimerOrder(NamedTuple):
-    """A method sets or cancels the timer `name`: see `actor_rows` for `action` and `time_ms`."""
+    """A method sets or cancels the timer `name`: see `actors.rows` for `action` and `time_ms`."""
 
     name: str
     action: int

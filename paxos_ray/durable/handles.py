@@ -28,6 +28,8 @@ from paxos_ray.handles.methods import Callee
 from paxos_ray.handles.objects import ClassHandle, ObjectMethod
 from paxos_ray.handles.recipients import Recipient
 from paxos_ray.handles.sending import Message, send_with_turn
+from paxos_ray.machines.actors.answers import hosts_in
+from paxos_ray.machines.actors.keys import decode_key
 from paxos_ray.machines.classes.call_digest import call_digest
 from paxos_ray.machines.classes.running_method import (
     in_replicated_method,
@@ -39,8 +41,6 @@ from paxos_ray.machines.context import current_context
 from paxos_ray.machines.errors import InvalidArguments, UnknownMethod, format_error
 from paxos_ray.machines.level import FIRST, Feature
 from paxos_ray.machines.operations import KEYED, Operation, with_key
-from paxos_ray.machines.standard.actor_answers import hosts_in
-from paxos_ray.machines.standard.actor_keys import decode_key
 from paxos_ray.machines.values.checks import Duration
 from paxos_ray.wire.errors import InvalidArgument, PaxosError
 

@@ -16,10 +16,10 @@ from zoneinfo import ZoneInfo
 
 from paxos_ray.durable.activity import RunningTurn
 from paxos_ray.durable.deployment_fields import Layouts, layouts_of
+from paxos_ray.machines.actors.answers import Inspection, ListedMessage, ListedTimer
+from paxos_ray.machines.actors.keys import ActorKey, decode_key
 from paxos_ray.machines.pickling.by_value import Key
 from paxos_ray.machines.pickling.layouts import Layout
-from paxos_ray.machines.standard.actor_answers import Inspection, ListedMessage, ListedTimer
-from paxos_ray.machines.standard.actor_keys import ActorKey, decode_key
 from paxos_ray.machines.values.scalar_types import ATOMS
 
 _LOADED = {

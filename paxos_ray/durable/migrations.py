@@ -21,12 +21,12 @@ from paxos_ray.durable.deployment_fields import (
     active_in,
 )
 from paxos_ray.durable.process_values import reduce_fresh
+from paxos_ray.machines.actors.rows import named, plain
 from paxos_ray.machines.classes.deployed_class import PYTHON
 from paxos_ray.machines.errors import InvalidClass, MigrationChanged, format_error
 from paxos_ray.machines.pickling.by_value import pack_function, unpack
 from paxos_ray.machines.pickling.bytecode import global_names
 from paxos_ray.machines.pickling.migration_identity import migration_name, own_code, short_name
-from paxos_ray.machines.standard.actor_rows import named, plain
 from paxos_ray.wire.errors import InvalidArgument
 
 log = logging.getLogger("paxos_ray")

@@ -12,10 +12,10 @@ import pickle
 from collections.abc import Callable
 from typing import Any, Final, NamedTuple, Protocol, Self
 
+from paxos_ray.machines.actors.rows import named, plain
 from paxos_ray.machines.errors import MachineError, OperationFailed, describe
 from paxos_ray.machines.operations import Operation
 from paxos_ray.machines.replies import ERROR, RESULT, Reply, Status
-from paxos_ray.machines.standard.actor_rows import named, plain
 from paxos_ray.machines.values.paged_snapshot import Fields
 
 BATCH_BYTES: Final = 1 << 20

@@ -8,15 +8,15 @@ from dataclasses import dataclass, field
 from operator import add
 
 from paxos_ray.durable.activity import HostActivity, MethodStats, RunningTurn, stall_alarms
-from paxos_ray.machines.standard.actor_answers import (
+from paxos_ray.machines.actors.answers import (
     Summary,
     group_summary,
     hosts_in,
     start_error_in,
 )
-from paxos_ray.machines.standard.actor_keys import SLOTS, ActorKey, decode_key
+from paxos_ray.machines.actors.keys import SLOTS, ActorKey, decode_key
+from paxos_ray.machines.actors.run_rows import PAUSED, RunRecord
 from paxos_ray.machines.standard.backlog import MAX_WAITING_BYTES, BacklogCounts
-from paxos_ray.machines.standard.run_rows import PAUSED, RunRecord
 from paxos_ray.machines.values.paged_snapshot import Fields
 from paxos_ray.machines.values.reprs import last_exception
 

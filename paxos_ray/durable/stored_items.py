@@ -6,9 +6,9 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from paxos_ray.durable.inspection import StoredCollection, inspection_of, load_without_code
-from paxos_ray.machines.standard import actor_items
-from paxos_ray.machines.standard.actor_items import END, FIRST_ITEM, ItemsPage, PageRequest
-from paxos_ray.machines.standard.actor_keys import ActorKey, decode_key, encode_key
+from paxos_ray.machines.actors import items as actor_items
+from paxos_ray.machines.actors.items import END, FIRST_ITEM, ItemsPage, PageRequest
+from paxos_ray.machines.actors.keys import ActorKey, decode_key, encode_key
 from paxos_ray.machines.values.checks import integer
 from paxos_ray.wire.errors import InvalidArgument
 

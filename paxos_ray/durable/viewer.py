@@ -19,18 +19,18 @@ from paxos_ray.durable.status import turns_in as turns_in
 from paxos_ray.durable.stored_items import read_items
 from paxos_ray.durable.workflows import reports
 from paxos_ray.handles.island_objects import IslandObjects
-from paxos_ray.machines.operations import REGISTRY, Operation, runs_code, without_key
-from paxos_ray.machines.standard.actor_answers import MailPage
-from paxos_ray.machines.standard.actor_keys import (
+from paxos_ray.machines.actors.answers import MailPage
+from paxos_ray.machines.actors.keys import (
     SLOTS,
     ActorKey,
     bounds_of,
     decode_key,
     encode_key,
 )
-from paxos_ray.machines.standard.actor_rows import DeadMail
+from paxos_ray.machines.actors.rows import DeadMail
+from paxos_ray.machines.actors.run_rows import FOR_RUNS, STATES
+from paxos_ray.machines.operations import REGISTRY, Operation, runs_code, without_key
 from paxos_ray.machines.standard.backlog import ListedLetter
-from paxos_ray.machines.standard.run_rows import FOR_RUNS, STATES
 from paxos_ray.retry import Deadline
 
 TIMEOUT_S = 5.0

@@ -56,6 +56,8 @@ if TYPE_CHECKING:  # the names that `_WHERE` lists
     from paxos_ray.machines.operations import encode_pass as encode_pass
     from paxos_ray.machines.operations import encode_raise as encode_raise
     from paxos_ray.machines.operations import encode_runs as encode_runs
+    from paxos_ray.machines.replica.kinds import KINDS as KINDS
+    from paxos_ray.machines.replica.kinds import STANDARD as STANDARD
     from paxos_ray.machines.replica.log_entries import LogEntry as LogEntry
     from paxos_ray.machines.replica.log_entries import LogOperation as LogOperation
     from paxos_ray.machines.replica.log_entries import read_entry as read_entry
@@ -76,8 +78,6 @@ if TYPE_CHECKING:  # the names that `_WHERE` lists
     from paxos_ray.machines.standard.base import Standard as Standard
     from paxos_ray.machines.standard.counter import Counter as Counter
     from paxos_ray.machines.standard.election import Election as Election
-    from paxos_ray.machines.standard.kinds import KINDS as KINDS
-    from paxos_ray.machines.standard.kinds import STANDARD as STANDARD
     from paxos_ray.machines.standard.list import List as List
     from paxos_ray.machines.standard.lock import Lock as Lock
     from paxos_ray.machines.standard.map import Map as Map
@@ -97,7 +97,7 @@ _WHERE = {
         "WrongValue from_reply"
     ),
     "replica.log_entries": "LogEntry LogOperation read_entry",
-    "standard.kinds": "KINDS STANDARD",
+    "replica.kinds": "KINDS STANDARD",
     "level": "FIRST LEVEL",
     "standard.list": "List",
     "standard.lock": "Lock",

@@ -73,7 +73,7 @@ def sends_to_code(operation: Operation) -> bool:
 
 def _is_sent_to_code(row: object) -> bool:
     """Whether a message of a commit is for a deployed object. The row is not checked yet: see
-    `actor_rows.SentRow` for its fields."""
+    `actors.rows.SentRow` for its fields."""
     match row:
         case tuple((_, str(name), str(method), tuple(arguments), *_)):
             return runs_code(without_key((name, method, arguments)))

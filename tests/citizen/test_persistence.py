@@ -12,7 +12,7 @@ from paxos_ray import StorageError
 from paxos_ray.citizen import persistence, value_service
 from paxos_ray.citizen.endpoints import CitizenEndpoints
 from paxos_ray.machines import Replica, encode_open
-from paxos_ray.machines.standard.actor_store import ActorStore
+from paxos_ray.machines.actors.store import ActorStore
 from paxos_ray.storage.disk import PIECE_BYTES
 from paxos_ray.wire.codec import seal
 from paxos_ray.wire.messages import WRITE, RelayedCall

@@ -20,8 +20,8 @@ from paxos_ray.durable.calls import ActorCalls, Call
 from paxos_ray.durable.host import host, scheduler, turns
 from paxos_ray.durable.host.cache import ActorCache
 from paxos_ray.durable.protocol import NO_RESULT, CallReply, HostResponse
+from paxos_ray.machines.actors.keys import SLOTS, slot_of
 from paxos_ray.machines.level import LEVEL, Feature
-from paxos_ray.machines.standard.actor_keys import SLOTS, slot_of
 from tests.durable import outside
 from tests.support.soon import until
 

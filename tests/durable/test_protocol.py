@@ -17,7 +17,7 @@ from paxos_ray.durable.protocol import (
     SlotCalls,
     WireCall,
 )
-from paxos_ray.machines.standard.actor_store import ActorStore
+from paxos_ray.machines.actors.store import ActorStore
 
 KEYED, ORIGIN = Keyed("order 7", 60_000, b"digest"), Origin("carts", "sbob", "turn")
 CALLS = [

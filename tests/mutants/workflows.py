@@ -12,8 +12,8 @@ from paxos_ray.durable.host.turns import Turns
 from paxos_ray.durable.workflows import api
 from paxos_ray.durable.workflows.execution import Execution
 from paxos_ray.durable.workflows.journal import History
-from paxos_ray.machines.standard.actor_runs import ActorRuns
-from paxos_ray.machines.standard.actor_store import ActorStore
+from paxos_ray.machines.actors.runs import ActorRuns
+from paxos_ray.machines.actors.store import ActorStore
 from paxos_ray.simulation.workloads.actor_ledger import STATE
 from paxos_ray.simulation.workloads.workflow_ledger import (
     ATTEMPTS,

@@ -23,9 +23,9 @@ from paxos_ray.machines.level import Feature
 from paxos_ray.machines.operations import REGISTRY, encode_clock, encode_full, with_key
 from paxos_ray.machines.pickling.by_value import pack
 from paxos_ray.simulation.workloads.object_schedule import STATE_QUERIES
+from tests.machines.actors.group import KEY, SLOT, WALL_MS, Store
 from tests.machines.classes.test_deployed_object import Shop
 from tests.machines.conftest import ScriptedLog
-from tests.machines.standard.actors import KEY, SLOT, WALL_MS, Store
 from tests.machines.standard.test_bad_input import TWICE
 
 HERE = Path(__file__).parent

@@ -16,9 +16,9 @@ from typing import TYPE_CHECKING, Any, Self, TypeVar, final
 
 from paxos_ray.core.errors import InvalidArgument
 from paxos_ray.durable.collections.base import DurableCollection, atomic
-from paxos_ray.machines.standard import actor_items
-from paxos_ray.machines.standard.actor_items import END, FIRST_ITEM
-from paxos_ray.machines.standard.actor_keys import ActorKey, bounds_of, decode_key, encode_key
+from paxos_ray.machines.actors import items as actor_items
+from paxos_ray.machines.actors.items import END, FIRST_ITEM
+from paxos_ray.machines.actors.keys import ActorKey, bounds_of, decode_key, encode_key
 
 K = TypeVar("K", bound=ActorKey)
 V = TypeVar("V")

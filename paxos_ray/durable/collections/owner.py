@@ -17,15 +17,15 @@ from paxos_ray.durable.collections.base import DurableCollection, Reference
 from paxos_ray.durable.collections.dict import DurableDict
 from paxos_ray.durable.collections.list import DurableList
 from paxos_ray.durable.collections.table import ItemChanges, ItemTable
-from paxos_ray.machines.errors import NoContext
-from paxos_ray.machines.pickling.changed_classes import FieldMatcher
-from paxos_ray.machines.standard.actor_items import (
+from paxos_ray.machines.actors.items import (
     EVERYTHING,
     ITEM_BYTES,
     ItemsPage,
     PageRequest,
     StoredItem,
 )
+from paxos_ray.machines.errors import NoContext
+from paxos_ray.machines.pickling.changed_classes import FieldMatcher
 
 current_collections: ContextVar[ActorCollections] = ContextVar("paxos_ray collections")
 """Those of the actor whose turn runs."""

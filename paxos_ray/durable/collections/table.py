@@ -10,8 +10,7 @@ from collections.abc import Callable
 from typing import Any, Final, NamedTuple, Protocol
 
 from paxos_ray.durable.collections.ranges import Ranges
-from paxos_ray.machines.paging.paged_map import Pages
-from paxos_ray.machines.standard.actor_items import (
+from paxos_ray.machines.actors.items import (
     END,
     ITEM_BYTES,
     ItemsPage,
@@ -20,6 +19,7 @@ from paxos_ray.machines.standard.actor_items import (
     StoredItem,
     size_of,
 )
+from paxos_ray.machines.paging.paged_map import Pages
 from paxos_ray.machines.values.paged_snapshot import Fields
 from paxos_ray.machines.values.scalar_types import ATOMS
 

@@ -24,10 +24,10 @@ from paxos_ray.durable.workflows import journal
 from paxos_ray.durable.workflows.contexts import RunContext
 from paxos_ray.durable.workflows.execution import Effects, Execution, Misfit
 from paxos_ray.durable.workflows.journal import MAX_JOURNAL_BYTES, Entry, History
+from paxos_ray.machines.actors.run_rows import CANCELLED, COMPLETED, FAILED, RUNNING, WAITING
 from paxos_ray.machines.classes.results import failure_of, raised
 from paxos_ray.machines.context import current_context
 from paxos_ray.machines.errors import NestedCall, TooLarge, format_error
-from paxos_ray.machines.standard.run_rows import CANCELLED, COMPLETED, FAILED, RUNNING, WAITING
 
 RUN_BYTES: Final = 12_000
 """The memory of a run that waits. Its journal counts, too: the method may have kept all results."""

@@ -16,8 +16,8 @@ from typing import Final
 from paxos_ray.client.client import Client
 from paxos_ray.client.event_loop import set_outcome
 from paxos_ray.durable.protocol import ActorName, Awaited, Origin
+from paxos_ray.machines.actors.keys import decode_key, slot_of
 from paxos_ray.machines.errors import CircularCall
-from paxos_ray.machines.standard.actor_keys import decode_key, slot_of
 from paxos_ray.machines.values.paged_snapshot import Fields
 
 SUSPECT_AFTER_S: Final = 0.2

@@ -47,7 +47,7 @@ from paxos_ray.durable.protocol import (
     Request,
     SlotCalls,
 )
-from paxos_ray.machines.standard.actor_answers import (
+from paxos_ray.machines.actors.answers import (
     HOSTS_CHANGED,
     ClaimedSlot,
     HostView,
@@ -56,7 +56,7 @@ from paxos_ray.machines.standard.actor_answers import (
     Owner,
     RepliesPage,
 )
-from paxos_ray.machines.standard.actor_rows import NO_CALLER, Mail, named
+from paxos_ray.machines.actors.rows import NO_CALLER, Mail, named
 from paxos_ray.machines.standard.backlog import OVER_QUOTA
 from paxos_ray.machines.values.paged_snapshot import Fields
 

@@ -19,6 +19,7 @@ from paxos_ray.durable.collections.table import ItemTable
 from paxos_ray.durable.host.actor_class import ActorClass, needs_loader
 from paxos_ray.durable.host.state_pickling import stored_code
 from paxos_ray.durable.values import MESSAGE_BYTES, plain_pickle, too_large
+from paxos_ray.machines.actors.items import StoredItem
 from paxos_ray.machines.errors import (
     CannotSnapshot,
     MigrationFailed,
@@ -30,7 +31,6 @@ from paxos_ray.machines.pickling.by_value import code_in_pickles, key_of, pack, 
 from paxos_ray.machines.pickling.changed_classes import FieldMatcher
 from paxos_ray.machines.pickling.layouts import layout_of
 from paxos_ray.machines.pickling.structural_digest import structural_digest
-from paxos_ray.machines.standard.actor_items import StoredItem
 from paxos_ray.machines.values.scalar_types import ATOMS
 
 

@@ -9,8 +9,8 @@ from typing import Any, Final
 from paxos_ray.durable.collections.table import ItemChanges
 from paxos_ray.durable.host.actor_class import ActorClass
 from paxos_ray.durable.host.slots import Outcome, Turn
+from paxos_ray.machines.actors.items import ITEM_BYTES, size_of
 from paxos_ray.machines.errors import TooLarge
-from paxos_ray.machines.standard.actor_items import ITEM_BYTES, size_of
 
 CHANGE_BYTES: Final = 8 << 20
 """The limit for those changes of a turn to collections that must be in one commit."""

@@ -13,8 +13,8 @@ from paxos_ray.durable import activity
 from paxos_ray.durable.activity import LISTED_TURNS, HostActivity, MethodStats, RunningTurn
 from paxos_ray.durable.host.host import Host
 from paxos_ray.durable.host.slots import Actor, Turn
+from paxos_ray.machines.actors.keys import decode_key
 from paxos_ray.machines.pickling.user_modules import is_user_module
-from paxos_ray.machines.standard.actor_keys import decode_key
 
 
 def activity_of(host: Host, package: str, key: str | None) -> HostActivity:

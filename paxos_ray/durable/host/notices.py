@@ -9,8 +9,8 @@ from typing import Final
 from paxos_ray.client import feature_level
 from paxos_ray.client.client import Client
 from paxos_ray.durable.host.slots import Turn
+from paxos_ray.machines.actors.keys import decode_key
 from paxos_ray.machines.level import Feature
-from paxos_ray.machines.standard.actor_keys import decode_key
 from paxos_ray.retry import Deadline
 
 log = logging.getLogger("paxos_ray")

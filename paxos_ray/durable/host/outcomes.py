@@ -1,7 +1,7 @@
 """Turns the outcome of a turn into rows of its slot's next commit.
 
 All rows of a turn go into one batch, so its state, reply, timers and messages count together or not
-at all. Only drafts of items go ahead: see `actor_items`.
+at all. Only drafts of items go ahead: see `actors.items`.
 """
 
 from __future__ import annotations
@@ -16,8 +16,8 @@ from paxos_ray.durable.collections.table import ItemChanges
 from paxos_ray.durable.effects import TimerOrder
 from paxos_ray.durable.host.slots import ActiveTimer, Actor, Batch, Outcome, RunUpdate, Slot, Turn
 from paxos_ray.durable.host.store_client import StoreClient
-from paxos_ray.machines.standard.actor_items import ITEM_BYTES, ItemsRow, size_of
-from paxos_ray.machines.standard.actor_rows import (
+from paxos_ray.machines.actors.items import ITEM_BYTES, ItemsRow, size_of
+from paxos_ray.machines.actors.rows import (
     AFTER,
     CANCEL,
     DEAD,
@@ -29,8 +29,8 @@ from paxos_ray.machines.standard.actor_rows import (
     StateRow,
     TimerRow,
 )
+from paxos_ray.machines.actors.run_rows import PAUSED, RunRow
 from paxos_ray.machines.standard.backlog import pause_ms
-from paxos_ray.machines.standard.run_rows import PAUSED, RunRow
 
 RESUME: Final = ""
 """In place of a method, for the timer that ends the pause after a failed message. Its name is

@@ -31,6 +31,7 @@ from paxos_ray.durable.host.writers import Writers
 from paxos_ray.durable.island_actors import HostIsland
 from paxos_ray.durable.protocol import NO_RESULT, encode_error
 from paxos_ray.durable.values import MESSAGE_BYTES, pack_arguments, plain_pickle, too_large
+from paxos_ray.machines.actors.items import ItemsPage, PageRequest
 from paxos_ray.machines.classes.results import failure_of, raised
 from paxos_ray.machines.context import current_context
 from paxos_ray.machines.errors import (
@@ -48,7 +49,6 @@ from paxos_ray.machines.errors import (
 from paxos_ray.machines.pickling.by_value import LimitedBuffer, pack
 from paxos_ray.machines.pickling.converted import reduce_converted
 from paxos_ray.machines.pickling.exceptions import reduction
-from paxos_ray.machines.standard.actor_items import ItemsPage, PageRequest
 from paxos_ray.machines.values.scalar_types import ATOMS
 
 MAX_KEPT_LOOPS = 1_000

@@ -21,7 +21,7 @@ from paxos_ray.durable.host.store_client import StoreClient
 from paxos_ray.durable.protocol import NO_RESULT, encode_run_id
 from paxos_ray.durable.workflows import journal
 from paxos_ray.durable.workflows.journal import Entry
-from paxos_ray.machines.standard.run_rows import (
+from paxos_ray.machines.actors.run_rows import (
     CANCEL_RUN,
     CANCELLED,
     END_RUN,

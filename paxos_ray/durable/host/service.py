@@ -29,10 +29,10 @@ from paxos_ray.durable.protocol import ActorName, Awaited, HostResponse, Request
 from paxos_ray.durable.workflows.journal import Entry
 from paxos_ray.durable.workflows.steps import Attempt
 from paxos_ray.handles.watch import Watch
+from paxos_ray.machines.actors.items import ItemsPage, PageRequest
+from paxos_ray.machines.actors.keys import slot_of
 from paxos_ray.machines.classes.decorators import is_concurrent, is_query
 from paxos_ray.machines.errors import NoContext, TurnCancelled
-from paxos_ray.machines.standard.actor_items import ItemsPage, PageRequest
-from paxos_ray.machines.standard.actor_keys import slot_of
 from paxos_ray.machines.values.paged_snapshot import Fields
 from paxos_ray.retry import spawn
 from paxos_ray.wire.errors import EventsGone

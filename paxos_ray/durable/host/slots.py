@@ -13,8 +13,8 @@ from paxos_ray.durable.effects import Outgoing, TimerOrder
 from paxos_ray.durable.protocol import HostResponse, Keyed, Origin, WireCall
 from paxos_ray.durable.workflows.journal import Entry
 from paxos_ray.durable.workflows.steps import Attempt, Event
-from paxos_ray.machines.standard.actor_items import ItemsRow
-from paxos_ray.machines.standard.actor_rows import (
+from paxos_ray.machines.actors.items import ItemsRow
+from paxos_ray.machines.actors.rows import (
     NO_CALLER,
     AttemptRow,
     ResultRow,
@@ -24,7 +24,7 @@ from paxos_ray.machines.standard.actor_rows import (
     TimerRow,
     TurnName,
 )
-from paxos_ray.machines.standard.run_rows import RunPage, RunRow
+from paxos_ray.machines.actors.run_rows import RunPage, RunRow
 
 
 class ActiveTimer(NamedTuple):
@@ -119,7 +119,7 @@ class Slot:
 
     The host has seen its messages up to the number `cursor`, and admits no call before that has
     reached `needed`. `suspicious_until` and `starts` are from the store: see
-    `actor_hosts.Slot`."""
+    `actors.hosts.Slot`."""
 
     index: int
     epoch: int

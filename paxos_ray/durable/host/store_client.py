@@ -11,8 +11,7 @@ from typing import Any, Final, Literal, NamedTuple, TypeVar
 
 from paxos_ray.durable.host.slots import Actor, Batch, Slot
 from paxos_ray.durable.protocol import BATCH_BYTES, IslandPort
-from paxos_ray.machines.operations import Operation
-from paxos_ray.machines.standard.actor_answers import (
+from paxos_ray.machines.actors.answers import (
     ClaimedSlot,
     CommitResult,
     HostView,
@@ -22,15 +21,16 @@ from paxos_ray.machines.standard.actor_answers import (
     RepliesPage,
     StoredResult,
 )
-from paxos_ray.machines.standard.actor_items import ItemsPage, PageRequest
-from paxos_ray.machines.standard.actor_rows import (
+from paxos_ray.machines.actors.items import ItemsPage, PageRequest
+from paxos_ray.machines.actors.rows import (
     Commit,
     RepliesRow,
     SlotCommit,
     named,
     plain,
 )
-from paxos_ray.machines.standard.run_rows import RunPage
+from paxos_ray.machines.actors.run_rows import RunPage
+from paxos_ray.machines.operations import Operation
 from paxos_ray.machines.values.paged_snapshot import Fields
 from paxos_ray.wire.errors import OutcomeUnknown
 

@@ -33,6 +33,13 @@ from paxos_ray.durable.host.slots import (
 )
 from paxos_ray.durable.host.store_client import StoreClient
 from paxos_ray.durable.protocol import BATCH_BYTES, DELETE, FORCE_DELETE, NO_RESULT, encode_error
+from paxos_ray.machines.actors.answers import LoadedActor, MailPage, StoredResult
+from paxos_ray.machines.actors.rows import (
+    HANDLED,
+    AttemptRow,
+    StartRow,
+)
+from paxos_ray.machines.actors.run_rows import FOR_RUNS
 from paxos_ray.machines.errors import (
     HostCrashed,
     IdempotencyConflict,
@@ -41,13 +48,6 @@ from paxos_ray.machines.errors import (
     TurnCancelled,
     format_error,
 )
-from paxos_ray.machines.standard.actor_answers import LoadedActor, MailPage, StoredResult
-from paxos_ray.machines.standard.actor_rows import (
-    HANDLED,
-    AttemptRow,
-    StartRow,
-)
-from paxos_ray.machines.standard.run_rows import FOR_RUNS
 
 MAX_STARTS: Final = 2
 """A suspicious turn is given up when it has been started this often without an outcome."""

@@ -22,6 +22,7 @@ from paxos_ray.durable.workflows.journal import EMITTED, MAX_JOURNAL_BYTES
 from paxos_ray.durable.workflows.steps import Attempt
 from paxos_ray.handles.idempotency import DEFAULT_TTL_MS, IdempotencyKey
 from paxos_ray.handles.sending import Call, Message
+from paxos_ray.machines.actors.items import ITEM_BYTES
 from paxos_ray.machines.classes.call_digest import call_digest
 from paxos_ray.machines.errors import (
     CircularCall,
@@ -32,7 +33,6 @@ from paxos_ray.machines.errors import (
     island_full,
 )
 from paxos_ray.machines.operations import unqualified, without_key
-from paxos_ray.machines.standard.actor_items import ITEM_BYTES
 from paxos_ray.machines.standard.backlog import OVER_QUOTA
 from paxos_ray.machines.values.checks import text
 

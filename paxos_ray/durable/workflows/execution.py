@@ -25,9 +25,9 @@ from paxos_ray.durable.workflows.steps import (
     StepOptions,
     Target,
 )
+from paxos_ray.machines.actors.items import ITEM_BYTES
+from paxos_ray.machines.actors.keys import decode_key
 from paxos_ray.machines.errors import NoContext, TooLarge, format_error
-from paxos_ray.machines.standard.actor_items import ITEM_BYTES
-from paxos_ray.machines.standard.actor_keys import decode_key
 
 log = logging.getLogger("paxos_ray")
 

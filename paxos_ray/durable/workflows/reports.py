@@ -12,8 +12,8 @@ from paxos_ray.durable.deployment_fields import Layouts
 from paxos_ray.durable.inspection import load_without_code, time_of
 from paxos_ray.durable.workflows import journal
 from paxos_ray.durable.workflows.journal import Entry, name_in
-from paxos_ray.machines.standard.actor_keys import ActorKey, decode_key
-from paxos_ray.machines.standard.run_rows import ENDED, FAILED, PAUSED, RunPage, RunRecord, RunState
+from paxos_ray.machines.actors.keys import ActorKey, decode_key
+from paxos_ray.machines.actors.run_rows import ENDED, FAILED, PAUSED, RunPage, RunRecord, RunState
 from paxos_ray.machines.values.paged_snapshot import Fields
 
 AttemptState = Literal["running", "completed", "failed", "cancelled", "lost"]

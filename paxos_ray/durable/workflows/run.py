@@ -37,13 +37,8 @@ from paxos_ray.handles.idempotency import IdempotencyKey, current_step
 from paxos_ray.handles.identified import Identified
 from paxos_ray.handles.messages import TIMEOUT_S
 from paxos_ray.handles.sending import Message, send_with_turn
-from paxos_ray.machines.classes.results import value_of
-from paxos_ray.machines.classes.running_method import refuse_nested_call
-from paxos_ray.machines.level import Feature
-from paxos_ray.machines.operations import Operation
-from paxos_ray.machines.pickling.changed_classes import unpack_result
-from paxos_ray.machines.standard.actor_keys import ActorKey, encode_key
-from paxos_ray.machines.standard.run_rows import (
+from paxos_ray.machines.actors.keys import ActorKey, encode_key
+from paxos_ray.machines.actors.run_rows import (
     CANCEL_RUN,
     END_RUN,
     ENDED,
@@ -53,6 +48,11 @@ from paxos_ray.machines.standard.run_rows import (
     RunRecord,
     topic,
 )
+from paxos_ray.machines.classes.results import value_of
+from paxos_ray.machines.classes.running_method import refuse_nested_call
+from paxos_ray.machines.level import Feature
+from paxos_ray.machines.operations import Operation
+from paxos_ray.machines.pickling.changed_classes import unpack_result
 from paxos_ray.machines.values.checks import Duration, flag, integer, text
 from paxos_ray.wire.errors import InvalidArgument, TimedOut
 

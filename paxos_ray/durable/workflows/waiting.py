@@ -11,9 +11,9 @@ from paxos_ray.client.client import Client
 from paxos_ray.durable.port import ask_island
 from paxos_ray.durable.protocol import encode_error
 from paxos_ray.handles.watch import Watch
+from paxos_ray.machines.actors.run_rows import CANCELLED, ENDED, RUN_ENDED, RunRecord, topic
 from paxos_ray.machines.errors import OperationFailed, RunCancelled
 from paxos_ray.machines.operations import Operation
-from paxos_ray.machines.standard.run_rows import CANCELLED, ENDED, RUN_ENDED, RunRecord, topic
 from paxos_ray.retry import spawn
 from paxos_ray.wire.errors import TimedOut
 

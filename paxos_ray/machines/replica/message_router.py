@@ -10,6 +10,7 @@ from collections import deque
 from collections.abc import Callable
 from typing import Any, Final
 
+from paxos_ray.machines.actors.store import ActorStore
 from paxos_ray.machines.classes.results import failure_of
 from paxos_ray.machines.context import ClockSetting
 from paxos_ray.machines.errors import IdempotencyConflict
@@ -17,7 +18,6 @@ from paxos_ray.machines.operations import Operation, runs_code, without_key
 from paxos_ray.machines.replica.idempotency import IdempotencyKeys
 from paxos_ray.machines.replica.quota import Quota
 from paxos_ray.machines.replies import ERROR, OK, RESULT, Reply
-from paxos_ray.machines.standard.actor_store import ActorStore
 from paxos_ray.machines.standard.backlog import OVER_QUOTA
 from paxos_ray.machines.standard.messages import ObjectMessages
 

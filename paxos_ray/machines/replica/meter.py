@@ -8,11 +8,11 @@ from itertools import islice
 from operator import itemgetter
 from typing import Final
 
+from paxos_ray.machines.actors.store import ActorStore
 from paxos_ray.machines.classes.deployed_object import DeployedObject
 from paxos_ray.machines.operations import encode_full
 from paxos_ray.machines.paging.weighing import Weighing
 from paxos_ray.machines.replica.registry import ObjectRegistry
-from paxos_ray.machines.standard.actor_store import ActorStore
 from paxos_ray.machines.standard.base import Standard
 
 MAX_LISTED: Final = 100

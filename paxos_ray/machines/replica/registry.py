@@ -9,6 +9,7 @@ from functools import partial
 from typing import Any
 
 from paxos_ray.core.position import Position
+from paxos_ray.machines.actors.store import ActorStore
 from paxos_ray.machines.classes.call_shapes import shapes_of
 from paxos_ray.machines.classes.class_cache import ClassCache
 from paxos_ray.machines.classes.deployed_class import DeployedClass
@@ -33,10 +34,10 @@ from paxos_ray.machines.level import Feature
 from paxos_ray.machines.machine import Change, Machine
 from paxos_ray.machines.operations import KEYED, REGISTRY, Operation, kind_in_name, runs_code
 from paxos_ray.machines.replica.idempotency import IdempotencyKeys
+from paxos_ray.machines.replica.kinds import KINDS, new
 from paxos_ray.machines.replica.message_router import MessageRouter
 from paxos_ray.machines.replica.scheduling import Alarms, HookContexts
 from paxos_ray.machines.replies import ERROR, OK, Reply
-from paxos_ray.machines.standard.actor_store import ActorStore
 from paxos_ray.machines.standard.base import (
     MAX_ENDED_PER_ENTRY,
     Owners,
@@ -44,7 +45,6 @@ from paxos_ray.machines.standard.base import (
     check_quota,
     session_of,
 )
-from paxos_ray.machines.standard.kinds import KINDS, new
 
 DEPLOYED = "object"
 """The kind of objects that users have deployed."""

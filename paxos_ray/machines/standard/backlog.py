@@ -2,7 +2,7 @@
 
 A message whose method raises is tried again after growing pauses, and later messages to the same
 target wait. After its last attempt it is *dead*, as an item of a queue is, until it is revived or
-dropped. `messages` has those for objects, and `actor_mail` those for durable actors.
+dropped. `messages` has those for objects, and `actors.mail` those for durable actors.
 
 The pickled arguments of a message from a replicated method may differ between citizens. So they
 are the last field of each stored row, which digests leave out, and the sender states their size.

@@ -21,13 +21,13 @@ from paxos_ray.machines import (
     encode_raise,
     value_of,
 )
+from paxos_ray.machines.actors.answers import CommitResult, LoadedActor
+from paxos_ray.machines.actors.rows import DEAD, Commit, DeadMail, named
+from paxos_ray.machines.actors.run_rows import RunRow
 from paxos_ray.machines.context import Event
 from paxos_ray.machines.errors import TooManyMessages
 from paxos_ray.machines.operations import SEED_BYTES, Operation, encode_clock, encode_close
-from paxos_ray.machines.standard.actor_answers import CommitResult, LoadedActor
-from paxos_ray.machines.standard.actor_rows import DEAD, Commit, DeadMail, named
 from paxos_ray.machines.standard.backlog import ListedLetter
-from paxos_ray.machines.standard.run_rows import RunRow
 from paxos_ray.simulation.workloads.actor_collections import Contents, check_stored
 from paxos_ray.simulation.workloads.actor_ledger import GROUP, STATE, WALL_OFFSET_MS, Ledger
 from paxos_ray.simulation.world.clock import VirtualClock

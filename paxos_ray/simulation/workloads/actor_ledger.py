@@ -16,12 +16,12 @@ from typing import Final
 from paxos_ray.durable.effects import Outgoing, TimerOrder
 from paxos_ray.durable.host.slots import Outcome, Turn
 from paxos_ray.durable.protocol import CONFIRM_BYTES, DELETE, decode_reply, encode_error
+from paxos_ray.machines.actors.keys import slot_of
+from paxos_ray.machines.actors.mail import PUBLISHED_BYTES
+from paxos_ray.machines.actors.rows import AFTER, AT, CANCEL, Commit, RepliesRow
 from paxos_ray.machines.errors import InvalidArguments
 from paxos_ray.machines.operations import Operation
 from paxos_ray.machines.replies import RESULT
-from paxos_ray.machines.standard.actor_keys import slot_of
-from paxos_ray.machines.standard.actor_mail import PUBLISHED_BYTES
-from paxos_ray.machines.standard.actor_rows import AFTER, AT, CANCEL, Commit, RepliesRow
 from paxos_ray.simulation.world.monitor import Violation
 
 GROUP: Final = "actors"

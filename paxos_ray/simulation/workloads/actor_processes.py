@@ -23,8 +23,8 @@ from paxos_ray.durable.protocol import (
     Origin,
     Request,
 )
+from paxos_ray.machines.actors.items import ItemsPage, PageRequest
 from paxos_ray.machines.errors import InvalidArguments
-from paxos_ray.machines.standard.actor_items import ItemsPage, PageRequest
 from paxos_ray.machines.values.paged_snapshot import Fields
 from paxos_ray.simulation.workloads.actor_collections import CollectionTurn
 from paxos_ray.simulation.workloads.actor_island import ActorIsland, Process

@@ -14,8 +14,8 @@ from typing import Final
 from paxos_ray.durable.deployment_fields import HostSettings
 from paxos_ray.durable.host.host import CALLER_IDLE_S
 from paxos_ray.durable.protocol import BATCH_BYTES, DELETE
+from paxos_ray.machines.actors import answers
 from paxos_ray.machines.context import Event
-from paxos_ray.machines.standard import actor_answers
 from paxos_ray.simulation.schedules.schedule import Summary
 from paxos_ray.simulation.workloads.actor_island import ActorIsland
 from paxos_ray.simulation.workloads.actor_ledger import (
@@ -196,7 +196,7 @@ class ActorSchedule:
     def _start_hosts(self) -> None:
         """Start the hosts that the store wants. The others end when they learn of it."""
         self._planning = False
-        for id, version, *_ in actor_answers.hosts_in(self._island.ask("summary")):
+        for id, version, *_ in answers.hosts_in(self._island.ask("summary")):
             if id not in self._starting:
                 self._starting[id] = None
                 if version > 1 and self._ledger.happens("no room"):
@@ -227,7 +227,7 @@ class ActorSchedule:
         for caller in self._callers:
             if caller.calls.busy or caller.is_frozen:
                 return f"calls of {caller.name} are not answered"
-        summary: actor_answers.Summary = self._island.ask("summary")
+        summary: answers.Summary = self._island.ask("summary")
         if summary["waiting"] or summary["timers"] or not summary["settled"]:
             return f"the store is not at rest: {summary}"
         return None

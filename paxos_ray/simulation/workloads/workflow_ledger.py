@@ -19,11 +19,10 @@ from paxos_ray.durable.protocol import RUN_STARTED
 from paxos_ray.durable.workflows import journal
 from paxos_ray.durable.workflows.journal import Entry, OutputRow
 from paxos_ray.durable.workflows.steps import Attempt
-from paxos_ray.machines.context import Event
-from paxos_ray.machines.standard.actor_answers import MailPage
-from paxos_ray.machines.standard.actor_keys import slot_of
-from paxos_ray.machines.standard.actor_rows import FAILED, Commit
-from paxos_ray.machines.standard.run_rows import (
+from paxos_ray.machines.actors.answers import MailPage
+from paxos_ray.machines.actors.keys import slot_of
+from paxos_ray.machines.actors.rows import FAILED, Commit
+from paxos_ray.machines.actors.run_rows import (
     CANCEL_RUN,
     CANCELLED,
     COMPLETED,
@@ -36,6 +35,7 @@ from paxos_ray.machines.standard.run_rows import (
     RunRow,
     topic,
 )
+from paxos_ray.machines.context import Event
 from paxos_ray.simulation.workloads.actor_island import ActorIsland
 from paxos_ray.simulation.workloads.actor_ledger import ANSWERS, ONCE, QUERY, STATE, Job, Ledger
 from paxos_ray.simulation.world.monitor import Violation

@@ -17,9 +17,9 @@ from paxos_ray.durable.host.storing import Instance
 from paxos_ray.durable.protocol import NO_RESULT, Keyed, Origin, encode_error
 from paxos_ray.durable.workflows.journal import OUTPUT, RESULT, Entry
 from paxos_ray.durable.workflows.steps import Attempt, error_entry
+from paxos_ray.machines.actors.run_rows import COMPLETED, FAILED, PAUSED
 from paxos_ray.machines.errors import InvalidArguments
 from paxos_ray.machines.pickling.exceptions import raised_here
-from paxos_ray.machines.standard.run_rows import COMPLETED, FAILED, PAUSED
 from paxos_ray.simulation.workloads.actor_collections import new_collections
 from paxos_ray.simulation.workloads.actor_ledger import GROUP, QUERY, RECEIPTS, WALL_OFFSET_MS, Run
 from paxos_ray.simulation.workloads.actor_processes import KEY_TTL_MS, CallerProcess, HostProcess

@@ -12,10 +12,9 @@ from typing import Final
 
 from paxos_ray.durable.deployment_fields import HostSettings
 from paxos_ray.durable.protocol import DELETE
-from paxos_ray.machines.errors import TooManyMessages, UnknownRun, WrongRunState
-from paxos_ray.machines.standard.actor_items import ITEM_BYTES
-from paxos_ray.machines.standard.actor_rows import StoredState
-from paxos_ray.machines.standard.run_rows import (
+from paxos_ray.machines.actors.items import ITEM_BYTES
+from paxos_ray.machines.actors.rows import StoredState
+from paxos_ray.machines.actors.run_rows import (
     CANCEL_RUN,
     END_RUN,
     ENDED,
@@ -24,6 +23,7 @@ from paxos_ray.machines.standard.run_rows import (
     SIGNAL_RUN,
     RunRecord,
 )
+from paxos_ray.machines.errors import TooManyMessages, UnknownRun, WrongRunState
 from paxos_ray.simulation.schedules.schedule import Summary
 from paxos_ray.simulation.workloads import actor_schedule
 from paxos_ray.simulation.workloads.actor_ledger import CALL, MESSAGE, QUERY

@@ -10,8 +10,8 @@ from paxos_ray.durable.protocol import ActorName
 from paxos_ray.durable.workflows.reports import RunStatus
 from paxos_ray.durable.workflows.steps import Attempt
 from paxos_ray.durable.workflows.waiting import awaited_topics
-from paxos_ray.machines.standard.actor_keys import encode_key
-from paxos_ray.machines.standard.run_rows import topic
+from paxos_ray.machines.actors.keys import encode_key
+from paxos_ray.machines.actors.run_rows import topic
 
 
 def wait_for_runs(client: Client, attempts: Sequence[Attempt]) -> bool:

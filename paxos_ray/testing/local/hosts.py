@@ -13,10 +13,10 @@ from typing import TYPE_CHECKING, Any
 from paxos_ray.client.client import Client
 from paxos_ray.client.event_loop import shared_loop
 from paxos_ray.client.interfaces import ProcessEnded
+from paxos_ray.machines.actors.answers import HostView, Summary, hosts_in
 from paxos_ray.machines.classes.results import report_error
 from paxos_ray.machines.errors import InvalidClass
 from paxos_ray.machines.operations import REGISTRY
-from paxos_ray.machines.standard.actor_answers import HostView, Summary, hosts_in
 from paxos_ray.machines.standard.backlog import OVER_QUOTA
 from paxos_ray.retry import Deadline, spawn
 from paxos_ray.testing.local.child_runs import wait_for_runs

@@ -21,9 +21,9 @@ from paxos_ray.durable.host.state_pickling import attributes_of
 from paxos_ray.durable.workflows.execution import Effects, Misfit
 from paxos_ray.durable.workflows.identity import digest_of
 from paxos_ray.durable.workflows.journal import RETRY, Entry, History
+from paxos_ray.machines.actors.run_rows import WAITING
 from paxos_ray.machines.errors import InvalidArguments
 from paxos_ray.machines.pickling.user_modules import is_user_module
-from paxos_ray.machines.standard.run_rows import WAITING
 from paxos_ray.testing.determinism.diff import difference, digest, view
 from paxos_ray.testing.local.clock_watch import ClockWatch
 from paxos_ray.testing.local.plan import Plan

@@ -19,7 +19,7 @@ from paxos_ray.coordinator.maintenance import metrics
 from paxos_ray.durable import activity
 from paxos_ray.durable.status import alarms_of
 from paxos_ray.durable.viewer import Viewer
-from paxos_ray.machines.standard.run_rows import STATES
+from paxos_ray.machines.actors.run_rows import STATES
 from tests.cli.commands.test_actors import Line
 from tests.cli.commands.test_actors import shop as shop
 from tests.durable import outside

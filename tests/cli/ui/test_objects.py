@@ -13,7 +13,7 @@ from paxos_ray import testing
 from paxos_ray.cli.ui.live import live_endpoints
 from paxos_ray.cli.ui.objects import SHEETS
 from paxos_ray.cli.ui.sheets import PAGE_ROWS
-from paxos_ray.machines.standard.kinds import KINDS
+from paxos_ray.machines.replica.kinds import KINDS
 from tests.cli.commands.test_actors import Diary, Job
 from tests.support.soon import until
 

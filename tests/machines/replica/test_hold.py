@@ -13,9 +13,9 @@ from paxos_ray.core import Entry, Position
 from paxos_ray.machines import ClassNeeded, Replica, UnknownMethod, encode_raise, value_of
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.operations import REGISTRY, encode_batch, encode_clock, encode_runs
+from tests.machines.actors.group import NAME, WALL_MS, Store
 from tests.machines.classes.test_deployed_object import Shop
 from tests.machines.conftest import ScriptedLog
-from tests.machines.standard.actors import NAME, WALL_MS, Store
 from tests.released.states import pass_time, read
 from tests.released.test_states import FILES
 

@@ -10,9 +10,9 @@ from paxos_ray.machines import Replica, encode_raise, value_of
 from paxos_ray.machines.operations import REGISTRY
 from paxos_ray.machines.replica import message_router
 from paxos_ray.machines.standard import messages
+from tests.machines.actors.group import KEY, NAME, Store
 from tests.machines.classes.test_deployed_object import Shop
 from tests.machines.conftest import ScriptedLog
-from tests.machines.standard.actors import KEY, NAME, Store
 
 DEPLOYMENT = {"class": "Cart", "methods": {}, "max_waiting": 9}
 MAIL = "actors.deliver", (KEY, "add", b"x", 0, 1)

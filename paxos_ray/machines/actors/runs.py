@@ -12,10 +12,8 @@ from heapq import merge
 from sys import maxsize
 from typing import Any, Final
 
-from paxos_ray.machines.context import Context
-from paxos_ray.machines.paging.paged_map import Pages
-from paxos_ray.machines.standard.actor_hosts import ActorHosts
-from paxos_ray.machines.standard.actor_items import (
+from paxos_ray.machines.actors.hosts import ActorHosts
+from paxos_ray.machines.actors.items import (
     END,
     EVERYTHING,
     ITEM_BYTES,
@@ -23,9 +21,9 @@ from paxos_ray.machines.standard.actor_items import (
     ItemsRow,
     PageRequest,
 )
-from paxos_ray.machines.standard.actor_keys import encode_key, slot_of
-from paxos_ray.machines.standard.actor_mail import ActorMail
-from paxos_ray.machines.standard.actor_rows import (
+from paxos_ray.machines.actors.keys import encode_key, slot_of
+from paxos_ray.machines.actors.mail import ActorMail
+from paxos_ray.machines.actors.rows import (
     AT,
     CANCEL,
     DEAD,
@@ -35,8 +33,7 @@ from paxos_ray.machines.standard.actor_rows import (
     Mail,
     TimerRow,
 )
-from paxos_ray.machines.standard.base import natural
-from paxos_ray.machines.standard.run_rows import (
+from paxos_ray.machines.actors.run_rows import (
     CANCELLED,
     COMPLETED,
     ENDED,
@@ -55,6 +52,9 @@ from paxos_ray.machines.standard.run_rows import (
     RunRow,
     topic,
 )
+from paxos_ray.machines.context import Context
+from paxos_ray.machines.paging.paged_map import Pages
+from paxos_ray.machines.standard.base import natural
 from paxos_ray.machines.standard.schedule import Schedule
 from paxos_ray.machines.values.paged_snapshot import Fields, Frozen, load_rows
 

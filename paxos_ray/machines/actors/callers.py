@@ -12,9 +12,9 @@ from sys import maxsize
 from typing import Any
 
 from paxos_ray.core.position import Position
+from paxos_ray.machines.actors.rows import RepliesRow, StoredReplies
 from paxos_ray.machines.context import Context
 from paxos_ray.machines.paging.paged_map import Pages
-from paxos_ray.machines.standard.actor_rows import RepliesRow, StoredReplies
 from paxos_ray.machines.standard.base import BySession, session_of
 from paxos_ray.machines.values.paged_snapshot import Fields, Frozen, load_rows
 

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from paxos_ray.machines.actors.store import ActorStore
 from paxos_ray.machines.errors import InvalidArguments
 from paxos_ray.machines.level import FIRST, LEVEL
 from paxos_ray.machines.machine import Machine
-from paxos_ray.machines.standard.actor_store import ActorStore
 from paxos_ray.machines.standard.barrier import Barrier
 from paxos_ray.machines.standard.base import Standard
 from paxos_ray.machines.standard.counter import Counter

@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from paxos_ray.machines import Replica
+from tests.machines.actors.group import Store
 from tests.machines.classes.test_deployed_object import Shop
 from tests.machines.conftest import ScriptedLog
-from tests.machines.standard.actors import Store
 
 
 @pytest.fixture

@@ -4,16 +4,16 @@ from __future__ import annotations
 
 from typing import Final
 
+from paxos_ray.machines.actors.hosts import DEPLOYMENT, SLOT, StoredDeployment
+from paxos_ray.machines.actors.island_services import IslandServices
+from paxos_ray.machines.actors.items import ActorItems
+from paxos_ray.machines.actors.keys import SLOTS
+from paxos_ray.machines.actors.rows import plain
+from paxos_ray.machines.actors.run_methods import RunMethods
 from paxos_ray.machines.context import Context
 from paxos_ray.machines.level import Feature
-from paxos_ray.machines.standard.actor_hosts import DEPLOYMENT, SLOT, StoredDeployment
-from paxos_ray.machines.standard.actor_items import ActorItems
-from paxos_ray.machines.standard.actor_keys import SLOTS
-from paxos_ray.machines.standard.actor_rows import plain
-from paxos_ray.machines.standard.island_services import IslandServices
 from paxos_ray.machines.standard.method_spec import change, query
 from paxos_ray.machines.standard.method_spec import since as since_level
-from paxos_ray.machines.standard.run_methods import RunMethods
 from paxos_ray.machines.values.argument_kinds import (
     FLAG,
     NATURAL,

@@ -1,11 +1,11 @@
-"""The rows and answers that concern the runs of workflows. See `actor_rows` for their form."""
+"""The rows and answers that concern the runs of workflows. See `rows` for their form."""
 
 from __future__ import annotations
 
 from typing import Final, Literal, NamedTuple, get_args
 
-from paxos_ray.machines.standard.actor_items import are_pairs
-from paxos_ray.machines.standard.actor_rows import named
+from paxos_ray.machines.actors.items import are_pairs
+from paxos_ray.machines.actors.rows import named
 from paxos_ray.machines.values.argument_kinds import ArgumentKind, rows_of
 
 RunState = Literal["queued", "running", "waiting", "paused", "completed", "failed", "cancelled"]

@@ -11,10 +11,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple, NotRequired, Self, TypedDict
 
-from paxos_ray.machines.context import Context
-from paxos_ray.machines.errors import AlreadyDeployed
-from paxos_ray.machines.level import Feature
-from paxos_ray.machines.standard.actor_answers import (
+from paxos_ray.machines.actors.answers import (
     HOSTS_CHANGED,
     ClaimedSlot,
     HostsSummary,
@@ -22,8 +19,11 @@ from paxos_ray.machines.standard.actor_answers import (
     SlotView,
     StartError,
 )
-from paxos_ray.machines.standard.actor_keys import SLOTS
-from paxos_ray.machines.standard.actor_rows import SlotCommit, TurnName, plain
+from paxos_ray.machines.actors.keys import SLOTS
+from paxos_ray.machines.actors.rows import SlotCommit, TurnName, plain
+from paxos_ray.machines.context import Context
+from paxos_ray.machines.errors import AlreadyDeployed
+from paxos_ray.machines.level import Feature
 from paxos_ray.machines.standard.base import natural
 from paxos_ray.machines.values.argument_kinds import PLAIN, POSITIVE, TEXT, ArgumentKind
 from paxos_ray.machines.values.paged_snapshot import Fields

@@ -1,6 +1,6 @@
 """The answers and events of the store of durable actors.
 
-They are sent as plain values, as the rows of `actor_rows` are. Those that contain other rows have
+They are sent as plain values, as the rows of `rows` are. Those that contain other rows have
 `plain` and `parse` for that.
 """
 
@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple, NotRequired, Self, TypedDict, cast
 
-from paxos_ray.machines.standard.actor_rows import Mail, StoredReplies, TurnName, named, plain
+from paxos_ray.machines.actors.rows import Mail, StoredReplies, TurnName, named, plain
 from paxos_ray.machines.standard.backlog import BacklogCounts
 from paxos_ray.machines.values.paged_snapshot import Fields
 
@@ -46,7 +46,7 @@ class CommitResult(NamedTuple):
 
 
 class ClaimedSlot(NamedTuple):
-    """A slot that a host has just claimed: see `actor_hosts.Slot`."""
+    """A slot that a host has just claimed: see `hosts.Slot`."""
 
     slot: int
     epoch: int

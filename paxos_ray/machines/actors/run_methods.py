@@ -6,19 +6,11 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import Any, Final
 
-from paxos_ray.machines.context import Context
-from paxos_ray.machines.errors import IdempotencyConflict, UnknownMethod, UnknownRun, WrongRunState
-from paxos_ray.machines.level import Feature
-from paxos_ray.machines.standard.actor_hosts import ActorHosts
-from paxos_ray.machines.standard.actor_items import are_pairs
-from paxos_ray.machines.standard.actor_rows import Delivery
-from paxos_ray.machines.standard.actor_runs import ActorRuns
-from paxos_ray.machines.standard.backlog import OVER_QUOTA, Backlog
-from paxos_ray.machines.standard.base import Standard, check_quota, first
-from paxos_ray.machines.standard.island_services import IslandServices
-from paxos_ray.machines.standard.method_spec import change, query, since
-from paxos_ray.machines.standard.page_limit import PAGE_BYTES, PAGE_ENTRIES
-from paxos_ray.machines.standard.run_rows import (
+from paxos_ray.machines.actors.hosts import ActorHosts
+from paxos_ray.machines.actors.island_services import IslandServices
+from paxos_ray.machines.actors.items import are_pairs
+from paxos_ray.machines.actors.rows import Delivery
+from paxos_ray.machines.actors.run_rows import (
     CANCEL_RUN,
     END_RUN,
     ENDED,
@@ -30,6 +22,14 @@ from paxos_ray.machines.standard.run_rows import (
     WAITING,
     RunRecord,
 )
+from paxos_ray.machines.actors.runs import ActorRuns
+from paxos_ray.machines.context import Context
+from paxos_ray.machines.errors import IdempotencyConflict, UnknownMethod, UnknownRun, WrongRunState
+from paxos_ray.machines.level import Feature
+from paxos_ray.machines.standard.backlog import OVER_QUOTA, Backlog
+from paxos_ray.machines.standard.base import Standard, check_quota, first
+from paxos_ray.machines.standard.method_spec import change, query, since
+from paxos_ray.machines.standard.page_limit import PAGE_BYTES, PAGE_ENTRIES
 from paxos_ray.machines.values.argument_kinds import (
     BYTES,
     FLAG,

@@ -4,7 +4,7 @@ It runs none of their code. Hosts do, and commit the outcomes; `paxos_ray.durabl
 rules. This module has the states, and the methods for turns and messages; `HostMethods` and
 `RunMethods` have the others. The parts are `ActorHosts`, `ActorMail`, `ActorItems`, `ActorRuns`,
 `ActorCallers` and `Backlog`. Arguments and answers are plain values, whose fields are named in
-`actor_rows` and `actor_answers`.
+`rows` and `answers`.
 """
 
 from __future__ import annotations
@@ -15,11 +15,7 @@ from sys import maxsize
 from typing import Any, Final, TypeVar
 
 from paxos_ray.core.position import Position
-from paxos_ray.machines.context import Context
-from paxos_ray.machines.errors import InvalidArguments, UnknownMethod, UnknownObject, island_held
-from paxos_ray.machines.level import Feature
-from paxos_ray.machines.paging.paged_map import Pages
-from paxos_ray.machines.standard.actor_answers import (
+from paxos_ray.machines.actors.answers import (
     CommitResult,
     HostView,
     Inspection,
@@ -30,9 +26,10 @@ from paxos_ray.machines.standard.actor_answers import (
     StoredResult,
     Summary,
 )
-from paxos_ray.machines.standard.actor_callers import ActorCallers
-from paxos_ray.machines.standard.actor_hosts import SLOT, ActorHosts
-from paxos_ray.machines.standard.actor_items import (
+from paxos_ray.machines.actors.callers import ActorCallers
+from paxos_ray.machines.actors.host_methods import HostMethods
+from paxos_ray.machines.actors.hosts import SLOT, ActorHosts
+from paxos_ray.machines.actors.items import (
     ITEM_BYTES,
     ITEMS,
     PAGE_REQUEST,
@@ -40,9 +37,9 @@ from paxos_ray.machines.standard.actor_items import (
     ItemsRow,
     PageRequest,
 )
-from paxos_ray.machines.standard.actor_keys import slot_of
-from paxos_ray.machines.standard.actor_mail import ActorMail
-from paxos_ray.machines.standard.actor_rows import (
+from paxos_ray.machines.actors.keys import slot_of
+from paxos_ray.machines.actors.mail import ActorMail
+from paxos_ray.machines.actors.rows import (
     NO_CALLER,
     REPLIES,
     SENT,
@@ -60,14 +57,8 @@ from paxos_ray.machines.standard.actor_rows import (
     named,
     plain,
 )
-from paxos_ray.machines.standard.actor_runs import ActorRuns
-from paxos_ray.machines.standard.backlog import Backlog, BacklogCounts
-from paxos_ray.machines.standard.base import BySession, first
-from paxos_ray.machines.standard.host_methods import HostMethods
-from paxos_ray.machines.standard.method_spec import MethodSpec, change, query
-from paxos_ray.machines.standard.method_spec import since as since_level
-from paxos_ray.machines.standard.run_methods import RunMethods
-from paxos_ray.machines.standard.run_rows import (
+from paxos_ray.machines.actors.run_methods import RunMethods
+from paxos_ray.machines.actors.run_rows import (
     FAILED,
     FOR_RUNS,
     PAUSED,
@@ -76,6 +67,15 @@ from paxos_ray.machines.standard.run_rows import (
     UNKNOWN_RUN,
     RunRow,
 )
+from paxos_ray.machines.actors.runs import ActorRuns
+from paxos_ray.machines.context import Context
+from paxos_ray.machines.errors import InvalidArguments, UnknownMethod, UnknownObject, island_held
+from paxos_ray.machines.level import Feature
+from paxos_ray.machines.paging.paged_map import Pages
+from paxos_ray.machines.standard.backlog import Backlog, BacklogCounts
+from paxos_ray.machines.standard.base import BySession, first
+from paxos_ray.machines.standard.method_spec import MethodSpec, change, query
+from paxos_ray.machines.standard.method_spec import since as since_level
 from paxos_ray.machines.values.argument_kinds import (
     BYTES,
     DELAY,

@@ -14,10 +14,10 @@ from collections.abc import Collection, Container, Iterable
 from operator import itemgetter
 from typing import Any, Final, NamedTuple, Self
 
+from paxos_ray.machines.actors.keys import slot_of
+from paxos_ray.machines.actors.rows import named, plain
 from paxos_ray.machines.paging.deferred_free import release
 from paxos_ray.machines.paging.paged_map import PAGE, Pages
-from paxos_ray.machines.standard.actor_keys import slot_of
-from paxos_ray.machines.standard.actor_rows import named, plain
 from paxos_ray.machines.values.argument_kinds import ArgumentKind, rows_of
 from paxos_ray.machines.values.paged_snapshot import Fields, Frozen, load_rows
 
@@ -176,7 +176,7 @@ class ActorItems:
 
     def sizes(self, key: str) -> dict[int, int]:
         """The bytes of each collection of an actor that has any items. Negative numbers are left
-        out: see `actor_runs`."""
+        out: see `runs`."""
         bounds: Any = (key, 0), (after(key),)
         return {collection: size for (_, collection), (size,) in self._sizes.items(*bounds)}
 

@@ -8,15 +8,15 @@ from typing import Any
 import pytest
 
 from paxos_ray.machines import InvalidArguments, InvalidSnapshot, Replica, UnknownMethod, value_of
+from paxos_ray.machines.actors.keys import SLOTS, encode_key
+from paxos_ray.machines.actors.rows import AFTER, DEAD, HANDLED
+from paxos_ray.machines.actors.store import LOAD_BYTES, ActorStore
 from paxos_ray.machines.errors import AlreadyDeployed, TooManyMessages, UnknownObject
 from paxos_ray.machines.operations import encode_clock, encode_close
-from paxos_ray.machines.standard.actor_keys import SLOTS, encode_key
-from paxos_ray.machines.standard.actor_rows import AFTER, DEAD, HANDLED
-from paxos_ray.machines.standard.actor_store import LOAD_BYTES, ActorStore
 from paxos_ray.machines.standard.backlog import MAX_WAITING_BYTES
+from tests.machines.actors.group import KEY, NAME, ROWS, SLOT, WALL_MS, Store
 from tests.machines.classes.test_deployed_object import Shop
 from tests.machines.conftest import ScriptedLog
-from tests.machines.standard.actors import KEY, NAME, ROWS, SLOT, WALL_MS, Store
 
 
 @pytest.fixture

@@ -10,13 +10,10 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any, Final
 
-from paxos_ray.machines.context import Context
-from paxos_ray.machines.level import Feature
-from paxos_ray.machines.paging.paged_map import Pages
-from paxos_ray.machines.standard.actor_answers import ListedTimer, MailEvent
-from paxos_ray.machines.standard.actor_hosts import ActorHosts
-from paxos_ray.machines.standard.actor_keys import slot_of
-from paxos_ray.machines.standard.actor_rows import (
+from paxos_ray.machines.actors.answers import ListedTimer, MailEvent
+from paxos_ray.machines.actors.hosts import ActorHosts
+from paxos_ray.machines.actors.keys import slot_of
+from paxos_ray.machines.actors.rows import (
     AT,
     CANCEL,
     DEAD,
@@ -27,6 +24,9 @@ from paxos_ray.machines.standard.actor_rows import (
     Mail,
     TimerRow,
 )
+from paxos_ray.machines.context import Context
+from paxos_ray.machines.level import Feature
+from paxos_ray.machines.paging.paged_map import Pages
 from paxos_ray.machines.standard.backlog import MAX_WAITING_BYTES, Backlog, DeadLetter
 from paxos_ray.machines.standard.base import MAX_ENDED_PER_ENTRY, natural
 from paxos_ray.machines.standard.schedule import Schedule
