@@ -62,11 +62,11 @@ if TYPE_CHECKING:  # the names that `_WHERE` lists, for type checkers
     from paxos_ray.durable.status import HostStatus as HostStatus
     from paxos_ray.durable.transient import transient as transient
     from paxos_ray.durable.typed_methods import typed_method as typed_method
+    from paxos_ray.durable.workflow_contexts import RunContext as RunContext
+    from paxos_ray.durable.workflow_contexts import StepContext as StepContext
     from paxos_ray.durable.workflows.api import StepCaller as StepCaller
     from paxos_ray.durable.workflows.api import step as step
     from paxos_ray.durable.workflows.api import workflow as workflow
-    from paxos_ray.durable.workflows.contexts import RunContext as RunContext
-    from paxos_ray.durable.workflows.contexts import StepContext as StepContext
     from paxos_ray.durable.workflows.reports import RunEvent as RunEvent
     from paxos_ray.durable.workflows.reports import RunHistory as RunHistory
     from paxos_ray.durable.workflows.reports import RunOutput as RunOutput
@@ -235,7 +235,7 @@ _WHERE = {
     "durable.transient": "transient",
     "durable.typed_methods": "typed_method",
     "durable.workflows.api": "StepCaller step workflow",
-    "durable.workflows.contexts": "RunContext StepContext",
+    "durable.workflow_contexts": "RunContext StepContext",
     "durable.workflows.reports": "RunEvent RunHistory RunOutput RunStatus RunStep StepAttempt",
     "durable.workflows.run": "Run RunFollower",
     "handles.messages": "DeadMessage Messages",

@@ -102,6 +102,8 @@ citizen.storing             citizen.legacy_methods              Storing=FormerCi
 client.answer               client.ready_response               Answer
 client.link                 client.interfaces                   CallFailed ConnectionLost NoAnswer
 client.link                 client.interfaces                   ProcessEnded ProcessLost
+durable.host.state_pickling durable.states.state_pickling       _NoFinalizer stored_code
+durable.workflows.contexts  durable.workflow_contexts           RunContext StepContext
 handles.waiting             handles.steps                       NotSent
 machines.barrier            machines.standard.barrier           Barrier
 machines.counter            machines.standard.counter           Counter

@@ -15,8 +15,8 @@ from paxos_ray.client.event_loop import Waker, shared_loop
 from paxos_ray.client.home import AtHome
 from paxos_ray.client.response import Response
 from paxos_ray.client.session import deliver
-from paxos_ray.durable.calls import ActorCalls, Call
 from paxos_ray.durable.deployment_fields import About
+from paxos_ray.durable.pending_calls import ActorCalls, Call
 from paxos_ray.durable.port import ClientPort
 from paxos_ray.durable.protocol import (
     NO_RESULT,
@@ -26,7 +26,7 @@ from paxos_ray.durable.protocol import (
     Request,
     decode_reply,
 )
-from paxos_ray.durable.workflows.waiting import reply_of
+from paxos_ray.durable.run_waiting import reply_of
 from paxos_ray.retry import spawn
 
 CHECK_INTERVAL_S = 0.05

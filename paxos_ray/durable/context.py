@@ -13,12 +13,12 @@ from types import MethodType
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from paxos_ray.client.response import Response
-from paxos_ray.durable.calling_context import CallingContext
+from paxos_ray.durable.context_base import CallingContext
 from paxos_ray.durable.effects import Outgoing, TimerOrder
 from paxos_ray.durable.host.slots import Actor, Turn
 from paxos_ray.durable.protocol import ActorName, Awaited, Origin
 from paxos_ray.durable.values import MESSAGE_BYTES, too_large
-from paxos_ray.durable.workflows.identity import digest_of
+from paxos_ray.durable.workflows.step_identity import digest_of
 from paxos_ray.handles.recipients import GENERATOR_ADVICE
 from paxos_ray.handles.sending import Call, Message, too_many_messages
 from paxos_ray.machines.actors.keys import ActorKey, decode_key

@@ -16,9 +16,9 @@ from paxos_ray.client.reads.read_batches import Consistency, check_consistency
 from paxos_ray.client.response import Response
 from paxos_ray.client.tracing import trace
 from paxos_ray.durable.caller import ActorCaller
-from paxos_ray.durable.calling_context import CallingContext
-from paxos_ray.durable.calls import Call
+from paxos_ray.durable.context_base import CallingContext
 from paxos_ray.durable.deployment_fields import About
+from paxos_ray.durable.pending_calls import Call
 from paxos_ray.durable.protocol import STOPPING, ActorName, Keyed
 from paxos_ray.durable.values import pack_arguments
 from paxos_ray.durable.workflows.run import Run, checked_id

@@ -143,8 +143,8 @@ class IslandActors(IslandObjects):
         if not isinstance(args, list | tuple) or not isinstance(kwargs or {}, Mapping):
             raise InvalidArgument("args must be a tuple or a list, and kwargs a dict")
         if cls is not None:
-            from paxos_ray.durable.deploying import Wanted, deploy
-            from paxos_ray.durable.migrations import Given
+            from paxos_ray.durable.code.migrations import Given
+            from paxos_ray.durable.deploy.deploying import Wanted, deploy
 
             downgrade = flag("downgrade", downgrade)
             migrations = Given.checked(migrate, flag("correction", correction), downgrade)

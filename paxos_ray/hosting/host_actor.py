@@ -23,7 +23,7 @@ from paxos_ray.wire.settings import Settings
 from paxos_ray.wire.signing import Credentials
 
 if TYPE_CHECKING:
-    from paxos_ray.durable.host.service import HostService
+    from paxos_ray.durable.runtime.service import HostService
 
 LINGER_S = 2.0
 """A host that is not needed any more ends by itself after this time, if nobody has killed it."""
@@ -97,10 +97,10 @@ class Host:
         self, island: str, settings: Settings, name: str, id: str
     ) -> tuple[LineAddress | None, str | None]:
         from paxos_ray.client.client import Client
-        from paxos_ray.durable.host.misuse import exit_actor
-        from paxos_ray.durable.host.service import HostService
-        from paxos_ray.durable.host.turn_loop import use_asyncios_loops
         from paxos_ray.durable.port import ask_island
+        from paxos_ray.durable.runtime.misuse import exit_actor
+        from paxos_ray.durable.runtime.service import HostService
+        from paxos_ray.durable.runtime.turn_loop import use_asyncios_loops
         from paxos_ray.retry import spawn
         from paxos_ray.system import raise_file_limit
         from paxos_ray.transport.ray_internals import replace_exit_actor

@@ -14,8 +14,8 @@ from typing import Any
 import pytest
 
 import paxos_ray
-from paxos_ray.durable import deployment
-from paxos_ray.durable.process_values import reduce_fresh
+from paxos_ray.durable.code import deployment
+from paxos_ray.durable.code.process_values import reduce_fresh
 from paxos_ray.testing import LocalIsland
 
 Program = Callable[..., Any]

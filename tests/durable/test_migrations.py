@@ -9,7 +9,7 @@ from types import ModuleType
 import pytest
 
 import paxos_ray
-from paxos_ray.durable.host.writers import Writers
+from paxos_ray.durable.states.writers import Writers
 from tests.durable import drawn_releases
 
 SOURCE = """

@@ -16,7 +16,7 @@ import pytest
 
 import paxos_ray
 from paxos_ray import InvalidArgument, InvalidArguments, NoContext, OperationFailed, context
-from paxos_ray.durable import deploying
+from paxos_ray.durable.deploy import deploying
 from paxos_ray.testing import LocalIsland
 from tests.support.soon import until
 

@@ -20,7 +20,7 @@ from ray.exceptions import RuntimeEnvSetupError
 import paxos_ray
 from paxos_ray import Actors, InvalidArgument, InvalidClass, Island
 from paxos_ray.coordinator.maintenance.host_environments import HostEnvironments
-from paxos_ray.durable.environment import portable_options
+from paxos_ray.durable.deploy.environment import portable_options
 from paxos_ray.transport import environments
 from paxos_ray.transport.ray_calls import find_named, names
 from paxos_ray.wire.environments import Environment

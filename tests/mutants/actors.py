@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import pytest
 
-from paxos_ray.durable.calls import ActorCalls
 from paxos_ray.durable.collections.owner import ActorCollections
 from paxos_ray.durable.collections.table import ItemTable
 from paxos_ray.durable.host.cache import ActorCache
@@ -12,6 +11,7 @@ from paxos_ray.durable.host.host import Host
 from paxos_ray.durable.host.item_reads import ItemReads
 from paxos_ray.durable.host.outcomes import OutcomeRecorder
 from paxos_ray.durable.host.turns import Turns
+from paxos_ray.durable.pending_calls import ActorCalls
 from paxos_ray.machines.actors.callers import ActorCallers
 from paxos_ray.machines.actors.hosts import ActorHosts
 from paxos_ray.machines.actors.items import ActorItems

@@ -5,10 +5,10 @@ from __future__ import annotations
 import pytest
 
 from paxos_ray.durable.host import outcomes
-from paxos_ray.durable.host.activations import Activations
 from paxos_ray.durable.host.runs import Runs
 from paxos_ray.durable.host.step_queue import StepQueue
 from paxos_ray.durable.host.turns import Turns
+from paxos_ray.durable.runtime.activations import Activations
 from paxos_ray.durable.workflows import api
 from paxos_ray.durable.workflows.execution import Execution
 from paxos_ray.durable.workflows.journal import History

@@ -14,7 +14,7 @@ import pickle
 import pytest
 
 from paxos_ray import testing
-from paxos_ray.durable.host.writers import Writers
+from paxos_ray.durable.states.writers import Writers
 from paxos_ray.machines.classes.deployed_class import PYTHON
 from tests.released.groups import adopt
 from tests.released.shop import HERE

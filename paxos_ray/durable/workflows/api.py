@@ -10,7 +10,7 @@ from typing import Any, Final, ParamSpec, TypeVar, overload
 
 from paxos_ray.durable.collections.base import DurableCollection
 from paxos_ray.durable.workflows.execution import current_execution
-from paxos_ray.durable.workflows.identity import digest_of, target_of
+from paxos_ray.durable.workflows.step_identity import digest_of, target_of
 from paxos_ray.durable.workflows.steps import StepOptions
 from paxos_ray.machines.classes.decorators import WORKFLOW_MARK
 from paxos_ray.machines.errors import InvalidClass, NoContext

@@ -19,8 +19,9 @@ from paxos_ray.client.live_iterator import ANSWER_S, limit_of
 from paxos_ray.client.program_end import result_of, result_of_async
 from paxos_ray.client.response import Response
 from paxos_ray.durable.caller import ActorCaller
-from paxos_ray.durable.calls import Call
+from paxos_ray.durable.pending_calls import Call
 from paxos_ray.durable.protocol import RESTART_STEP, ActorName, decode_reply
+from paxos_ray.durable.run_waiting import read_until, reply_of
 from paxos_ray.durable.values import pack_arguments
 from paxos_ray.durable.workflows.journal import OutputRow
 from paxos_ray.durable.workflows.reports import (
@@ -32,7 +33,6 @@ from paxos_ray.durable.workflows.reports import (
     read_kept_keys,
     status_of,
 )
-from paxos_ray.durable.workflows.waiting import read_until, reply_of
 from paxos_ray.handles.idempotency import IdempotencyKey, current_step
 from paxos_ray.handles.identified import Identified
 from paxos_ray.handles.messages import TIMEOUT_S

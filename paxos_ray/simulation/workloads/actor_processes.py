@@ -8,10 +8,10 @@ from math import ceil
 from typing import Any, Final
 
 from paxos_ray.client.response import Response
-from paxos_ray.durable.calls import ActorCalls, Call
 from paxos_ray.durable.deployment_fields import HostSettings
 from paxos_ray.durable.host.host import Host
 from paxos_ray.durable.host.slots import Outcome, Turn
+from paxos_ray.durable.pending_calls import ActorCalls, Call
 from paxos_ray.durable.protocol import (
     CANCEL_TURN,
     DELETE,

@@ -5,8 +5,8 @@ from __future__ import annotations
 import asyncio
 from typing import Any, Final, NamedTuple
 
+from paxos_ray.durable.workflow_contexts import RunContext
 from paxos_ray.durable.workflows.api import StepCaller, step
-from paxos_ray.durable.workflows.contexts import RunContext
 from paxos_ray.handles.sending import Message
 from paxos_ray.machines.context import current_context
 from paxos_ray.simulation.workloads.workflow_ledger import (

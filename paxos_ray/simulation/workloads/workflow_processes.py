@@ -7,14 +7,14 @@ from types import SimpleNamespace
 from typing import Any, Final, NamedTuple, cast
 
 from paxos_ray.client.response import Response
-from paxos_ray.durable.calls import Call
 from paxos_ray.durable.deployment_fields import HostSettings
 from paxos_ray.durable.effects import Outgoing
-from paxos_ray.durable.host.activations import Activations, LoadedRun
-from paxos_ray.durable.host.runner import Runner
 from paxos_ray.durable.host.slots import Actor, Outcome, Turn
-from paxos_ray.durable.host.storing import Instance
+from paxos_ray.durable.pending_calls import Call
 from paxos_ray.durable.protocol import NO_RESULT, Keyed, Origin, encode_error
+from paxos_ray.durable.runtime.activations import Activations, LoadedRun
+from paxos_ray.durable.runtime.runner import Runner
+from paxos_ray.durable.runtime.storing import Instance
 from paxos_ray.durable.workflows.journal import OUTPUT, RESULT, Entry
 from paxos_ray.durable.workflows.steps import Attempt, error_entry
 from paxos_ray.machines.actors.run_rows import COMPLETED, FAILED, PAUSED

@@ -15,7 +15,7 @@ from typing import Any, Self
 from paxos_ray.client.client import Client
 from paxos_ray.core.government import Government
 from paxos_ray.durable.island_actors import HostIsland, IslandActors
-from paxos_ray.durable.workflows.identity import target_of
+from paxos_ray.durable.workflows.step_identity import target_of
 from paxos_ray.handles.island_objects import check_quota_bytes
 from paxos_ray.machines.classes.results import unreported_errors
 from paxos_ray.machines.values.checks import Duration, flag, milliseconds, text

@@ -14,13 +14,13 @@ from typing import Any, Final
 from typing_extensions import override
 
 from paxos_ray.durable.effects import Outgoing
-from paxos_ray.durable.host.activations import Activations, LoadedRun
-from paxos_ray.durable.host.runner import Runner
 from paxos_ray.durable.host.slots import Outcome, Turn
-from paxos_ray.durable.host.state_pickling import attributes_of
+from paxos_ray.durable.runtime.activations import Activations, LoadedRun
+from paxos_ray.durable.runtime.runner import Runner
+from paxos_ray.durable.states.state_pickling import attributes_of
 from paxos_ray.durable.workflows.execution import Effects, Misfit
-from paxos_ray.durable.workflows.identity import digest_of
 from paxos_ray.durable.workflows.journal import RETRY, Entry, History
+from paxos_ray.durable.workflows.step_identity import digest_of
 from paxos_ray.machines.actors.run_rows import WAITING
 from paxos_ray.machines.errors import InvalidArguments
 from paxos_ray.machines.pickling.user_modules import is_user_module

@@ -12,7 +12,7 @@ from typing_extensions import override
 
 from paxos_ray.client.client import Client
 from paxos_ray.durable.deployment_fields import Deployed
-from paxos_ray.durable.host.service import HostService
+from paxos_ray.durable.runtime.service import HostService
 from paxos_ray.durable.workflows.journal import OUTPUT, Entry
 from paxos_ray.durable.workflows.steps import Attempt
 from paxos_ray.machines.standard.backlog import OVER_QUOTA

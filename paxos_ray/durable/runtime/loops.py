@@ -7,7 +7,7 @@ import threading
 from contextlib import suppress
 from typing import Final
 
-from paxos_ray.durable.host.turn_loop import new_loop
+from paxos_ray.durable.runtime.turn_loop import new_loop
 
 SPARE_LOOPS: Final = 16
 """The most loops that are kept for later turns."""

@@ -6,14 +6,14 @@ import decimal
 import logging
 from collections.abc import Collection, Iterator
 
-from paxos_ray.durable.class_survey import survey_of
+from paxos_ray.durable.code.class_survey import survey_of
+from paxos_ray.durable.code.constant_identity import comparison_warnings
+from paxos_ray.durable.code.early_variables import early_variable_warnings
+from paxos_ray.durable.code.late_imports import second_copy_warnings
+from paxos_ray.durable.code.ray_handles import HANDLE_ADVICE
+from paxos_ray.durable.code.shared_values import mutable_value_warnings
 from paxos_ray.durable.deployment_fields import Code
-from paxos_ray.durable.early_variables import early_variable_warnings
-from paxos_ray.durable.host.state_pickling import finalizer_warning, has_finalizer
-from paxos_ray.durable.identity import comparison_warnings
-from paxos_ray.durable.late_imports import second_copy_warnings
-from paxos_ray.durable.ray_handles import HANDLE_ADVICE
-from paxos_ray.durable.shared_values import mutable_value_warnings
+from paxos_ray.durable.states.state_pickling import finalizer_warning, has_finalizer
 
 log = logging.getLogger("paxos_ray")
 

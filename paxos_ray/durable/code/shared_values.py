@@ -14,7 +14,7 @@ from random import Random
 from types import FunctionType
 from typing import Any, Final
 
-from paxos_ray.durable.class_survey import NamedValue, Survey, methods_in
+from paxos_ray.durable.code.class_survey import NamedValue, Survey, methods_in
 from paxos_ray.machines.classes.constant_finder import (
     MAX_COST,
     Constant,

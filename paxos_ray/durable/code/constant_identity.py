@@ -14,8 +14,8 @@ from enum import Enum
 from types import FunctionType, ModuleType
 from typing import Any, Final
 
-from paxos_ray.durable.class_survey import Survey
-from paxos_ray.durable.process_values import is_generator, reduce_singleton
+from paxos_ray.durable.code.class_survey import Survey
+from paxos_ray.durable.code.process_values import is_generator, reduce_singleton
 from paxos_ray.machines.pickling.bytecode import nested_code
 from paxos_ray.machines.pickling.user_modules import is_user_module
 

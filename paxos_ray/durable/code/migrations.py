@@ -13,6 +13,7 @@ from inspect import ismethod
 from types import FunctionType, MethodType
 from typing import Any, Final, NamedTuple
 
+from paxos_ray.durable.code.process_values import reduce_fresh
 from paxos_ray.durable.deployment_fields import (
     Deployment,
     Migration,
@@ -20,7 +21,6 @@ from paxos_ray.durable.deployment_fields import (
     Withdrawn,
     active_in,
 )
-from paxos_ray.durable.process_values import reduce_fresh
 from paxos_ray.machines.actors.rows import named, plain
 from paxos_ray.machines.classes.deployed_class import PYTHON
 from paxos_ray.machines.errors import InvalidClass, MigrationChanged, format_error

@@ -13,15 +13,15 @@ from queue import SimpleQueue
 from typing import Any, Final
 
 from paxos_ray.durable.collections.owner import current_collections
-from paxos_ray.durable.host.actor_class import ActorClass
-from paxos_ray.durable.host.misuse import encode_raised, for_user
-from paxos_ray.durable.host.runner import Runner
 from paxos_ray.durable.host.runs import paused
 from paxos_ray.durable.host.slots import Actor, Outcome, RunUpdate, Turn
-from paxos_ray.durable.host.storing import CACHE_SHARE, Instance
 from paxos_ray.durable.protocol import NO_RESULT, encode_run_id
+from paxos_ray.durable.runtime.misuse import encode_raised, for_user
+from paxos_ray.durable.runtime.runner import Runner
+from paxos_ray.durable.runtime.storing import CACHE_SHARE, Instance
+from paxos_ray.durable.states.actor_class import ActorClass
+from paxos_ray.durable.workflow_contexts import RunContext
 from paxos_ray.durable.workflows import journal
-from paxos_ray.durable.workflows.contexts import RunContext
 from paxos_ray.durable.workflows.execution import Effects, Execution, Misfit
 from paxos_ray.durable.workflows.journal import MAX_JOURNAL_BYTES, Entry, History
 from paxos_ray.machines.actors.run_rows import CANCELLED, COMPLETED, FAILED, RUNNING, WAITING

@@ -14,17 +14,18 @@ from functools import lru_cache, partial
 from types import CodeType, FunctionType
 from typing import Any
 
-from paxos_ray.durable.collections.base import DurableCollection
-from paxos_ray.durable.ray_handles import (
+from paxos_ray.durable.code.ray_handles import (
     HANDLE_LOADER,
     LostHandle,
     load_handle,
 )
+from paxos_ray.durable.collections.base import DurableCollection
 from paxos_ray.machines.pickling.by_value import Catalogue, Key
 from paxos_ray.machines.pickling.changed_classes import FieldMatcher
 from paxos_ray.machines.pickling.class_loader import ClassLoader, was_sent
 from paxos_ray.machines.pickling.layouts import Layout
 from paxos_ray.machines.pickling.structural_digest import StructureReader, read_with
+from paxos_ray.released_names import keep_names
 
 
 class StateLoader(FieldMatcher):
@@ -195,3 +196,6 @@ def without_finalizer(cls: type) -> type:
     base: Any = ABCMeta if isinstance(cls, ABCMeta) else type
     subclass: type = base.__new__(type(cls), cls.__name__, (_NoFinalizer, cls), namespace)
     return subclass
+
+
+keep_names(__name__)

@@ -7,8 +7,8 @@ from collections.abc import Callable, Iterable
 from typing import Any, Final
 
 from paxos_ray.durable.collections.table import ItemChanges
-from paxos_ray.durable.host.actor_class import ActorClass
 from paxos_ray.durable.host.slots import Outcome, Turn
+from paxos_ray.durable.states.actor_class import ActorClass
 from paxos_ray.machines.actors.items import ITEM_BYTES, size_of
 from paxos_ray.machines.errors import TooLarge
 

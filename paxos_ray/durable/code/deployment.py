@@ -12,7 +12,12 @@ from io import BytesIO
 from types import FunctionType
 from typing import Any, Final, cast
 
-from paxos_ray.durable.code_reader import RAY_OPTIONS, ActorCodeReader, digest_of
+from paxos_ray.durable.code.code_reader import RAY_OPTIONS, ActorCodeReader, digest_of
+from paxos_ray.durable.code.migrations import Given, MigrationPlan
+from paxos_ray.durable.code.process_values import reduce_fresh
+from paxos_ray.durable.code.ray_handles import has_other_handles
+from paxos_ray.durable.code.reach import Reach
+from paxos_ray.durable.code.versions import has_more_parts, resembles_former, version_of, with_code
 from paxos_ray.durable.deployment_fields import (
     Code,
     Deployment,
@@ -20,13 +25,8 @@ from paxos_ray.durable.deployment_fields import (
     LayoutChange,
     layouts_of,
 )
-from paxos_ray.durable.migrations import Given, MigrationPlan
-from paxos_ray.durable.process_values import reduce_fresh
-from paxos_ray.durable.ray_handles import has_other_handles
-from paxos_ray.durable.reach import Reach
 from paxos_ray.durable.transient import transient_names
 from paxos_ray.durable.values import MESSAGE_BYTES
-from paxos_ray.durable.versions import has_more_parts, resembles_former, version_of, with_code
 from paxos_ray.machines.actors.rows import plain
 from paxos_ray.machines.classes.call_digest import describe_parameters
 from paxos_ray.machines.classes.call_shapes import shapes_of

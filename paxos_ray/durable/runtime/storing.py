@@ -14,11 +14,11 @@ from paxos_ray.durable.collections.owner import ActorCollections
 from paxos_ray.durable.collections.table import ItemChanges
 from paxos_ray.durable.context import ActorContext
 from paxos_ray.durable.deployment_fields import Deployed
-from paxos_ray.durable.host import limits
-from paxos_ray.durable.host.actor_class import ActorClass
-from paxos_ray.durable.host.item_pickling import ItemPickler
 from paxos_ray.durable.host.slots import Outcome, Turn
-from paxos_ray.durable.host.state_pickling import attributes_of
+from paxos_ray.durable.runtime import limits
+from paxos_ray.durable.states.actor_class import ActorClass
+from paxos_ray.durable.states.item_pickling import ItemPickler
+from paxos_ray.durable.states.state_pickling import attributes_of
 from paxos_ray.machines.errors import CannotSnapshot, QueryWrites, island_full
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.standard.backlog import OVER_QUOTA

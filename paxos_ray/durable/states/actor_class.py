@@ -14,13 +14,15 @@ from typing import Any, TypeVar
 
 from paxos_ray.client.client import Client
 from paxos_ray.client.home import AtHome
-from paxos_ray.durable.class_survey import survey_of
+from paxos_ray.durable.code.class_survey import survey_of
+from paxos_ray.durable.code.deployment import ACTOR_CLASS, functions_of
+from paxos_ray.durable.code.late_imports import changed_file_alarms
+from paxos_ray.durable.code.shared_values import GlobalValueWatch, SharedValueWatch
 from paxos_ray.durable.collections.base import DurableCollection, being_pickled
 from paxos_ray.durable.collections.owner import current_collections, touched_items
-from paxos_ray.durable.deployment import ACTOR_CLASS, functions_of
 from paxos_ray.durable.deployment_fields import Deployment, Migration, layouts_of
-from paxos_ray.durable.host.class_table import ClassTable
-from paxos_ray.durable.host.state_pickling import (
+from paxos_ray.durable.states.class_table import ClassTable
+from paxos_ray.durable.states.state_pickling import (
     StateLoader,
     attributes_of,
     has_finalizer,
@@ -28,9 +30,7 @@ from paxos_ray.durable.host.state_pickling import (
     state_digest,
     without_finalizer,
 )
-from paxos_ray.durable.host.state_reducer import StateReducer
-from paxos_ray.durable.late_imports import changed_file_alarms
-from paxos_ray.durable.shared_values import GlobalValueWatch, SharedValueWatch
+from paxos_ray.durable.states.state_reducer import StateReducer
 from paxos_ray.durable.transient import transient_names
 from paxos_ray.durable.values import plain_pickle
 from paxos_ray.machines.classes.decorators import is_workflow

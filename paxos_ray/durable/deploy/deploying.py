@@ -11,14 +11,14 @@ from typing import Any, NamedTuple, cast
 from paxos_ray.client import feature_level
 from paxos_ray.client.client import Client
 from paxos_ray.client.home import AtHome
-from paxos_ray.durable import deployment
 from paxos_ray.durable.actors import HOSTS_TIMEOUT_S, Actors, check_hosts
-from paxos_ray.durable.class_warnings import warn_of_class
-from paxos_ray.durable.code_reader import unwrap
+from paxos_ray.durable.code import deployment
+from paxos_ray.durable.code.code_reader import unwrap
+from paxos_ray.durable.code.migrations import Given
+from paxos_ray.durable.deploy.class_warnings import warn_of_class
+from paxos_ray.durable.deploy.environment import portable_options, with_environment
 from paxos_ray.durable.deployment_fields import Code, Deployment
-from paxos_ray.durable.environment import portable_options, with_environment
 from paxos_ray.durable.handles import about
-from paxos_ray.durable.migrations import Given
 from paxos_ray.durable.values import MESSAGE_BYTES
 from paxos_ray.handles.messages import TIMEOUT_S
 from paxos_ray.machines.actors.answers import Summary, hosts_in

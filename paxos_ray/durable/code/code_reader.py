@@ -6,8 +6,8 @@ import random
 from collections.abc import Mapping
 from typing import Any, Final
 
-from paxos_ray.durable.process_values import reduce_fresh
-from paxos_ray.durable.ray_handles import is_ray_handle
+from paxos_ray.durable.code.process_values import reduce_fresh
+from paxos_ray.durable.code.ray_handles import is_ray_handle
 from paxos_ray.handles.objects import Handle
 from paxos_ray.machines.errors import InvalidClass
 from paxos_ray.machines.pickling.fingerprint import CodeReader

@@ -12,20 +12,20 @@ from contextlib import suppress
 from types import FunctionType, MappingProxyType, ModuleType
 from typing import Any, Final
 
+from paxos_ray.durable.code.deployment import ACTOR_CLASS
+from paxos_ray.durable.code.process_values import is_generator, reduce_singleton
+from paxos_ray.durable.code.ray_handles import HANDLE_ADVICE, LostHandle, is_ray_handle
+from paxos_ray.durable.code.shared_values import is_sampled
 from paxos_ray.durable.collections.base import DurableCollection
 from paxos_ray.durable.collections.owner import reduce_in_state
-from paxos_ray.durable.deployment import ACTOR_CLASS
-from paxos_ray.durable.host.class_table import ClassTable
-from paxos_ray.durable.host.state_pickling import (
+from paxos_ray.durable.states.class_table import ClassTable
+from paxos_ray.durable.states.state_pickling import (
     StateLoader,
     attributes_of,
     finalizer_warning,
     has_finalizer,
     intercepts_attributes,
 )
-from paxos_ray.durable.process_values import is_generator, reduce_singleton
-from paxos_ray.durable.ray_handles import HANDLE_ADVICE, LostHandle, is_ray_handle
-from paxos_ray.durable.shared_values import is_sampled
 from paxos_ray.machines.pickling.by_value import Catalogue, key_of, pack, resolve
 from paxos_ray.machines.pickling.bytecode import assignments
 from paxos_ray.machines.pickling.converted import reduce_converted

@@ -17,7 +17,7 @@ from types import CodeType, FunctionType, MethodType
 from typing import Any, Final
 from uuid import UUID
 
-from paxos_ray.durable.code_reader import remote_name
+from paxos_ray.durable.code.code_reader import remote_name
 from paxos_ray.durable.workflows.run import Run, RunFollower
 from paxos_ray.durable.workflows.steps import Target
 from paxos_ray.handles.identified import Identified

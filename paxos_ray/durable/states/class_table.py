@@ -11,10 +11,10 @@ from importlib import import_module
 from types import CodeType, FunctionType, ModuleType
 from typing import Any, NamedTuple
 
-from paxos_ray.durable.code_reader import digest_of
-from paxos_ray.durable.host.state_pickling import DeployedClassLoader
-from paxos_ray.durable.identity import storing_warning
-from paxos_ray.durable.reach import code_in
+from paxos_ray.durable.code.code_reader import digest_of
+from paxos_ray.durable.code.constant_identity import storing_warning
+from paxos_ray.durable.code.reach import code_in
+from paxos_ray.durable.states.state_pickling import DeployedClassLoader
 from paxos_ray.machines.pickling.by_value import Key, key_of, load_class
 from paxos_ray.machines.pickling.bytecode import imported_by
 from paxos_ray.machines.pickling.structural_digest import examine_class

@@ -16,16 +16,16 @@ from paxos_ray.client.client import Client
 from paxos_ray.client.event_loop import Waker, shared_loop
 from paxos_ray.client.flow_control import in_event_loop
 from paxos_ray.durable.deployment_fields import Deployed, HostSettings
-from paxos_ray.durable.host.activations import Activations
-from paxos_ray.durable.host.circles import SUSPECT_AFTER_S, circle_error, find_circle
 from paxos_ray.durable.host.host import Host
-from paxos_ray.durable.host.monitor import activity_of
-from paxos_ray.durable.host.runner import Runner
 from paxos_ray.durable.host.slots import ActiveRun, Actor, MethodTotals, Turn
-from paxos_ray.durable.host.step_runner import StepRunner
-from paxos_ray.durable.host.workers import Workers
 from paxos_ray.durable.port import ClientPort, ask_island
 from paxos_ray.durable.protocol import ActorName, Awaited, HostResponse, Request
+from paxos_ray.durable.runtime.activations import Activations
+from paxos_ray.durable.runtime.circles import SUSPECT_AFTER_S, circle_error, find_circle
+from paxos_ray.durable.runtime.monitor import activity_of
+from paxos_ray.durable.runtime.runner import Runner
+from paxos_ray.durable.runtime.step_runner import StepRunner
+from paxos_ray.durable.runtime.workers import Workers
 from paxos_ray.durable.workflows.journal import Entry
 from paxos_ray.durable.workflows.steps import Attempt
 from paxos_ray.handles.watch import Watch

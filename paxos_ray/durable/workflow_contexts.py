@@ -17,8 +17,8 @@ from paxos_ray.durable.host.slots import Turn
 from paxos_ray.durable.inspection import time_of
 from paxos_ray.durable.protocol import ActorName, Origin
 from paxos_ray.durable.workflows.execution import Execution
-from paxos_ray.durable.workflows.identity import digest_of
 from paxos_ray.durable.workflows.journal import EMITTED, MAX_JOURNAL_BYTES
+from paxos_ray.durable.workflows.step_identity import digest_of
 from paxos_ray.durable.workflows.steps import Attempt
 from paxos_ray.handles.idempotency import DEFAULT_TTL_MS, IdempotencyKey
 from paxos_ray.handles.sending import Call, Message
@@ -35,6 +35,7 @@ from paxos_ray.machines.errors import (
 from paxos_ray.machines.operations import unqualified, without_key
 from paxos_ray.machines.standard.backlog import OVER_QUOTA
 from paxos_ray.machines.values.checks import text
+from paxos_ray.released_names import keep_names
 
 MAX_KEYS: Final = 10_000
 """The most idempotency keys of one attempt at a step. All calls of an island share their room."""
@@ -200,3 +201,6 @@ class StepContext(ActorContext):
             )
         origin = super().note_call(island, target, response)
         return origin and origin._replace(turn_id=self.run_id)
+
+
+keep_names(__name__)

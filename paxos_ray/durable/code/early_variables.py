@@ -12,7 +12,7 @@ import sys
 from collections.abc import Collection, Iterator
 from contextlib import suppress
 
-from paxos_ray.durable.class_survey import Survey
+from paxos_ray.durable.code.class_survey import Survey
 from paxos_ray.machines.pickling.bytecode import nested_code
 from paxos_ray.machines.pickling.user_modules import is_user_module
 

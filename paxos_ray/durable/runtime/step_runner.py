@@ -14,13 +14,13 @@ from typing import Any
 from paxos_ray.client.client import Client
 from paxos_ray.client.home import AtHome
 from paxos_ray.durable.collections.owner import current_collections
-from paxos_ray.durable.host.loops import discard
-from paxos_ray.durable.host.misuse import for_user
-from paxos_ray.durable.host.runner import Runner
 from paxos_ray.durable.host.slots import Actor, Turn
-from paxos_ray.durable.host.turn_loop import new_loop
+from paxos_ray.durable.runtime.loops import discard
+from paxos_ray.durable.runtime.misuse import for_user
+from paxos_ray.durable.runtime.runner import Runner
+from paxos_ray.durable.runtime.turn_loop import new_loop
 from paxos_ray.durable.values import MESSAGE_BYTES, too_large
-from paxos_ray.durable.workflows.contexts import StepContext
+from paxos_ray.durable.workflow_contexts import StepContext
 from paxos_ray.durable.workflows.execution import current_execution
 from paxos_ray.durable.workflows.journal import OUTPUT, RESULT, Entry
 from paxos_ray.durable.workflows.run import Run

@@ -20,16 +20,21 @@ from paxos_ray.client.home import AtHome
 from paxos_ray.durable.collections.owner import current_collections
 from paxos_ray.durable.context import ActorContext
 from paxos_ray.durable.deployment_fields import Deployed, Migration
-from paxos_ray.durable.host.actor_class import ActorClass
-from paxos_ray.durable.host.loops import Loops, discard, has_tasks
-from paxos_ray.durable.host.misuse import check_arguments, encode_raised, for_user, refuse_generator
-from paxos_ray.durable.host.notices import Notices
 from paxos_ray.durable.host.slots import Actor, Outcome, Turn
-from paxos_ray.durable.host.state_pickling import attributes_of, reduce_slotted
-from paxos_ray.durable.host.storing import Instance, StateWriter
-from paxos_ray.durable.host.writers import Writers
 from paxos_ray.durable.island_actors import HostIsland
 from paxos_ray.durable.protocol import NO_RESULT, encode_error
+from paxos_ray.durable.runtime.loops import Loops, discard, has_tasks
+from paxos_ray.durable.runtime.misuse import (
+    check_arguments,
+    encode_raised,
+    for_user,
+    refuse_generator,
+)
+from paxos_ray.durable.runtime.notices import Notices
+from paxos_ray.durable.runtime.storing import Instance, StateWriter
+from paxos_ray.durable.states.actor_class import ActorClass
+from paxos_ray.durable.states.state_pickling import attributes_of, reduce_slotted
+from paxos_ray.durable.states.writers import Writers
 from paxos_ray.durable.values import MESSAGE_BYTES, pack_arguments, plain_pickle, too_large
 from paxos_ray.machines.actors.items import ItemsPage, PageRequest
 from paxos_ray.machines.classes.results import failure_of, raised

@@ -1,0 +1,1 @@
+"""Reads the users' code, and describes it in deployments: its digests, versions and migrations."""

@@ -1,0 +1,1 @@
+"""The users' classes in a host, and the pickles of their states and items."""
