@@ -1,4 +1,4 @@
-"""Drives a process's `ActorCalls` in the clients' event loop. Other threads only queue their
+"""Drives a process's `PendingCalls` in the clients' event loop. Other threads only queue their
 calls."""
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from paxos_ray.client.home import AtHome
 from paxos_ray.client.response import Response
 from paxos_ray.client.session import deliver
 from paxos_ray.durable.deployment_fields import About
-from paxos_ray.durable.pending_calls import ActorCalls, Call
+from paxos_ray.durable.pending_calls import Call, PendingCalls
 from paxos_ray.durable.port import ClientPort
 from paxos_ray.durable.protocol import (
     NO_RESULT,
@@ -53,7 +53,7 @@ class ActorCaller:
         self._session = client.session
         self._hosted_at = 0.0  # when no call lacked a host
         port, new_id = ClientPort(client, self._wake), lambda: secrets.token_hex(8)
-        self._calls = ActorCalls(name, port, self._exchange, new_id, self._deliver, self._leave)
+        self._calls = PendingCalls(name, port, self._exchange, new_id, self._deliver, self._leave)
 
     @classmethod
     def of(cls, client: Client, name: str) -> ActorCaller:

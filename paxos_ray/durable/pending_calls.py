@@ -102,7 +102,7 @@ class _Host:
     silent_since: float = 0.0
 
 
-class ActorCalls:
+class PendingCalls:
     """The calls to the actors called `name`. Call `flush` after each event, and regularly while it
     `has_work`.
 

@@ -18,7 +18,7 @@ from paxos_ray.client.response import Response
 from paxos_ray.durable import activity
 from paxos_ray.durable.host import host, scheduler, turns
 from paxos_ray.durable.host.cache import ActorCache
-from paxos_ray.durable.pending_calls import ActorCalls, Call
+from paxos_ray.durable.pending_calls import Call, PendingCalls
 from paxos_ray.durable.protocol import NO_RESULT, CallReply, HostResponse
 from paxos_ray.machines.actors.keys import SLOTS, slot_of
 from paxos_ray.machines.level import LEVEL, Feature
@@ -246,7 +246,7 @@ def test_a_caller_gets_an_answer_from_a_host_that_is_always_late():
     def exchange(host, request, done):
         events.append((now + 30, done, answer))
 
-    calls = ActorCalls("nodes", island, exchange, lambda: "id", Response.set_result)
+    calls = PendingCalls("nodes", island, exchange, lambda: "id", Response.set_result)
     calls.add(Call("sa", "add", b"", response))
     for now in range(100):
         calls.flush(now)

@@ -11,7 +11,7 @@ from paxos_ray.durable.host.host import Host
 from paxos_ray.durable.host.item_reads import ItemReads
 from paxos_ray.durable.host.outcomes import OutcomeRecorder
 from paxos_ray.durable.host.turns import Turns
-from paxos_ray.durable.pending_calls import ActorCalls
+from paxos_ray.durable.pending_calls import PendingCalls
 from paxos_ray.machines.actors.callers import ActorCallers
 from paxos_ray.machines.actors.hosts import ActorHosts
 from paxos_ray.machines.actors.items import ActorItems
@@ -105,7 +105,7 @@ def committed_call_runs_again(patch: pytest.MonkeyPatch) -> None:
 @mutant(PROGRESS, run=actors)
 def calls_not_sent_to_the_new_host(patch: pytest.MonkeyPatch) -> None:
     """Rule 5: a caller sends a new host only the calls that it has never sent."""
-    plant(patch, ActorCalls, "_repeat", "= None, 0", "= None, stream.sent")
+    plant(patch, PendingCalls, "_repeat", "= None, 0", "= None, stream.sent")
 
 
 @mutant(ONCE, run=actors)

@@ -1,4 +1,4 @@
-"""The shipped `Host` and `ActorCalls` as simulated processes, and the network between them."""
+"""The shipped `Host` and `PendingCalls` as simulated processes, and the network between them."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from paxos_ray.client.response import Response
 from paxos_ray.durable.deployment_fields import HostSettings
 from paxos_ray.durable.host.host import Host
 from paxos_ray.durable.host.slots import Outcome, Turn
-from paxos_ray.durable.pending_calls import ActorCalls, Call
+from paxos_ray.durable.pending_calls import Call, PendingCalls
 from paxos_ray.durable.protocol import (
     CANCEL_TURN,
     DELETE,
@@ -135,7 +135,7 @@ class CallerProcess(Process):
         super().__init__(island, name)
         self._hosts = hosts
         ids = (f"{name}.{number}" for number in count(1))
-        self.calls = ActorCalls(GROUP, self, self._exchange, ids.__next__, Response.set_result)
+        self.calls = PendingCalls(GROUP, self, self._exchange, ids.__next__, Response.set_result)
         self.delivered = self.acknowledged = self.confirmed = 0
         self.copies_ms = 0
         """When the last copy of a request will have had its effect."""
