@@ -37,15 +37,29 @@ SUBPACKAGES = {
     "simulation": ("histories", "world", "schedules", "workloads", "scenario", "exhaustive"),
     "coordinator": ("relaying", "membership", "maintenance"),
 }
+# The modules and subpackages of `durable`, from the lowest up. One may import those before it. The
+# public classes lie directly in the package, at several heights, since pickles have their modules.
+DURABLE = (
+    # the data that callers, hosts and the store share
+    *("protocol", "values", "effects", "deployment_fields", "transient"),
+    *("activity", "status", "inspection", "stored_items"),
+    # the caller's side of the protocol
+    *("port", "run_waiting", "pending_calls", "caller", "context_base"),
+    *("collections", "code", "states", "workflows", "host"),
+    # what programs use
+    *("handles", "typed_methods", "actors", "viewer", "deploy", "island_actors"),
+    # what methods use, and the threads that run them
+    *("context", "workflow_contexts", "runtime"),
+)
 
 KNOWS_RAY = {"transport", "citizen", "hosting", "coordinator", "island", "chaos"}
-# Modules that the pure layers must not import. The core and the queue that holds its log get the
-# time and random numbers from their caller, and never block.
+# Modules that the pure layers must not import. These get the time and random numbers from their
+# caller, and never block, so the simulator can run them.
 IMPURE = {
     *("ray", "asyncio", "threading", "time", "os", "datetime", "uuid", "secrets", "socket"),
     *("multiprocessing", "concurrent", "subprocess", "select", "signal"),
 }
-PURE = {"core", "procession"}
+PURE = ("core", "procession", "durable.host", "durable.pending_calls")
 # The exceptions: modules whose purpose is to let a caller wait.
 MAY_WAIT = {
     "paxos_ray.procession.waiting": {"asyncio"},
@@ -91,14 +105,15 @@ def imported(source: str, module: str, is_package: bool) -> Iterator[tuple[int, 
 def violations(source: str, module: str, is_package: bool = False) -> list[str]:
     """One sentence for each forbidden import in a source text."""
     layer = layer_of(module)
+    pure = next((each for each in PURE if f"{module}.".startswith(f"{PACKAGE}.{each}.")), None)
     wrong = []
     for line, name in imported(source, module, is_package):
         root = name.split(".")[0]
         where = f"{module}:{line} imports {name}"
         if root == "ray" and layer not in KNOWS_RAY:
             wrong.append(f"{where}: {layer or PACKAGE} does not know Ray")
-        elif layer in PURE and root in IMPURE - MAY_WAIT.get(module, set()):
-            wrong.append(f"{where}: {layer} is pure")
+        elif pure and root in IMPURE - MAY_WAIT.get(module, set()):
+            wrong.append(f"{where}: {pure} is pure")
         elif root == PACKAGE:
             other = layer_of(name)
             if other == layer:
@@ -185,13 +200,34 @@ def test_subpackages_import_only_lower_ones(layer: str, imports: dict[str, set[s
         if module.startswith(f"{PACKAGE}.{layer}.{package}.")
     }
     assert set(ranks.values()) == set(range(len(SUBPACKAGES[layer])))
-    upward = [
+    assert upward_imports(ranks, imports) == []
+
+
+def test_the_parts_of_durable_import_only_lower_ones(imports: dict[str, set[str]]) -> None:
+    prefix = f"{PACKAGE}.durable."
+    parts = {
+        module: module.removeprefix(prefix).partition(".")[0]
+        for module in imports
+        if module.startswith(prefix)
+    }
+    assert set(parts.values()) == set(DURABLE), "each part needs its place in the order"
+    ranks = {module: DURABLE.index(part) for module, part in parts.items()}
+    assert upward_imports(ranks, imports) == []
+
+
+def upward_imports(ranks: dict[str, int], imports: dict[str, set[str]]) -> list[str]:
+    """One sentence for each import of a module with a higher rank."""
+    return [
         f"{module} imports {other}"
         for module, rank in ranks.items()
         for other in sorted(imports[module])
         if ranks.get(other, rank) > rank
     ]
-    assert upward == []
+
+
+def test_a_planted_upward_import_is_found() -> None:
+    imports = {"low": {"high", "unranked"}, "high": {"low"}}
+    assert upward_imports({"low": 0, "high": 1}, imports) == ["low imports high"]
 
 
 def test_a_planted_cycle_is_found() -> None:
@@ -223,6 +259,7 @@ def test_every_layer_has_sources() -> None:
         ("from asyncio import Future", "paxos_ray.core.legislator", "pure"),
         ("import asyncio", "paxos_ray.procession.queue", "pure"),
         ("import time", "paxos_ray.procession.throttle", "pure"),
+        ("import threading", "paxos_ray.durable.host.turns", "pure"),
         ("import threading", "paxos_ray.procession.waiting", "pure"),
         ("from paxos_ray.core.position import Position", "paxos_ray.procession.queue", "up"),
         ("def f():\n    from os import path", "paxos_ray.core.legislator", "pure"),
@@ -268,6 +305,7 @@ def test_a_planted_import_is_found(source: str, module: str, says: str) -> None:
         ("from . import log", "paxos_ray.core.state", False),
         ("import time, threading", "paxos_ray.citizen.citizen", False),
         ("import threading", "paxos_ray.procession.throttle", False),
+        ("import threading", "paxos_ray.durable.runtime.workers", False),
         ("import ray\nfrom paxos_ray.core import Legislator", "paxos_ray.citizen.citizen", False),
         ("from paxos_ray.island.launch import launch", "paxos_ray", True),
         ("from paxos_ray import Island, launch", "paxos_ray.cli.demo.command", False),

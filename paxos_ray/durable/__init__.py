@@ -1,6 +1,8 @@
 """Durable actors: a method runs once, in a host, and the island replicates its outcome.
 
-`calls` is the caller's side of the protocol, and `host.host` the host's. Both are pure objects,
-which the simulator runs, too. The island's side is `machines.actors.store`. Nothing here
-knows Ray: `hosting` makes Ray actors of hosts.
+`pending_calls` is the caller's side of the protocol, and `host` the host's. Both are pure, so the
+simulator runs them, too. In real processes, `caller` and `runtime` drive them. The island's side is
+`machines.actors`. Nothing here knows Ray: `hosting` makes Ray actors of hosts.
+
+`docs/architecture.md` lists the subpackages in the order in which they may import each other.
 """

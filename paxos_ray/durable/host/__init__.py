@@ -1,1 +1,1 @@
-"""The host of durable actors: its protocol, and the threads that run their methods."""
+"""The protocol of a host of durable actors. It is pure: `runtime` gives it threads and the time."""
