@@ -1,4 +1,4 @@
-"""The rules of durable actors, by their numbers in `paxos_ray/durable/host/host.py`."""
+"""The rules of durable actors, by their names in `paxos_ray/durable/host/host.py`."""
 
 from __future__ import annotations
 
@@ -38,20 +38,20 @@ def actors(seed: int) -> str | None:
 
 @mutant(STATE, ONCE, ITEMS, run=actors)
 def commit_of_another_epoch_accepted(patch: pytest.MonkeyPatch) -> None:
-    """Rule 1: the store accepts the commits of a host that has lost its slot."""
+    """Fencing: the store accepts the commits of a host that has lost its slot."""
     rule = "if slot is None or (slot.host, slot.epoch) != (host, commit.epoch):"
     plant(patch, ActorHosts, "accept", rule, "if slot is None:")
 
 
 @mutant(STATE, ONCE, ORDER, ITEMS, run=actors)
 def commit_after_a_gap_accepted(patch: pytest.MonkeyPatch) -> None:
-    """Rule 2: the store accepts a commit although the one before it was lost."""
+    """Gapless commits: the store accepts a commit although the one before it was lost."""
     plant(patch, ActorHosts, "accept", "number != slot.commits + 1", "number <= slot.commits")
 
 
 @mutant(ANSWERS, run=actors)
 def reply_before_its_commit(patch: pytest.MonkeyPatch) -> None:
-    """Rule 3: a caller gets its reply as soon as the method has returned."""
+    """Output commit: a caller gets its reply as soon as the method has returned."""
     rule = "batch.replies.setdefault(turn.stream, {})[turn.number] = outcome.reply"
     early = "turn.stream.caller.replies[actor.slot.index, turn.number] = outcome.reply"
     plant(patch, OutcomeRecorder, "record", rule, f"{rule}; {early}")
@@ -59,14 +59,14 @@ def reply_before_its_commit(patch: pytest.MonkeyPatch) -> None:
 
 @mutant(MESSAGES, run=actors)
 def message_without_its_commit(patch: pytest.MonkeyPatch) -> None:
-    """Rule 3: the messages of a turn are sent even if its commit is refused."""
+    """Output commit: the messages of a turn are sent even if its commit is refused."""
     rule = "commit.only(accepted)"
     plant(patch, ActorStore, "_commit", rule, f"{rule}._replace(messages=commit.messages)")
 
 
 @mutant(ONCE, TIMERS, run=actors)
 def message_removed_by_a_later_commit(patch: pytest.MonkeyPatch) -> None:
-    """Rule 4: a message is removed by the commit after that of its turn."""
+    """Atomic acknowledgement: a message is removed by the commit after that of its turn."""
     rule = 'batch.handled.append(AttemptRow(slot.index, turn.number, outcome, error or ""))'
     later = rule.replace("batch.", "self._store.batch(turn.actor.slot).")
     bug = f"{rule} if error else batch.then.append(lambda: {later})"
@@ -75,7 +75,8 @@ def message_removed_by_a_later_commit(patch: pytest.MonkeyPatch) -> None:
 
 @mutant(ORDER, run=actors)
 def call_after_a_gap_admitted(patch: pytest.MonkeyPatch) -> None:
-    """Rule 5: a host admits calls as they arrive, each once, even if an earlier one is missing."""
+    """Numbered calls: a host admits calls as they arrive, each once, even if an earlier one is
+    missing."""
     rule = "stream.arrived.pop(stream.next, None)"
     bug = "stream.arrived.pop(min(stream.arrived, default=0), None)"
     plant(patch, Host, "_admit", rule, bug)
@@ -87,7 +88,7 @@ def call_after_a_gap_admitted(patch: pytest.MonkeyPatch) -> None:
 
 @mutant(ONCE, run=actors)
 def call_under_way_admitted_again(patch: pytest.MonkeyPatch) -> None:
-    """Rule 5: a copy of a call is admitted while the call is not committed yet."""
+    """Numbered calls: a copy of a call is admitted while the call is not committed yet."""
     rule = "if call.number >= stream.next:"
     again = "call.number > stream.mark and call.number not in stream.replies"
     bug = (
@@ -98,44 +99,46 @@ def call_under_way_admitted_again(patch: pytest.MonkeyPatch) -> None:
 
 @mutant(ONCE, run=actors)
 def committed_call_runs_again(patch: pytest.MonkeyPatch) -> None:
-    """Rule 5: a new host runs a call again although the store has its reply."""
+    """Numbered calls: a new host runs a call again although the store has its reply."""
     plant(patch, Host, "_admit", "if number in stream.replies:", "if False:")
 
 
 @mutant(PROGRESS, run=actors)
 def calls_not_sent_to_the_new_host(patch: pytest.MonkeyPatch) -> None:
-    """Rule 5: a caller sends a new host only the calls that it has never sent."""
+    """Numbered calls: a caller sends a new host only the calls that it has never sent."""
     plant(patch, PendingCalls, "_repeat", "= None, 0", "= None, stream.sent")
 
 
 @mutant(ONCE, run=actors)
 def replies_dropped_without_their_mark(patch: pytest.MonkeyPatch) -> None:
-    """Rule 6: the store drops confirmed replies, but does not keep the low-water mark."""
+    """Low-water mark: the store drops confirmed replies, but does not keep the low-water mark."""
     plant(patch, ActorCallers, "store", "self._marks[caller, slot] = (row.mark,)", "pass")
 
 
 @mutant(ONCE, run=actors)
 def calls_of_an_ended_session_admitted(patch: pytest.MonkeyPatch) -> None:
-    """Rule 6: the marks and replies of a session go when it ends, but its calls are not refused."""
+    """Low-water mark: the marks and replies of a session go when it ends, but its calls are not
+    refused."""
     plant(patch, ActorStore, "_fetch", "if caller not in self._callers:", "if False:")
 
 
 @mutant(STATE, ITEMS, run=actors)
 def evicted_before_its_commit(patch: pytest.MonkeyPatch) -> None:
-    """Rule 7: an actor leaves the host's memory while its commits are under way."""
+    """Late eviction: an actor leaves the host's memory while its commits are under way."""
     plant(patch, ActorCache, "evict", "is_busy or actor.commit > actor.slot.committed", "is_busy")
 
 
 @mutant(QUERIES, run=actors)
 def query_before_earlier_commits(patch: pytest.MonkeyPatch) -> None:
-    """Rule 8: a query is answered although the turns that it has seen are not committed."""
+    """Confirmed queries: a query is answered although the turns that it has seen are not
+    committed."""
     rule = "actor.after_commits(partial(self._confirm, actor.slot, answer))"
     plant(patch, Turns, "_end", rule, "self._confirm(actor.slot, answer)")
 
 
 @mutant(QUERIES, run=actors)
 def query_without_a_read(patch: pytest.MonkeyPatch) -> None:
-    """Rule 8: a host answers a query without asking whether it still owns the slot."""
+    """Confirmed queries: a host answers a query without asking whether it still owns the slot."""
     plant(patch, Turns, "_end", "partial(self._confirm, actor.slot, answer)", "answer")
 
 
@@ -160,25 +163,27 @@ def cancelled_turn_counts(patch: pytest.MonkeyPatch) -> None:
 
 @mutant(QUERIES, ITEMS, run=actors)
 def concurrent_query_before_earlier_commits(patch: pytest.MonkeyPatch) -> None:
-    """Rule 8: a query beside a running turn shows a state that is not committed."""
+    """Confirmed queries: a query beside a running turn shows a state that is not committed."""
     plant(patch, Turns, "_begin_on_copy", "real.commit", "0")
 
 
 @mutant(ITEMS, run=actors)
 def items_of_a_refused_commit_stored(patch: pytest.MonkeyPatch) -> None:
-    """Rule 1: the items of a turn are stored even if its commit is refused."""
+    """Fencing: the items of a turn are stored even if its commit is refused."""
     plant(patch, ActorStore, "_commit", "if row.slot in accepted:", "if True:")
 
 
 @mutant(ITEMS, run=actors)
 def items_read_before_earlier_commits(patch: pytest.MonkeyPatch) -> None:
-    """Rule 9: a turn reads a page although its actor's earlier turns are not committed."""
+    """Consistent items: a turn reads a page although its actor's earlier turns are not
+    committed."""
     plant(patch, ItemReads, "read", "actor.after_commits(load)", "load()")
 
 
 @mutant(ITEMS, run=actors)
 def items_read_in_another_epoch(patch: pytest.MonkeyPatch) -> None:
-    """Rule 9: a host that has lost its slot gets the items that the next owner has written."""
+    """Consistent items: a host that has lost its slot gets the items that the next owner has
+    written."""
     rule = "PAGE_REQUEST.fits(wanted):"
     bug = f"{rule}\n{' ' * 12}epoch = self._hosts.slots[slot_of(key)].epoch"
     plant(patch, ActorStore, "_fetch", rule, bug)
@@ -186,7 +191,7 @@ def items_read_in_another_epoch(patch: pytest.MonkeyPatch) -> None:
 
 @mutant(ITEMS, run=actors)
 def overtaken_query_goes_on(patch: pytest.MonkeyPatch) -> None:
-    """Rule 9: a query on a copy reads items that a later turn has changed."""
+    """Consistent items: a query on a copy reads items that a later turn has changed."""
     patch.setattr(ItemReads, "_is_overtaken", lambda *_: False)
 
 

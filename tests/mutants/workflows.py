@@ -1,4 +1,4 @@
-"""The rules of workflows, by their numbers in `paxos_ray/durable/workflows/__init__.py`."""
+"""The rules of workflows, by their names in `paxos_ray/durable/workflows/__init__.py`."""
 
 from __future__ import annotations
 
@@ -40,7 +40,8 @@ def workflows(seed: int) -> str | None:
 
 @mutant(PATH, run=workflows)
 def outcomes_reach_the_method_together(patch: pytest.MonkeyPatch) -> None:
-    """Rule 1: the method gets all outcomes of an activation at once, but singly in a replay."""
+    """Journal order: the method gets all outcomes of an activation at once, but singly in a
+    replay."""
     rule = "self._take_event("
     both = "[event.entry.kind for event in events] == ['result'] * 2"
     wanted = "all(event.attempt.step.attempt for event in events)"
@@ -50,46 +51,47 @@ def outcomes_reach_the_method_together(patch: pytest.MonkeyPatch) -> None:
 
 @mutant(COMMITTED, run=workflows)
 def step_before_its_commit(patch: pytest.MonkeyPatch) -> None:
-    """Rule 2: a step begins as soon as the method has asked for it."""
+    """Commit before step: a step begins as soon as the method has asked for it."""
     rule = "actor.after_commits(partial(self.steps.add, update.begin))"
     plant(patch, Runs, "recorded", rule, "self.steps.add(update.begin)")
 
 
 @mutant(PROGRESS, run=workflows)
 def steps_under_way_not_stored(patch: pytest.MonkeyPatch) -> None:
-    """Rule 3: the store is told that a run only waits, although its steps are under way."""
+    """Resumed steps: the store is told that a run only waits, although its steps are under way."""
     plant(patch, Activations, "_outcome", "if execution.under_way", "if False")
 
 
 @mutant(SENT, run=workflows)
 def replay_sends_again(patch: pytest.MonkeyPatch) -> None:
-    """Rule 4: a replay sends the messages of the journal's last entry again."""
+    """Messages sent once: a replay sends the messages of the journal's last entry again."""
     plant(patch, Execution, "_drop_repeated", "if seen[", "if recipient or seen[")
 
 
 @mutant(PATH, SENT, run=workflows)
 def signal_left_out_of_a_replay(patch: pytest.MonkeyPatch) -> None:
-    """Rule 5: a signal reaches the method when it arrives, but not in a replay."""
+    """Recorded signals: a signal reaches the method when it arrives, but not in a replay."""
     rule = "kind == journal.SIGNAL"
     plant(patch, Execution, "_apply", rule, f"{rule} and not self.is_replaying")
 
 
 @mutant(PATH, SENT, run=workflows)
 def cancellation_left_out_of_a_replay(patch: pytest.MonkeyPatch) -> None:
-    """Rule 5: a cancellation reaches the method when it arrives, but not in a replay."""
+    """Recorded signals: a cancellation reaches the method when it arrives, but not in a replay."""
     rule = "kind == journal.CANCEL"
     plant(patch, Execution, "_apply", rule, f"{rule} and not self.is_replaying")
 
 
 @mutant(SIGNALS, run=workflows)
 def early_signal_dropped(patch: pytest.MonkeyPatch) -> None:
-    """Rule 5: a signal for a run that has not begun is dropped."""
+    """Recorded signals: a signal for a run that has not begun is dropped."""
     plant(patch, Runs, "_route_to_queued", "turn.method == SIGNAL_RUN", "False")
 
 
 @mutant(OWN_RESULT, run=workflows)
 def step_known_by_its_position(patch: pytest.MonkeyPatch) -> None:
-    """Rule 6: the arguments of a step do not count, so only its position tells it from others."""
+    """Step identity: the arguments of a step do not count, so only its position tells it from
+    others."""
     patch.setattr(api, "digest_of", lambda _: "")
 
 

@@ -65,7 +65,8 @@ class ActorCache:
             if not self.is_full and now - actor.used_at < self._settings.idle_s:
                 break
             is_busy = actor.is_busy
-            # Loaded again before its commit, an actor would go back to its earlier state: rule 7.
+            # Loaded again before its commit, an actor would go back to its earlier state: see the
+            # rule "late eviction".
             if not (is_busy or actor.commit > actor.slot.committed):
                 if not actor.queue and actor.paused is None:
                     self.drop(actor)

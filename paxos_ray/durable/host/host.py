@@ -3,24 +3,25 @@
 A host owns slots, has the turns of their actors run, and commits the outcomes to the store. These
 rules make each call and message change its actor exactly once:
 
-1. A host takes a slot by an entry that raises its epoch, and only reads its state afterwards. The
-   store refuses commits of other epochs, and the host then forgets the slot. So it is always safe
-   to take a slot from a host that only seemed dead.
-2. The commits of an epoch are numbered, and only the next one is accepted: the end of a session may
-   lose some while later ones arrive. A host that does not know the outcome of a commit forgets the
-   slot, and claims it again.
-3. Nothing leaves before its commit: no reply, and no message.
-4. A message is removed by the commit of the turn that has handled it.
-5. A caller numbers its calls to a slot, and the host admits only the next one. One that was
-   admitted is not admitted again, and one that is committed gets its stored reply.
-6. The replies up to a caller's low-water mark are dropped, by the commit that stores the mark.
-   Calls up to the mark are ignored. When the caller's session ends, its marks are dropped, and its
-   calls are refused.
-7. An actor stays in memory until its turns are committed.
-8. A query is answered after the earlier commits of its actor, and after a later linearizable read
-   has shown that the epoch still holds.
-9. A turn reads the items of collections from the store only after the earlier commits of its actor,
-   and only in its own epoch. A query that later turns have overtaken runs again.
+- *Fencing.* A host takes a slot by an entry that raises its epoch, and only reads its state
+  afterwards. The store refuses commits of other epochs, and the host then forgets the slot. So it
+  is always safe to take a slot from a host that only seemed dead.
+- *Gapless commits.* The commits of an epoch are numbered, and only the next one is accepted: the
+  end of a session may lose some while later ones arrive. A host that does not know the outcome of a
+  commit forgets the slot, and claims it again.
+- *Output commit.* Nothing leaves before its commit: no reply, and no message.
+- *Atomic acknowledgement.* A message is removed by the commit of the turn that has handled it.
+- *Numbered calls.* A caller numbers its calls to a slot, and the host admits only the next one. One
+  that was admitted is not admitted again, and one that is committed gets its stored reply.
+- *Low-water mark.* The replies up to a caller's low-water mark are dropped, by the commit that
+  stores the mark. Calls up to the mark are ignored. When the caller's session ends, its marks are
+  dropped, and its calls are refused.
+- *Late eviction.* An actor stays in memory until its turns are committed.
+- *Confirmed queries.* A query is answered after the earlier commits of its actor, and after a later
+  linearizable read has shown that the epoch still holds.
+- *Consistent items.* A turn reads the items of collections from the store only after the earlier
+  commits of its actor, and only in its own epoch. A query that later turns have overtaken runs
+  again.
 """
 
 from __future__ import annotations
@@ -233,7 +234,8 @@ class Host:
         self._store.load_replies(stream.slot, stream.caller.id, after, then)
 
     def _on_replies(self, stream: Stream, page: RepliesPage | None) -> None:
-        if page is None:  # its replies are gone, so nothing shows which calls have run: rule 6
+        if page is None:
+            # Its replies are gone, so nothing shows which calls have run: rule "low-water mark".
             self._on_news([stream.caller.id], self.full)
             return
         stream.loaded = page.is_last
@@ -339,7 +341,8 @@ class Host:
         self._confirming.setdefault(slot, []).append(answer)
 
     def _on_owner(self, slot: Slot, answers: list[Callable[[], None]], owner: Owner) -> None:
-        # Another owner may have changed the actors since, so the answers could be stale: rule 8.
+        # Another owner may have changed the actors since, so the answers could be stale: see the
+        # rule "confirmed queries".
         if owner != Owner(self.id, slot.epoch):
             self._forget(slot)
             return

@@ -1,4 +1,4 @@
-"""Reads pages of collections for running turns: rule 9 in `host`.
+"""Reads pages of collections for running turns: the rule "consistent items" in `host`.
 
 A turn must see the items as they were when it began. The store has exactly these once the actor's
 earlier turns are committed, as long as the epoch holds: the actor takes no other turn meanwhile.

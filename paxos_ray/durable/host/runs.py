@@ -137,7 +137,8 @@ class Runs:
             for attempt in update.stop:
                 self.steps.stop(attempt)
             if update.begin:
-                actor.after_commits(partial(self.steps.add, update.begin))  # rule 2
+                # If this commit is lost, no step may have had effects: rule "commit before step".
+                actor.after_commits(partial(self.steps.add, update.begin))
 
     def _record(self, actor: Actor, update: RunUpdate) -> None:
         turn = _own_turn(actor)

@@ -254,7 +254,7 @@ class StoreClient:
         if not self._goes_on(error):
             return
         result = None if answer is None else CommitResult._make(answer)
-        # A commit whose outcome is unknown counts as refused: see rule 2 in `host`.
+        # A commit whose outcome is unknown counts as refused: rule "gapless commits" in `host`.
         accepted = () if result is None else frozenset(result.accepted)
         for slot, batch in taken:
             if not slot.forgotten:

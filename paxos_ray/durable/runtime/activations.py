@@ -204,7 +204,8 @@ class Activations:
                 "as an asyncio.Event or a lock, so nothing could wake it. To wait for another "
                 "method or program, use context().receive(name) and run.signal(name)"
             )
-        state = RUNNING if execution.under_way else WAITING  # rule 3
+        # The slot's next owner loads only the runs that are running: rule "resumed steps".
+        state = RUNNING if execution.under_way else WAITING
         return Outcome(NO_RESULT, run=RunUpdate(state, waits_for, wake_ms=execution.wake_ms))
 
     def _failed(self, turn: Turn, loaded: LoadedRun, error: BaseException) -> Outcome:

@@ -3,12 +3,16 @@
 A run's journal has all that has reached its method from outside. After a crash, the method runs
 again from its first line, and gets the same entries. These rules make that a continuation:
 
-1. Entries reach the method one at a time, in the journal's order. So a race has the same winner.
-2. A step begins only after the commit of the activation that has asked for it.
-3. While steps are under way, the store knows it, and the slot's next owner begins them again.
-4. A message leaves with the commit of its activation, and a replay does not repeat it.
-5. Signals and cancellations are entries. A signal that comes early waits.
-6. A step is known by its name, its plain arguments, and how often these have occurred.
+- *Journal order.* Entries reach the method one at a time, in the journal's order. So a race has the
+  same winner.
+- *Commit before step.* A step begins only after the commit of the activation that has asked for it.
+- *Resumed steps.* While steps are under way, the store knows it, and the slot's next owner begins
+  them again.
+- *Messages sent once.* A message leaves with the commit of its activation, and a replay does not
+  repeat it.
+- *Recorded signals.* Signals and cancellations are entries. A signal that comes early waits.
+- *Step identity.* A step is known by its name, its plain arguments, and how often these have
+  occurred.
 
 An *activation* is an ordinary short turn of the actor, in which the method gets new entries.
 """

@@ -351,8 +351,8 @@ class Execution:
                 raise self._misfit(why)
 
     def _drop_repeated(self, recorded: Counter[str], expected: Counter[str]) -> None:
-        """After a replay, drop what was sent before: rule 4. But mended code can get further with
-        the last entry than the code that has recorded it."""
+        """After a replay, drop what was sent before: rule "messages sent once". But mended code can
+        get further with the last entry than the code that has recorded it."""
         sent, self._sent, seen = self._sent, [], Counter[str]()
         for recipient, content in sent:
             seen[recipient] += 1

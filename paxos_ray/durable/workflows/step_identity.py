@@ -1,5 +1,5 @@
-"""How a replay recognizes a step: rule 6. Journals have these names and digests, so every release
-must compute the same ones."""
+"""How a replay recognizes a step: the rule "step identity". Journals have these names and digests,
+so every release must compute the same ones."""
 
 from __future__ import annotations
 
