@@ -268,7 +268,9 @@ class Actors(Messages, Generic[T]):
         deadline is put off while hosts do. Raises `TimedOut`,
         `IslandHeld`, and `InvalidClass` if a host of `version`, by default the current one, cannot
         start."""
-        next_reminder, next_check, running = Deadline(0), Deadline(1), 0
+        next_reminder = Deadline(0)
+        next_check = Deadline(1)
+        running = 0
         warning: Deadline | None = Deadline(_WARN_AFTER_S)
         with display(f"hosts of {self.name!r}", progress) as show:
             while True:

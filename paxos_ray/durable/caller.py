@@ -8,6 +8,7 @@ import pickle
 import secrets
 from collections import deque
 from collections.abc import Iterator
+from functools import partial
 from typing import Any
 
 from paxos_ray.client.client import Client
@@ -44,7 +45,8 @@ class ActorCaller:
         """The description of the actors' class, once it is known."""
         self.concurrent: frozenset[str] | None = None
         """The methods that have `query(waits=False)`, once they are known."""
-        self._client, self._name = client, name
+        self._client = client
+        self._name = name
         self._loop = shared_loop()
         self._queued: deque[Call] = deque()
         self._wake = Waker(self._loop, self._flush)
@@ -52,7 +54,8 @@ class ActorCaller:
         self._timer_due = 0.0
         self._session = client.session
         self._hosted_at = 0.0  # when no call lacked a host
-        port, new_id = ClientPort(client, self._wake), lambda: secrets.token_hex(8)
+        port = ClientPort(client, self._wake)
+        new_id = partial(secrets.token_hex, 8)
         self._calls = PendingCalls(name, port, self._exchange, new_id, self._deliver, self._leave)
 
     @classmethod
@@ -88,7 +91,9 @@ class ActorCaller:
             self._queued.popleft().response.set_error(error)
 
     def _flush(self) -> None:
-        client, calls, now = self._client, self._calls, self._loop.time()
+        client = self._client
+        calls = self._calls
+        now = self._loop.time()
         error = client.closed_by
         if error is not None:
             self.end(error)
@@ -97,7 +102,8 @@ class ActorCaller:
             if self._session is not None:
                 calls.session_ended()
             self._session = client.session
-        was_busy, queued = calls.busy, self._queued
+        was_busy = calls.busy
+        queued = self._queued
         for _ in range(len(queued)):
             calls.add(queued.popleft())
         due = calls.flush(now) or now + CHECK_INTERVAL_S
@@ -109,7 +115,8 @@ class ActorCaller:
         if calls.has_work and (self._timer is None or due < self._timer_due):
             if self._timer is not None:
                 self._timer.cancel()
-            self._timer, self._timer_due = self._loop.call_at(due, self._on_timer), due
+            self._timer = self._loop.call_at(due, self._on_timer)
+            self._timer_due = due
 
     def _leave(self, weight: int, calls: int) -> None:
         self._client.flow_control.leave(weight, calls)  # a forked child has another

@@ -90,7 +90,8 @@ class ActorContext(CallingContext):
     )
 
     def __init__(self, group: ActorGroup, turn: Turn) -> None:
-        self._group, self._turn = group, turn
+        self._group = group
+        self._turn = turn
         self._bytes = 0
         self._ids: dict[str, int] = {}
         self._full_store: str | None = None  # the one that has refused a message
@@ -343,10 +344,12 @@ class ActorContext(CallingContext):
             _signature(function).bind(None, *args)
         except TypeError as error:
             raise InvalidArguments(f"a timer for {method}: {error}") from None
-        payload, earlier = self._group.pack_arguments(method, args), self._turn.actor.timers
+        payload = self._group.pack_arguments(method, args)
+        earlier = self._turn.actor.timers
         with self._lock:
             name = f"{self._turn.id}+{self._bytes}" if name is None else name
-            name, most = text("a timer's name", name), len(earlier) + len(self.timers) + 1
+            name = text("a timer's name", name)
+            most = len(earlier) + len(self.timers) + 1
             if most > MAX_TIMERS and self._timers_with(name) > MAX_TIMERS:
                 raise TooLarge(
                     f"an actor can have {MAX_TIMERS:,} timers: use more actors, or one timer"
@@ -367,7 +370,8 @@ class ActorContext(CallingContext):
             actor = getattr(self._turn.instance, "object", None)
             if actor is not None and method.__self__ is not actor:
                 raise UnknownMethod(f"a timer takes a method of this actor, not {method!r}")
-            functions, function = self._group.functions, method.__func__
+            functions = self._group.functions
+            function = method.__func__
             if functions.get(method.__name__) is not function:  # private, decorated, or an alias
                 names = (name for name, each in functions.items() if each is function)
                 return next(names, method.__name__ if method.__name__ in functions else method)

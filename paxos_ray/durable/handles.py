@@ -139,7 +139,8 @@ class ActorMethod(ObjectMethod):
         In a method of a durable actor it is a message, so the run exists only after the commit.
         Raises `IdempotencyConflict` if the id was used with other arguments, `UnknownMethod` if the
         method is no workflow, and the errors of `send`."""
-        client, context = self._client, current_context.get()
+        client = self._client
+        context = current_context.get()
         payload, digest = self._start_arguments(args, kwargs)
         id = self._run_id or uuid4().hex
         if self._run_id is None and isinstance(context, CallingContext):
@@ -231,14 +232,16 @@ class ActorMethod(ObjectMethod):
 
     async def _send_async(self, operation: Operation) -> Response[Any]:
         refuse_nested_call(self._client.island)
-        weight, flow_control = CALL_BYTES + len(_payload_of(operation)), self._client.flow_control
+        weight = CALL_BYTES + len(_payload_of(operation))
+        flow_control = self._client.flow_control
         if not flow_control.enter(weight):
             await flow_control.wait_async(weight, self.patience_s)
         return self._add(operation, Response(weight))
 
     def _admit(self, operation: Operation, patience_s: float | None) -> Response[Any]:
         refuse_nested_call(self._client.island)
-        weight, flow_control = CALL_BYTES + len(_payload_of(operation)), self._client.flow_control
+        weight = CALL_BYTES + len(_payload_of(operation))
+        flow_control = self._client.flow_control
         if self._method in STOPPING:  # the calls that it is to stop may take all capacity
             flow_control.force(weight)
         elif not flow_control.enter(weight):
@@ -246,9 +249,11 @@ class ActorMethod(ObjectMethod):
         return Response(weight)
 
     def _add(self, operation: Operation, response: Response[Any]) -> Response[Any]:
-        client, name = self._client, self._object
+        client = self._client
+        name = self._object
         call = Call(self._actor, self._method, _payload_of(operation), response, _key_of(operation))
-        context, caller = current_context.get(), ActorCaller.of(client, name)
+        context = current_context.get()
+        caller = ActorCaller.of(client, name)
         if caller.concurrent is None and isinstance(context, CallingContext):
             with suppress(PaxosError):  # the call gets that error, too
                 caller.concurrent = _concurrent(_read_about(client, name))
@@ -287,7 +292,8 @@ class ActorMethod(ObjectMethod):
         return response
 
     def _for_store(self, method: str, operation: Operation, size: int) -> Operation:
-        payload, keyed = _payload_of(operation), _key_of(operation)
+        payload = _payload_of(operation)
+        keyed = _key_of(operation)
         stored = self._object, method, (self._actor, self._method, payload, self._delay_ms, size)
         if keyed is None:
             return stored
@@ -331,7 +337,9 @@ class ActorHandle(ClassHandle[T]):
     __slots__ = ("_client", "_key", "_name")
 
     def __init__(self, client: Client, name: str, key: str) -> None:
-        self._client, self._name, self._key = client, name, key
+        self._client = client
+        self._name = name
+        self._key = key
 
     def __getattr__(self, name: str) -> ActorMethod:
         if name.startswith("_"):

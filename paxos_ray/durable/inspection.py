@@ -121,7 +121,8 @@ class ActorInspection:
     def collections(self) -> dict[str, StoredCollection]:
         """The collections among the attributes, by name. One within another value has its path as
         its name, such as `rooms.lobby`."""
-        found, seen = {}, set()
+        found = {}
+        seen = set()
         left = deque((str(name), value) for name, value in (self.attributes or {}).items())
         while left:
             path, value = left.popleft()
@@ -146,7 +147,9 @@ def inspection_of(
 ) -> ActorInspection:
     """The inspection, from the store's answer to `inspect`, and the `class` and `layouts` of its
     deployment."""
-    name, state, clock = deployment["class"], found["state"], found["clock"]
+    name = deployment["class"]
+    state = found["state"]
+    clock = found["clock"]
     attributes = None
     if state is not None:
         sizes = found.get("collections")
@@ -174,7 +177,8 @@ def inspection_of(
     if pauses and messages and messages[0].attempts:
         messages[0] = replace(messages[0], error=pauses[-1].name, next_attempt=pauses[-1].due)
     timers = tuple(timer for timer in timers if timer.method)
-    size, host = len(state or b""), found["host"] or None
+    size = len(state or b"")
+    host = found["host"] or None
     return ActorInspection(
         key,
         name,
@@ -224,7 +228,8 @@ class _StandIn(StoredObject, metaclass=_Name):
     module: ClassVar[str] = ""
 
     def __new__(cls, /, *args: Any, **kwargs: Any) -> Self:
-        name, layout = cls.__name__, cls.layout
+        name = cls.__name__
+        layout = cls.layout
         for member, value in layout.members:
             if args == (value,):
                 return _attribute(cls, member)  # type: ignore[no-any-return]
@@ -237,7 +242,9 @@ class _StandIn(StoredObject, metaclass=_Name):
             else:  # any other handle is shown by the name of its object
                 args = args[1:2]
         self = super().__new__(cls)
-        self.class_name, self.fields, self.values = name, kwargs, []
+        self.class_name = name
+        self.fields = kwargs
+        self.values = []
         if args:
             self.__setstate__(args)
         return self
@@ -246,7 +253,8 @@ class _StandIn(StoredObject, metaclass=_Name):
         return _Name(repr(self), (_StandIn,), {})(*args)
 
     def __setstate__(self, state: Any) -> None:
-        names, is_sequence = self.layout.fields, type(state) in (tuple, list)
+        names = self.layout.fields
+        is_sequence = type(state) in (tuple, list)
         if self.module.startswith("paxos_ray") and self.class_name in ("Credentials", "Authority"):
             return  # the key in a handle of another island; pickles have the released name
         if type(state) is dict and "__pydantic_fields_set__" in state:
@@ -296,7 +304,9 @@ class _Reader(pickle.Unpickler):
         sizes: Mapping[int, int],
     ) -> None:
         super().__init__(BytesIO(packed))
-        self._class_name, self._layouts, self._sizes = class_name, layouts, sizes
+        self._class_name = class_name
+        self._layouts = layouts
+        self._sizes = sizes
 
     def find_class(self, module: str, name: str) -> Any:
         package = module.partition(".")[0]

@@ -181,7 +181,8 @@ class HostIsland(IslandActors):
     """The island as the methods of durable actors see it: `context().island`."""
 
     def __init__(self, client: Client) -> None:
-        self.name, self._client = client.island, client
+        self.name = client.island
+        self._client = client
 
     def __reduce__(self) -> tuple[Any, ...]:
         return HostIsland, (self._client,)

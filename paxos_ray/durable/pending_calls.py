@@ -118,8 +118,12 @@ class PendingCalls:
         deliver: Callable[[Response[Any], bytes], None],
         leave: Callable[[int, int], None] = lambda weight, calls: None,
     ) -> None:
-        self._name, self._island, self._exchange = name, island, exchange
-        self._new_id, self._deliver, self._leave = new_id, deliver, leave
+        self._name = name
+        self._island = island
+        self._exchange = exchange
+        self._new_id = new_id
+        self._deliver = deliver
+        self._leave = leave
         self._now = 0.0
         self._caller: str | None = None
         self._registering = False
@@ -227,7 +231,8 @@ class PendingCalls:
         held = [call for calls in self._held.values() for call in calls]
         calls = [*self._numbered(), *self._new, *self._posting, *held]
         self._caller, self._new, self._posting = None, deque(), {}
-        self._open, self._held = {}, {}
+        self._open = {}
+        self._held = {}
         self._leave(sum(call.response.weight for call in calls), len(calls))
         for call in calls:
             call.response.set_error(error)
@@ -260,8 +265,10 @@ class PendingCalls:
             host.silent_since = self._now
         host.streams[stream.slot] = self._unsent.pop(stream.slot)
         lost_until = 0 if stream.last_host in (None, id) else stream.last_sent
-        first, stream.sent = max(stream.sent, stream.mark) + 1, stream.mark + len(stream.calls)
-        stream.last_host, stream.last_sent = id, stream.sent
+        first = max(stream.sent, stream.mark) + 1
+        stream.sent = stream.mark + len(stream.calls)
+        stream.last_host = id
+        stream.last_sent = stream.sent
         rows = []
         for number in range(first, stream.sent + 1):
             call = stream.calls[number]
@@ -293,7 +300,8 @@ class PendingCalls:
         stream.unconfirmed_bytes = 0
         if self._to_confirm.pop(stream, None) is None:
             return []
-        numbers, stream.received = stream.received, []
+        numbers = stream.received
+        stream.received = []
         return [WireCall(n, "", "", b"", 0, None, None) for n in numbers if n > stream.mark]
 
     def _send(self, host: _Host, parts: list[SlotCalls]) -> None:
@@ -307,7 +315,8 @@ class PendingCalls:
         """Send all unconfirmed calls of a stream again."""
         if stream.host is not None:
             stream.host.streams.pop(stream.slot, None)
-        stream.host, stream.sent = None, 0
+        stream.host = None
+        stream.sent = 0
         if stream.calls:
             self._unsent[stream.slot] = stream
 
@@ -327,13 +336,15 @@ class PendingCalls:
             while self._new:
                 self._number(self._new.popleft())
         elif isinstance(error, IslandHeld):  # messages are accepted meanwhile
-            refused, self._new = list(self._new), deque()
+            refused = list(self._new)
+            self._new = deque()
             self._fail(refused, error)
         elif not isinstance(error, OutcomeUnknown):
             self.end(error)
 
     def _on_routes(self, routes: list[str], error: Exception | None) -> None:
-        self._reading_routes, self._routes_read_at = False, self._now
+        self._reading_routes = False
+        self._routes_read_at = self._now
         self._next_routes_at = self._now + self._backoff.next_s()
         if error is not None:
             self.end(error)
@@ -365,7 +376,8 @@ class PendingCalls:
             self._backoff.reset()
         for slot in response.moved:
             if slot in host.streams:
-                self._routes[slot], host.streams[slot].last_host = "", None
+                self._routes[slot] = ""
+                host.streams[slot].last_host = None
                 self._repeat(host.streams[slot])
         if response.serial != host.serial + 1:  # a response may have been lost
             for stream in list(host.streams.values()):
@@ -383,7 +395,9 @@ class PendingCalls:
         call = stream.calls.get(reply.number)
         if call is None or call.answered:
             return None
-        call.answered, call.payload, calls = True, b"", stream.calls
+        call.answered = True
+        call.payload = b""
+        calls = stream.calls
         call.reply_bytes = len(reply.reply)
         # The mark cannot pass an unanswered call, or the store would drop its reply.
         while calls and calls[stream.mark + 1].answered:
@@ -420,7 +434,10 @@ class PendingCalls:
             slot: _Stream(slot, last_message=stream.last_message)
             for slot, stream in self._streams.items()
         }
-        self._unsent, self._hosts, self._to_confirm, self._routes = {}, {}, {}, [""] * SLOTS
+        self._unsent = {}
+        self._hosts = {}
+        self._to_confirm = {}
+        self._routes = [""] * SLOTS
         return [call for call in calls if not call.answered]
 
     def _fail(self, calls: list[Call], error: Exception) -> None:

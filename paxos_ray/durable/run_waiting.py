@@ -36,7 +36,8 @@ class _Listeners:
     def listening(self, topic: str) -> Iterator[asyncio.Event]:
         if self._idle is not None:
             self._idle.cancel()
-        changed, events = asyncio.Event(), self._by_topic.setdefault(topic, set())
+        changed = asyncio.Event()
+        events = self._by_topic.setdefault(topic, set())
         events.add(changed)
         try:
             yield changed

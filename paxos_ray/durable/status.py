@@ -192,10 +192,13 @@ def describe_lost_environment(name: str, lost: list[str]) -> str:
 
 def _run_alarms(island: str, whose: str, name: str, summary: Summary) -> Iterator[Alarm]:
     for run in map(RunRecord._make, summary.get("stuck", ())):
-        state, remedy = "has failed", "use `runs retry` or `runs delete`"
+        state = "has failed"
+        remedy = "use `runs retry` or `runs delete`"
         if run.state == PAUSED:
-            state, remedy = "is paused", "deploy code that fits, or use `runs cancel --force`"
-        key, count = decode_key(run.key), summary["runs"][run.state]
+            state = "is paused"
+            remedy = "deploy code that fits, or use `runs cancel --force`"
+        key = decode_key(run.key)
+        count = summary["runs"][run.state]
         latest = f"It is the latest of {count:,} {run.state} runs. " if count > 1 else ""
         why = last_exception(run.note).partition("\n")[0].rstrip(".")
         line = (
@@ -216,7 +219,8 @@ def _show_command(island: str, name: str, key: ActorKey, id: str) -> str:
 
 
 def _host_alarms(whose: str, name: str, summary: Summary, is_starting: bool) -> Iterator[Alarm]:
-    status, failed = status_of(name, summary), start_error_in(summary)
+    status = status_of(name, summary)
+    failed = start_error_in(summary)
     if failed is not None:
         kept = "" if failed.version == status.version else " The earlier code goes on."
         line = (

@@ -24,7 +24,8 @@ def read_items(
     reverse: bool,
 ) -> dict[Any, Any]:
     """See `Actors.inspect_items`. `ask` sends a query to the store."""
-    actor, deployment = encode_key(key), ask("deployment", ["class", "layouts"])
+    actor = encode_key(key)
+    deployment = ask("deployment", ["class", "layouts"])
     collections = inspection_of(key, ask("inspect", actor), deployment).collections
     if (collection := collections.get(name)) is None:
         others = f", but {', '.join(list(collections)[:20])}" if collections else ""

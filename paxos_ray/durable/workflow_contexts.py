@@ -53,7 +53,8 @@ class RunContext(ActorContext):
 
     def __init__(self, group: ActorGroup, turn: Turn, run_id: str, execution: Execution) -> None:
         super().__init__(group, turn)
-        self._execution, self._uuids = execution, 0
+        self._execution = execution
+        self._uuids = 0
         self._random: Random | None = None
         self.run_id = run_id
         """The id of this run."""
@@ -124,7 +125,8 @@ class StepContext(ActorContext):
         emit: Callable[[Attempt, bytes], None],
     ) -> None:
         super().__init__(group, turn)
-        self._attempt, self._emit = attempt, emit
+        self._attempt = attempt
+        self._emit = emit
         self.closed = "a step is not part of a turn. Do that in the workflow's method"
         self.run_id = run_id
         """The id of the step's run."""

@@ -106,7 +106,7 @@ def committed_call_runs_again(patch: pytest.MonkeyPatch) -> None:
 @mutant(PROGRESS, run=actors)
 def calls_not_sent_to_the_new_host(patch: pytest.MonkeyPatch) -> None:
     """Numbered calls: a caller sends a new host only the calls that it has never sent."""
-    plant(patch, PendingCalls, "_repeat", "= None, 0", "= None, stream.sent")
+    plant(patch, PendingCalls, "_repeat", "stream.sent = 0", "pass")
 
 
 @mutant(ONCE, run=actors)

@@ -107,10 +107,8 @@ def describe_code(cls: type, args: tuple[Any, ...], kwargs: dict[str, Any]) -> C
     _warn_of_seeded(name, reach.seeded)
     own = examine_class(cls)[1]
     unnamed = (each for each in reach.related if each not in (*own, *companions))
-    named, related = (
-        _packed(companions),
-        _packed(c for c in unnamed if is_user_module(c.__module__)),
-    )
+    named = _packed(companions)
+    related = _packed(c for c in unnamed if is_user_module(c.__module__))
     in_use = [each for each in (*named, *related) if reach.is_in_use(each)]
     parameters = {
         method: list(signature_of(function).parameters.values())[1:]
@@ -238,7 +236,8 @@ def successor(
         if is_new_code and current is not None:
             replaced_in = new["former"].pop(code["fingerprint"], None)
             new["former"][current["fingerprint"]] = generation
-        layouts, earlier = _layouts(cls, new), layouts_of(new)
+        layouts = _layouts(cls, new)
+        earlier = layouts_of(new)
         if not earlier or earlier[-1].unpack() != layouts:
             new["layouts"] = plain([*earlier, LayoutChange.of(generation, layouts)])
     plan = MigrationPlan(new, generation, failed_migrations, partial(digest_of, deep_classes=False))

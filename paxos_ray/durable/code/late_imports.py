@@ -24,7 +24,8 @@ def late_modules(functions: Iterable[FunctionType]) -> dict[str, CodeType]:
         for function in functions
         for name in imported_by(function.__code__, function.__globals__.get("__package__"))
     ]
-    modules, seen = dict[str, CodeType](), {"", "__main__"}
+    modules = dict[str, CodeType]()
+    seen = {"", "__main__"}
     while waiting:
         name = waiting.pop()
         if name not in seen:

@@ -83,7 +83,9 @@ class MigrationPlan:
         failed: Collection[str],
         digest_of: Callable[[Any], str],
     ) -> None:
-        self._deployment, self._generation, self._digest_of = deployment, generation, digest_of
+        self._deployment = deployment
+        self._generation = generation
+        self._digest_of = digest_of
         self._active = named(Migration, deployment["migrations"])
         self._withdrawals = named(Withdrawal, deployment["withdrawn"])
         withdrawn = named(Withdrawn, deployment.get("withdrawn migrations", ()))
@@ -156,7 +158,8 @@ class MigrationPlan:
 
     def warn_of_new_code(self, given: Given) -> None:
         """For new code: nothing says whether it follows the code that went back, or the later."""
-        former, active = self._deployment["former"], self._active_digests()
+        former = self._deployment["former"]
+        active = self._active_digests()
         digests = dict.fromkeys(each.digest for each in self._withdrawals)
         names = [
             self._withdrawn[digest].name if digest in self._withdrawn else _WITHOUT_NAME
@@ -302,7 +305,8 @@ class MigrationPlan:
             "were migrated already. Give a further migration another name",
             new.name,
         )
-        old, former = known.digest, self._deployment["former"]
+        old = known.digest
+        former = self._deployment["former"]
         former[old] = self._generation
         former.pop(new.digest, None)
         place = self._active_digests().index(old)

@@ -44,7 +44,8 @@ class Reach(ActorCodeReader):
         self._modules: dict[ModuleType, None] = {}
         self._searched: set[str] = set()  # the modules whose members are found by computed names
         self._hidden: list[tuple[str, Any]] = []  # see `_content_of`
-        self._owner, self._has_unseeded = "args=", False
+        self._owner = "args="
+        self._has_unseeded = False
         self._used: dict[int, Any] = {}
         self.of(roots)
         self._covered = set(self.classes)
@@ -146,7 +147,8 @@ class Reach(ActorCodeReader):
         with suppress(Exception):  # evaluating annotations runs the user's code
             for annotation in annotations_of(owner).values():
                 self._relate(annotation, scope, set())
-        outer, self._owner = self._owner, owner.__qualname__
+        outer = self._owner
+        self._owner = owner.__qualname__
         try:
             return read()
         finally:
@@ -195,7 +197,8 @@ def _values_named(dotted: str, scope: dict[str, Any]) -> list[Any]:
         for name in rest:
             value = getattr(value, name, None)
         return [value]
-    last, package = (first, *rest)[-1], (scope.get("__package__") or "").partition(".")[0]
+    last = (first, *rest)[-1]
+    package = (scope.get("__package__") or "").partition(".")[0]
     if not last[:1].isupper():
         return []
     names = (n for n in list(sys.modules) if n.startswith(package) and is_user_module(n))

@@ -72,7 +72,8 @@ class _Watch:
 
     def _changed(self) -> list[str]:
         """The names of the values that have changed, which are then watched no longer."""
-        checks, changed = self.checks, []
+        checks = self.checks
+        changed = []
         for is_unchanged, name in checks.items():
             try:
                 if not is_unchanged():
@@ -123,9 +124,11 @@ class _DataFinder(ConstantFinder):
 
     def watch_globals(self, survey: Survey) -> None:
         for function in survey.functions:
-            scope, assigned = function.__globals__, assignments(function.__code__).globals
+            scope = function.__globals__
+            assigned = assignments(function.__code__).globals
             for name in global_names(function.__code__):
-                value, label = scope.get(name), f"global `{name}` of module `{function.__module__}`"
+                value = scope.get(name)
+                label = f"global `{name}` of module `{function.__module__}`"
                 if value is None or (isinstance(value, dict) and not value):
                     continue
                 if isinstance(value, (*_COLLECTIONS, count)):

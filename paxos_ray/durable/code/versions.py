@@ -54,8 +54,10 @@ def with_code(current: Deployment, code: Code) -> Deployment:
     new: Deployment = {**current, **code}
     earlier = [each for each in current.get("outlines", []) if each not in code["outlines"]]
     new["outlines"] = earlier + code["outlines"]
-    version, recorded = code["fingerprint"], current.get("parts by version", {})
-    parts, before = code["parts"], current.get("fingerprint", "")
+    version = code["fingerprint"]
+    recorded = current.get("parts by version", {})
+    parts = code["parts"]
+    before = current.get("fingerprint", "")
     if _fingerprint(before) == _fingerprint(version) and current["python"] == code["python"]:
         parts = {**recorded.get(before, {}), **parts}
         names = {name for _, name, _ in code["companions"] + code["related"]}
@@ -66,7 +68,8 @@ def with_code(current: Deployment, code: Code) -> Deployment:
     # Parts are needed only to tell versions of one class apart.
     needed = {_fingerprint(each) for each in recorded if _SUFFIX in each} | {_fingerprint(version)}
     kept = {each: _digests(recorded[each]) for each in recorded if _fingerprint(each) in needed}
-    new["parts by version"], new["related to"] = {**kept, version: parts}, version
+    new["parts by version"] = {**kept, version: parts}
+    new["related to"] = version
     return new
 
 

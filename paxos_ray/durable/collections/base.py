@@ -57,7 +57,9 @@ class DurableCollection:
 
     def __init__(self) -> None:
         self._lock = threading.RLock()
-        self._table, self._first, self._length = ItemTable(), 0, 0
+        self._table = ItemTable()
+        self._first = 0
+        self._length = 0
 
     def __init_subclass__(cls) -> None:
         super().__init_subclass__()
@@ -121,7 +123,9 @@ class DurableCollection:
     def clear(self) -> None:
         """Remove all items, without loading them."""
         if self._length:
-            self._table, self._first, self._length = ItemTable(), 0, 0
+            self._table = ItemTable()
+            self._first = 0
+            self._length = 0
 
     def copy(self) -> Any:
         """All items as a plain `list` or `dict`."""

@@ -97,7 +97,8 @@ class DurableDict(DurableCollection, MutableMapping[K, V]):
         """The keys in order, or in `reverse`: all, or the strings that begin with `prefix`. With
         `after`, only those that would follow that key. The dict may be changed meanwhile."""
         start, bound = bounds_of(prefix)
-        start, end = start or FIRST_ITEM, bound or END
+        start = start or FIRST_ITEM
+        end = bound or END
         key = None if after is None else encode_key(after, _KEY)
         while True:
             if key is not None and reverse:
@@ -121,7 +122,8 @@ class DurableDict(DurableCollection, MutableMapping[K, V]):
         return _Items(self)
 
     if not TYPE_CHECKING:
-        pop, setdefault = atomic(MutableMapping.pop), atomic(MutableMapping.setdefault)
+        pop = atomic(MutableMapping.pop)
+        setdefault = atomic(MutableMapping.setdefault)
 
     @atomic
     def popitem(self) -> tuple[K, V]:

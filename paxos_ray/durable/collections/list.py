@@ -150,14 +150,16 @@ class DurableList(DurableCollection, MutableSequence[T]):
     def _load(self, index: int, needed: range | None = None) -> str:
         """The key of an index, after reading it if necessary. Its page has the other indices that
         are `needed`, or else those that a loop would come to next."""
-        table, key = self._table, self._key(index)
+        table = self._table
+        key = self._key(index)
         if not table.has_loaded(key):
             if needed is None:
                 is_last = index == self._length - 1
                 reverse = is_last or table.has_loaded(self._key(index + 1))
                 last = 0 if reverse else self._length - 1
             else:
-                reverse, last = needed.step < 0, needed[-1]
+                reverse = needed.step < 0
+                last = needed[-1]
             low, high = sorted((key, self._key(last)))
             table.read(low, after(high), reverse, needed is not None and abs(needed.step) == 1)
         return key
@@ -180,7 +182,8 @@ class DurableList(DurableCollection, MutableSequence[T]):
     def _splice(self, start: int, stop: int, values: list[T]) -> None:
         """Replace a range of items. Those on its shorter side move. They are loaded before anything
         changes, since that can fail."""
-        growth, shift = len(values) - (stop - start), 0
+        growth = len(values) - (stop - start)
+        shift = 0
         if growth and start < self._length - stop:
             start, values, shift = 0, self[:start] + values, growth
         elif growth:
@@ -190,6 +193,7 @@ class DurableList(DurableCollection, MutableSequence[T]):
             self.clear()
         elif start < stop:
             self._table.remove(self._key(start), self._key(stop), stop - start)
-        self._first, self._length = self._first - shift, length
+        self._first = self._first - shift
+        self._length = length
         for index, value in enumerate(values, start):
             self._table.set(self._key(index), value)

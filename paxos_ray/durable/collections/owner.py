@@ -55,7 +55,8 @@ class ActorCollections:
     )
 
     def __init__(self, codec: ItemCodec, cache_bytes: int) -> None:
-        self._codec, self.cache_bytes = codec, cache_bytes
+        self._codec = codec
+        self.cache_bytes = cache_bytes
         self.reader: Callable[[PageRequest], ItemsPage] | None = None
         """Reads pages while a turn runs."""
         self.migration: FieldMatcher | None = None
@@ -105,7 +106,8 @@ class ActorCollections:
         if number not in self._known:
             made: DurableCollection = DurableList() if reference.kind == "list" else DurableDict()
             made._table = ItemTable(self, number)
-            made._first, made._length = reference.first, reference.length
+            made._first = reference.first
+            made._length = reference.length
             self._note_stored(made)
             self._last_number = max(self._last_number, number)
         return self._known[number]
@@ -117,7 +119,8 @@ class ActorCollections:
             table = collection._table
             if table.source is None:
                 self._last_number += 1
-                table.source, table.number = self, self._last_number
+                table.source = self
+                table.number = self._last_number
                 self._known[table.number] = collection
             table.source.check_open(table)
             if table.number not in self._found:
@@ -162,14 +165,18 @@ class ActorCollections:
         """Have all items of a collection stored anew, under another number."""
         collection = self._known[number]
         items = collection.copy()
-        collection._table, collection._first, collection._length = ItemTable(), 0, 0
+        collection._table = ItemTable()
+        collection._first = 0
+        collection._length = 0
         collection._fill(items)
 
     def settle(self, changes: list[ItemChanges]) -> None:
         """The turn has succeeded with these changes."""
         self.reader = None  # a page from before this turn would be outdated
-        by_number, collections = {c.collection: c for c in changes}, list(self._collections())
-        self._known, self._stored = {}, {}
+        by_number = {c.collection: c for c in changes}
+        collections = list(self._collections())
+        self._known = {}
+        self._stored = {}
         for collection in collections:
             table = collection._table
             table.settle(by_number.get(table.number), self._codec.version)

@@ -28,7 +28,8 @@ class Ranges:
     def add(self, start: str, end: str) -> None:
         """Add the keys from `start` on and below `end`."""
         if start < end:
-            low, high = bisect_left(self._bounds, start), bisect_right(self._bounds, end)
+            low = bisect_left(self._bounds, start)
+            high = bisect_right(self._bounds, end)
             self._bounds[low:high] = ([] if low % 2 else [start]) + ([] if high % 2 else [end])
 
     def end_from(self, start: str) -> str:

@@ -67,7 +67,9 @@ class ItemTable:
     )
 
     def __init__(self, source: ItemSource | None = None, number: int = 0) -> None:
-        self.source, self.number, self.is_stored = source, number, source is not None
+        self.source = source
+        self.number = number
+        self.is_stored = source is not None
         self.unused_from = ""
         """See `ItemChanges`."""
         self.has_outdated = False
@@ -151,7 +153,8 @@ class ItemTable:
     def read(self, start: str, end: str, reverse: bool = False, is_needed: bool = False) -> None:
         """Load the next page of a range. It is as large as possible if the whole range
         `is_needed`."""
-        source, last = self.source, self._last_page
+        source = self.source
+        last = self._last_page
         assert source is not None
         if self.size > source.cache_bytes and 2 * len(self.touched) < len(self._rows):
             self.trim()
@@ -173,7 +176,8 @@ class ItemTable:
 
     def changes(self, pack: Callable[[ItemTable], dict[str, bytes]]) -> ItemChanges | None:
         """The changes of this turn, if any. `pack` returns the pickles of the changed items."""
-        packed, limit = pack(self) if self.touched else {}, self.unused_from
+        packed = pack(self) if self.touched else {}
+        limit = self.unused_from
         removed = tuple((start, min(end, limit)) for start, end in self._removed if start < limit)
         if not (packed or removed):
             return None

@@ -31,7 +31,8 @@ def _warnings(cls: type, code: Code, variables: Collection[str]) -> Iterator[str
     yield from comparison_warnings(survey)
     yield from second_copy_warnings(survey)
     yield from early_variable_warnings(survey, variables)
-    context, usual = decimal.getcontext(), decimal.DefaultContext
+    context = decimal.getcontext()
+    usual = decimal.DefaultContext
     if (context.prec, context.rounding) != (usual.prec, usual.rounding):
         names = {name for function in survey.functions for name in function.__code__.co_names}
         if names & {"Decimal", "quantize"} and "localcontext" not in names:

@@ -134,7 +134,8 @@ def _update(
 ) -> tuple[int, bool]:
     """Write what differs from the store. Returns its version, and whether anything did. Raises
     `AlreadyDeployed` if another program has deployed meanwhile."""
-    group, cls = _read(client, name), wanted.cls
+    group = _read(client, name)
+    cls = wanted.cls
     id, version = (group.id, group.version) if group else (secrets.token_hex(4), 0)
     if group:
         with AtHome(client):
@@ -177,5 +178,6 @@ def _read(client: Client, name: str) -> _Group | None:
         summary = client.read((name, "actors.summary", ())).result(TIMEOUT_S)
     except UnknownObject:
         return None
-    id, version = fields.pop("id"), fields.pop("version")
+    id = fields.pop("id")
+    version = fields.pop("version")
     return _Group(id, version, cast(Deployment, fields), summary)

@@ -48,7 +48,8 @@ def with_environment(
 ) -> Deployment | None:
     """The deployment that follows `current`, which is `new` apart from the environment; None if
     nothing changes. Raises `InvalidClass` if the environment cannot be set up, and `TimedOut`."""
-    environments, following = client.link.hosts.environments, new or current
+    environments = client.link.hosts.environments
+    following = new or current
     if environments is None or following is None:
         return new
     override = unpack(following["ray_options"]).get("runtime_env") or {}
@@ -73,7 +74,9 @@ class _GroupEnvironment:
     def __init__(
         self, client: Client, environments: Environments, name: str, override: RuntimeEnv
     ) -> None:
-        self._client, self._environments, self._name = client, environments, name
+        self._client = client
+        self._environments = environments
+        self._name = name
         self._override = override
         self._own = environments.own()
 

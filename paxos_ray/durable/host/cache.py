@@ -42,7 +42,8 @@ class ActorCache:
         """Set an actor's state, and count its size."""
         size = 0 if state is None else ACTOR_BYTES + 2 * len(state) + actor.item_bytes
         self._bytes += size - actor.size
-        actor.state, actor.size = state, size
+        actor.state = state
+        actor.size = size
 
     def set_instance(self, actor: Actor, instance: Any, item_bytes: int = 0) -> None:
         """Set an actor's instance, and count the size of its collections."""
@@ -76,4 +77,5 @@ class ActorCache:
             del self._actors[actor]
             busy.append(actor)
         for actor in busy:
-            actor.used_at, self._actors[actor] = now, None
+            actor.used_at = now
+            self._actors[actor] = None

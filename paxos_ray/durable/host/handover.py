@@ -32,8 +32,11 @@ class Handover:
     has run for `drain_s` seconds."""
 
     def __init__(self, slot: Slot, now: float, drain_s: float) -> None:
-        self._slot, self._since, self._drain_s = slot, now, drain_s
-        self._round, self._is_first_round = set(self._running()), True
+        self._slot = slot
+        self._since = now
+        self._drain_s = drain_s
+        self._round = set(self._running())
+        self._is_first_round = True
         self._slow: dict[str, set[str]] = {}  # by method, the actors for which it was slow
         self._patience_s = NESTED_PATIENCE_S
         self._serves_calls = False
@@ -58,11 +61,14 @@ class Handover:
         self._round.intersection_update(turns)
         if not self._round:
             self._patience_s += _MARGIN * max(now - self._since - self._patience_s, 0)
-            self._round, self._since, self._is_first_round = set(turns), now, False
+            self._round = set(turns)
+            self._since = now
+            self._is_first_round = False
         # A turn that waits for a call must get it before it is given up.
         self.is_overdue = now - self._since >= min(self._patience_s, self._drain_s / _MARGIN)
         self._serves_calls = now - self._since >= max(self._patience_s, PATIENCE_S)
-        self.is_over, self.is_paused = not turns, not slow
+        self.is_over = not turns
+        self.is_paused = not slow
 
     def _running(self) -> list[Turn | Attempt]:
         return [*self._slot.running, *self._slot.steps]

@@ -116,7 +116,8 @@ class Host:
     @property
     def idle(self) -> bool:
         """Whether it has nothing to do until the next call, message or timer."""
-        scheduler, is_running = self.turns.scheduler, any(s.running for s in self.slots.values())
+        scheduler = self.turns.scheduler
+        is_running = any(s.running for s in self.slots.values())
         return self._store.idle and not (scheduler.ready or scheduler.held or is_running)
 
     @property
@@ -136,7 +137,8 @@ class Host:
         if caller is None:
             caller = self._callers[id] = Caller(id, self.turns.now, serial=self._first_serial)
         self._respond(caller)  # to its last request
-        caller.respond, caller.seen_at = respond, self.turns.now
+        caller.respond = respond
+        caller.seen_at = self.turns.now
         for part in () if caller.has_ended else request.parts:
             self._take_calls(caller, part)
         if caller.replies or caller.moved or caller.has_ended:
@@ -161,7 +163,8 @@ class Host:
 
     def flush(self, now: float) -> None:
         """Send what can be sent. `now` is the time in seconds."""
-        self.turns.now, self.turns.runs.steps.is_island_full = now, OVER_QUOTA in self.full
+        self.turns.now = now
+        self.turns.runs.steps.is_island_full = OVER_QUOTA in self.full
         is_overdue = any(handover.is_overdue for handover in self._leaving.values())
         for slot, handover in list(self._leaving.items()):
             handover.serves_nested = is_overdue
@@ -170,13 +173,15 @@ class Host:
             self._change_slots()
         # A view that is read during a claim or a release would be outdated by it.
         if not self._viewing and not self._changing and now - self._viewed_at >= VIEW_INTERVAL_S:
-            self._viewing, self._viewed_at = True, now
+            self._viewing = True
+            self._viewed_at = now
             self._store.load_view(self._on_view)
         for slot, answers in self._confirming.items():
             self._store.load_owner(slot, partial(self._on_owner, slot, answers))
         self._confirming = {}
         self._store.flush(now, self.turns.scheduler.waited_s(now), self._has_room(now))
-        callers, self._to_tell = self._to_tell, {}
+        callers = self._to_tell
+        self._to_tell = {}
         for caller in callers:
             self._respond(caller)
 
@@ -188,7 +193,8 @@ class Host:
                 self._respond(caller)
             if now - caller.seen_at >= CALLER_IDLE_S:
                 self._drop_caller(caller)
-        confirmed, self._confirmed = self._confirmed, {}
+        confirmed = self._confirmed
+        self._confirmed = {}
         for stream in confirmed:
             if stream.stored_mark < min(stream.mark, stream.last_stored):
                 if not (stream.slot.forgotten or stream.slot.draining):
@@ -240,7 +246,8 @@ class Host:
             return
         stream.loaded = page.is_last
         _raise_mark(stream, page.mark)
-        stream.stored_mark, self._confirmed[stream] = page.mark, None
+        stream.stored_mark = page.mark
+        self._confirmed[stream] = None
         for commit in page.commits:
             stream.last_stored = max(stream.last_stored, *commit.numbers)
             pairs = zip(commit.numbers, commit.replies, strict=True)
@@ -254,7 +261,9 @@ class Host:
 
     def _admit(self, stream: Stream) -> None:
         """Give the next calls of a stream to their actors."""
-        slot, caller, turns = stream.slot, stream.caller, self.turns
+        slot = stream.slot
+        caller = stream.caller
+        turns = self.turns
         # Without the stored replies, a call that an earlier owner has committed would run again.
         # Without the messages up to `needed`, it would overtake those of its caller.
         if not stream.loaded or slot.cursor < slot.needed or caller.has_ended:
@@ -288,10 +297,12 @@ class Host:
 
     def _respond(self, caller: Caller) -> None:
         """Respond to a caller, if one of its requests is held. It asks for any further replies."""
-        respond, caller.respond = caller.respond, None
+        respond = caller.respond
+        caller.respond = None
         if respond is None:
             return
-        replies, size = [], 0
+        replies = []
+        size = 0
         for (index, number), reply in caller.replies.items():
             replies.append((index, number, reply))
             size += len(reply)
@@ -301,7 +312,8 @@ class Host:
         caller.reply_bytes -= size
         caller.serial += 1
         has_ended = caller.has_ended and not caller.replies
-        moved, caller.moved = caller.moved, []
+        moved = caller.moved
+        caller.moved = []
         respond(HostResponse(caller.serial, named(CallReply, replies), moved, has_ended))
         if caller.reply_bytes < MAX_REPLY_BYTES <= caller.reply_bytes + size:
             self.turns.scheduler.review()
@@ -335,7 +347,8 @@ class Host:
     def _on_news(self, ended: list[str], full: dict[str, int]) -> None:
         self.full = full
         for caller in filter(None, map(self._callers.get, ended)):
-            caller.has_ended, self._to_tell[caller] = True, None
+            caller.has_ended = True
+            self._to_tell[caller] = None
 
     def _confirm(self, slot: Slot, answer: Callable[[], None]) -> None:
         self._confirming.setdefault(slot, []).append(answer)
@@ -377,7 +390,8 @@ class Host:
         suspicious = number <= slot.suspicious_until or (NO_CALLER, number) in slot.starts
         actor = self.turns.cache.get(slot, mail.key, self.turns.now)
         turn = Turn(actor, None, number, mail.method, mail.payload, suspicious)
-        turn.message_id, turn.attempts = mail.id, mail.attempts
+        turn.message_id = mail.id
+        turn.attempts = mail.attempts
         turn.timer = FiredTimer(mail.timer_id, mail.timer_name) if mail.timer_id else None
         self.turns.enqueue(turn)
 
@@ -389,9 +403,11 @@ class Host:
             self._end(LookupError("the island has given up this host"))
             return
         self.full = view.full
-        self._to_claim, self._to_release = [], []
+        self._to_claim = []
+        self._to_release = []
         for seen in view.slots:
-            slot, is_assigned = self.slots.get(seen.slot), seen.assigned == self.id
+            slot = self.slots.get(seen.slot)
+            is_assigned = seen.assigned == self.id
             if slot is None:
                 # It may own a slot that it has forgotten. A new claim fences its old commits.
                 if is_assigned and seen.owner in ("", self.id):
@@ -413,9 +429,13 @@ class Host:
         """Release or claim slots that are not in memory."""
         method: Literal["claim", "release"]
         if self._to_release:  # first, since another host waits for these
-            method, indices, self._to_release = "release", self._to_release, []
+            method = "release"
+            indices = self._to_release
+            self._to_release = []
         else:
-            method, indices, self._to_claim = "claim", self._to_claim, []
+            method = "claim"
+            indices = self._to_claim
+            self._to_claim = []
         self._changing = True
         indices = [index for index in indices if index not in self.slots]
         self._store.change_slots(method, indices, self._on_changed)
@@ -442,7 +462,8 @@ class Host:
             self._set_draining(slot, handover.is_paused)
 
     def _set_draining(self, slot: Slot, draining: bool) -> None:
-        was_draining, slot.draining = slot.draining, draining
+        was_draining = slot.draining
+        slot.draining = draining
         if was_draining and not draining:
             for actor in list(slot.actors.values()):
                 self.turns.advance(actor)
@@ -467,7 +488,8 @@ class Host:
 
 def _add_reply(stream: Stream, number: int) -> None:
     """Have a reply sent, unless it is about to be."""
-    caller, name = stream.caller, (stream.slot.index, number)
+    caller = stream.caller
+    name = (stream.slot.index, number)
     if name not in caller.replies:
         reply = caller.replies[name] = stream.replies[number]
         caller.reply_bytes += len(reply)
@@ -484,7 +506,9 @@ def _raise_mark(stream: Stream, mark: int) -> int:
     of the replies."""
     if mark <= stream.mark:
         return 0
-    replies, arrived, size = stream.replies, stream.arrived, 0
+    replies = stream.replies
+    arrived = stream.arrived
+    size = 0
     numbers: Sequence[int] = range(stream.mark + 1, mark + 1)
     if len(numbers) > len(replies) + len(arrived):  # the first mark can be in the millions
         numbers = [number for number in (*replies, *arrived) if number <= mark]

@@ -36,7 +36,9 @@ class ItemReads:
     def __init__(
         self, store: StoreClient, repeat: Callable[[Turn], None], doubt: Callable[[Slot], None]
     ) -> None:
-        self._store, self._repeat, self._doubt = store, repeat, doubt
+        self._store = store
+        self._repeat = repeat
+        self._doubt = doubt
         self.copies: dict[str, dict[Turn, dict[int, KeyRange]]] = {}
         """By actor, the queries on copies; and for each, by collection, a range that covers all
         later changes."""
@@ -44,7 +46,8 @@ class ItemReads:
     def read(self, turn: Turn, request: PageRequest, then: Answer) -> None:
         """Have `then` called with a page, or with None if the turn has ended. It may not be called
         if the slot is forgotten, which cancels the turn."""
-        actor, on_page = turn.actor, partial(self._on_page, turn, request, then)
+        actor = turn.actor
+        on_page = partial(self._on_page, turn, request, then)
         load = partial(self._store.load_items, actor.slot, actor.key, request, on_page)
         actor.after_commits(load)
 

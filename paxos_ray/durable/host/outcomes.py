@@ -43,14 +43,16 @@ class OutcomeRecorder:
     """Adds outcomes to the batches of `store`. A message is dead after this many `attempts`."""
 
     def __init__(self, store: StoreClient, attempts: int) -> None:
-        self._store, self._attempts = store, attempts
+        self._store = store
+        self._attempts = attempts
 
     def record(self, turn: Turn, outcome: Outcome) -> None:
         """Add the outcome of a turn to the slot's next commit. The actor has its new state."""
         actor = turn.actor
         items = self._record_drafts(actor, outcome) if outcome.items else ()
         batch = self._store.batch(actor.slot)
-        actor.commit, before = batch.number, batch.size
+        actor.commit = batch.number
+        before = batch.size
         batch.size += _TURN_BYTES + len(outcome.reply)
         orders = outcome.timers
         if turn.counted:
@@ -87,7 +89,8 @@ class OutcomeRecorder:
 
     def _record_drafts(self, actor: Actor, outcome: Outcome) -> list[ItemsRow]:
         """If the items exceed a commit, send ahead those that can be. Returns the other rows."""
-        store, rows = self._store, []
+        store = self._store
+        rows = []
         is_large = sum(size_of(each.keys, each.items) for each in outcome.items) > store.batch_bytes
         for each in outcome.items:
             row = partial(ItemsRow, actor.slot.index, actor.key, each.collection, outcome.version)
@@ -103,7 +106,8 @@ class OutcomeRecorder:
         since it also removes the actor's collections."""
         if (earlier := batch.states.pop(actor.key, None)) is not None:
             batch.size -= len(earlier.state) + len(earlier.timers)
-        state, timers = actor.state or b"", _pack_timers(actor.timers) if actor.timers else b""
+        state = actor.state or b""
+        timers = _pack_timers(actor.timers) if actor.timers else b""
         row = StateRow(actor.slot.index, actor.key, state, actor.version, timers)
         if state:
             batch.states[actor.key] = row
@@ -116,7 +120,8 @@ class OutcomeRecorder:
         self, turn: Turn, error: str | None, retry: bool | None, batch: Batch
     ) -> bool:
         """Record an attempt at a message. Returns whether it was the last one."""
-        actor, slot = turn.actor, turn.actor.slot
+        actor = turn.actor
+        slot = turn.actor.slot
         turn.attempts += 1
         if error is None or not (turn.attempts < self._attempts if retry is None else retry):
             outcome = HANDLED if error is None else DEAD
@@ -126,7 +131,8 @@ class OutcomeRecorder:
         actor.paused = [turn]
         batch.handled.append(AttemptRow(slot.index, turn.number, FAILED))
         # The pause is a timer of the store, so it passes in log time, which tests can advance.
-        id, delay_ms = self._timer_id(slot), pause_ms(turn.attempts)
+        id = self._timer_id(slot)
+        delay_ms = pause_ms(turn.attempts)
         batch.timers.append(TimerRow(slot.index, actor.key, id, AFTER, delay_ms, 0, error, RESUME))
         batch.size += len(error)
         return False
@@ -134,7 +140,8 @@ class OutcomeRecorder:
     def _record_timer(self, actor: Actor, order: TimerOrder, batch: Batch) -> None:
         """A timer that is set again gets a new id: see `_is_withdrawn` in `turns`."""
         name, action, time_ms, every_ms, method, payload = order
-        index, key = actor.slot.index, actor.key
+        index = actor.slot.index
+        key = actor.key
         earlier = actor.timers.pop(name, None)
         if earlier is not None:
             batch.timers.append(TimerRow(index, key, earlier.id, CANCEL))
@@ -153,12 +160,14 @@ class OutcomeRecorder:
 
 def _parts(changes: ItemChanges, start: int, limit_bytes: int) -> Iterator[slice]:
     """The items from the index `start` on, in parts of about this size."""
-    size, count = 0, len(changes.keys)
+    size = 0
+    count = len(changes.keys)
     for index in range(start, count):
         size += ITEM_BYTES + len(changes.keys[index]) + len(changes.items[index])
         if size >= limit_bytes or index + 1 == count:
             yield slice(start, index + 1)
-            start, size = index + 1, 0
+            start = index + 1
+            size = 0
 
 
 def _add_items(batch: Batch, row: ItemsRow) -> int:
@@ -170,7 +179,9 @@ def _add_items(batch: Batch, row: ItemsRow) -> int:
 
 
 def _add_run(batch: Batch, turn: Turn, update: RunUpdate) -> None:
-    slot, entries, output = turn.actor.slot.index, tuple(update.entries), tuple(update.output)
+    slot = turn.actor.slot.index
+    entries = tuple(update.entries)
+    output = tuple(update.output)
     keys = tuple(update.spent_keys)
     status = update.state, update.note, update.reply, update.wake_ms, update.steps
     batch.runs.append(

@@ -58,7 +58,8 @@ class Runs:
     """The part of `turns` that concerns workflows."""
 
     def __init__(self, turns: _Turns, store: StoreClient) -> None:
-        self._turns, self._store = turns, store
+        self._turns = turns
+        self._store = store
         self.steps = StepQueue(turns.advance, turns.handovers)
         self.workflows: Container[str] = ()
         """The names of the methods that are workflows."""
@@ -67,12 +68,14 @@ class Runs:
         """Read what the store has of the run that a turn is to start."""
 
         def on_page(page: RunPage) -> None:
-            actor.waiting, turn.journal = False, page
+            actor.waiting = False
+            turn.journal = page
             if page.state != QUEUED:  # an earlier call had the same idempotency key
                 self._turns.discard(actor, {turn: Outcome(encode_run_id(actor.key, id))}.get)
             self._turns.advance(actor)
 
-        actor, id = turn.actor, turn.run_id
+        actor = turn.actor
+        id = turn.run_id
         actor.waiting = True
         actor.after_commits(partial(self._read, actor, id, maxsize, on_page))
 
@@ -123,7 +126,8 @@ class Runs:
 
     def recorded(self, turn: Turn, update: RunUpdate) -> None:
         """The outcome of a turn that has started or activated a run is in its batch."""
-        actor, run = turn.actor, turn.run
+        actor = turn.actor
+        run = turn.run
         if run is None:
             run = actor.run = ActiveRun(turn.run_id, is_nested=turn.origin is not None)
             run.mail.append(_own_turn(actor))
@@ -133,7 +137,8 @@ class Runs:
             self._unload(turn, run, update.state)
         else:
             for attempt in update.begin:
-                attempt.actor, run.attempts[attempt] = actor, None
+                attempt.actor = actor
+                run.attempts[attempt] = None
             for attempt in update.stop:
                 self.steps.stop(attempt)
             if update.begin:
@@ -163,7 +168,8 @@ class Runs:
                 self._turns.record(each, _UNUSED)
 
     def _route(self, turn: Turn) -> None:
-        actor, run = turn.actor, turn.actor.run
+        actor = turn.actor
+        run = turn.actor.run
         turn.timer = None
         if run is None or (turn.message_id != run.id and turn.method != RUN_TIMER):
             self._route_to_queued(turn)
@@ -206,7 +212,9 @@ class Runs:
         self._store.load_journal(actor, id, start, lambda page: then(page) if page else doubt())
 
     def _activate(self, actor: Actor, run: ActiveRun, turn: Turn) -> None:
-        turn.run, turn.method, turn.journal = run, run.method, run.journal
+        turn.run = run
+        turn.method = run.method
+        turn.journal = run.journal
         if self._turns.begin_first(turn):
             run.journal = None
         else:

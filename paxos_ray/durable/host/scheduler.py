@@ -83,7 +83,8 @@ class Scheduler:
         """The turn that is to run now, if any."""
         while self.ready and (queue := self._next_queue()):
             # The latest calls are the deepest, and finishing those frees threads.
-            is_full, is_needed = len(self.running) >= MAX_RUNNING, queue is self._needed
+            is_full = len(self.running) >= MAX_RUNNING
+            is_needed = queue is self._needed
             turn = queue.pop() if is_full and is_needed else queue.popleft()
             if turn not in self.ready:
                 continue
@@ -121,7 +122,8 @@ class Scheduler:
             self.add(turn)
 
     def _next_queue(self) -> deque[Turn] | None:
-        running, oldest = len(self.running), self._oldest_queue()
+        running = len(self.running)
+        oldest = self._oldest_queue()
         if running < MAX_RUNNING:
             return self._needed if self._needed and self._any_is_blocked else oldest
         if self._needed and len(self._extra_needed) < (

@@ -25,7 +25,8 @@ class StepQueue:
     def __init__(
         self, advance: Callable[[Actor], None], handovers: Mapping[Slot, Handover]
     ) -> None:
-        self._advance, self._handovers = advance, handovers
+        self._advance = advance
+        self._handovers = handovers
         self.now = 0.0
         self.is_island_full = False
         self.interrupt: Callable[[Attempt], None] = lambda _: None
@@ -60,7 +61,8 @@ class StepQueue:
             if self._must_wait(attempt):
                 self.held.append(attempt)
                 continue
-            attempt.began, self.running[attempt] = self.now, None
+            attempt.began = self.now
+            self.running[attempt] = None
             self._in_threads.add(attempt)
             if not attempt.step.target.is_repeatable:
                 attempt.actor.slot.steps[attempt] = None
@@ -119,7 +121,8 @@ class StepQueue:
             error = TimedOut(f"the step {late.method} was cancelled after {limit_s:g} s")
             self.report(late, error_entry(late.step, error))
             self.interrupt(late)
-        held, self.held = [each for each in self.held if not each.is_over], []
+        held = [each for each in self.held if not each.is_over]
+        self.held = []
         for attempt in held:
             if self._must_wait(attempt):
                 self.held.append(attempt)
@@ -135,7 +138,8 @@ class StepQueue:
         return handover.is_paused or not (is_needed and handover.serves_nested)
 
     def _remove(self, attempt: Attempt) -> None:
-        attempt.is_over, actor = True, attempt.actor
+        attempt.is_over = True
+        actor = attempt.actor
         for attempts in (actor.run.attempts, actor.slot.steps, self.running, self._limited):
             attempts.pop(attempt, None)
         if attempt in self._in_threads:

@@ -71,8 +71,12 @@ class StoreClient:
         on_error: Callable[[Exception], None],
         batch_bytes: int = BATCH_BYTES,
     ) -> None:
-        self._name, self._host, self._island = name, host, island
-        self._on_commit, self._on_news, self._on_error = on_commit, on_news, on_error
+        self._name = name
+        self._host = host
+        self._island = island
+        self._on_commit = on_commit
+        self._on_news = on_news
+        self._on_error = on_error
         self.batch_bytes = batch_bytes
         self._unsent: dict[Slot, None] = {}
         self._commits = 0
@@ -196,7 +200,8 @@ class StoreClient:
             count = min(len(self._requests), MAX_REQUESTS)
             taken = [self._requests.popleft() for _ in range(count)]
             loads = list(islice(self._loads.values(), MAX_REQUESTS - count if has_room else 0))
-            self._reading, self._read_asked_at = True, now
+            self._reading = True
+            self._read_asked_at = now
             query = self._name, "actors.fetch", ([read.request for read in taken + loads],)
             self._island.read(query, partial(self._on_fetched, taken, loads))
 
@@ -234,7 +239,8 @@ class StoreClient:
             commit.states.extend(batch.deleted.values())
             commit.states.extend(batch.states.values())
             for stream, replies in batch.replies.items():
-                numbers, encoded = tuple(replies), tuple(replies.values())
+                numbers = tuple(replies)
+                encoded = tuple(replies.values())
                 row = RepliesRow(slot.index, stream.caller.id, stream.mark, numbers, encoded)
                 commit.replies.append(row)
                 stream.stored_mark = stream.mark

@@ -77,7 +77,10 @@ class Turns:
         answer: Callable[[Stream, int, bytes], None],
         confirm: Callable[[Slot, Callable[[], None]], None],
     ) -> None:
-        self._store, self._settings, self._answer, self._confirm = store, settings, answer, confirm
+        self._store = store
+        self._settings = settings
+        self._answer = answer
+        self._confirm = confirm
         self._recorder = OutcomeRecorder(store, settings.attempts)
         self.now = 0.0
         self.cache, self.scheduler = ActorCache(settings), Scheduler(self._must_wait)
@@ -144,7 +147,9 @@ class Turns:
         """A turn to run now, or None. Pass its outcome to `finish`."""
         while self._store.unsent_bytes < MAX_UNSENT_BYTES and (turn := self.scheduler.start()):
             actor = turn.actor
-            turn.began, turn.instance, actor.slot.running[turn] = self.now, actor.instance, None
+            turn.began = self.now
+            turn.instance = actor.instance
+            actor.slot.running[turn] = None
             if not (turn.method in self.queries and _is_congested(turn) and not turn.counted):
                 return turn
             why = f"its caller has not taken its earlier replies for {SILENT_CALLER_S:g} s"
@@ -216,7 +221,8 @@ class Turns:
         """Begin the actor's next turn, or whatever that has to wait for."""
         if actor.run is not None or actor.run_mail:
             self.runs.advance(actor)
-        slot, queue = actor.slot, actor.queue
+        slot = actor.slot
+        queue = actor.queue
         while queue and not (actor.turn or actor.run or actor.waiting or slot.draining):
             turn = queue[0]
             if turn.stream is None and actor.paused is not None:
@@ -317,7 +323,8 @@ class Turns:
         return turn.actor.run is not None or (is_usual and self.queries[turn.method])
 
     def _begin_queries(self, actor: Actor) -> None:
-        queue, actor.has_concurrent = actor.queue, False
+        queue = actor.queue
+        actor.has_concurrent = False
         actor.queue = deque(filterfalse(self._is_concurrent, queue))
         for turn in filter(self._is_concurrent, queue):
             self._begin_on_copy(self._dequeued(turn))
@@ -329,7 +336,8 @@ class Turns:
             return
         real = turn.actor
         turn.actor = Actor(real.key, real.slot, real.state, real.version, is_copy=True)
-        turn.actor.commit, turn.began = real.commit, self.now
+        turn.actor.commit = real.commit
+        turn.began = self.now
         self.items.add_copy(turn)
         self.scheduler.add(turn)
         if turn.was_overtaken:
@@ -357,7 +365,8 @@ class Turns:
             return False
         if turn.was_overtaken or turn.run is not None:  # its actor or its slot waits for it
             return False
-        handover, stream = self.handovers.get(turn.actor.slot), turn.stream
+        handover = self.handovers.get(turn.actor.slot)
+        stream = turn.stream
         if handover is not None and not handover.allows(turn):
             return True
         return (
@@ -375,8 +384,10 @@ class Turns:
         return True
 
     def _on_last_message(self, turn: Turn, page: MailPage) -> None:
-        actor, turn.method = turn.actor, DELETE
-        actor.waiting, actor.dropped_until = False, page.last_message or 0
+        actor = turn.actor
+        turn.method = DELETE
+        actor.waiting = False
+        actor.dropped_until = page.last_message or 0
         self.advance(actor)
 
     def _on_loaded(self, actor: Actor, stored: LoadedActor | None) -> None:
@@ -384,16 +395,20 @@ class Turns:
         actor.version, actor.timers = stored.version, unpack_timers(stored.timers)
         self.cache.set_state(actor, stored.state)
         if stored.run and not actor.was_loaded:  # else the host knows better
-            actor.run, actor.has_concurrent = ActiveRun(stored.run), True
+            actor.run = ActiveRun(stored.run)
+            actor.has_concurrent = True
             if any(turn.method == FORCE_DELETE for turn in actor.queue):
                 self.runs.end(actor, "its actor was deleted")
-        actor.waiting, actor.was_loaded = False, True
+        actor.waiting = False
+        actor.was_loaded = True
         self.advance(actor)
 
     def _on_key(self, turn: Turn, stored: StoredResult | bool) -> None:
-        actor, keyed = turn.actor, turn.keyed
+        actor = turn.actor
+        keyed = turn.keyed
         assert keyed is not None
-        actor.waiting, turn.key_checked = False, True
+        actor.waiting = False
+        turn.key_checked = True
         if stored is not True and turn in actor.queue:
             if stored is False:
                 why = "the island has no room for another idempotency key. Call again later"
@@ -428,7 +443,8 @@ class Turns:
             self.scheduler.add(turn)
             return
         elif starts:
-            actor.waiting, self._to_isolate[actor] = True, None
+            actor.waiting = True
+            self._to_isolate[actor] = None
             return
         self._begin(actor).counted = True
         actor.slot.running[turn] = None
@@ -466,7 +482,8 @@ class Turns:
         if outcome.run is not None:
             self.runs.recorded(turn, outcome.run)
         if turn.early_mail:
-            actor.run_mail[:0], turn.early_mail = turn.early_mail, ()
+            actor.run_mail[:0] = turn.early_mail
+            turn.early_mail = ()
         if actor.key in self.items.copies:
             self.items.note(actor.key, outcome)
         if turn.stream is None and actor.paused is not None:
@@ -481,7 +498,8 @@ class Turns:
             totals.time_s += time_s
 
     def _end(self, turn: Turn, outcome: Outcome) -> None:
-        actor, stream = turn.actor, turn.stream
+        actor = turn.actor
+        stream = turn.stream
         self.scheduler.remove(turn)
         if actor.slot.forgotten:
             return

@@ -39,7 +39,9 @@ class _UserWorkflow:
     """The `Workflow` of a method of this object."""
 
     def __init__(self, code: ActorClass, method: str, actor: Any) -> None:
-        self._class, self._method, self._actor = code, method, actor
+        self._class = code
+        self._method = method
+        self._actor = actor
 
     def call(self, start: Entry) -> Coroutine[Any, Any, Any]:
         if self._method not in self._class.workflows:
@@ -62,8 +64,10 @@ class LoadedRun:
     """A run in memory. It has a copy of its actor that nothing else uses."""
 
     def __init__(self, runner: Runner, turn: Turn, start: Entry) -> None:
-        self.instance, self.size = Instance(runner.states.new_collections()), 0
-        self._runner, actor = runner, turn.actor
+        self.instance = Instance(runner.states.new_collections())
+        self.size = 0
+        self._runner = runner
+        actor = turn.actor
         with self._reading(turn):
             runner.load(actor, self.instance)
         workflow = _UserWorkflow(runner.code, turn.method, self.instance.object)
@@ -109,7 +113,8 @@ class Activations:
     """For the actors of `runner`. Nothing that a user's code raises leaves `run`."""
 
     def __init__(self, runner: Runner, cache_bytes: int) -> None:
-        self._runner, self._most_bytes = runner, cache_bytes // CACHE_SHARE
+        self._runner = runner
+        self._most_bytes = cache_bytes // CACHE_SHARE
 
     def run(self, turn: Turn) -> Outcome:
         """Run any turn."""
@@ -147,7 +152,8 @@ class Activations:
 
     def _migrate(self, turn: Turn) -> Outcome:
         """A migration must not be part of each replay, so its result is stored first."""
-        outcome, turn.instance = self._runner.run(turn), None
+        outcome = self._runner.run(turn)
+        turn.instance = None
         if outcome.error is not None:
             return paused(outcome.error)
         if outcome.state == b"":
@@ -174,7 +180,8 @@ class Activations:
         assert turn.journal is not None
         history = History(turn.journal.rows)
         loaded = self._load(turn, history)
-        turn.instance, loaded.size = self._instance_of(loaded), turn.journal.size
+        turn.instance = self._instance_of(loaded)
+        loaded.size = turn.journal.size
         with loaded.active(turn):
             loaded.execution.replay(history, self._runner.now_ms())
 

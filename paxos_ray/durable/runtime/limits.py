@@ -24,12 +24,15 @@ class StateLimit:
     """Checks the states of a class against `state_bytes`, and warns once before."""
 
     def __init__(self, code: ActorClass, state_bytes: int, warn: Callable[[str], None]) -> None:
-        self._class, self._state_bytes, self._warn = code, state_bytes, warn
+        self._class = code
+        self._state_bytes = state_bytes
+        self._warn = warn
         self._has_warned = False
 
     def check(self, actor: Any, size: int, size_before: int) -> None:
         """Raises `TooLarge`. A state above a limit that was lowered may stay as large as it is."""
-        name, limit = self._class.name, self._state_bytes
+        name = self._class.name
+        limit = self._state_bytes
         if size > max(limit, size_before):
             raise TooLarge(
                 f"the call was undone: the state of this {name} would have {size:,} bytes, and the "
@@ -69,7 +72,8 @@ def too_many_changes(size: int) -> TooLarge:
 def grows(turn: Turn, outcome: Outcome) -> bool:
     """Whether an outcome adds to the island's state. A message may pass on others, or a backlog
     could not drain, and a run may end."""
-    actor, step = turn.actor, _STATE_STEP_BYTES
+    actor = turn.actor
+    step = _STATE_STEP_BYTES
     if turn.run is not None:
         return False
     if not actor.state or (turn.journal is not None and turn.stream is not None):

@@ -20,7 +20,8 @@ from paxos_ray.machines.pickling.user_modules import is_user_module
 def activity_of(host: Host, package: str, key: str | None) -> HostActivity:
     """The activity of a host whose class is in this package; with the turns of only one actor, if
     its encoded `key` is given."""
-    turns, scheduler = host.turns, host.turns.scheduler
+    turns = host.turns
+    scheduler = host.turns.scheduler
     chosen = (t for t in scheduler.running if key in (None, t.actor.key))
     listed = heapq.nsmallest(LISTED_TURNS, chosen, key=lambda t: (not t.actor.queue, t.began))
     frames = sys._current_frames() if listed else {}  # noqa: SLF001 - it is documented
@@ -58,7 +59,8 @@ def _left_waiting(host: Host) -> dict[Actor, float]:
 
 
 def _stall_of(host: Host) -> str:
-    turns, scheduler = host.turns, host.turns.scheduler
+    turns = host.turns
+    scheduler = host.turns.scheduler
     long_ago = turns.now - activity.STALL_S
     if host.asked_at <= long_ago:
         return f"the island has not answered a host for {turns.now - host.asked_at:.0f} s"
@@ -121,7 +123,8 @@ def _frames_of(turn: Turn, top: FrameType | None) -> Iterator[FrameType]:
     first."""
     if top is not None:
         yield from (frame for frame, _ in walk_stack(top))
-    task, frames = turn.task, []
+    task = turn.task
+    frames = []
     coroutine = task and task.get_coro()
     while frame := getattr(coroutine, "cr_frame", None):
         frames.append(frame)

@@ -28,14 +28,17 @@ class Notices:
     """The warnings and alarms of a host with this `version` of the actors called `name`."""
 
     def __init__(self, client: Client, name: str, version: int) -> None:
-        self._client, self._name, self._version = client, name, version
+        self._client = client
+        self._name = name
+        self._version = version
         self._logged: dict[str, object] = {}
         self._failures: set[tuple[str, type]] = set()
         self._next_failures = Deadline(0)
 
     def warn(self, text: str) -> None:
         """See `ActorGroup.warn`."""
-        text, mine = text[:MAX_NOTICE_LENGTH], object()
+        text = text[:MAX_NOTICE_LENGTH]
+        mine = object()
         if len(self._logged) < MAX_NOTICES and self._logged.setdefault(text, mine) is mine:
             with suppress(Exception):  # users can add filters and handlers
                 log.warning("the actors %r: %s", self._name, text)

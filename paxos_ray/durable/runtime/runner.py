@@ -93,14 +93,19 @@ class Runner:
     ) -> None:
         self._notices = Notices(client, name, deployment["version"])
         self.code = ActorClass(client, deployment, self.warn)
-        self._client, self._on_failed_migration = client, on_failed_migration
-        self._deployment, self.read_items = deployment, read_items
+        self._client = client
+        self._on_failed_migration = on_failed_migration
+        self._deployment = deployment
+        self.read_items = read_items
         self.states = StateWriter(client, self.code, deployment, full, self.warn)
         self._loops = Loops()
         # the loops that actors keep between their turns
         self._kept: dict[asyncio.AbstractEventLoop, weakref.finalize[Any, Any]] = {}
-        self.name, self.id, self.full = name, deployment["id"], full
-        self.island, self.now_ms = HostIsland(client), client.link.hosts.now_ms
+        self.name = name
+        self.id = deployment["id"]
+        self.full = full
+        self.island = HostIsland(client)
+        self.now_ms = client.link.hosts.now_ms
         self.functions: Mapping[str, Callable[..., Any]] = self.code.functions
         self.max_waiting = deployment["max_waiting"]
         self.package = self.code.cls.__module__.partition(".")[0]
@@ -122,7 +127,8 @@ class Runner:
         context = self.running[turn] = ActorContext(self, turn)
         collections = instance.collections
         collections.reader = partial(self.read_items, turn)
-        token, other_token = current_context.set(context), current_collections.set(collections)
+        token = current_context.set(context)
+        other_token = current_collections.set(collections)
         try:
             return self._run(turn, instance, context)
         except _UserError as wrapper:
@@ -180,7 +186,8 @@ class Runner:
         """After a turn, in its thread: an alarm waits for the island."""
         code = self.code
         if code.alarms or code.shared.checks:
-            alarms, code.alarms = code.alarms, []
+            alarms = code.alarms
+            code.alarms = []
             for text in (*alarms, *code.shared.alarms()):
                 self._notices.alarm(text)
         if code.globals.checks:
@@ -188,7 +195,8 @@ class Runner:
                 self.warn(text)
 
     def _run(self, turn: Turn, instance: Instance, context: ActorContext) -> Outcome:
-        code, method = self.code, turn.method
+        code = self.code
+        method = turn.method
         # A migration may cancel the timer that loads the actor, and its method may be gone.
         is_new = bool(turn.timer) and instance.object is None and self.load(turn.actor, instance)
         is_withdrawn = is_new and context._withdraws_own_timer  # noqa: SLF001 - not for users
@@ -201,7 +209,8 @@ class Runner:
         if turn.journal is not None:
             if not (is_skipped or turn.journal.total):
                 check_arguments(function, args, kwargs)
-            function, turn.journal = _nothing, None if is_withdrawn else turn.journal
+            function = _nothing
+            turn.journal = None if is_withdrawn else turn.journal
         if instance.object is None:
             self.load(turn.actor, instance)
         before = None
@@ -231,7 +240,8 @@ class Runner:
 
     def load(self, actor: Actor, instance: Instance) -> bool:
         """Create or load the object. Returns whether it has a state that is not stored yet."""
-        code, migrations = self.code, []
+        code = self.code
+        migrations = []
         if actor.state:
             state, writers = Writers.split(actor.state, actor.version)
             migrations = writers.due(self._deployment)
@@ -248,7 +258,8 @@ class Runner:
                     f"this {code.name} cannot be loaded: {format_error(error)}. Its state is kept: "
                     "deploy code that can load it, or delete the actor"
                 ) from None
-            instance.state, instance.version = state, actor.version
+            instance.state = state
+            instance.version = actor.version
         else:
             try:
                 instance.object = code.create(partial(self._complete, instance))
@@ -262,7 +273,8 @@ class Runner:
     def _migrate(self, instance: Instance, migrations: list[Migration], actor: Any) -> Any:
         instance.note_collections(actor)
         for migration in migrations:
-            name, digest = migration.name, migration.digest
+            name = migration.name
+            digest = migration.digest
             try:
                 result = self.code.load_migration(migration)(actor)
                 if inspect.iscoroutine(result):
@@ -309,7 +321,8 @@ class Runner:
         it. They are costly to make, so an object that has any stays if it is unchanged."""
         is_costly = instance.is_stored and self._has_transients(instance)
         if not (is_costly and self.states.undo_if_unchanged(instance)):
-            instance.object, instance.is_stored = None, False
+            instance.object = None
+            instance.is_stored = False
             instance.collections.close()
             instance.collections = self.states.new_collections()
 

@@ -64,7 +64,9 @@ class HostService:
         deployment: Deployed,
         activations: Callable[[Runner, int], Activations] = Activations,
     ) -> None:
-        self._client, self._name, self._version = client, name, deployment["version"]
+        self._client = client
+        self._name = name
+        self._version = deployment["version"]
         # A method's call may have to wait for that of another method, which needs capacity, too.
         client.flow_control.close()
         client.is_in_host = True
@@ -87,7 +89,8 @@ class HostService:
             self._on_failed_migration,
             self._read_items,
         )
-        functions, turns = self._runner.functions, host.turns
+        functions = self._runner.functions
+        turns = host.turns
         turns.queries = {n: is_concurrent(each) for n, each in functions.items() if is_query(each)}
         turns.totals = {name: MethodTotals() for name in functions}
         turns.interrupt = self._runner.interrupt
@@ -221,7 +224,8 @@ class HostService:
 
     def _look_for_circles(self) -> None:
         """For each turn or run that calls wait for, note since when, and when to look next."""
-        now, checked = time.monotonic(), {}
+        now = time.monotonic()
+        checked = {}
         for actor in {turn.actor for turn in self.host.turns.nested}:
             if (running := actor.run or actor.turn) is None:
                 continue

@@ -38,7 +38,9 @@ class StepRunner:
     def __init__(
         self, client: Client, runner: Runner, report: Callable[[Attempt, Entry], None]
     ) -> None:
-        self._client, self._runner, self._report = client, runner, report
+        self._client = client
+        self._runner = runner
+        self._report = report
         self._no_collections = runner.states.new_collections()
         self._loop: asyncio.AbstractEventLoop | None = None
         self._lock = threading.Lock()
@@ -72,7 +74,9 @@ class StepRunner:
 
     def _enter(self, attempt: Attempt) -> None:
         """Replace the variables of the workflow's method by those of the step."""
-        outer, step, actor = current_context.get(), attempt.step, attempt.actor
+        outer = current_context.get()
+        step = attempt.step
+        actor = attempt.actor
         turn = Turn(Actor(actor.key, actor.slot), None, 0, "", b"", attempts=step.failures)
         turn.message_id = f"{outer.call_id} {step.key}"
         attempt.context = StepContext(self._runner, turn, outer.run_id, attempt, self._emit)
@@ -100,7 +104,8 @@ class StepRunner:
         self._report(attempt, Entry(OUTPUT, payload=payload))
 
     def _success(self, attempt: Attempt, result: Any) -> Entry:
-        code, subject = self._runner.code, f"the result of the step {attempt.method}"
+        code = self._runner.code
+        subject = f"the result of the step {attempt.method}"
         try:
             payload = code.pack_value(result)
         except BaseException as error:  # noqa: BLE001 - pickling can raise anything

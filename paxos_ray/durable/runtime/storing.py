@@ -39,8 +39,11 @@ class Instance:
 
     def __init__(self, collections: ActorCollections) -> None:
         self.object: Any = None
-        self.state, self.version, self.is_stored = b"", 0, False
-        self.suffix, self.collections = b"", collections
+        self.state = b""
+        self.version = 0
+        self.is_stored = False
+        self.suffix = b""
+        self.collections = collections
         self.collection_names: tuple[str, ...] = ()
         self.loop: asyncio.AbstractEventLoop | None = None
 
@@ -64,8 +67,12 @@ class StateWriter:
         full: Callable[[], Mapping[str, int]],
         warn: Callable[[str], None],
     ) -> None:
-        self._client, self._class, self._full, self._warn = client, code, full, warn
-        self._codec, self._cache_bytes = ItemPickler(client, code), deployment["cache_bytes"]
+        self._client = client
+        self._class = code
+        self._full = full
+        self._warn = warn
+        self._codec = ItemPickler(client, code)
+        self._cache_bytes = deployment["cache_bytes"]
         self._limit = limits.StateLimit(code, deployment["state_bytes"], warn)
 
     def new_collections(self) -> ActorCollections:
@@ -156,7 +163,9 @@ class StateWriter:
         return outcome
 
     def _settle(self, instance: Instance, state: bytes, changes: list[ItemChanges]) -> None:
-        instance.state, instance.version, instance.is_stored = state, self._class.generation, True
+        instance.state = state
+        instance.version = self._class.generation
+        instance.is_stored = True
         if not (instance.collections or instance.collection_names):
             return
         if changes:

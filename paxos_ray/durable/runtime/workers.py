@@ -51,7 +51,8 @@ class Workers:
     ) -> None:
         self._turns: _Work[Any, Any] = turns
         self._run: Callable[[Any], Any] = run
-        self._lock, self._changed = lock, changed
+        self._lock = lock
+        self._changed = changed
         self._threads = 0
         self._idle: list[threading.Lock] = []  # each is held while its thread waits for it
         self._lead: threading.Lock | None = None
@@ -106,7 +107,10 @@ class Workers:
                 self._threads += 1
 
     def _work(self, own: threading.Lock) -> None:
-        turns, turn, outcome, time_s = self._turns, None, None, 0.0
+        turns = self._turns
+        turn = None
+        outcome = None
+        time_s = 0.0
         while True:
             with self._lock:
                 if has_run := turn is not None:

@@ -67,7 +67,9 @@ class ActorClass:
     values in states that will change their meaning."""
 
     def __init__(self, client: Client, deployment: Deployment, warn: Callable[[str], None]) -> None:
-        self._client, self._deployment, self._warn = client, deployment, warn
+        self._client = client
+        self._deployment = deployment
+        self._warn = warn
         self.name = deployment["class"]
         self.generation = deployment["generation"]
         if deployment["python"] != PYTHON:
@@ -341,7 +343,8 @@ def needs_loader(packed: bytes) -> bool:
 def _named(classes: list[type], names: list[Key]) -> dict[Key, type]:
     """Loaded classes by the `names` that they had in the program, where they were found in the same
     order. Otherwise inner classes would be confused with each other."""
-    left, named = list(names), dict[Key, type]()
+    left = list(names)
+    named = dict[Key, type]()
     for cls in classes:
         for module, name in left:
             if (module, name.rpartition(".")[2]) == (cls.__module__, cls.__name__):

@@ -43,7 +43,8 @@ class ClassTable:
         self.constants: dict[int, UnequalConstant] = {}
         """By their `id`."""
         self._arrived: dict[Key, dict[int, str]] = {}  # a digest of code, by the hash of a pickle
-        self._imports, self._warn = imports, warn
+        self._imports = imports
+        self._warn = warn
         self._checked: set[Key] = set()
         self._views: dict[ModuleType, Any] = {}
 

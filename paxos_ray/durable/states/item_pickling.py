@@ -42,7 +42,9 @@ class ItemPickler:
     """The `ItemCodec` of a deployment."""
 
     def __init__(self, client: Client, code: ActorClass) -> None:
-        self._client, self._class, self.version = client, code, code.generation
+        self._client = client
+        self._class = code
+        self.version = code.generation
 
     def load(self, item: StoredItem, table: ItemTable, migration: FieldMatcher | None) -> Any:
         """See `ItemCodec.load`. In a `migration` it may lack fields. Raises `MigrationFailed`."""
@@ -115,7 +117,8 @@ class ItemPickler:
     def _is_unchanged(self, table: ItemTable, key: str, packed: bytes, is_query: bool) -> bool:
         """Equal values can have different pickles, and new code can give a pickle another meaning.
         If in doubt, the item is stored again. A query cannot do that, so it looks closer."""
-        old, value = table.stored(key), table.touched[key]
+        old = table.stored(key)
+        value = table.touched[key]
         if not old.packed or type(value) in ATOMS:
             return packed == old.packed
         if old == (self.version, packed):

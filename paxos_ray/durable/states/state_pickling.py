@@ -45,7 +45,9 @@ class StateLoader(FieldMatcher):
         no `__del__` runs for its objects. If classes of the deployment have finalizers, there is no
         fast attempt, whose objects might be dropped. `code_of` takes the place of `stored_code`."""
         super().__init__(catalogue, None, before)
-        self._functions, self._is_copy, self._code_of = functions, is_copy, code_of
+        self._functions = functions
+        self._is_copy = is_copy
+        self._code_of = code_of
         self._fast = not has_finalizers
 
     def _find_class(self, module: str, name: str) -> Any:

@@ -51,7 +51,10 @@ class StateReducer:
     def __init__(
         self, cls: type, table: ClassTable, catalogue: Catalogue, warn: Callable[[str], None]
     ) -> None:
-        self._cls, self._table, self._catalogue, self._warn = cls, table, catalogue, warn
+        self._cls = cls
+        self._table = table
+        self._catalogue = catalogue
+        self._warn = warn
         self._ordinary: set[type] = set()
         self._stored = Counter[type]()  # the users' collections that were stored, by class
         self.needs_loader = False

@@ -36,8 +36,10 @@ class Writers(NamedTuple):
         """What follows the pickle when the code of this deployment writes the state."""
         if not deployment["withdrawn"]:
             return b""
-        known, suffix = active_in(deployment, deployment["generation"]), b""
+        known = active_in(deployment, deployment["generation"])
+        suffix = b""
         for generation in (*self.earlier, self.last):
             if not (active := active_in(deployment, generation)) <= known:
-                known, suffix = known | active, suffix + b"%d," % generation
+                known = known | active
+                suffix = suffix + b"%d," % generation
         return suffix

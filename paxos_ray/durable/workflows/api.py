@@ -97,8 +97,10 @@ class StepCaller:
                 f"step takes a function and its arguments, not a {type(function).__name__}: write "
                 "step(f, x) instead of step(f(x))"
             )
-        args, kwargs = tuple(map(_detached, args)), {n: _detached(v) for n, v in kwargs.items()}
-        options, target = self._options, target_of(function)
+        args = tuple(map(_detached, args))
+        kwargs = {n: _detached(v) for n, v in kwargs.items()}
+        options = self._options
+        target = target_of(function)
         name = (options.key or target.name)[:_MAX_NAME_LENGTH]
         identity = f"{name}:{digest_of(options.key or (function, args, kwargs))}"
         target = target if name == target.name else target._replace(name=name)

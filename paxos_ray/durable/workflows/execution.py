@@ -71,7 +71,9 @@ class Execution:
     activation, and `unwind` in the end. The method runs in a copy of the caller's context."""
 
     def __init__(self, workflow: Workflow, start: Entry) -> None:
-        self._workflow, self._start, self.seed = workflow, start, start.name
+        self._workflow = workflow
+        self._start = start
+        self.seed = start.name
         self.loop = RunLoop(int(self.seed[:12], 16), self._report)
         self.main: asyncio.Task[Any] | None = None
         self.is_replaying = self.is_closed = self.is_cancelled = False
@@ -116,7 +118,8 @@ class Execution:
 
     def replay(self, history: History, now_ms: int) -> None:
         """Bring the method to the end of its journal. Raises `Misfit`."""
-        self._patches, self._with_output = dict.fromkeys(history.patches, True), history.with_output
+        self._patches = dict.fromkeys(history.patches, True)
+        self._with_output = history.with_output
         self.is_replaying, earlier, last = True, Counter[str](), Counter[str]()
         for entry in history.entries:
             if entry.kind in journal.FOR_THE_METHOD and (self._sent or last):
@@ -153,7 +156,8 @@ class Execution:
             self._take_event(*events.popleft(), now_ms)
         if mail is not None and not self.has_ended:
             self._take_mail(mail, now_ms)
-        effects, self._effects = self._effects, Effects()
+        effects = self._effects
+        self._effects = Effects()
         return effects
 
     def unwind(self) -> None:
@@ -171,7 +175,8 @@ class Execution:
         if len(self._steps) >= MAX_OPEN_STEPS:
             raise TooLarge(f"a run can wait for {MAX_OPEN_STEPS:,} steps at once: use a semaphore")
         self._occurrences[identity] += 1
-        key, future = f"{identity}:{self._occurrences[identity]}", self.loop.create_future()
+        key = f"{identity}:{self._occurrences[identity]}"
+        future = self.loop.create_future()
         step = self._steps[key] = Step(
             key, call, target, options, copy_context(), future, not self.is_replaying
         )
@@ -191,7 +196,8 @@ class Execution:
     async def receive(self, name: str) -> Any:
         """Wait for the next signal of this name."""
         self.check_loop()
-        since_ms, waiting = self.loop.now_ms, self._receivers.setdefault(name, [])
+        since_ms = self.loop.now_ms
+        waiting = self._receivers.setdefault(name, [])
         waiting.append(since_ms)
         try:
             return self._workflow.load(await self._signals[name].get())
@@ -259,7 +265,8 @@ class Execution:
             self._record(entry, now_ms)
         elif entry.kind == journal.TIMER and 0 < self.wake_ms <= entry.due_ms:
             # The store's clock has reached that time, whatever the host's says.
-            timer, now_ms = self.loop.next_timer(), max(now_ms, entry.due_ms)
+            timer = self.loop.next_timer()
+            now_ms = max(now_ms, entry.due_ms)
             if timer is not None and timer.due_ms <= entry.due_ms:
                 self._record(entry._replace(since_ms=timer.since_ms), now_ms)
             else:
@@ -267,7 +274,8 @@ class Execution:
 
     def _record(self, entry: Entry, now_ms: int) -> None:
         """Apply a new entry, and add it to the journal together with the response to it."""
-        effects, now_ms = self._effects, max(now_ms, self.loop.now_ms)
+        effects = self._effects
+        now_ms = max(now_ms, self.loop.now_ms)
         self._apply(entry, now_ms)
         began = () if self.has_ended else tuple(map(self._begin, self._due.take(now_ms)))
         for _, content in self._sent:
@@ -283,15 +291,19 @@ class Execution:
             sent=tuple([recipient for recipient, _ in self._sent]),
             patches=tuple(self._new_patches),
         ).pack()
-        self._stopped, self._sent, self._new_patches = [], [], []
+        self._stopped = []
+        self._sent = []
+        self._new_patches = []
         effects.entries.append(packed)
         effects.size += _size_of(packed)
 
     def _apply(self, entry: Entry, now_ms: int = 0) -> None:
-        kind, loop = entry.kind, self.loop
+        kind = entry.kind
+        loop = self.loop
         if kind == journal.RETRY:
             loop.postpone(max(entry.time_ms - loop.now_ms, 0))
-        loop.now_ms, self._sent_bytes = max(loop.now_ms, now_ms or entry.time_ms), 0
+        loop.now_ms = max(loop.now_ms, now_ms or entry.time_ms)
+        self._sent_bytes = 0
         if kind in (journal.RESULT, journal.ERROR, journal.FAILED_ATTEMPT):
             self._apply_outcome(entry)
         elif kind in journal.FOR_THE_METHOD and self.has_ended:
@@ -313,7 +325,9 @@ class Execution:
             raise self._missing_step(entry.name)
         self._end_attempt(step)
         if entry.kind == journal.FAILED_ATTEMPT:
-            step.failures, step.due_ms, step.is_new = step.failures + 1, entry.due_ms, False
+            step.failures = step.failures + 1
+            step.due_ms = entry.due_ms
+            step.is_new = False
             step.restarts += entry.is_restart
             if not self.is_replaying:
                 self._due.add(step)
@@ -385,7 +399,8 @@ class Execution:
 
     def _open_steps(self) -> str:
         names = dict.fromkeys(step.target.name for step in islice(self._steps.values(), 5))
-        listed, count = ", ".join(names), len(self._steps)
+        listed = ", ".join(names)
+        count = len(self._steps)
         if count == 1 and (actor := next(iter(self._steps.values())).target.actor):
             listed += f" at the actor {decode_key(actor)!r}"
         return f"the step {listed}" if count == 1 else f"{count:,} steps ({listed})"

@@ -59,7 +59,8 @@ class RunLoop(_Loop):  # type: ignore[misc]
 
     def run(self, most: int = -1) -> None:
         """Run callbacks until there are none, or this many."""
-        hooks, outer = sys.get_asyncgen_hooks(), asyncio._get_running_loop()
+        hooks = sys.get_asyncgen_hooks()
+        outer = asyncio._get_running_loop()
         sys.set_asyncgen_hooks(self._keep_generator, None)
         asyncio._set_running_loop(self)
         workflow_threads.add(get_ident())
@@ -100,7 +101,8 @@ class RunLoop(_Loop):  # type: ignore[misc]
             if not self._tasks and not self._generators:
                 return
             if not self._tasks:
-                generators, self._generators = self._generators, []
+                generators = self._generators
+                self._generators = []
                 for generator in generators:
                     self.create_task(generator.aclose())
             self.run(_UNWIND_ROUNDS * len(self._tasks))

@@ -138,8 +138,11 @@ def status_of(fields: Fields) -> RunStatus:
 
 def read_history(ask: Callable[..., Any], key: str, id: str) -> RunHistory:
     """The history of a run. `ask` sends a query to the store."""
-    record, deployment = ask("run", key, id, True), ask("deployment", ["class", "layouts"])
-    status, steps, events = status_of(record), dict[str, RunStep](), []
+    record = ask("run", key, id, True)
+    deployment = ask("deployment", ["class", "layouts"])
+    status = status_of(record)
+    steps = dict[str, RunStep]()
+    events = []
     last = status.created
     for entry in _entries(ask, RunRecord._make(record)):
         if entry.kind == journal.HANDOVER:
@@ -198,13 +201,17 @@ def _take_back(steps: dict[str, RunStep], keys: tuple[str, ...]) -> None:
 
 def _end(steps: list[RunStep], time: datetime, state: AttemptState, error: str = "") -> None:
     for attempt in (step.attempts[-1] for step in steps if step.state == "running"):
-        attempt.ended, attempt.state, attempt.error = max(time, attempt.began), state, error or None
+        attempt.ended = max(time, attempt.began)
+        attempt.state = state
+        attempt.error = error or None
 
 
 def _event(entry: Entry, deployment: Layouts) -> RunEvent:
-    name, value = "", _value(entry, deployment)
+    name = ""
+    value = _value(entry, deployment)
     if entry.kind == journal.SIGNAL:
-        name, ((value,), _) = entry.name, value or ((None,), {})
+        name = entry.name
+        ((value,), _) = value or ((None,), {})
     since = time_of(entry.since_ms) if entry.since_ms else None
     return RunEvent(entry.kind, time_of(entry.time_ms), since, name, value)
 

@@ -130,7 +130,8 @@ class Run(Identified, Generic[R]):
         """Give the method a value, which it gets from `context().receive(name)`. Returns when that
         is in the log. Of several signals with one `idempotency_key`, only the first is sent. Raises
         `WrongRunState` if the run has ended; `TooLarge`, `TooManyMessages`, `IslandFull`."""
-        name, key = text("a signal's name", name), IdempotencyKey.checked(idempotency_key, None)
+        name = text("a signal's name", name)
+        key = IdempotencyKey.checked(idempotency_key, None)
         payload = pickle.dumps((name, pack_arguments(self._client, "signal", (value,), {})), 5)
         if key is None and (step := current_step.get()) is not None:
             key = step.key_for((self, (name, value), {}))
@@ -163,11 +164,13 @@ class Run(Identified, Generic[R]):
 
         It first reads the run's status. Like any read, that waits while this process has too many
         unanswered calls; then use another process, or `paxos-ray runs restart-step`."""
-        name, limit_s = text("a step's name", name), limit_of(timeout_s)
+        name = text("a step's name", name)
+        limit_s = limit_of(timeout_s)
         feature_level.require(self._client, Feature.RESTARTED_STEPS, limit_s)
         if self.status(timeout_s=timeout_s).state != RUNNING:
             return False
-        payload, response = pickle.dumps((self.id, name), 5), Response[int](CALL_BYTES)
+        payload = pickle.dumps((self.id, name), 5)
+        response = Response[int](CALL_BYTES)
         self._client.flow_control.force(CALL_BYTES)  # calls behind the run may take all capacity
         call = Call(self._actor, RESTART_STEP, payload, response)
         ActorCaller.of(self._client, self.group).add(call)
@@ -249,7 +252,9 @@ class RunFollower:
     and after a wait was cancelled."""
 
     def __init__(self, client: Client, run: Run[Any], after: int, limit_s: float | None) -> None:
-        self._client, self._run, self._limit_s = client, run, limit_s
+        self._client = client
+        self._run = run
+        self._limit_s = limit_s
         self._rows: deque[bytes] = deque()
         self.offset = after
         """That of the last output that it has returned."""
@@ -278,18 +283,19 @@ class RunFollower:
 
     async def _next_rows(self) -> list[bytes]:
         """The time limit begins with the first answer, so output that exists is always returned."""
-        key, id, loop = encode_key(self._run.key), self._run.id, asyncio.get_running_loop()
-        limit_s, began = self._limit_s, loop.time()
+        key = encode_key(self._run.key)
+        id = self._run.id
+        loop = asyncio.get_running_loop()
+        limit_s = self._limit_s
+        began = loop.time()
 
         def is_enough(fields: Any) -> bool:
             page = RunPage._make(fields)
             limit.reschedule(None if limit_s is None else began + limit_s)
             return bool(page.rows) or page.state in ENDED
 
-        query, name = (
-            (self._run.group, "actors.run_page", (key, id, True, self.offset)),
-            topic(key, id),
-        )
+        query = (self._run.group, "actors.run_page", (key, id, True, self.offset))
+        name = topic(key, id)
         with suppress(TimeoutError):
             async with asyncio.timeout(
                 None if limit_s is None else max(limit_s, ANSWER_S)
@@ -300,7 +306,8 @@ class RunFollower:
         raise TimedOut(f"{self._run!r} has emitted nothing for {limit_s:g} s; you can wait again")
 
     def _take(self) -> RunOutput:
-        row, value = OutputRow._make(pickle.loads(self._rows.popleft())), None
+        row = OutputRow._make(pickle.loads(self._rows.popleft()))
+        value = None
         self.offset += 1
         if row.payload:
             with AtHome(self._client):

@@ -60,7 +60,8 @@ class ActorCallers:
 
     def store(self, row: RepliesRow) -> None:
         """Store the replies to a registered caller, and drop those up to its mark."""
-        caller, slot = row.caller, row.slot
+        caller = row.caller
+        slot = row.slot
         if row.mark > self.mark(caller, slot):
             self._marks[caller, slot] = (row.mark,)
             self._replies.cut((caller, slot, 0), (caller, slot, row.mark + 1))

@@ -139,6 +139,7 @@ class HostMethods(RunMethods):
         if version != self._hosts.version:
             return
         if version != self._alarms_version:
-            self._alarms, self._alarms_version = [], version
+            self._alarms = []
+            self._alarms_version = version
         if text not in self._alarms and len(self._alarms) < MAX_ALARMS:
             self._alarms.append(text)

@@ -153,13 +153,16 @@ class ActorHosts:
         if len(self._deployments) > 1:
             del self._deployments[replaces]  # it has never run
         self._deployments[self._last_version] = deployment
-        self.group_id, self._wanted, self._error = self.group_id or id, hosts, None
+        self.group_id = self.group_id or id
+        self._wanted = hosts
+        self._error = None
         self._plan(context)
         return self._last_version
 
     def scale(self, context: Context, hosts: int, is_declared: bool) -> None:
         """Set the number of hosts. It `is_declared` if a program has passed it with the class."""
-        self._wanted, self._declared = hosts, hosts if is_declared else self._declared
+        self._wanted = hosts
+        self._declared = hosts if is_declared else self._declared
         self._plan(context)
 
     def dismiss(self, context: Context, hosts: list[str]) -> None:
@@ -173,7 +176,8 @@ class ActorHosts:
 
     def summary(self) -> HostsSummary:
         """Its part of the store's summary."""
-        owners, version = self.routes(), self.version
+        owners = self.routes()
+        version = self.version
         hosts = [
             HostSummary(id, host.version, host.node, host.pid, owners.count(id))
             for id, host in self._hosts.items()
@@ -203,8 +207,10 @@ class ActorHosts:
             return
         for slot in self.slots:
             if slot.host == host:
-                slot.host, slot.epoch = "", slot.epoch + 1
-                slot.suspicious_until, slot.last_at_crash = slot.last_at_crash, slot.last_message
+                slot.host = ""
+                slot.epoch = slot.epoch + 1
+                slot.suspicious_until = slot.last_at_crash
+                slot.last_at_crash = slot.last_message
         if error is not None and record.version == self.version:
             self._error = StartError(record.version, error)
             if len(self._deployments) > 1:
@@ -218,7 +224,8 @@ class ActorHosts:
         """The new host `host` finds no room on the cluster: let the outdated host `old` leave
         first, by default the oldest. Until a new host has joined, only one leaves: there may be no
         room for them at all."""
-        waiting, hosts = self._hosts.get(host), self._hosts
+        waiting = self._hosts.get(host)
+        hosts = self._hosts
         if context.level >= Feature.DISMISSED_HOSTS and any(h.evicted for h in hosts.values()):
             return  # its turns are still ending
         outdated = [id for id in hosts if not self._is_current(id) and old in (None, id)]
@@ -235,7 +242,9 @@ class ActorHosts:
         self._hosts.clear()
         self.dismissed = []
         for slot in self.slots:
-            slot.host, slot.assigned, slot.epoch = "", "", slot.epoch + 1
+            slot.host = ""
+            slot.assigned = ""
+            slot.epoch = slot.epoch + 1
 
     def resume(self, context: Context) -> None:
         """Ask for hosts again, after `drop_all`."""
@@ -272,7 +281,9 @@ class ActorHosts:
         for index in indices:
             slot = self.slots[index]
             if host and slot.assigned == host and slot.host in ("", host):
-                slot.host, slot.epoch, slot.commits = host, slot.epoch + 1, 0
+                slot.host = host
+                slot.epoch = slot.epoch + 1
+                slot.commits = 0
                 slot.version = self._hosts[host].version
                 state = slot.last_message, slot.suspicious_until, slot.starts.copy()
                 claimed.append(ClaimedSlot(index, slot.epoch, *state))
@@ -282,7 +293,8 @@ class ActorHosts:
         """Give up those of the slots that this host owns."""
         for slot in (self.slots[index] for index in indices):
             if slot.host == host:
-                slot.host, slot.epoch = "", slot.epoch + 1
+                slot.host = ""
+                slot.epoch = slot.epoch + 1
         self._plan(context)
 
     def accept(self, host: str, commit: SlotCommit) -> bool:
@@ -302,7 +314,8 @@ class ActorHosts:
 
     def _plan(self, context: Context) -> None:
         """Choose the hosts that serve, assign the slots to them, and add and remove hosts."""
-        hosts, version = self._hosts, self.version
+        hosts = self._hosts
+        version = self.version
 
         def rank(id: str) -> tuple[bool, bool, bool, HostRecord]:
             return hosts[id].version != version, id in self.dismissed, not hosts[id].node, hosts[id]
@@ -325,7 +338,8 @@ class ActorHosts:
 
     def _assign(self, serving: list[str]) -> None:
         """Spread the slots evenly over these hosts, and move as few as possible."""
-        load, rest = dict.fromkeys(serving, 0), []
+        load = dict.fromkeys(serving, 0)
+        rest = []
         share = SLOTS // max(len(serving), 1)
         for slot in self.slots:
             if load.get(slot.assigned, share) < share:
@@ -350,7 +364,8 @@ class ActorHosts:
 
     def snapshot(self) -> dict[str, Any]:
         """Its part of the store's snapshot."""
-        last, error = (self._last_version, self._last_host), self._error and tuple(self._error)
+        last = (self._last_version, self._last_host)
+        error = self._error and tuple(self._error)
         return {
             "plan": (self.group_id, last, self._wanted, self._declared, error),
             "deployments": self._deployments.copy(),

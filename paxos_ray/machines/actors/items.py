@@ -116,7 +116,8 @@ def _is_valid(row: ItemsRow) -> bool:
     )
 
 
-_ROWS, _REQUESTS = rows_of(ItemsRow), rows_of(PageRequest)
+_ROWS = rows_of(ItemsRow)
+_REQUESTS = rows_of(PageRequest)
 ITEMS: Final = ArgumentKind(
     "a list of changes of collections",
     lambda rows: _ROWS.fits(rows) and all(map(_is_valid, named(ItemsRow, rows))),
@@ -147,7 +148,8 @@ class ActorItems:
 
     def apply(self, row: ItemsRow) -> None:
         """Change a collection."""
-        name, items = (row.key, row.collection), self._items
+        name = (row.key, row.collection)
+        items = self._items
         if not row.is_draft:
             self._drafts.pop(name, None)
         elif row.keys:
@@ -187,8 +189,10 @@ class ActorItems:
 
     def page(self, actor: str, request: PageRequest, limit_bytes: int) -> ItemsPage:
         """The answer to a request, with at least one item if there is any."""
-        prefix, left = _prefix((actor, request.collection)), min(request.limit_bytes, limit_bytes)
-        start, end = request.start, request.end
+        prefix = _prefix((actor, request.collection))
+        left = min(request.limit_bytes, limit_bytes)
+        start = request.start
+        end = request.end
         found: dict[str, Fields] = {}
         if not request.reverse:  # the gap before the page saves the host a read for each key in it
             earlier, _ = next(self._items.items(prefix, prefix + start, reverse=True), ("", None))

@@ -45,7 +45,8 @@ def encode_key(key: object, subject: str = "an actor's key") -> str:
 
 def decode_key(encoded: str) -> ActorKey:
     """The inverse of `encode_key`."""
-    kind, rest = encoded[0], encoded[1:]
+    kind = encoded[0]
+    rest = encoded[1:]
     return rest if kind == "s" else int(rest, 16) - _OFFSET if kind == "i" else UUID(rest)
 
 

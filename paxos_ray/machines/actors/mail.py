@@ -57,7 +57,8 @@ class ActorMail:
     )
 
     def __init__(self, hosts: ActorHosts, backlog: Backlog) -> None:
-        self._hosts, self._backlog = hosts, backlog
+        self._hosts = hosts
+        self._backlog = backlog
         self._mail: Pages[tuple[int, int], Fields] = Pages()  # `Mail` by slot and number
         self._timers: Schedule[_TimerName] = Schedule()  # `Delivery`s, in log time
         self._wall_timers: Schedule[_TimerName] = Schedule()
@@ -116,7 +117,8 @@ class ActorMail:
     def _is_repeated_failure(self, context: Context, mail: Mail) -> bool:
         """Whether this is the message of a periodic timer, and there are many dead ones already.
         The timer fires again, and would in the end leave no room for any other message."""
-        name, bound = (mail.key, mail.timer_id), (mail.key, mail.timer_id + 1)
+        name = (mail.key, mail.timer_id)
+        bound = (mail.key, mail.timer_id + 1)
         timers = (*self._timers.rows(name, bound), *self._wall_timers.rows(name, bound))
         if context.level < Feature.LONG_TURNS or not any(timer.every for _, timer in timers):
             return False
@@ -166,7 +168,8 @@ class ActorMail:
     def due(self, wall_offset_ms: int | None) -> int | None:
         """The stamp at which the next timer is due, or None. The wall time is the stamp plus
         `wall_offset_ms`, if that is known."""
-        due, wall_due = self._timers.next(), self._wall_timers.next()
+        due = self._timers.next()
+        wall_due = self._wall_timers.next()
         if wall_due is None or wall_offset_ms is None:
             return due
         return wall_due - wall_offset_ms if due is None else min(due, wall_due - wall_offset_ms)
@@ -196,7 +199,8 @@ class ActorMail:
         bounds: Any = (key,), (key + "\0",)
         for timers in (self._timers, self._wall_timers):
             for _, timer in timers.rows(*bounds):
-                call, is_wall_time = Delivery._make(timer.call), timers is self._wall_timers
+                call = Delivery._make(timer.call)
+                is_wall_time = timers is self._wall_timers
                 yield ListedTimer(call.name, call.method, is_wall_time, timer.due, timer.every)
 
     # -- snapshots ----------------------------------------------------------------------------

@@ -190,7 +190,8 @@ def _is_message(row: SentRow) -> bool:
     return PLAIN.fits(row.arguments) and row.delay_ms >= 0 and row.size >= 0
 
 
-_REPLIES_ROWS, _SENT_ROWS = rows_of(RepliesRow), rows_of(SentRow)
+_REPLIES_ROWS = rows_of(RepliesRow)
+_SENT_ROWS = rows_of(SentRow)
 REPLIES: Final = ArgumentKind(
     "a list of replies",
     lambda rows: _REPLIES_ROWS.fits(rows) and all(map(_are_replies, named(RepliesRow, rows))),

@@ -77,7 +77,9 @@ class ActorRuns:
     )
 
     def __init__(self, hosts: ActorHosts, mail: ActorMail, items: ActorItems) -> None:
-        self._hosts, self._mail, self._items = hosts, mail, items
+        self._hosts = hosts
+        self._mail = mail
+        self._items = items
         self._runs: Pages[tuple[str, str], Fields] = Pages()  # `RunRecord` by key and id
         self._expiry: Schedule[tuple[str, str]] = Schedule()
         self._last = self.size_bytes = 0
@@ -177,7 +179,8 @@ class ActorRuns:
         if (run := self.get(mail.key, mail.id)) is None or run.state != QUEUED:
             return attempt
         state, note = (FAILED, attempt.error) if attempt.outcome == DEAD else (CANCELLED, _DROPPED)
-        payload, now_ms = b"" if run.entries else run.payload, _now_ms(context)
+        payload = b"" if run.entries else run.payload
+        now_ms = _now_ms(context)
         ended = run._replace(state=state, note=note, payload=payload, changed_ms=now_ms)
         self._replace(context, run, ended)
         return attempt._replace(outcome=HANDLED)

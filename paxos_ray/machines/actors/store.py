@@ -116,7 +116,9 @@ class ActorStore(HostMethods):
         self._states: Pages[str, Fields] = Pages()  # `StoredState` by key
         self._state_bytes = 0
         self._items = ActorItems()
-        self._failed_migrations, self._alarms, self._alarms_version = {}, [], 0
+        self._failed_migrations = {}
+        self._alarms = []
+        self._alarms_version = 0
         self._hosts = ActorHosts()
         self._backlog = Backlog()
         self._mail = ActorMail(self._hosts, self._backlog)
@@ -196,7 +198,8 @@ class ActorStore(HostMethods):
 
     def due(self) -> int | None:
         """See `Alarmed.due`."""
-        mail, runs = self._mail.due(self._wall_offset_ms), self._runs.due()
+        mail = self._mail.due(self._wall_offset_ms)
+        runs = self._runs.due()
         return mail if runs is None else runs if mail is None else min(mail, runs)
 
     def tick(self, context: Context) -> None:
@@ -318,7 +321,8 @@ class ActorStore(HostMethods):
 
     def _count_start(self, start: StartRow) -> None:
         if start.caller == NO_CALLER or start.caller in self._callers:
-            counts, name = self._hosts.slots[start.slot].starts, (start.caller, start.number)
+            counts = self._hosts.slots[start.slot].starts
+            name = (start.caller, start.number)
             counts[name] = counts.get(name, 0) + 1
 
     def _store_replies(self, row: RepliesRow) -> bool:
@@ -336,7 +340,8 @@ class ActorStore(HostMethods):
     def fetch(self, requests: list[Fields]) -> list[object]:
         """The answers to a host's requests: to the first ones, until they have `LOAD_BYTES`.
         `durable.host.store_client` has a method for each kind of request."""
-        answers, left = [], LOAD_BYTES
+        answers = []
+        left = LOAD_BYTES
         for request in requests:
             answer, size = self._fetch(request, left)
             answers.append(answer)
@@ -406,7 +411,8 @@ class ActorStore(HostMethods):
     @query(key=TEXT)
     def inspect(self, key: str) -> Inspection:
         """An actor's state, and its first timers and messages."""
-        fields, slot = self._states.get(key), slot_of(key)
+        fields = self._states.get(key)
+        slot = slot_of(key)
         actor = None if fields is None else StoredState._make(fields)
         waiting = (mail for _, mail in self._mail.waiting(slot) if mail.key == key)
         own = list(first((m for m in waiting if m.method not in FOR_RUNS), _LISTED))
