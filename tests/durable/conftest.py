@@ -12,4 +12,4 @@ from tests.durable import outside
 def island() -> Iterator[testing.LocalIsland]:
     with testing.island() as made:
         yield made
-    outside.reset()
+    outside.end_test()

@@ -6,18 +6,33 @@ from __future__ import annotations
 import threading
 from collections import defaultdict
 from typing import Any
+from weakref import WeakSet
 
 LIMIT_S = 60.0
 
-notes: list[Any] = []
+_ignored_threads: WeakSet[threading.Thread] = WeakSet()  # those of earlier tests' hosts
+
+
+class _Notes(list):
+    def append(self, note: Any) -> None:
+        with _lock:
+            if threading.current_thread() not in _ignored_threads:
+                super().append(note)
+
+
+notes: list[Any] = _Notes()
 lives: list[Any] = []  # the notes of finalizers, which may run during a later test
 faults: set[str] = set()
 _events: dict[str, threading.Event] = defaultdict(threading.Event)
-_lock = threading.Lock()
+_lock = threading.RLock()
 
 
 def event(name: str) -> threading.Event:
     with _lock:
+        if threading.current_thread() in _ignored_threads:
+            unshared = threading.Event()
+            unshared.set()
+            return unshared
         return _events[name]
 
 
@@ -40,3 +55,13 @@ def reset() -> None:
         each.set()
     for collection in (notes, lives, faults, _events):
         collection.clear()
+
+
+def end_test() -> None:
+    """Reset after a test's island has ended. Nothing can end the methods and steps that still run,
+    so their notes and events are ignored from now on: the next test would take them for its own."""
+    with _lock:
+        for thread in threading.enumerate():
+            if thread.name in ("paxos_ray turn", "paxos_ray steps"):
+                _ignored_threads.add(thread)
+        reset()

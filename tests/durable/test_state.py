@@ -35,7 +35,7 @@ def world() -> Any:
 def reloading() -> Iterator[LocalIsland]:
     with testing.island(reload=True) as made:
         yield made
-    outside.reset()
+    outside.end_test()
 
 
 class Loads:

@@ -21,7 +21,7 @@ IMPORTS = "import datetime, logging, random, time, uuid; from tests.durable impo
 def island(request):
     with testing.island(**request.param) as made:
         yield made
-    outside.reset()
+    outside.end_test()
 
 
 def test_a_month_takes_few_entries_and_keeps_sessions(island, start):

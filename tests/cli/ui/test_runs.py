@@ -38,7 +38,7 @@ def row(number: int, state: str, began_ms: int, ended_ms: int) -> Row:
 def shop() -> Iterator[testing.LocalIsland]:
     with testing.island("shop") as island:
         yield island
-    outside.reset()
+    outside.end_test()
 
 
 @pytest.mark.parametrize("idle", ["wait", "lost"])
