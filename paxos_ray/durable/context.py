@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable, Mapping
-from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from functools import lru_cache
 from hashlib import blake2b
@@ -15,7 +14,7 @@ from typing import TYPE_CHECKING, Any, Final, Protocol
 from paxos_ray.client.response import Response
 from paxos_ray.durable.context_base import CallingContext
 from paxos_ray.durable.effects import Outgoing, TimerOrder
-from paxos_ray.durable.host.slots import Actor, Turn
+from paxos_ray.durable.invocation import DetachedInvocation, Invocation
 from paxos_ray.durable.protocol import ActorName, Awaited, Origin
 from paxos_ray.durable.values import MESSAGE_BYTES, too_large
 from paxos_ray.durable.workflows.step_identity import digest_of
@@ -55,14 +54,16 @@ _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 
 
 class ActorGroup(Protocol):
-    """What a context needs from its host: see `host.runner.Runner`."""
+    """What a context needs from its host: see `runtime.runner.Runner`."""
 
     name: str
     id: str
     island: HostIsland
     functions: Mapping[str, Callable[..., Any]]
     max_waiting: int
-    full: Callable[[], Mapping[str, int]]
+
+    def full(self) -> Mapping[str, int]:
+        """See `Host.full`."""
 
     def now_ms(self) -> int:
         """See `Hosts.now_ms`."""
@@ -85,13 +86,13 @@ class ActorContext(CallingContext):
     must wait for the thread."""
 
     __slots__ = (
-        *("_bytes", "_calls", "_full_store", "_group", "_ids", "_lock", "_now", "_turn"),
+        *("_bytes", "_calls", "_full_store", "_group", "_ids", "_invocation", "_lock", "_now"),
         *("closed", "deletes", "messages", "timers"),
     )
 
-    def __init__(self, group: ActorGroup, turn: Turn) -> None:
+    def __init__(self, group: ActorGroup, invocation: Invocation) -> None:
         self._group = group
-        self._turn = turn
+        self._invocation = invocation
         self._bytes = 0
         self._ids: dict[str, int] = {}
         self._full_store: str | None = None  # the one that has refused a message
@@ -119,27 +120,28 @@ class ActorContext(CallingContext):
     @property
     def key(self) -> ActorKey:
         """The key of this actor."""
-        return decode_key(self._turn.actor.key)
+        return decode_key(self._invocation.actor_key)
 
     @property
     def call_id(self) -> str:
         """An id of this call or message that is the same in each of its runs, and in retries with
         the same idempotency key. Use it as the idempotency key of effects outside the island."""
-        turn = self._turn
-        name = turn.id if turn.keyed is None else f"{self._group.id} {turn.keyed.key}"
+        keyed = self._invocation.keyed
+        name = self._invocation.id if keyed is None else f"{self._group.id} {keyed.key}"
         return blake2b(name.encode("utf-8", "surrogatepass"), digest_size=16).hexdigest()
 
     @property
     def attempt(self) -> int:
         """1, plus how often the method has raised for this message before."""
-        return self._turn.attempts + 1
+        return self._invocation.attempts + 1
 
     @property
     def now(self) -> datetime:
         """The host's wall clock in UTC, when this run of the method first read it. On a test
         island, it stands still until `advance` moves it, as the timers do."""
         with self._lock:
-            self._now = self._now or _EPOCH + timedelta(milliseconds=self._group.now_ms())
+            if self._now is None:
+                self._now = _EPOCH + timedelta(milliseconds=self._group.now_ms())
             return self._now
 
     @property
@@ -191,14 +193,10 @@ class ActorContext(CallingContext):
             raise InvalidArgument(f"at takes a datetime, not {time!r}")
         interval_ms = 0 if every_ms is None else milliseconds("every_ms", every_ms, 1)
         time_ms = ceil(time.timestamp() * 1000)
-        # Only the clock of a test island is ahead of the real one.
-        if (
-            self._turn.timer
-            and datetime.now(UTC).timestamp() * 1000 < time_ms < self._group.now_ms()
-        ):
+        if self._invocation.timer and self._was_skipped(time_ms):
             self._group.warn(
-                f"{self._turn.method} sets a timer for a time that `advance` has passed, so it "
-                "fires again at once. Use context().now instead of datetime.now()"
+                f"{self._invocation.method} sets a timer for a time that `advance` has passed, so "
+                "it fires again at once. Use context().now instead of datetime.now()"
             )
         return self._set_timer(name, AT, time_ms, interval_ms, method, args)
 
@@ -212,7 +210,7 @@ class ActorContext(CallingContext):
             self._check_open()
             name = text("a timer's name", name)
             self.timers.pop(name, None)
-            if name in self._turn.actor.timers:
+            if name in self._invocation.timer_names:
                 self.timers[name] = TimerOrder(name, CANCEL)
 
     # -- for handles and the host -------------------------------------------------------------
@@ -233,15 +231,14 @@ class ActorContext(CallingContext):
 
     def _new_id(self, subject: str) -> str:
         with self._lock:
-            count = self._ids[subject] = self._ids.get(subject, 0) + 1
+            count = self._ids.get(subject, 0) + 1
+            self._ids[subject] = count
         return blake2b(f"{self.call_id} {subject} {count}".encode(), digest_size=16).hexdigest()
 
     def is_of(self, island: str, actor: ActorName | None) -> bool:
         """Whether that is this actor."""
-        return (island, actor) == (
-            self._group.island.name,
-            (self._group.name, self._turn.actor.key),
-        )
+        own_name = self._group.name, self._invocation.actor_key
+        return island == self._group.island.name and actor == own_name
 
     def _check_message(self, message: Message) -> None:
         self._check_open()
@@ -261,13 +258,16 @@ class ActorContext(CallingContext):
         """A turn that handles a message may fill a store twice, or none could drain. It may always
         pass one on to a store that is no fuller than its own: that adds none."""
         full = self._group.full()
-        if self._turn.stream is not None:
+        if self._invocation.is_call:
             return store not in full
-        if store == self._group.name and size <= SPARE_MESSAGE_BYTES and not self._turn.timer:
-            if full.get(store, 0) < SPARE_MESSAGES // self._group.max_waiting:
-                return True
-        passes_on = not self.messages and not self._turn.timer
-        return full.get(store, 0) <= (full.get(self._group.name, 1) if passes_on else 1)
+        fullness = full.get(store, 0)
+        is_timer = self._invocation.timer is not None
+        may_use_spare = store == self._group.name and size <= SPARE_MESSAGE_BYTES and not is_timer
+        if may_use_spare and fullness < SPARE_MESSAGES // self._group.max_waiting:
+            return True
+        passes_on = not self.messages and not is_timer
+        allowed_fullness = full.get(self._group.name, 1) if passes_on else 1
+        return fullness <= allowed_fullness
 
     @property
     def _awaits_room(self) -> bool:
@@ -287,42 +287,53 @@ class ActorContext(CallingContext):
     @property
     def _withdraws_own_timer(self) -> bool:
         """Whether the timer of this turn was cancelled, replaced or deleted during it."""
-        timer = self._turn.timer
+        timer = self._invocation.timer
         return timer is not None and (self.deletes or timer.name in self.timers)
 
     def _detach(self) -> None:
         """Stop referring to the actor in memory: the tasks in an event loop that it keeps have this
         context, and must not prevent its eviction."""
-        actor = self._turn.actor
-        self._turn = replace(self._turn, actor=Actor(actor.key, actor.slot), instance=None)
+        turn = self._invocation
+        self._invocation = DetachedInvocation(
+            turn.actor_key,
+            turn.id,
+            turn.method,
+            attempts=turn.attempts,
+            is_call=turn.is_call,
+            keyed=turn.keyed,
+            timer=turn.timer,
+            is_cancelled=turn.is_cancelled,
+        )
 
     def note_call(
         self, island: str, target: ActorName | None, response: Response[Any]
     ) -> Origin | None:
         """Note a call of another actor, for `waits_for`. It has no `target` if it does not wait for
         that actor's turns. Returns its origin. Raises `NestedCall`, `TurnCancelled`."""
-        if target is not None and is_concurrent(self._group.functions.get(self._turn.method)):
+        invocation = self._invocation
+        if target is not None and is_concurrent(self._group.functions.get(invocation.method)):
             if self.closed:  # so it is the query, and no constructor or migration
                 raise NestedCall(
-                    f"{self._turn.method} is a query with waits=False, so it can only call such "
+                    f"{invocation.method} is a query with waits=False, so it can only call such "
                     "queries of other actors"
                 )
         if island != self._group.island.name:
             return None
-        if self._turn.is_cancelled and target == (self._group.name, self._turn.actor.key):
-            raise TurnCancelled(f"{self._turn.method} was cancelled, and cannot call its actor")
+        own_name = self._group.name, invocation.actor_key
+        # Its actor is free again, so the call would run instead of being refused as circular.
+        if invocation.is_cancelled and target == own_name:
+            raise TurnCancelled(f"{invocation.method} was cancelled, and cannot call its actor")
         with self._lock:
-            if len(self._calls) % 64 == 63:
+            if len(self._calls) % 64 == 63:  # now and then, forget those that are answered
                 self._calls = {each: name for each, name in self._calls.items() if not each.done()}
             self._calls[response] = target
-        return Origin(self._group.name, self._turn.actor.key, self._turn.id)
+        return Origin(self._group.name, invocation.actor_key, invocation.id)
 
     def waits_for(self) -> Awaited:
         """The id of the turn, and the actors for whose results it waits now. For any thread."""
         calls = self._calls.copy().items()
-        return Awaited(
-            self._turn.id, [target for response, target in calls if target and response.is_awaited]
-        )
+        targets = [target for response, target in calls if target and response.is_awaited]
+        return Awaited(self._invocation.id, targets)
 
     def _set_timer(
         self,
@@ -345,12 +356,12 @@ class ActorContext(CallingContext):
         except TypeError as error:
             raise InvalidArguments(f"a timer for {method}: {error}") from None
         payload = self._group.pack_arguments(method, args)
-        earlier = self._turn.actor.timers
         with self._lock:
-            name = f"{self._turn.id}+{self._bytes}" if name is None else name
+            if name is None:
+                name = f"{self._invocation.id}+{self._bytes}"
             name = text("a timer's name", name)
-            most = len(earlier) + len(self.timers) + 1
-            if most > MAX_TIMERS and self._timers_with(name) > MAX_TIMERS:
+            upper_bound = len(self._invocation.timer_names) + len(self.timers) + 1  # quick to get
+            if upper_bound > MAX_TIMERS and self._timers_with(name) > MAX_TIMERS:
                 raise TooLarge(
                     f"an actor can have {MAX_TIMERS:,} timers: use more actors, or one timer"
                 )
@@ -358,29 +369,37 @@ class ActorContext(CallingContext):
             self.timers[name] = TimerOrder(name, action, time_ms, every_ms, method, payload)
         if self.deletes:
             self._group.warn(
-                f"{self._turn.method} sets a timer for {method} after context().delete(), so it "
-                "never fires. To create the actor again later, send it a message with delay_ms"
+                f"{self._invocation.method} sets a timer for {method} after context().delete(), so "
+                "it never fires. To create the actor again later, send it a message with delay_ms"
             )
         return name
+
+    def _was_skipped(self, time_ms: int) -> bool:
+        """Whether `advance` has passed a time that is still to come. Only the clock of a test
+        island is ahead of the real one."""
+        real_ms = datetime.now(UTC).timestamp() * 1000
+        return real_ms < time_ms < self._group.now_ms()
 
     def _name_of(self, method: Any) -> Any:
         """The name of a method in the actor's class. Raises `UnknownMethod` for that of another
         object. While the actor is created or migrated, that cannot be told."""
         if isinstance(method, MethodType):
-            actor = getattr(self._turn.instance, "object", None)
+            actor = getattr(self._invocation.instance, "object", None)
             if actor is not None and method.__self__ is not actor:
                 raise UnknownMethod(f"a timer takes a method of this actor, not {method!r}")
             functions = self._group.functions
             function = method.__func__
             if functions.get(method.__name__) is not function:  # private, decorated, or an alias
                 names = (name for name, each in functions.items() if each is function)
-                return next(names, method.__name__ if method.__name__ in functions else method)
+                fallback = method.__name__ if method.__name__ in functions else method
+                return next(names, fallback)
         return native(getattr(method, "__name__", method))
 
     def _timers_with(self, name: str) -> int:
         """How many timers the actor would have with this one."""
         cancelled = {order.name for order in self.timers.values() if order.action == CANCEL}
-        return len({*self._turn.actor.timers, *self.timers} - cancelled | {name})
+        remaining = {*self._invocation.timer_names, *self.timers} - cancelled
+        return len(remaining | {name})
 
     def _count(self, size: int) -> None:
         """Count a message or timer that is about to be added. The caller holds the lock."""

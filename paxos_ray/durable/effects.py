@@ -1,4 +1,4 @@
-"""The timers and messages that a method adds to the commit of its turn."""
+"""The timers and messages of methods, as both their contexts and their hosts see them."""
 
 from __future__ import annotations
 
@@ -16,6 +16,13 @@ class TimerOrder(NamedTuple):
     every_ms: int = 0
     method: str = ""
     payload: bytes = b""
+
+
+class FiredTimer(NamedTuple):
+    """The timer that has added a message."""
+
+    id: int
+    name: str
 
 
 class Outgoing(NamedTuple):

@@ -13,8 +13,8 @@ from paxos_ray.client.home import AtHome
 from paxos_ray.client.response import Response
 from paxos_ray.durable.context import ActorContext, ActorGroup
 from paxos_ray.durable.effects import Outgoing
-from paxos_ray.durable.host.slots import Turn
 from paxos_ray.durable.inspection import time_of
+from paxos_ray.durable.invocation import Invocation
 from paxos_ray.durable.protocol import ActorName, Origin
 from paxos_ray.durable.workflows.execution import Execution
 from paxos_ray.durable.workflows.journal import EMITTED, MAX_JOURNAL_BYTES
@@ -51,8 +51,10 @@ class RunContext(ActorContext):
 
     __slots__ = ("_execution", "_random", "_uuids", "run_id")
 
-    def __init__(self, group: ActorGroup, turn: Turn, run_id: str, execution: Execution) -> None:
-        super().__init__(group, turn)
+    def __init__(
+        self, group: ActorGroup, invocation: Invocation, run_id: str, execution: Execution
+    ) -> None:
+        super().__init__(group, invocation)
         self._execution = execution
         self._uuids = 0
         self._random: Random | None = None
@@ -69,7 +71,8 @@ class RunContext(ActorContext):
     def random(self) -> Random:
         """The random generator of this run."""
         self._execution.check_loop()
-        self._random = self._random or Random(self._execution.seed)
+        if self._random is None:
+            self._random = Random(self._execution.seed)
         return self._random
 
     @property
@@ -119,12 +122,12 @@ class StepContext(ActorContext):
     def __init__(
         self,
         group: ActorGroup,
-        turn: Turn,
+        invocation: Invocation,
         run_id: str,
         attempt: Attempt,
         emit: Callable[[Attempt, bytes], None],
     ) -> None:
-        super().__init__(group, turn)
+        super().__init__(group, invocation)
         self._attempt = attempt
         self._emit = emit
         self.closed = "a step is not part of a turn. Do that in the workflow's method"
@@ -185,7 +188,8 @@ class StepContext(ActorContext):
         method, args, kwargs = call
         try:
             with AtHome(self._group.island._client):  # noqa: SLF001 - of this package
-                return self._new_id(call_digest(digest_of(method), ([], {}), args, kwargs).hex())
+                digest = call_digest(digest_of(method), ([], {}), args, kwargs)
+                return self._new_id(digest.hex())
         except Exception as error:
             raise InvalidArguments(
                 f"the arguments of a step's call cannot be compared: {format_error(error)}. Pass "
@@ -202,7 +206,9 @@ class StepContext(ActorContext):
                 "Use `self` in the workflow, or send a message"
             )
         origin = super().note_call(island, target, response)
-        return origin and origin._replace(turn_id=self.run_id)
+        if origin is None:
+            return None
+        return origin._replace(turn_id=self.run_id)  # its actor's other calls wait for the run
 
 
 keep_names(__name__)

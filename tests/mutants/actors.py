@@ -77,8 +77,8 @@ def message_removed_by_a_later_commit(patch: pytest.MonkeyPatch) -> None:
 def call_after_a_gap_admitted(patch: pytest.MonkeyPatch) -> None:
     """Numbered calls: a host admits calls as they arrive, each once, even if an earlier one is
     missing."""
-    rule = "stream.arrived.pop(stream.next, None)"
-    bug = "stream.arrived.pop(min(stream.arrived, default=0), None)"
+    rule = "stream.next in stream.arrived:\n        call = stream.arrived.pop(stream.next)"
+    bug = "stream.arrived:\n        call = stream.arrived.pop(min(stream.arrived))"
     plant(patch, Host, "_admit", rule, bug)
     seen = "self.__dict__.setdefault('seen', set())"
     bug = f"if call.number > stream.mark and (stream, call.number) not in {seen}"
@@ -125,7 +125,7 @@ def calls_of_an_ended_session_admitted(patch: pytest.MonkeyPatch) -> None:
 @mutant(STATE, ITEMS, run=actors)
 def evicted_before_its_commit(patch: pytest.MonkeyPatch) -> None:
     """Late eviction: an actor leaves the host's memory while its commits are under way."""
-    plant(patch, ActorCache, "evict", "is_busy or actor.commit > actor.slot.committed", "is_busy")
+    plant(patch, ActorCache, "evict", "actor.commit > actor.slot.committed", "False")
 
 
 @mutant(QUERIES, run=actors)
@@ -145,14 +145,13 @@ def query_without_a_read(patch: pytest.MonkeyPatch) -> None:
 @mutant(TIMERS, run=actors)
 def cancelled_timer_runs(patch: pytest.MonkeyPatch) -> None:
     """A timer runs although it was cancelled or replaced after it had fired."""
-    plant(patch, Turns, "advance", "turn.timer is not None and", "False and")
+    plant(patch, Turns, "_advance_first", "turn.timer is not None and", "False and")
 
 
 @mutant(ONCE, run=actors)
 def idempotency_key_read_too_early(patch: pytest.MonkeyPatch) -> None:
     """An idempotency key is looked up before the actor's earlier turns are committed."""
-    rule = "actor.after_commits(partial(self._store.load_result, *request))"
-    plant(patch, Turns, "advance", rule, "self._store.load_result(*request)")
+    plant(patch, Turns, "_look_up_key", "actor.after_commits(read)", "read()")
 
 
 @mutant(ONCE, STATE, ANSWERS, run=actors)
@@ -210,7 +209,7 @@ def change_in_place_not_stored(patch: pytest.MonkeyPatch) -> None:
 @mutant(ITEMS, run=actors)
 def items_in_use_sent_as_drafts(patch: pytest.MonkeyPatch) -> None:
     """Changes of existing items are sent ahead of their turn, as new ones are."""
-    plant(patch, OutcomeRecorder, "_record_drafts", "each.unused_from", "''")
+    plant(patch, OutcomeRecorder, "_record_drafts", "changes.unused_from", "''")
 
 
 @mutant(ITEMS, run=actors)

@@ -162,7 +162,7 @@ def retry_drops_a_compensated_error(patch: pytest.MonkeyPatch) -> None:
 @mutant(STATE, run=workflows)
 def call_during_a_run(patch: pytest.MonkeyPatch) -> None:
     """A call changes an actor between two activations of its run."""
-    bug = "or (actor.run and queue[0].method != 'call') or"
+    bug = "or (actor.run and actor.queue[0].method != 'call') or"
     plant(patch, Turns, "advance", "or actor.run or", bug)
 
 

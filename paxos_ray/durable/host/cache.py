@@ -31,7 +31,8 @@ class ActorCache:
         """The actor with this key, which is about to get a turn."""
         actor = slot.actors.get(key)
         if actor is None:
-            actor = slot.actors[key] = Actor(key, slot)
+            actor = Actor(key, slot)
+            slot.actors[key] = actor
             self._actors[actor] = None
         else:
             self._actors.move_to_end(actor)
@@ -48,13 +49,15 @@ class ActorCache:
     def set_instance(self, actor: Actor, instance: Any, item_bytes: int = 0) -> None:
         """Set an actor's instance, and count the size of its collections."""
         actor.instance = instance
+        # A copy, or an actor that was dropped while its turn ran, does not count.
         if item_bytes != actor.item_bytes and actor in self._actors:
             actor.item_bytes = item_bytes
             self.set_state(actor, actor.state)
 
     def drop(self, actor: Actor) -> None:
         """Forget an actor."""
-        del self._actors[actor], actor.slot.actors[actor.key]
+        del self._actors[actor]
+        del actor.slot.actors[actor.key]
         self._bytes -= actor.size
         actor.instance = None
 
@@ -65,10 +68,10 @@ class ActorCache:
             actor = next(iter(self._actors))
             if not self.is_full and now - actor.used_at < self._settings.idle_s:
                 break
-            is_busy = actor.is_busy
             # Loaded again before its commit, an actor would go back to its earlier state: see the
             # rule "late eviction".
-            if not (is_busy or actor.commit > actor.slot.committed):
+            is_uncommitted = actor.commit > actor.slot.committed
+            if not (actor.is_busy or is_uncommitted):
                 if not actor.queue and actor.paused is None:
                     self.drop(actor)
                     continue
@@ -76,6 +79,6 @@ class ActorCache:
                 self.set_instance(actor, None)
             del self._actors[actor]
             busy.append(actor)
-        for actor in busy:
+        for actor in busy:  # to the end, so that the next call looks at others
             actor.used_at = now
             self._actors[actor] = None

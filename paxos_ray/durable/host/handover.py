@@ -14,7 +14,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from paxos_ray.durable.host.slots import Actor, Slot, Turn
+from paxos_ray.durable.host.slots import CALLS, Actor, Slot, Turn
 from paxos_ray.durable.workflows.steps import Attempt
 
 QUICK_S: Final = 0.2
@@ -33,9 +33,9 @@ class Handover:
 
     def __init__(self, slot: Slot, now: float, drain_s: float) -> None:
         self._slot = slot
-        self._since = now
+        self._since = now  # the start of the present round
         self._drain_s = drain_s
-        self._round = set(self._running())
+        self._round = set(self._running())  # the turns that the present round still waits for
         self._is_first_round = True
         self._slow: dict[str, set[str]] = {}  # by method, the actors for which it was slow
         self._patience_s = NESTED_PATIENCE_S
@@ -60,13 +60,15 @@ class Handover:
             self._slow.setdefault(turn.method, set()).add(turn.actor.key)
         self._round.intersection_update(turns)
         if not self._round:
-            self._patience_s += _MARGIN * max(now - self._since - self._patience_s, 0)
+            overrun_s = max(now - self._since - self._patience_s, 0)
+            self._patience_s += _MARGIN * overrun_s
             self._round = set(turns)
             self._since = now
             self._is_first_round = False
+        round_s = now - self._since
         # A turn that waits for a call must get it before it is given up.
-        self.is_overdue = now - self._since >= min(self._patience_s, self._drain_s / _MARGIN)
-        self._serves_calls = now - self._since >= max(self._patience_s, PATIENCE_S)
+        self.is_overdue = round_s >= min(self._patience_s, self._drain_s / _MARGIN)
+        self._serves_calls = round_s >= max(self._patience_s, PATIENCE_S)
         self.is_over = not turns
         self.is_paused = not slow
 
@@ -78,9 +80,11 @@ class Handover:
         actor = turn.actor
         if self.is_paused:
             return False
-        if turn.stream is None and not actor.calls:  # nobody waits for this message
+        if turn.kind not in CALLS and not actor.calls:  # nobody waits for this message
             return self._serves_calls and self._is_first_round
         slow = self._slow.get(turn.method, ())
         is_quick = actor.key not in slow if self._is_first_round else not slow
+        if is_quick:
+            return True
         is_nested = turn.origin is not None or actor.nested > 0
-        return is_quick or (self.serves_nested if is_nested else self._serves_calls)
+        return self.serves_nested if is_nested else self._serves_calls

@@ -32,8 +32,9 @@ from itertools import islice
 from typing import Final, Literal
 
 from paxos_ray.durable.deployment_fields import HostSettings
+from paxos_ray.durable.effects import FiredTimer
 from paxos_ray.durable.host.handover import Handover
-from paxos_ray.durable.host.slots import Batch, Caller, FiredTimer, Slot, Stream, Turn
+from paxos_ray.durable.host.slots import Batch, Caller, HostedCode, Slot, Stream, Turn, TurnKind
 from paxos_ray.durable.host.stopping import stop
 from paxos_ray.durable.host.store_client import StoreClient
 from paxos_ray.durable.host.turns import MAX_REPLY_BYTES, Turns
@@ -58,6 +59,7 @@ from paxos_ray.machines.actors.answers import (
     RepliesPage,
 )
 from paxos_ray.machines.actors.rows import NO_CALLER, Mail, named
+from paxos_ray.machines.actors.run_rows import FOR_RUNS
 from paxos_ray.machines.standard.backlog import OVER_QUOTA
 from paxos_ray.machines.values.paged_snapshot import Fields
 
@@ -87,6 +89,7 @@ class Host:
         id: str,
         island: IslandPort,
         settings: HostSettings,
+        code: HostedCode,
         batch_bytes: int = BATCH_BYTES,
     ) -> None:
         self.id = id
@@ -98,11 +101,11 @@ class Host:
         self._store = StoreClient(
             name, id, island, self._on_commit, self._on_news, self._end, batch_bytes
         )
-        self.turns = Turns(self._store, settings, self._answer, self._confirm)
+        self.turns = Turns(self._store, settings, code, self._answer, self._confirm)
         self._callers: dict[str, Caller] = {}
         self._first_serial = 0
-        self._to_tell: dict[Caller, None] = {}
-        self._confirming: dict[Slot, list[Callable[[], None]]] = {}
+        self._to_notify: dict[Caller, None] = {}  # those that get a response in the next flush
+        self._confirming: dict[Slot, list[Callable[[], None]]] = {}  # the answers of queries
         self._leaving = self.turns.handovers
         self._drain_s = settings.drain_s
         self._confirmed: dict[Stream, None] = {}  # their marks free large replies in the store
@@ -117,7 +120,7 @@ class Host:
     def idle(self) -> bool:
         """Whether it has nothing to do until the next call, message or timer."""
         scheduler = self.turns.scheduler
-        is_running = any(s.running for s in self.slots.values())
+        is_running = any(slot.running for slot in self.slots.values())
         return self._store.idle and not (scheduler.ready or scheduler.held or is_running)
 
     @property
@@ -135,27 +138,32 @@ class Host:
         id = request.caller
         caller = self._callers.get(id)
         if caller is None:
-            caller = self._callers[id] = Caller(id, self.turns.now, serial=self._first_serial)
+            caller = Caller(id, self.turns.now, serial=self._first_serial)
+            self._callers[id] = caller
         self._respond(caller)  # to its last request
         caller.respond = respond
         caller.seen_at = self.turns.now
-        for part in () if caller.has_ended else request.parts:
-            self._take_calls(caller, part)
+        if not caller.has_ended:
+            for part in request.parts:
+                self._take_calls(caller, part)
         if caller.replies or caller.moved or caller.has_ended:
-            self._to_tell[caller] = None
+            self._to_notify[caller] = None
 
     def on_event(self, event: Fields) -> None:
         """Take an event of the store. Events may be lost, repeated or late, so each is a hint."""
-        if event == HOSTS_CHANGED or len(event) < 2:
+        if event == HOSTS_CHANGED or len(event) < 2:  # it names no slot and message
             self.refresh()
             return
         index, number, mail = MailEvent.parse(event)
-        if (slot := self.slots.get(index)) is not None:
-            # Below `needed`, it may be a message that an earlier owner has handled.
-            if mail is not None and number == slot.cursor + 1 and slot.cursor >= slot.needed:
-                self._take_message(slot, number, mail)
-            else:
-                self._need_mail(slot, number)
+        slot = self.slots.get(index)
+        if slot is None:
+            return
+        # Below `needed`, it may be a message that an earlier owner has handled.
+        is_next = number == slot.cursor + 1 and slot.cursor >= slot.needed
+        if is_next and mail is not None:
+            self._take_message(slot, number, mail)
+        else:
+            self._need_mail(slot, number)
 
     def refresh(self) -> None:
         """Read the slots again soon: events may have been missed."""
@@ -180,8 +188,8 @@ class Host:
             self._store.load_owner(slot, partial(self._on_owner, slot, answers))
         self._confirming = {}
         self._store.flush(now, self.turns.scheduler.waited_s(now), self._has_room(now))
-        callers = self._to_tell
-        self._to_tell = {}
+        callers = self._to_notify
+        self._to_notify = {}
         for caller in callers:
             self._respond(caller)
 
@@ -193,14 +201,19 @@ class Host:
                 self._respond(caller)
             if now - caller.seen_at >= CALLER_IDLE_S:
                 self._drop_caller(caller)
-        confirmed = self._confirmed
-        self._confirmed = {}
-        for stream in confirmed:
-            if stream.stored_mark < min(stream.mark, stream.last_stored):
-                if not (stream.slot.forgotten or stream.slot.draining):
-                    self._store.batch(stream.slot).replies.setdefault(stream, {})
+        self._store_marks()
         self.turns.tick()
         self.flush(now)
+
+    def _store_marks(self) -> None:
+        """Commit the low-water marks that no reply has taken along, if they free stored replies."""
+        streams = self._confirmed
+        self._confirmed = {}
+        for stream in streams:
+            frees_replies = stream.stored_mark < min(stream.mark, stream.last_stored)
+            # A further commit would delay the release of a slot that is draining.
+            if frees_replies and not (stream.slot.forgotten or stream.slot.draining):
+                self._store.batch(stream.slot).replies.setdefault(stream, {})
 
     def _has_room(self, now: float) -> bool:
         """Whether to load more actors. Those in memory may stay busy, so others get a chance."""
@@ -220,14 +233,16 @@ class Host:
             return
         stream = slot.streams.get(caller.id)
         if stream is None:
-            stream = slot.streams[caller.id] = Stream(caller, slot)
+            stream = Stream(caller, slot)
+            slot.streams[caller.id] = stream
             self._load_replies(stream, 0)
-        if _raise_mark(stream, part.mark) >= CONFIRM_BYTES or not part.calls:
+        freed_bytes = _raise_mark(stream, part.mark)
+        if freed_bytes >= CONFIRM_BYTES or not part.calls:
             self._confirmed[stream] = None
         for call in part.calls:
             if call.number >= stream.next:
                 stream.arrived[call.number] = call
-            elif not call.key:
+            elif not call.key:  # the caller has its reply
                 stream.replies.pop(call.number, None)
             elif call.number in stream.replies:  # the first reply may have been lost
                 _add_reply(stream, call.number)
@@ -250,10 +265,9 @@ class Host:
         self._confirmed[stream] = None
         for commit in page.commits:
             stream.last_stored = max(stream.last_stored, *commit.numbers)
-            pairs = zip(commit.numbers, commit.replies, strict=True)
-            stream.replies.update(
-                (number, reply) for number, reply in pairs if number > stream.mark
-            )
+            for number, reply in zip(commit.numbers, commit.replies, strict=True):
+                if number > stream.mark:
+                    stream.replies[number] = reply
         if stream.loaded:
             self._admit(stream)
         else:
@@ -268,19 +282,22 @@ class Host:
         # Without the messages up to `needed`, it would overtake those of its caller.
         if not stream.loaded or slot.cursor < slot.needed or caller.has_ended:
             return
-        while (call := stream.arrived.pop(stream.next, None)) is not None:
-            number, key, method, payload, lost_hosts, keyed, origin = call
+        while stream.next in stream.arrived:
+            call = stream.arrived.pop(stream.next)
             stream.next += 1
-            if not key:
+            number, key, method, payload, lost_hosts, keyed, origin = call
+            if not key:  # it only fills a gap in the numbers
                 continue
             stream.open += 1
-            if number in stream.replies:
+            if number in stream.replies:  # an earlier owner has committed it
                 self._answer(stream, number, stream.replies[number])
                 continue
-            suspicious = lost_hosts >= SUSPICIOUS_AFTER or (caller.id, number) in slot.starts
             actor = turns.cache.get(slot, key, turns.now)
-            turn = Turn(actor, stream, number, method, payload, suspicious, keyed, origin)
-            if suspicious:
+            turn = Turn(
+                TurnKind.CALL, actor, number, method, payload, stream, keyed=keyed, origin=origin
+            )
+            if lost_hosts >= SUSPICIOUS_AFTER or (caller.id, number) in slot.starts:
+                turn.suspicious = True
                 turn.suspected_losses = lost_hosts - SUSPICIOUS_AFTER
             if method in STOPPING:
                 stop(turns, turn)
@@ -293,14 +310,14 @@ class Host:
         if number > stream.mark:
             stream.replies[number] = reply
             _add_reply(stream, number)
-            self._to_tell[stream.caller] = None
+            self._to_notify[stream.caller] = None
 
     def _respond(self, caller: Caller) -> None:
         """Respond to a caller, if one of its requests is held. It asks for any further replies."""
         respond = caller.respond
-        caller.respond = None
         if respond is None:
             return
+        caller.respond = None
         replies = []
         size = 0
         for (index, number), reply in caller.replies.items():
@@ -311,11 +328,13 @@ class Host:
         caller.replies = dict(islice(caller.replies.items(), len(replies), None))
         caller.reply_bytes -= size
         caller.serial += 1
+        # A caller that learns of its end gives up its calls, so it first gets all their replies.
         has_ended = caller.has_ended and not caller.replies
         moved = caller.moved
         caller.moved = []
         respond(HostResponse(caller.serial, named(CallReply, replies), moved, has_ended))
-        if caller.reply_bytes < MAX_REPLY_BYTES <= caller.reply_bytes + size:
+        was_congested = caller.reply_bytes + size >= MAX_REPLY_BYTES
+        if was_congested and caller.reply_bytes < MAX_REPLY_BYTES:
             self.turns.scheduler.review()
 
     def _drop_caller(self, caller: Caller) -> None:
@@ -323,13 +342,14 @@ class Host:
         streams = [
             slot.streams[caller.id] for slot in self.slots.values() if caller.id in slot.streams
         ]
-        if all(not stream.open and (stream.loaded or caller.has_ended) for stream in streams):
-            del self._callers[caller.id]
-            # If it calls again, it sees a gap, and so asks for any replies that it has missed.
-            self._first_serial = max(self._first_serial, caller.serial + 1)
-            for stream in streams:
-                stream.arrived.clear()
-                del stream.slot.streams[caller.id]
+        if any(stream.open or not (stream.loaded or caller.has_ended) for stream in streams):
+            return
+        del self._callers[caller.id]
+        # If it calls again, it sees a gap, and so asks for any replies that it has missed.
+        self._first_serial = max(self._first_serial, caller.serial + 1)
+        for stream in streams:
+            stream.arrived.clear()
+            del stream.slot.streams[caller.id]
 
     # -- commits and queries ------------------------------------------------------------------
 
@@ -337,7 +357,8 @@ class Host:
         if not accepted:  # later turns have built on it, so nothing in memory is valid
             self._forget(slot)
             return
-        slot.committed = slot.batches.popleft().number
+        oldest = slot.batches.popleft()
+        slot.committed = oldest.number
         for stream, replies in batch.replies.items():
             for number, reply in replies.items():
                 self._answer(stream, number, reply)
@@ -346,9 +367,11 @@ class Host:
 
     def _on_news(self, ended: list[str], full: dict[str, int]) -> None:
         self.full = full
-        for caller in filter(None, map(self._callers.get, ended)):
-            caller.has_ended = True
-            self._to_tell[caller] = None
+        for id in ended:
+            caller = self._callers.get(id)
+            if caller is not None:
+                caller.has_ended = True
+                self._to_notify[caller] = None
 
     def _confirm(self, slot: Slot, answer: Callable[[], None]) -> None:
         self._confirming.setdefault(slot, []).append(answer)
@@ -382,17 +405,22 @@ class Host:
             if slot.needed == needed:  # a caller may know the numbers of a store that was retired
                 slot.needed = min(needed, page.last_message)
         self._need_mail(slot, slot.needed)
-        for stream in slot.streams.values():
+        for stream in slot.streams.values():  # their calls may have waited for these messages
             self._admit(stream)
 
     def _take_message(self, slot: Slot, number: int, mail: Mail) -> None:
         slot.cursor = number
-        suspicious = number <= slot.suspicious_until or (NO_CALLER, number) in slot.starts
-        actor = self.turns.cache.get(slot, mail.key, self.turns.now)
-        turn = Turn(actor, None, number, mail.method, mail.payload, suspicious)
-        turn.message_id = mail.id
-        turn.attempts = mail.attempts
-        turn.timer = FiredTimer(mail.timer_id, mail.timer_name) if mail.timer_id else None
+        turn = Turn(
+            TurnKind.RUN_MESSAGE if mail.method in FOR_RUNS else TurnKind.MESSAGE,
+            self.turns.cache.get(slot, mail.key, self.turns.now),
+            number,
+            mail.method,
+            mail.payload,
+            suspicious=number <= slot.suspicious_until or (NO_CALLER, number) in slot.starts,
+            message_id=mail.id,
+            attempts=mail.attempts,
+            timer=FiredTimer(mail.timer_id, mail.timer_name) if mail.timer_id else None,
+        )
         self.turns.enqueue(turn)
 
     # -- slots --------------------------------------------------------------------------------
@@ -414,11 +442,11 @@ class Host:
                     self._to_claim.append(seen.slot)
                 elif seen.owner == self.id:
                     self._to_release.append(seen.slot)
-            elif seen.epoch > slot.epoch:
+            elif seen.epoch > slot.epoch:  # it was taken from this host
                 self._forget(slot)
             elif seen.epoch == slot.epoch:  # a lower one was read before the claim
                 self._need_mail(slot, seen.last_message)
-                if is_assigned and slot in self._leaving:
+                if is_assigned and slot in self._leaving:  # it was assigned back
                     del self._leaving[slot]
                     slot.draining = True  # so that its actors are advanced
                     self._set_draining(slot, False)
@@ -437,6 +465,7 @@ class Host:
             indices = self._to_claim
             self._to_claim = []
         self._changing = True
+        # The view that has listed them may be older than this host's last claim.
         indices = [index for index in indices if index not in self.slots]
         self._store.change_slots(method, indices, self._on_changed)
 
@@ -444,8 +473,15 @@ class Host:
         self._changing = False
         if claimed is None:
             self.refresh()
-        for claim in claimed or ():
-            slot = Slot(claim.slot, claim.epoch, 0, claim.suspicious_until, dict(claim.starts))
+            return
+        for claim in claimed:
+            slot = Slot(
+                claim.slot,
+                claim.epoch,
+                needed=0,
+                suspicious_until=claim.suspicious_until,
+                starts=dict(claim.starts),
+            )
             self.slots[slot.index] = slot
             self._need_mail(slot, claim.last_message)
 
@@ -454,7 +490,7 @@ class Host:
         handover = self._leaving[slot]
         handover.update(now)
         if handover.is_over and not slot.batches:
-            self.turns.runs.hand_over(slot)
+            self.turns.runs.hand_over(slot)  # it may add a batch, which has to be committed first
         if handover.is_over and not slot.batches:
             self._forget(slot)
             self._to_release.append(slot.index)
@@ -477,7 +513,7 @@ class Host:
         for stream in slot.streams.values():
             _subtract_pending(stream, stream.pending_bytes)
             stream.caller.moved.append(slot.index)
-            self._to_tell[stream.caller] = None
+            self._to_notify[stream.caller] = None
         self.refresh()
 
     def _end(self, reason: Exception) -> None:
@@ -491,7 +527,8 @@ def _add_reply(stream: Stream, number: int) -> None:
     caller = stream.caller
     name = (stream.slot.index, number)
     if name not in caller.replies:
-        reply = caller.replies[name] = stream.replies[number]
+        reply = stream.replies[number]
+        caller.replies[name] = reply
         caller.reply_bytes += len(reply)
 
 
@@ -515,5 +552,6 @@ def _raise_mark(stream: Stream, mark: int) -> int:
     for number in numbers:
         size += len(replies.pop(number, b""))
         arrived.pop(number, None)
-    stream.mark, stream.next = mark, max(stream.next, mark + 1)
+    stream.mark = mark
+    stream.next = max(stream.next, mark + 1)
     return size

@@ -64,8 +64,10 @@ class ItemReads:
 
     def forget(self, slot: Slot) -> None:
         """Drop the queries of a slot that is forgotten."""
-        for turn in [t for each in self.copies.values() for t in each if t.actor.slot is slot]:
-            self.remove_copy(turn)
+        queries = [turn for of_actor in self.copies.values() for turn in of_actor]
+        for turn in queries:
+            if turn.actor.slot is slot:
+                self.remove_copy(turn)
 
     def holds_back(self, key: str) -> bool:
         """Whether this actor must not begin a turn."""
@@ -73,10 +75,13 @@ class ItemReads:
 
     def note(self, key: str, outcome: Outcome) -> None:
         """A turn of this actor has had this outcome."""
-        changed = [(_ALL_COLLECTIONS, EVERYTHING)] if outcome.state == b"" else []
-        for each in outcome.items:
-            keys = ((key, after(key)) for key in each.keys[:1] + each.keys[-1:])
-            changed += ((each.collection, part) for part in (*each.removed, *keys))
+        changed: list[tuple[int, KeyRange]] = []
+        if outcome.state == b"":  # the actor was deleted
+            changed.append((_ALL_COLLECTIONS, EVERYTHING))
+        for changes in outcome.items:
+            first_and_last = changes.keys[:1] + changes.keys[-1:]
+            parts = [*changes.removed, *((each, after(each)) for each in first_and_last)]
+            changed += ((changes.collection, part) for part in parts)
         for ranges in self.copies[key].values():
             for collection, (start, end) in changed:
                 low, high = ranges.get(collection, _NOTHING)
@@ -85,9 +90,9 @@ class ItemReads:
     def _on_page(
         self, turn: Turn, request: PageRequest, then: Answer, page: ItemsPage | None
     ) -> None:
-        if page is None:
+        if page is None:  # another host has claimed the slot
             self._doubt(turn.actor.slot)
-        elif turn not in turn.actor.slot.running:
+        elif turn not in turn.actor.slot.running:  # it was cancelled during the read
             then(None)
         elif turn.actor.is_copy and self._is_overtaken(turn, request.collection, page):
             self._repeat(turn)

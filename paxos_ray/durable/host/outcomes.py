@@ -14,7 +14,16 @@ from typing import Final
 
 from paxos_ray.durable.collections.table import ItemChanges
 from paxos_ray.durable.effects import TimerOrder
-from paxos_ray.durable.host.slots import ActiveTimer, Actor, Batch, Outcome, RunUpdate, Slot, Turn
+from paxos_ray.durable.host.slots import (
+    ActiveTimer,
+    Actor,
+    Batch,
+    Outcome,
+    RunUpdate,
+    Slot,
+    Turn,
+    TurnKind,
+)
 from paxos_ray.durable.host.store_client import StoreClient
 from paxos_ray.machines.actors.items import ITEM_BYTES, ItemsRow, size_of
 from paxos_ray.machines.actors.rows import (
@@ -50,9 +59,9 @@ class OutcomeRecorder:
         """Add the outcome of a turn to the slot's next commit. The actor has its new state."""
         actor = turn.actor
         items = self._record_drafts(actor, outcome) if outcome.items else ()
-        batch = self._store.batch(actor.slot)
+        batch = self._store.batch(actor.slot)  # after the drafts, which may fill batches
+        size_before = batch.size
         actor.commit = batch.number
-        before = batch.size
         batch.size += _TURN_BYTES + len(outcome.reply)
         orders = outcome.timers
         if turn.counted:
@@ -66,14 +75,13 @@ class OutcomeRecorder:
             if turn.keyed is not None and outcome.error is None:
                 batch.results.append(ResultRow(actor.slot.index, *turn.keyed, outcome.reply))
                 batch.size += len(outcome.reply)
-        elif (
-            turn.run is None
-            and self._record_message(turn, outcome.error, outcome.retry, batch)
-            and turn.timer is not None
-        ):
-            if not actor.timers[turn.timer.name].repeats:  # first, since the method may set it anew
-                orders = (TimerOrder(turn.timer.name, CANCEL), *orders)
-        if outcome.state == b"":
+        elif turn.kind is not TurnKind.ACTIVATION:  # `_add_run` has recorded the message of that
+            is_last_attempt = self._record_message(turn, outcome.error, outcome.retry, batch)
+            timer = turn.timer
+            if is_last_attempt and timer is not None and not actor.timers[timer.name].repeats:
+                # First, since the method may have set the timer anew.
+                orders = (TimerOrder(timer.name, CANCEL), *orders)
+        if outcome.state == b"":  # the actor is deleted
             orders = [TimerOrder(name, CANCEL) for name in actor.timers]
         for order in orders:
             self._record_timer(actor, order, batch)
@@ -85,26 +93,36 @@ class OutcomeRecorder:
             row = SentRow(actor.slot.index, *sent.operation, sent.delay_ms, sent.size)
             batch.messages.append(row)
             batch.size += _TURN_BYTES + sent.size
-        self._store.unsent_bytes += batch.size - before
+        self._store.unsent_bytes += batch.size - size_before
 
     def _record_drafts(self, actor: Actor, outcome: Outcome) -> list[ItemsRow]:
         """If the items exceed a commit, send ahead those that can be. Returns the other rows."""
         store = self._store
-        rows = []
         is_large = sum(size_of(each.keys, each.items) for each in outcome.items) > store.batch_bytes
-        for each in outcome.items:
-            row = partial(ItemsRow, actor.slot.index, actor.key, each.collection, outcome.version)
-            count = bisect_left(each.keys, each.unused_from) if is_large else len(each.keys)
-            for part in _parts(each, count, store.batch_bytes):
-                draft = row(True, (), each.keys[part], each.items[part])
-                store.unsent_bytes += _add_items(store.batch(actor.slot), draft)
-            rows.append(row(False, each.removed, each.keys[:count], each.items[:count]))
+        rows = []
+        for changes in outcome.items:
+            keys = changes.keys
+            items = changes.items
+            row = partial(
+                ItemsRow, actor.slot.index, actor.key, changes.collection, outcome.version
+            )
+            # A draft must be invisible, so the stored state must not refer to its keys.
+            first_draft = bisect_left(keys, changes.unused_from) if is_large else len(keys)
+            for part in _parts(changes, first_draft, store.batch_bytes):
+                draft = row(is_draft=True, removed=(), keys=keys[part], items=items[part])
+                size = _add_items(store.batch(actor.slot), draft)
+                store.unsent_bytes += size
+            rest = slice(first_draft)
+            rows.append(
+                row(is_draft=False, removed=changes.removed, keys=keys[rest], items=items[rest])
+            )
         return rows
 
     def _record_state(self, actor: Actor, batch: Batch) -> None:
         """A commit is atomic, so it needs only the last state of each actor. But a deletion stays,
         since it also removes the actor's collections."""
-        if (earlier := batch.states.pop(actor.key, None)) is not None:
+        earlier = batch.states.pop(actor.key, None)
+        if earlier is not None:
             batch.size -= len(earlier.state) + len(earlier.timers)
         state = actor.state or b""
         timers = _pack_timers(actor.timers) if actor.timers else b""
@@ -123,7 +141,9 @@ class OutcomeRecorder:
         actor = turn.actor
         slot = turn.actor.slot
         turn.attempts += 1
-        if error is None or not (turn.attempts < self._attempts if retry is None else retry):
+        if retry is None:
+            retry = turn.attempts < self._attempts
+        if error is None or not retry:
             outcome = HANDLED if error is None else DEAD
             batch.handled.append(AttemptRow(slot.index, turn.number, outcome, error or ""))
             batch.size += len(error or "")
@@ -133,7 +153,8 @@ class OutcomeRecorder:
         # The pause is a timer of the store, so it passes in log time, which tests can advance.
         id = self._timer_id(slot)
         delay_ms = pause_ms(turn.attempts)
-        batch.timers.append(TimerRow(slot.index, actor.key, id, AFTER, delay_ms, 0, error, RESUME))
+        timer = TimerRow(slot.index, actor.key, id, AFTER, delay_ms, name=error, method=RESUME)
+        batch.timers.append(timer)
         batch.size += len(error)
         return False
 
@@ -179,19 +200,27 @@ def _add_items(batch: Batch, row: ItemsRow) -> int:
 
 
 def _add_run(batch: Batch, turn: Turn, update: RunUpdate) -> None:
-    slot = turn.actor.slot.index
-    entries = tuple(update.entries)
-    output = tuple(update.output)
-    keys = tuple(update.spent_keys)
-    status = update.state, update.note, update.reply, update.wake_ms, update.steps
-    batch.runs.append(
-        RunRow(slot, turn.actor.key, turn.run_id, turn.method, *status, entries, output, keys)
+    row = RunRow(
+        slot=turn.actor.slot.index,
+        key=turn.actor.key,
+        id=turn.run_id,
+        method=turn.method,
+        state=update.state,
+        note=update.note,
+        reply=update.reply,
+        wake_ms=update.wake_ms,
+        steps=update.steps,
+        entries=tuple(update.entries),
+        output=tuple(update.output),
+        spent=tuple(update.spent_keys),
     )
-    batch.size += len(update.note) + len(update.reply) + ITEM_BYTES * len(keys)
-    batch.size += sum(ITEM_BYTES + len(each) for each in entries + output)
-    if turn.run is not None and turn.number:
+    batch.runs.append(row)
+    batch.size += len(row.note) + len(row.reply) + ITEM_BYTES * len(row.spent)
+    batch.size += sum(ITEM_BYTES + len(each) for each in row.entries + row.output)
+    if turn.kind is TurnKind.ACTIVATION and turn.number:  # it has a message of the store
+        # A signal that the method has not got must survive the loss of this host.
         stays = turn.entry is not None and (update.is_put_off or update.state == PAUSED)
-        batch.handled.append(AttemptRow(slot, turn.number, FAILED if stays else HANDLED))
+        batch.handled.append(AttemptRow(row.slot, turn.number, FAILED if stays else HANDLED))
 
 
 def _pack_timers(timers: dict[str, ActiveTimer]) -> bytes:

@@ -8,19 +8,30 @@ rules.
 from __future__ import annotations
 
 import pickle
-from collections.abc import Callable, Container
+from collections.abc import Callable
 from functools import partial
 from sys import maxsize
 from typing import Protocol
 
 from paxos_ray.durable.host.cache import ActorCache
 from paxos_ray.durable.host.handover import Handover
-from paxos_ray.durable.host.slots import ActiveRun, Actor, Outcome, RunUpdate, Slot, Turn
+from paxos_ray.durable.host.slots import (
+    CALLS,
+    ActiveRun,
+    Actor,
+    Outcome,
+    RunUpdate,
+    Slot,
+    Turn,
+    TurnKind,
+)
 from paxos_ray.durable.host.step_queue import StepQueue
 from paxos_ray.durable.host.store_client import StoreClient
+from paxos_ray.durable.host.waits import Wait
 from paxos_ray.durable.protocol import NO_RESULT, encode_run_id
 from paxos_ray.durable.workflows import journal
 from paxos_ray.durable.workflows.journal import Entry
+from paxos_ray.durable.workflows.steps import Attempt
 from paxos_ray.machines.actors.run_rows import (
     CANCEL_RUN,
     CANCELLED,
@@ -55,50 +66,45 @@ class _Turns(Protocol):
 
 
 class Runs:
-    """The part of `turns` that concerns workflows."""
+    """The part of `turns` that concerns workflows. For `interrupt_step` see `HostedCode`."""
 
-    def __init__(self, turns: _Turns, store: StoreClient) -> None:
+    def __init__(
+        self, turns: _Turns, store: StoreClient, interrupt_step: Callable[[Attempt], None]
+    ) -> None:
         self._turns = turns
         self._store = store
-        self.steps = StepQueue(turns.advance, turns.handovers)
-        self.workflows: Container[str] = ()
-        """The names of the methods that are workflows."""
+        self.steps = StepQueue(turns.advance, turns.handovers, interrupt_step)
 
     def look_up(self, turn: Turn) -> None:
         """Read what the store has of the run that a turn is to start."""
-
-        def on_page(page: RunPage) -> None:
-            actor.waiting = False
-            turn.journal = page
-            if page.state != QUEUED:  # an earlier call had the same idempotency key
-                self._turns.discard(actor, {turn: Outcome(encode_run_id(actor.key, id))}.get)
-            self._turns.advance(actor)
-
         actor = turn.actor
-        id = turn.run_id
-        actor.waiting = True
-        actor.after_commits(partial(self._read, actor, id, maxsize, on_page))
+        actor.begin_wait(Wait.RUN_RECORD)
+        after_all_entries = maxsize
+        then = partial(self._on_record, turn)
+        actor.after_commits(partial(self._read, actor, turn.run_id, after_all_entries, then))
 
     def advance(self, actor: Actor) -> None:
         """Pass on the messages for runs, and begin the next activation if there is a need."""
         if actor.state is None:
-            if not actor.waiting and (actor.run_mail or actor.has_concurrent):
+            if actor.waits_for is None and (actor.run_mail or actor.has_concurrent):
                 self._turns.load(actor, is_urgent=actor.has_concurrent)
             return
         # A turn that runs without a run may be about to start one.
         while actor.run_mail and (actor.run is not None or actor.turn is None):
             self._route(actor.run_mail.pop(0))
         run = actor.run
-        if run is None or run.is_paused or actor.turn is not None or actor.waiting:
+        if run is None or run.is_paused or actor.turn is not None or actor.waits_for is not None:
             return
-        # A slot that is leaving still records the outcomes of its steps.
+        # A slot that is leaving takes no messages, but still records the outcomes of its steps.
         has_mail = bool(run.mail) and not actor.slot.draining
         if actor.instance is None and run.journal is None:
             if has_mail:
-                actor.waiting = True
-                actor.after_commits(partial(self._load, actor, run, []))
-        elif has_mail or run.events:
-            self._activate(actor, run, run.mail.popleft() if has_mail else _own_turn(actor))
+                actor.begin_wait(Wait.JOURNAL)
+                actor.after_commits(partial(self._read_journal, actor, run, []))
+        elif has_mail:
+            self._activate(run, run.mail.popleft())
+        elif run.events:
+            self._activate(run, Turn.resumption(actor))
 
     def end(self, actor: Actor, why: str) -> None:
         """End an actor's run without its method."""
@@ -112,10 +118,12 @@ class Runs:
         """A slot is about to leave. Record the steps that have not begun: new code is free to ask
         for others."""
         for actor in slot.actors.values():
-            attempts = () if actor.run is None or actor.turn else actor.run.attempts
-            if keys := tuple(each.step.key for each in attempts if each not in self.steps.running):
-                entries = [Entry(journal.HANDOVER, stopped=keys).pack()]
-                self._record(actor, RunUpdate(RUNNING, entries=entries, is_put_off=True))
+            if actor.run is None or actor.turn is not None:
+                continue
+            not_begun = [each for each in actor.run.attempts if each not in self.steps.running]
+            if not_begun:
+                entry = Entry(journal.HANDOVER, stopped=tuple(each.step.key for each in not_begun))
+                self._record(actor, RunUpdate(RUNNING, entries=[entry.pack()], is_put_off=True))
 
     def forget(self, slot: Slot) -> None:
         """Stop the steps of a slot's runs, and drop these from memory."""
@@ -129,10 +137,7 @@ class Runs:
         actor = turn.actor
         run = turn.run
         if run is None:
-            run = actor.run = ActiveRun(turn.run_id, is_nested=turn.origin is not None)
-            run.mail.append(_own_turn(actor))
-            actor.has_concurrent = True
-            self._turns.cache.set_instance(actor, None)
+            self._on_started(turn)
         elif update.is_put_off or update.state == PAUSED or update.state in ENDED:
             self._unload(turn, run, update.state)
         else:
@@ -145,32 +150,49 @@ class Runs:
                 # If this commit is lost, no step may have had effects: rule "commit before step".
                 actor.after_commits(partial(self.steps.add, update.begin))
 
+    def _on_started(self, turn: Turn) -> None:
+        actor = turn.actor
+        actor.run = ActiveRun(turn.run_id, is_nested=turn.origin is not None)
+        actor.run.mail.append(Turn.resumption(actor))
+        actor.has_concurrent = True  # no query waits for a run
+        self._turns.cache.set_instance(actor, None)  # the method begins with the stored state
+
     def _record(self, actor: Actor, update: RunUpdate) -> None:
-        turn = _own_turn(actor)
-        turn.run = actor.run
+        """Change an actor's run without running its method."""
+        assert actor.run is not None
+        turn = Turn.resumption(actor)
+        turn.make_activation(actor.run)
         self._turns.record(turn, Outcome(NO_RESULT, run=update))
 
     def _unload(self, turn: Turn, run: ActiveRun, state: str) -> None:
         actor = turn.actor
         self.steps.stop_all(run, continues=state not in ENDED)
         self._turns.cache.set_instance(actor, None)
-        if state not in ENDED:  # a new one, since a cancelled activation may still take its events
-            actor.run = ActiveRun(run.id, mail=run.mail, is_paused=state == PAUSED)
-            if turn.entry is not None:
-                again = Turn(actor, None, turn.number, turn.method, b"", turn.suspicious)
-                again.entry = turn.entry
-                run.mail.appendleft(again)
-            elif state != PAUSED:
-                run.mail.append(_own_turn(actor))
-        else:
+        if state in ENDED:
             actor.run = None
             for each in run.mail:
                 self._turns.record(each, _UNUSED)
+            return
+        # A new one, since the thread of a cancelled activation may still take the old one's events.
+        actor.run = ActiveRun(run.id, mail=run.mail, is_paused=state == PAUSED)
+        if turn.entry is not None:  # its message is still in the store, and comes after the replay
+            again = Turn(
+                TurnKind.RUN_MESSAGE,
+                actor,
+                turn.number,
+                turn.method,
+                suspicious=turn.suspicious,
+                entry=turn.entry,
+            )
+            run.mail.appendleft(again)
+        elif state != PAUSED:
+            run.mail.append(Turn.resumption(actor))
 
     def _route(self, turn: Turn) -> None:
+        """Give a message to the run that it is for."""
         actor = turn.actor
-        run = turn.actor.run
-        turn.timer = None
+        run = actor.run
+        turn.timer = None  # a run's timer is none of the actor's
         if run is None or (turn.message_id != run.id and turn.method != RUN_TIMER):
             self._route_to_queued(turn)
         elif turn.method == END_RUN:
@@ -179,46 +201,60 @@ class Runs:
         else:
             turn.entry = _entry_of(turn)
             run.mail.append(turn)
-            run.is_paused = run.is_paused and turn.method != RESUME_RUN
+            if turn.method == RESUME_RUN:
+                run.is_paused = False
 
     def _route_to_queued(self, turn: Turn) -> None:
-        """A message that was sent before a run's start is for an earlier run of that id."""
-        actor = turn.actor
-        waiting = (each for each in (*(actor.paused or ()), *actor.queue) if each.stream is None)
-        starts = (each for each in waiting if each.message_id == turn.message_id)
-        start = next((each for each in starts if each.number < turn.number), None)
+        start = _queued_start_for(turn)
         if start is not None and turn.method == SIGNAL_RUN:
             start.early_mail = (*start.early_mail, turn)
             return
         if start is not None and turn.method in (CANCEL_RUN, END_RUN):
-            self._turns.discard(actor, {start: _HANDLED}.get)
+            self._turns.discard(turn.actor, {start: _HANDLED}.get)
         self._turns.record(turn, _UNUSED)
 
-    def _load(self, actor: Actor, run: ActiveRun, rows: list[bytes]) -> None:
-        def on_page(page: RunPage) -> None:
-            if actor.run is run:
-                rows.extend(page.rows)
-                if len(rows) < page.total:
-                    self._load(actor, run, rows)
-                    return
-                run.method, run.journal = page.method, page._replace(rows=rows)
-            actor.waiting = False
-            self._turns.advance(actor)
+    def _on_record(self, turn: Turn, page: RunPage) -> None:
+        actor = turn.actor
+        actor.end_wait(Wait.RUN_RECORD)
+        turn.make_start(page)
+        if page.state != QUEUED:  # an earlier call had the same idempotency key
+            reply = encode_run_id(actor.key, turn.run_id)
+            self._turns.discard(actor, {turn: Outcome(reply)}.get)
+        self._turns.advance(actor)
 
-        self._read(actor, run.id, len(rows), on_page)
+    def _read_journal(self, actor: Actor, run: ActiveRun, rows: list[bytes]) -> None:
+        """Read the entries that follow these `rows`."""
+        self._read(actor, run.id, len(rows), partial(self._on_journal, actor, run, rows))
+
+    def _on_journal(self, actor: Actor, run: ActiveRun, rows: list[bytes], page: RunPage) -> None:
+        if actor.run is run:  # it may have been ended by force during the read
+            rows.extend(page.rows)
+            if len(rows) < page.total:
+                self._read_journal(actor, run, rows)
+                return
+            run.method = page.method
+            run.journal = page._replace(rows=rows)
+        actor.end_wait(Wait.JOURNAL)
+        self._turns.advance(actor)
 
     def _read(self, actor: Actor, id: str, start: int, then: Callable[[RunPage], None]) -> None:
-        doubt = partial(self._turns.doubt, actor.slot)
-        self._store.load_journal(actor, id, start, lambda page: then(page) if page else doubt())
+        def on_page(page: RunPage | None) -> None:
+            if page is None:  # another host has claimed the slot
+                self._turns.doubt(actor.slot)
+            else:
+                then(page)
 
-    def _activate(self, actor: Actor, run: ActiveRun, turn: Turn) -> None:
-        turn.run = run
+        self._store.load_journal(actor, id, start, on_page)
+
+    def _activate(self, run: ActiveRun, turn: Turn) -> None:
+        turn.make_activation(run)
         turn.method = run.method
         turn.journal = run.journal
-        if self._turns.begin_first(turn):
+        has_begun = self._turns.begin_first(turn)
+        if has_begun:
             run.journal = None
         else:
-            turn.run = None
+            turn.put_off_activation()
             run.mail.appendleft(turn)
 
 
@@ -227,9 +263,16 @@ def paused(error: str | None) -> Outcome:
     return Outcome(NO_RESULT, run=RunUpdate(PAUSED, error or "its activation was cancelled"))
 
 
-def _own_turn(actor: Actor) -> Turn:
-    """An activation without a message."""
-    return Turn(actor, None, 0, RESUME_RUN, b"")
+def _queued_start_for(message: Turn) -> Turn | None:
+    """The waiting turn that will start the run for which this message is meant. A message that was
+    sent before that start is for an earlier run of the same id."""
+    actor = message.actor
+    waiting: list[Turn] = [*(actor.paused or ()), *actor.queue]
+    for turn in waiting:
+        is_same_run = turn.kind not in CALLS and turn.message_id == message.message_id
+        if is_same_run and turn.number < message.number:
+            return turn
+    return None
 
 
 def _entry_of(turn: Turn) -> Entry | None:
@@ -237,4 +280,6 @@ def _entry_of(turn: Turn) -> Entry | None:
         return Entry(journal.SIGNAL, *pickle.loads(turn.payload))
     if turn.method == RUN_TIMER:
         return Entry(journal.TIMER, due_ms=int(turn.payload))
-    return Entry(journal.CANCEL) if turn.method == CANCEL_RUN else None
+    if turn.method == CANCEL_RUN:
+        return Entry(journal.CANCEL)
+    return None

@@ -11,7 +11,7 @@ from collections import deque
 from collections.abc import Callable
 from typing import Final
 
-from paxos_ray.durable.host.slots import Turn
+from paxos_ray.durable.host.slots import CALLS, Turn
 
 MAX_RUNNING: Final = 1_000
 """The most methods that run at once in one host, apart from the reserve."""
@@ -31,9 +31,10 @@ class Scheduler:
     def __init__(self, must_wait: Callable[[Turn], bool]) -> None:
         self._must_wait = must_wait
         # A turn can be in two queues. Entries count only while it is in `ready`.
-        self._needed: deque[Turn] = deque()
+        self._needed: deque[Turn] = deque()  # the turns that methods wait for
         self._calls: deque[Turn] = deque()
         self._messages: deque[Turn] = deque()
+        # The running turns that have started beyond the limit, in each part of the reserve.
         self._extra_needed: set[Turn] = set()
         self._extra_calls: set[Turn] = set()
         self.ready: set[Turn] = set()
@@ -50,9 +51,8 @@ class Scheduler:
     @property
     def favours_calls(self) -> bool:
         """Whether a new call would start at once, although other turns cannot."""
-        return (
-            len(self.running) >= MAX_RUNNING and len(self._calls) + len(self._extra_calls) < RESERVE
-        )
+        is_full = len(self.running) >= MAX_RUNNING
+        return is_full and len(self._calls) + len(self._extra_calls) < RESERVE
 
     @property
     def startable(self) -> int:
@@ -71,8 +71,10 @@ class Scheduler:
         self.ready.add(turn)
         if turn.origin is not None or turn.actor.nested:
             self._needed.append(turn)
+        elif turn.kind in CALLS:
+            self._calls.append(turn)
         else:
-            (self._messages if turn.stream is None else self._calls).append(turn)
+            self._messages.append(turn)
 
     def hurry(self, turn: Turn) -> None:
         """A method's call now waits behind this turn."""
@@ -82,11 +84,11 @@ class Scheduler:
     def start(self) -> Turn | None:
         """The turn that is to run now, if any."""
         while self.ready and (queue := self._next_queue()):
-            # The latest calls are the deepest, and finishing those frees threads.
             is_full = len(self.running) >= MAX_RUNNING
             is_needed = queue is self._needed
+            # The latest calls are the deepest, and finishing those frees threads.
             turn = queue.pop() if is_full and is_needed else queue.popleft()
-            if turn not in self.ready:
+            if turn not in self.ready:  # it was given up, or has started from another queue
                 continue
             self.ready.remove(turn)
             if turn.actor.slot.forgotten:
@@ -96,7 +98,8 @@ class Scheduler:
                 continue
             self.running[turn] = None
             if is_full:
-                (self._extra_needed if is_needed else self._extra_calls).add(turn)
+                reserve = self._extra_needed if is_needed else self._extra_calls
+                reserve.add(turn)
             return turn
         return None
 
@@ -117,20 +120,24 @@ class Scheduler:
 
     def review(self) -> None:
         """Make those held turns ready that need not wait any longer."""
-        for turn in [t for t in self.held if t.actor.slot.forgotten or not self._must_wait(t)]:
-            del self.held[turn]
-            self.add(turn)
+        for turn in list(self.held):
+            # `start` drops those of a slot that is forgotten.
+            if turn.actor.slot.forgotten or not self._must_wait(turn):
+                del self.held[turn]
+                self.add(turn)
 
     def _next_queue(self) -> deque[Turn] | None:
         running = len(self.running)
         oldest = self._oldest_queue()
         if running < MAX_RUNNING:
+            # Near the limit, the turns that free the threads of others come first.
             return self._needed if self._needed and self._any_is_blocked else oldest
-        if self._needed and len(self._extra_needed) < (
-            RESERVE if running < SLOW_GROWTH_FROM else 1
-        ):
+        needed_reserve = RESERVE if running < SLOW_GROWTH_FROM else 1
+        if self._needed and len(self._extra_needed) < needed_reserve:
             return self._needed
-        return self._calls if self._calls and len(self._extra_calls) < RESERVE else None
+        if self._calls and len(self._extra_calls) < RESERVE:
+            return self._calls
+        return None
 
     def _oldest_queue(self) -> deque[Turn] | None:
         oldest = None

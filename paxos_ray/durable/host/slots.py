@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Container, Mapping, Sequence
 from dataclasses import dataclass, field
+from enum import Enum, auto
 from hashlib import blake2b
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple, Self
 
 from paxos_ray.durable.collections.table import ItemChanges
-from paxos_ray.durable.effects import Outgoing, TimerOrder
+from paxos_ray.durable.effects import FiredTimer, Outgoing, TimerOrder
+from paxos_ray.durable.host.waits import Wait
 from paxos_ray.durable.protocol import HostResponse, Keyed, Origin, WireCall
 from paxos_ray.durable.workflows.journal import Entry
 from paxos_ray.durable.workflows.steps import Attempt, Event
@@ -24,7 +26,24 @@ from paxos_ray.machines.actors.rows import (
     TimerRow,
     TurnName,
 )
-from paxos_ray.machines.actors.run_rows import RunPage, RunRow
+from paxos_ray.machines.actors.run_rows import RESUME_RUN, RunPage, RunRow
+
+
+class HostedCode(NamedTuple):
+    """What a host knows of the users' class, and how it stops the code of that class.
+
+    - `methods`: those whose turns are counted.
+    - `queries`: the methods that only read, and whether each may run beside other turns.
+    - `workflows`: the methods that start runs.
+    - `interrupt_turn`, `interrupt_step`: are told of each turn and attempt that has begun, and
+      whose outcome is not wanted.
+    """
+
+    methods: Collection[str] = ()
+    queries: Mapping[str, bool] = {}
+    workflows: Container[str] = ()
+    interrupt_turn: Callable[[Turn], None] = lambda _: None
+    interrupt_step: Callable[[Attempt], None] = lambda _: None
 
 
 class ActiveTimer(NamedTuple):
@@ -32,13 +51,6 @@ class ActiveTimer(NamedTuple):
 
     id: int
     repeats: bool
-
-
-class FiredTimer(NamedTuple):
-    """The timer that has added a message."""
-
-    id: int
-    name: str
 
 
 class RunUpdate(NamedTuple):
@@ -191,7 +203,7 @@ class ActiveRun:
 class Actor:
     """An actor. `state` is None until it is loaded, and empty if it does not exist. `instance`
     belongs to whoever runs its turns. One that `is_copy` only serves one query, beside the turns of
-    the real one."""
+    the real one. `waits` explains the fields that can keep its `queue` from moving."""
 
     key: str
     slot: Slot
@@ -206,7 +218,7 @@ class Actor:
     dropped_until: int = 0  # the number of the last message that a forced deletion covers
     has_concurrent: bool = False  # whether its queue may have queries that need not wait
     is_copy: bool = False
-    waiting: bool = False  # for the island, or for another actor's suspicious turn
+    waits_for: Wait | None = None
     paused: list[Turn] | None = None  # a message that has failed, and those behind it
     commit: int = 0  # the number of the last commit with one of its turns
     size: int = 0
@@ -221,30 +233,77 @@ class Actor:
         """Whether anything is under way that needs its state or its instance."""
         run = self.run
         has_work = run is not None and (run.attempts or run.events or run.mail)
-        return bool(self.turn or self.waiting or self.run_mail or has_work)
+        return bool(self.turn or self.waits_for or self.run_mail or has_work)
+
+    def begin_wait(self, wait: Wait) -> None:
+        """Begin no turn until `end_wait`."""
+        # With two waits at once, the end of the first would let a turn pass the second.
+        assert self.waits_for is None, f"{wait} begins during {self.waits_for}"
+        self.waits_for = wait
+
+    def end_wait(self, wait: Wait) -> None:
+        """End the present wait. The caller advances the actor."""
+        assert self.waits_for is wait, f"{wait} ends during {self.waits_for}"
+        self.waits_for = None
 
     def after_commits(self, then: Callable[[], Any]) -> None:
         """Call `then` when all its earlier turns are committed."""
         slot = self.slot
         if self.commit > slot.committed:
-            slot.batches[self.commit - slot.committed - 1].then.append(then)
+            batch = slot.batches[self.commit - slot.committed - 1]
+            batch.then.append(then)
         else:
             then()
 
 
+class TurnKind(Enum):
+    """What a turn is for. It arrives as one of the first three kinds, and may become one of the
+    others while it waits."""
+
+    CALL = auto()
+    """Runs a method for a caller, which gets the reply through the turn's `stream`."""
+
+    MESSAGE = auto()
+    """Runs a method for a message or a timer in the store. If it fails, it is tried again."""
+
+    RUN_MESSAGE = auto()
+    """A signal, a timer, a cancellation or a resumption for a run. It waits in `Actor.run_mail`
+    and then in `ActiveRun.mail`, not in the actor's queue."""
+
+    START_BY_CALL = auto()
+    """A `CALL` of a workflow, once its `journal` says what the store has of the run. It creates
+    the actor and the run, but does not call the method."""
+
+    START_BY_MESSAGE = auto()
+    """The same for a `MESSAGE`."""
+
+    ACTIVATION = auto()
+    """A `RUN_MESSAGE` that is being given to its `run`, together with the outcomes of the run's
+    steps. If the run is not in memory, the turn replays its `journal` first."""
+
+
+CALLS: Final = TurnKind.CALL, TurnKind.START_BY_CALL
+"""The kinds of turns that have a caller."""
+
+STARTS: Final = TurnKind.START_BY_CALL, TurnKind.START_BY_MESSAGE
+"""The kinds of turns that start a run."""
+
+
 @dataclass(slots=True, eq=False)
 class Turn:
-    """A call of an actor, or a message if it has no `stream`. It is `suspicious` if it may have
-    killed hosts, and `counted` once the store knows that it starts.
+    """One use of an actor. Its `number` is that of the call in its `stream`, or that of the message
+    in its slot. It is `suspicious` if it may have killed hosts, and `counted` once the store knows
+    that it starts.
 
     While it runs, it has the actor's `instance`, so that a cancelled turn shares nothing with the
     next one."""
 
+    kind: TurnKind
     actor: Actor
-    stream: Stream | None
     number: int
     method: str
-    payload: bytes
+    payload: bytes = b""
+    stream: Stream | None = None  # of a call
     suspicious: bool = False
     keyed: Keyed | None = None
     origin: Origin | None = None
@@ -261,10 +320,60 @@ class Turn:
     is_cancelled: bool = False
     thread: int = 0
     task: Any = None  # that of its coroutine
-    run: ActiveRun | None = None  # if it is an activation
+    run: ActiveRun | None = None  # of an activation
     entry: Entry | None = None  # that its message brings to that run
     journal: RunPage | None = None  # of the run that it starts or replays
     early_mail: tuple[Turn, ...] = ()  # the signals for the run that it starts
+
+    @classmethod
+    def resumption(cls, actor: Actor) -> Self:
+        """A reason to activate an actor's run. It is not in the store, so its number is 0."""
+        return cls(TurnKind.RUN_MESSAGE, actor, number=0, method=RESUME_RUN)
+
+    def make_start(self, journal: RunPage) -> None:
+        """It calls a workflow, and this is what the store has of that run."""
+        assert self.kind in (TurnKind.CALL, TurnKind.MESSAGE), self.kind
+        is_call = self.kind is TurnKind.CALL
+        self.kind = TurnKind.START_BY_CALL if is_call else TurnKind.START_BY_MESSAGE
+        self.journal = journal
+
+    def cancel_start(self) -> None:
+        """The timer that was to start a run has been cancelled by a migration."""
+        assert self.kind is TurnKind.START_BY_MESSAGE, self.kind
+        self.kind = TurnKind.MESSAGE
+        self.journal = None
+
+    def make_activation(self, run: ActiveRun) -> None:
+        """It is about to be given to this run."""
+        assert self.kind is TurnKind.RUN_MESSAGE, self.kind
+        self.kind = TurnKind.ACTIVATION
+        self.run = run
+
+    def put_off_activation(self) -> None:
+        """It could not begin, and waits for its run again."""
+        assert self.kind is TurnKind.ACTIVATION, self.kind
+        self.kind = TurnKind.RUN_MESSAGE
+        self.run = None
+
+    @property
+    def is_call(self) -> bool:
+        """Whether a caller waits for it."""
+        return self.kind in CALLS
+
+    @property
+    def is_retry(self) -> bool:
+        """Whether the run that it starts has entries already."""
+        return self.journal is not None and self.journal.total > 0
+
+    @property
+    def actor_key(self) -> str:
+        """The encoded key of its actor."""
+        return self.actor.key
+
+    @property
+    def timer_names(self) -> Collection[str]:
+        """Those of its actor's timers, as they were before it."""
+        return self.actor.timers
 
     @property
     def run_id(self) -> str:
@@ -273,18 +382,19 @@ class Turn:
             return self.run.id
         if self.keyed is None:
             return self.id
-        return blake2b(
-            self.keyed.digest + self.keyed.key.encode("utf-8", "surrogatepass"), digest_size=16
-        ).hexdigest()
+        # Each retry with the key must find the same run.
+        name = self.keyed.digest + self.keyed.key.encode("utf-8", "surrogatepass")
+        return blake2b(name, digest_size=16).hexdigest()
 
     @property
     def name(self) -> TurnName:
         """Its caller and number, as in `Slot.starts`."""
-        return NO_CALLER if self.stream is None else self.stream.caller.id, self.number
+        caller = NO_CALLER if self.stream is None else self.stream.caller.id
+        return caller, self.number
 
     @property
     def id(self) -> str:
-        """An id that it has in every run, and that nothing else has."""
+        """An id that is the same each time that it runs, and that nothing else has."""
         if self.stream is None:
             return self.message_id
         return f"{self.stream.caller.id}-{self.actor.slot.index}-{self.number}"

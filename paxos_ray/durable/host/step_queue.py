@@ -20,17 +20,20 @@ MAX_STEP_THREADS: Final = 1_000
 
 class StepQueue:
     """Take attempts with `next`, and call their functions in a thread. Then call `finish`, and if
-    there is something to await, later `report`. `advance` is told of each actor with an event."""
+    there is something to await, later `report`. `advance` is told of each actor with an event, and
+    `interrupt` of each attempt that has begun, and whose outcome is not wanted."""
 
     def __init__(
-        self, advance: Callable[[Actor], None], handovers: Mapping[Slot, Handover]
+        self,
+        advance: Callable[[Actor], None],
+        handovers: Mapping[Slot, Handover],
+        interrupt: Callable[[Attempt], None],
     ) -> None:
         self._advance = advance
         self._handovers = handovers
+        self._interrupt = interrupt
         self.now = 0.0
         self.is_island_full = False
-        self.interrupt: Callable[[Attempt], None] = lambda _: None
-        """Is told of each attempt that has begun, and whose outcome is not wanted."""
         self.running: dict[Attempt, None] = {}
         self.held: list[Attempt] = []
         """Those that may not begin now: their slot is leaving, or the island is full."""
@@ -39,24 +42,27 @@ class StepQueue:
         self._brief: deque[Attempt] = deque()  # these need their thread only for a moment
         self._blocking: deque[Attempt] = deque()
         self._in_threads: set[Attempt] = set()
-        self._limited: dict[Attempt, None] = {}
+        self._limited: dict[Attempt, None] = {}  # the running ones that have a time limit
 
     @property
     def startable(self) -> int:
         """About how many can begin now; 0 only if none can."""
         room = max(MAX_STEP_THREADS - len(self._in_threads), 0)
-        return bool(self._brief) + min(len(self._blocking), room)
+        threads_for_brief = 1 if self._brief else 0
+        return threads_for_brief + min(len(self._blocking), room)
 
     def add(self, attempts: Iterable[Attempt]) -> None:
         """The activation that has asked for these attempts is committed."""
         for attempt in attempts:
-            (self._blocking if attempt.step.target.blocks else self._brief).append(attempt)
+            queue = self._blocking if attempt.step.target.blocks else self._brief
+            queue.append(attempt)
 
     def next(self) -> Attempt | None:
         """An attempt to begin now, or None."""
         while self.startable:
-            attempt = (self._brief or self._blocking).popleft()
-            if attempt.is_over:
+            queue = self._brief or self._blocking
+            attempt = queue.popleft()
+            if attempt.is_over:  # it was stopped while it waited
                 continue
             if self._must_wait(attempt):
                 self.held.append(attempt)
@@ -64,7 +70,7 @@ class StepQueue:
             attempt.began = self.now
             self.running[attempt] = None
             self._in_threads.add(attempt)
-            if not attempt.step.target.is_repeatable:
+            if not attempt.step.target.is_repeatable:  # so a handover waits for it
                 attempt.actor.slot.steps[attempt] = None
             if attempt.step.options.timeout_s < inf:
                 self._limited[attempt] = None
@@ -80,11 +86,12 @@ class StepQueue:
 
     def report(self, attempt: Attempt, entry: Entry) -> None:
         """Give a run the outcome of an attempt, or a part of its output."""
-        if not attempt.is_over:
-            attempt.actor.run.events.append(Event(entry, attempt))
-            if entry.kind != OUTPUT:
-                self._remove(attempt)
-            self._advance(attempt.actor)
+        if attempt.is_over:  # its thread has not noticed that it was stopped, or has timed out
+            return
+        attempt.actor.run.events.append(Event(entry, attempt))
+        if entry.kind != OUTPUT:
+            self._remove(attempt)
+        self._advance(attempt.actor)
 
     def stop(self, attempt: Attempt) -> None:
         """The outcome of an attempt is not wanted."""
@@ -92,7 +99,7 @@ class StepQueue:
             has_begun = attempt in self.running
             self._remove(attempt)
             if has_begun:
-                self.interrupt(attempt)
+                self._interrupt(attempt)
 
     def stop_all(self, run: ActiveRun, continues: bool) -> None:
         """Stop the attempts of a run. If it `continues`, a replay begins them again."""
@@ -103,7 +110,8 @@ class StepQueue:
     def restart(self, run: ActiveRun, name: str) -> int:
         """Returns the number of running steps with this name or key. If that is 1, the step gets
         another attempt."""
-        chosen = [a for a in run.attempts if a in self.running and name in (a.method, a.step.key)]
+        running = (each for each in run.attempts if each in self.running)
+        chosen = [each for each in running if name in (each.method, each.step.key)]
         if len(chosen) == 1:
             (attempt,) = chosen
             attempt.is_replaced = True
@@ -111,16 +119,17 @@ class StepQueue:
                 FAILED_ATTEMPT, attempt.step.key, error="it was restarted", is_restart=True
             )
             self.report(attempt, entry)
-            self.interrupt(attempt)
+            self._interrupt(attempt)
         return len(chosen)
 
     def tick(self, now: float) -> None:
         """End the attempts whose time is up, and release those that need not wait any more."""
-        for late in [a for a in self._limited if now - a.began > a.step.options.timeout_s]:
-            limit_s = late.step.options.timeout_s
-            error = TimedOut(f"the step {late.method} was cancelled after {limit_s:g} s")
-            self.report(late, error_entry(late.step, error))
-            self.interrupt(late)
+        late = [each for each in self._limited if now - each.began > each.step.options.timeout_s]
+        for attempt in late:
+            limit_s = attempt.step.options.timeout_s
+            error = TimedOut(f"the step {attempt.method} was cancelled after {limit_s:g} s")
+            self.report(attempt, error_entry(attempt.step, error))
+            self._interrupt(attempt)
         held = [each for each in self.held if not each.is_over]
         self.held = []
         for attempt in held:
@@ -131,9 +140,12 @@ class StepQueue:
 
     def _must_wait(self, attempt: Attempt) -> bool:
         """A leaving slot begins a step only if the turns or steps that it waits for may need it."""
+        if self.is_island_full:
+            return True
         actor: Actor = attempt.actor
-        if (handover := self._handovers.get(actor.slot)) is None or self.is_island_full:
-            return self.is_island_full
+        handover = self._handovers.get(actor.slot)
+        if handover is None:
+            return False
         is_needed = actor.nested or (actor.run is not None and actor.run.is_nested)
         return handover.is_paused or not (is_needed and handover.serves_nested)
 
@@ -142,6 +154,6 @@ class StepQueue:
         actor = attempt.actor
         for attempts in (actor.run.attempts, actor.slot.steps, self.running, self._limited):
             attempts.pop(attempt, None)
-        if attempt in self._in_threads:
+        if attempt in self._in_threads:  # nothing can end its thread, so that leaves the limit
             self._in_threads.remove(attempt)
             self.abandoned.add(attempt)

@@ -5,7 +5,7 @@ from __future__ import annotations
 
 import pickle
 
-from paxos_ray.durable.host.slots import Actor, Outcome, Turn
+from paxos_ray.durable.host.slots import CALLS, Actor, Outcome, Turn
 from paxos_ray.durable.host.turns import Turns, failure
 from paxos_ray.durable.protocol import (
     CANCEL_TURN,
@@ -30,7 +30,7 @@ def stop(turns: Turns, call: Turn) -> None:
         found = _drop(turns, actor, id)
     elif call.method == RESTART_STEP:
         id, name = pickle.loads(call.payload)
-        found = turns.runs.steps.restart(actor.run, name) if actor.run and actor.run.id == id else 0
+        found = _restart_step(turns, actor, id, name)
     else:
         _clear(turns, actor)
         turns.enqueue(call)
@@ -44,17 +44,21 @@ def _cancel(turns: Turns, actor: Actor) -> bool:
     def cancelled(turn: Turn) -> Outcome:
         return failure(TurnCancelled(f"{turn.method} was cancelled, and was undone"))
 
-    is_next = not (actor.turn or actor.run or turns.items.holds_back(actor.key))
-    if is_next and actor.queue and actor.queue[0].method not in _DELETIONS:
-        return turns.discard(actor, {actor.queue[0]: cancelled(actor.queue[0])}.get)
-    copies = (turn for turn in actor.slot.running if turn.actor.key == actor.key)
-    chosen = list(copies) if actor.turn is None else [actor.turn]
+    is_idle = not (actor.turn or actor.run or turns.items.holds_back(actor.key))
+    if is_idle and actor.queue and actor.queue[0].method not in _DELETIONS:
+        first = actor.queue[0]
+        return turns.discard(actor, {first: cancelled(first)}.get)
+    if actor.turn is not None:
+        chosen = [actor.turn]
+    else:
+        chosen = [turn for turn in actor.slot.running if turn.actor.key == actor.key]
     for turn in chosen:
         turns.abort(turn, cancelled(turn))
     return bool(chosen)
 
 
 def _drop(turns: Turns, actor: Actor, id: str) -> bool:
+    """Remove the message with this id, unless its method is running."""
     turn = actor.turn
     if turn is not None and turn.message_id == id and turn not in turns.scheduler.running:
         turns.abort(turn, Outcome(NO_RESULT))
@@ -62,15 +66,24 @@ def _drop(turns: Turns, actor: Actor, id: str) -> bool:
     return turns.discard(actor, lambda each: Outcome(NO_RESULT) if each.message_id == id else None)
 
 
+def _restart_step(turns: Turns, actor: Actor, run_id: str, name: str) -> int:
+    if actor.run is None or actor.run.id != run_id:
+        return 0
+    return turns.runs.steps.restart(actor.run, name)
+
+
 def _clear(turns: Turns, actor: Actor) -> None:
+    """End all that a forced deletion would have to wait for."""
+
     def outcome_of(turn: Turn) -> Outcome:
-        if turn.stream is None:
+        if turn.kind not in CALLS:
             return Outcome(NO_RESULT)
         return failure(TurnCancelled(f"{turn.method} was cancelled: its actor was deleted"))
 
+    # The queue comes first, or the end of the present turn would begin the next one.
     turns.discard(actor, lambda turn: None if turn.method in _DELETIONS else outcome_of(turn))
     if actor.run is not None:
         turns.runs.end(actor, "its actor was deleted")
     if actor.turn is not None:
         turns.abort(actor.turn, outcome_of(actor.turn))
-    _cancel(turns, actor)
+    _cancel(turns, actor)  # the queries on copies

@@ -7,7 +7,7 @@ from collections import OrderedDict, deque
 from collections.abc import Callable
 from functools import partial
 from itertools import islice
-from typing import Any, Final, Literal, NamedTuple, TypeVar
+from typing import Any, Final, Literal, NamedTuple, TypeGuard, TypeVar
 
 from paxos_ray.durable.host.slots import Actor, Batch, Slot
 from paxos_ray.durable.protocol import BATCH_BYTES, IslandPort
@@ -55,6 +55,17 @@ class _Read(NamedTuple):
     then: Callable[[Any], None]
 
 
+def _read(
+    request: Fields, slot: Slot | None, parse: Callable[[Fields], T], then: Callable[[T], None]
+) -> _Read:
+    """A request whose answer is parsed, unless it is None or a boolean."""
+
+    def answered(answer: Any) -> None:
+        then(parse(answer) if type(answer) is tuple else answer)
+
+    return _Read(request, slot, answered)
+
+
 class StoreClient:
     """The connection of the host `host` to the store called `name`.
 
@@ -78,13 +89,14 @@ class StoreClient:
         self._on_news = on_news
         self._on_error = on_error
         self.batch_bytes = batch_bytes
-        self._unsent: dict[Slot, None] = {}
-        self._commits = 0
+        self._unsent: dict[Slot, None] = {}  # those with batches to send, the next one first
+        self._commits = 0  # in progress
         self._committed_at = float("-inf")
         self._requests: deque[_Read] = deque()
         self._loads: OrderedDict[str, _Read] = OrderedDict()  # of states, by key
         self._reading = False
-        self._commit_asked_at = self._read_asked_at = float("inf")
+        self._commit_asked_at = float("inf")
+        self._read_asked_at = float("inf")
         self.unsent_bytes = 0
         """The size of the outcomes that were not sent yet. The host adds each outcome's size."""
 
@@ -112,8 +124,7 @@ class StoreClient:
 
     def load_state(self, slot: Slot, key: str, then: Callable[[LoadedActor | None], None]) -> None:
         """Read an actor, when the host has room for it; None if it does not exist."""
-        self._load(("state", key), slot, lambda fields: LoadedActor(*fields), then)
-        self._loads[key] = self._requests.pop()
+        self._loads[key] = _read(("state", key), slot, lambda fields: LoadedActor(*fields), then)
 
     def hurry(self, key: str) -> None:
         """Read this actor without waiting for room, if it is to be read."""
@@ -164,10 +175,7 @@ class StoreClient:
         parse: Callable[[Fields], T],
         then: Callable[[T], None],
     ) -> None:
-        def answered(answer: Any) -> None:
-            then(parse(answer) if type(answer) is tuple else answer)
-
-        self._requests.append(_Read(request, slot, answered))
+        self._requests.append(_read(request, slot, parse, then))
 
     def change_slots(
         self,
@@ -179,7 +187,9 @@ class StoreClient:
         the outcome is unknown."""
 
         def done(rows: list[Fields] | None, error: Exception | None) -> None:
-            if self._goes_on(error):
+            if _is_fatal(error):
+                self._on_error(error)
+            else:
                 then(None if rows is None else named(ClaimedSlot, rows))
 
         self._island.write((self._name, f"actors.{method}", (self._host, slots)), 0, done)
@@ -188,22 +198,27 @@ class StoreClient:
         """Send what can be sent. The next turn has been waiting to run for `backlog_s` seconds.
         States are only read if the host `has_room`."""
         lingers = now - self._committed_at < min(backlog_s, MAX_LINGER_S)
-        while self._unsent and (
-            not (self._commits or lingers)
-            or (self._commits < MAX_COMMITS and self.unsent_bytes >= self.batch_bytes)
-        ):
+        while self._unsent:
+            may_be_small = not (self._commits or lingers)
+            is_full = self.unsent_bytes >= self.batch_bytes
+            if not (may_be_small or (is_full and self._commits < MAX_COMMITS)):
+                break
             self._committed_at = now
             self._commit()
         if self._commits:
             self._commit_asked_at = min(self._commit_asked_at, now)
-        if (self._requests or (self._loads and has_room)) and not self._reading:
-            count = min(len(self._requests), MAX_REQUESTS)
-            taken = [self._requests.popleft() for _ in range(count)]
-            loads = list(islice(self._loads.values(), MAX_REQUESTS - count if has_room else 0))
-            self._reading = True
-            self._read_asked_at = now
-            query = self._name, "actors.fetch", ([read.request for read in taken + loads],)
-            self._island.read(query, partial(self._on_fetched, taken, loads))
+        if not self._reading and (self._requests or (self._loads and has_room)):
+            self._fetch(now, has_room)
+
+    def _fetch(self, now: float, has_room: bool) -> None:
+        count = min(len(self._requests), MAX_REQUESTS)
+        taken = [self._requests.popleft() for _ in range(count)]
+        # These stay in `_loads` until they are answered, so that they can still be hurried.
+        loads = list(islice(self._loads.values(), MAX_REQUESTS - count)) if has_room else []
+        self._reading = True
+        self._read_asked_at = now
+        query = self._name, "actors.fetch", ([read.request for read in taken + loads],)
+        self._island.read(query, partial(self._on_fetched, taken, loads))
 
     def _commit(self) -> None:
         taken: list[tuple[Slot, Batch]] = []
@@ -211,7 +226,7 @@ class StoreClient:
         for slot in list(self._unsent):
             if size >= self.batch_bytes:
                 break
-            batch = slot.batches[slot.sent - slot.committed]
+            batch = slot.batches[slot.sent - slot.committed]  # the first that was not sent
             slot.sent += 1
             del self._unsent[slot]
             if batch is not slot.batches[-1]:
@@ -233,7 +248,17 @@ class StoreClient:
         return self._name, "actors.commit", commit
 
     def _commit_of(self, taken: list[tuple[Slot, Batch]]) -> Commit:
-        commit = Commit(self._host, [], [], [], [], [], [], [], [])
+        commit = Commit(
+            self._host,
+            slots=[],
+            states=[],
+            replies=[],
+            handled=[],
+            timers=[],
+            messages=[],
+            starts=[],
+            results=[],
+        )
         for slot, batch in taken:
             commit.slots.append(SlotCommit(slot.index, slot.epoch, batch.number))
             commit.states.extend(batch.deleted.values())
@@ -257,7 +282,8 @@ class StoreClient:
     ) -> None:
         self._commits -= 1
         self._commit_asked_at = float("inf")
-        if not self._goes_on(error):
+        if _is_fatal(error):
+            self._on_error(error)
             return
         result = None if answer is None else CommitResult._make(answer)
         # A commit whose outcome is unknown counts as refused: rule "gapless commits" in `host`.
@@ -272,21 +298,23 @@ class StoreClient:
         self, taken: list[_Read], loads: list[_Read], answers: Any, error: Exception | None
     ) -> None:
         self._reading = False
-        if not self._goes_on(error):
+        if _is_fatal(error):
+            self._on_error(error)
             return
-        # The store answers only as many as fit into one reply.
-        self._requests.extendleft(reversed(taken[len(answers or ()) :]))
-        answered = list(zip(taken, answers or (), strict=False))
-        for read, answer in zip(loads, (answers or ())[len(taken) :], strict=False):
+        # The store answers only as many as fit into one reply. The others are asked for again.
+        answers = answers or ()
+        self._requests.extendleft(reversed(taken[len(answers) :]))
+        answered = list(zip(taken, answers, strict=False))
+        for read, answer in zip(loads, answers[len(taken) :], strict=False):
             _, key = read.request
-            if self._loads.get(key) is read:  # else it was asked for again meanwhile
-                answered.append((self._loads.pop(key), answer))
+            if self._loads.get(key) is read:  # else it was hurried or asked for again meanwhile
+                del self._loads[key]
+                answered.append((read, answer))
         for read, answer in answered:
             if read.slot is None or not read.slot.forgotten:
                 read.then(answer)
 
-    def _goes_on(self, error: Exception | None) -> bool:
-        if error is None or isinstance(error, OutcomeUnknown):
-            return True
-        self._on_error(error)
-        return False
+
+def _is_fatal(error: Exception | None) -> TypeGuard[Exception]:
+    """Whether a host must end. It can go on after the end of a session, which has this error."""
+    return error is not None and not isinstance(error, OutcomeUnknown)

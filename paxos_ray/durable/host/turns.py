@@ -1,13 +1,13 @@
 """The turns of a host's actors: when each may begin, and how it ends.
 
 An actor has one turn at a time, in the order of arrival. The next one need not wait for the commit
-of the last. See `host` for the rules that make this safe.
+of the last. See `host` for the rules that make this safe, and `waits` for all that can delay it.
 """
 
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from dataclasses import replace
 from functools import partial
 from itertools import filterfalse, takewhile
@@ -15,31 +15,32 @@ from sys import maxsize
 from typing import Final
 
 from paxos_ray.durable.deployment_fields import HostSettings
+from paxos_ray.durable.effects import FiredTimer
 from paxos_ray.durable.host.cache import ActorCache
 from paxos_ray.durable.host.handover import Handover
+from paxos_ray.durable.host.isolation import Isolation
 from paxos_ray.durable.host.item_reads import ItemReads
 from paxos_ray.durable.host.outcomes import RESUME, OutcomeRecorder, unpack_timers
 from paxos_ray.durable.host.runs import Runs, paused
 from paxos_ray.durable.host.scheduler import Scheduler
 from paxos_ray.durable.host.slots import (
+    CALLS,
+    STARTS,
     ActiveRun,
     Actor,
-    FiredTimer,
+    HostedCode,
     MethodTotals,
     Outcome,
     Slot,
     Stream,
     Turn,
+    TurnKind,
 )
 from paxos_ray.durable.host.store_client import StoreClient
+from paxos_ray.durable.host.waits import Wait
 from paxos_ray.durable.protocol import BATCH_BYTES, DELETE, FORCE_DELETE, NO_RESULT, encode_error
 from paxos_ray.machines.actors.answers import LoadedActor, MailPage, StoredResult
-from paxos_ray.machines.actors.rows import (
-    HANDLED,
-    AttemptRow,
-    StartRow,
-)
-from paxos_ray.machines.actors.run_rows import FOR_RUNS
+from paxos_ray.machines.actors.rows import HANDLED, AttemptRow, StartRow
 from paxos_ray.machines.errors import (
     HostCrashed,
     IdempotencyConflict,
@@ -51,9 +52,6 @@ from paxos_ray.machines.errors import (
 
 MAX_STARTS: Final = 2
 """A suspicious turn is given up when it has been started this often without an outcome."""
-
-ALONE_S: Final = 1.0
-"""For at most this time no other turn starts while those that were lost with a host run again."""
 
 MAX_UNSENT_BYTES: Final = 4 * BATCH_BYTES
 """No turn begins while the outcomes that wait for a commit have this size."""
@@ -74,45 +72,39 @@ class Turns:
         self,
         store: StoreClient,
         settings: HostSettings,
+        code: HostedCode,
         answer: Callable[[Stream, int, bytes], None],
         confirm: Callable[[Slot, Callable[[], None]], None],
     ) -> None:
         self._store = store
         self._settings = settings
+        self._queries = code.queries
+        self._workflows = code.workflows
+        self._interrupt = code.interrupt_turn
         self._answer = answer
         self._confirm = confirm
         self._recorder = OutcomeRecorder(store, settings.attempts)
         self.now = 0.0
-        self.cache, self.scheduler = ActorCache(settings), Scheduler(self._must_wait)
+        self.cache = ActorCache(settings)
+        self.scheduler = Scheduler(self._must_wait)
+        self.isolation = Isolation(self.advance)
         self.items = ItemReads(store, self._repeat, self.doubt)
         self.nested: dict[Turn, None] = {}
         """The calls of other actors' methods that wait in a queue."""
         self.handovers: dict[Slot, Handover] = {}
         """The slots that are assigned to another host."""
-        self.runs = Runs(self, store)
+        self.runs = Runs(self, store, code.interrupt_step)
         self.failing: dict[Actor, float] = {}
         """The actors whose first message has failed, and since when."""
         self.abandoned: set[Turn] = set()
         """The turns that were cancelled, and still run."""
-        self.interrupt: Callable[[Turn], None] = lambda _: None
-        """Is told of each of these."""
-        self.queries: Mapping[str, bool] = {}
-        """The methods that only read, and whether each may run beside the actor's other turns."""
-        self.totals: dict[str, MethodTotals] = {}
-        """The turns of these methods are counted."""
-        self._isolated: Turn | None = None  # the one turn that runs again after a crash
-        self._to_isolate: dict[Actor, None] = {}
-        self._alone_until: float | None = None
+        self.totals = {method: MethodTotals() for method in code.methods}
+        """The turns of each method so far."""
 
     @property
     def startable(self) -> int:
         """See `Scheduler.startable`."""
         return self.scheduler.startable if self._store.unsent_bytes < MAX_UNSENT_BYTES else 0
-
-    @property
-    def isolation(self) -> tuple[Turn | None, int]:
-        """The turn that runs again after a crash, and the number of those that wait to do so."""
-        return self._isolated, len(self._to_isolate)
 
     def enqueue(self, turn: Turn) -> None:
         """Let an actor take this turn after its earlier ones."""
@@ -120,37 +112,36 @@ class Turns:
         if actor.turn is not None and self._is_concurrent(turn):
             self._begin_on_copy(turn)
             return
-        if turn.stream is None and turn.method in FOR_RUNS:
+        if turn.kind is TurnKind.RUN_MESSAGE:
             actor.run_mail.append(turn)
             self.advance(actor)
             return
-        if turn.method == RESUME and turn.stream is None:
+        if turn.method == RESUME and turn.kind is TurnKind.MESSAGE:
             attempt = AttemptRow(actor.slot.index, turn.number, HANDLED)
             self._store.batch(actor.slot).handled.append(attempt)
             _resume(actor)
         else:
             actor.queue.append(turn)
-            actor.calls += turn.stream is not None
+            if turn.kind in CALLS:
+                actor.calls += 1
             if actor.turn is None and self._is_concurrent(turn):
                 actor.has_concurrent = True
         if turn.origin is not None:
-            self.nested[turn] = None
-            actor.nested += 1
-            self._store.hurry(actor.key)
-            self._stop_awaiting_isolation(actor)  # the isolated turn may be the one that waits
-            if actor.turn is not None and actor.nested == 1:
-                self.scheduler.hurry(actor.turn)
+            self._note_nested(turn)
         if actor.turn is None:
             self.advance(actor)
 
     def next(self) -> Turn | None:
         """A turn to run now, or None. Pass its outcome to `finish`."""
-        while self._store.unsent_bytes < MAX_UNSENT_BYTES and (turn := self.scheduler.start()):
-            actor = turn.actor
+        while self._store.unsent_bytes < MAX_UNSENT_BYTES:
+            turn = self.scheduler.start()
+            if turn is None:
+                break
             turn.began = self.now
-            turn.instance = actor.instance
-            actor.slot.running[turn] = None
-            if not (turn.method in self.queries and _is_congested(turn) and not turn.counted):
+            turn.instance = turn.actor.instance
+            turn.actor.slot.running[turn] = None
+            is_refused = turn.method in self._queries and _is_congested(turn) and not turn.counted
+            if not is_refused:
                 return turn
             why = f"its caller has not taken its earlier replies for {SILENT_CALLER_S:g} s"
             self.finish(turn, failure(TurnCancelled(f"{turn.method} was not run: {why}")))
@@ -158,14 +149,12 @@ class Turns:
 
     def tick(self) -> None:
         """Do what depends on the time."""
-        if self._alone_until is not None and self.now >= self._alone_until:
-            self._alone_until = None
+        self.isolation.tick(self.now)
         limit_s = self._settings.turn_timeout_s
-        for turn in list(takewhile(lambda t: self.now - t.began > limit_s, self.scheduler.running)):
-            why = (
-                f"{turn.method} was cancelled after {limit_s:g} s (turn_timeout_s), and was undone"
-            )
-            self.abort(turn, failure(TurnCancelled(why)))
+        late = takewhile(lambda turn: self.now - turn.began > limit_s, self.scheduler.running)
+        for turn in list(late):
+            why = f"was cancelled after {limit_s:g} s (turn_timeout_s), and was undone"
+            self.abort(turn, failure(TurnCancelled(f"{turn.method} {why}")))
         for handover in self.handovers.values():
             handover.waiting = {actor: at for actor, at in handover.waiting.items() if actor.queue}
             for actor in list(handover.waiting):
@@ -176,6 +165,7 @@ class Turns:
 
     def finish(self, turn: Turn, outcome: Outcome, time_s: float = 0.0) -> None:
         """A turn has run, for this time."""
+        # A cancelled turn has had its outcome, and its actor may have taken later turns since.
         if turn.is_cancelled:
             self.abandoned.discard(turn)
             turn.instance = None
@@ -189,26 +179,28 @@ class Turns:
         """End an actor's present turn with this outcome. If it runs, its own is ignored."""
         turn.is_cancelled = True
         if turn in self.scheduler.running:
+            # Its thread may go on changing the instance, so the next turn loads another one.
             self.cache.set_instance(turn.actor, None)
             self.abandoned.add(turn)
             self._count(turn, outcome, self.now - turn.began)
-            self.interrupt(turn)
+            self._interrupt(turn)
         self._end(turn, outcome)
 
     def discard(self, actor: Actor, outcome_of: Callable[[Turn], Outcome | None]) -> bool:
         """End those waiting turns of an actor that have an outcome. Returns whether any had."""
         waiting = (*(actor.paused or ()), *actor.queue)
         outcomes = {turn: outcome for turn in waiting if (outcome := outcome_of(turn))}
-        if actor.paused and actor.paused[0] in outcomes:
+        if actor.paused and actor.paused[0] in outcomes:  # the message that has failed
             _resume(actor)
         actor.queue = deque(turn for turn in actor.queue if turn not in outcomes)
-        actor.paused = actor.paused and [turn for turn in actor.paused if turn not in outcomes]
+        if actor.paused:
+            actor.paused = [turn for turn in actor.paused if turn not in outcomes]
         for turn, outcome in outcomes.items():
             self._dequeued(turn)
             if turn.timer is not None and (actor.state is None or _is_withdrawn(turn.timer, actor)):
-                turn.timer = None  # its name stays as it is
+                turn.timer = None  # so that `record` leaves the timer of that name as it is
             self.record(turn, outcome)
-        self._stop_awaiting_isolation(actor)
+        self.isolation.release(actor)  # the turn that waited may be gone
         self.advance(actor)
         return bool(outcomes)
 
@@ -221,52 +213,73 @@ class Turns:
         """Begin the actor's next turn, or whatever that has to wait for."""
         if actor.run is not None or actor.run_mail:
             self.runs.advance(actor)
-        slot = actor.slot
-        queue = actor.queue
-        while queue and not (actor.turn or actor.run or actor.waiting or slot.draining):
-            turn = queue[0]
-            if turn.stream is None and actor.paused is not None:
-                actor.paused.append(queue.popleft())  # messages keep their order; calls go on
-            elif turn.stream is None and turn.number <= actor.dropped_until:
-                self._take(actor).timer = None
-                self.record(turn, Outcome(NO_RESULT))
-            elif slot in self.handovers and self._waits_for_handover(turn, self.handovers[slot]):
+        while actor.queue:
+            if actor.turn or actor.run or actor.waits_for or actor.slot.draining:
                 break
-            elif actor.state is None:
-                # A call can pass the messages that wait for a thread, so it must not wait for them.
-                is_favoured = turn.stream is not None and self.scheduler.favours_calls
-                self.load(actor, is_urgent=actor.nested > 0 or is_favoured)
-            elif actor.key in self.items.copies and self.items.holds_back(actor.key):
+            if not self._advance_first(actor.queue[0]):
                 break
-            elif turn.keyed is not None and not turn.key_checked:
-                actor.waiting = True  # an earlier turn may have the same key
-                request = slot, turn.keyed.key, partial(self._on_key, turn)
-                actor.after_commits(partial(self._store.load_result, *request))
-            elif turn.timer is not None and _is_withdrawn(turn.timer, actor):
-                self._take(actor).timer = None  # or `record` would cancel its successor
-                self.record(turn, Outcome(NO_RESULT))
-            elif turn.method == FORCE_DELETE:
-                actor.waiting = True  # its last turns may have sent it messages
-                then = partial(self._on_last_message, turn)
-                actor.after_commits(partial(self._store.load_mail, slot, maxsize, then))
-            elif turn.method == DELETE:
-                self.cache.set_instance(actor, None)
-                self.record(self._take(actor), Outcome(NO_RESULT, state=b""))
-            elif turn.method in self.runs.workflows and turn.journal is None:
-                self.runs.look_up(turn)
-            elif turn.suspicious:
-                self._begin_suspicious(turn)
-            else:
-                self.scheduler.add(self._begin(actor))
         if actor.has_concurrent and actor.state is not None:
             self._begin_queries(actor)
         if actor.run_mail:  # the signals for a run whose start was dropped just now
             self.runs.advance(actor)
 
+    def _advance_first(self, turn: Turn) -> bool:
+        """Do the next thing that the first turn in the queue of an idle actor needs. Returns False
+        if it is held up.
+
+        The first case that applies is taken. After a wait, the turn passes all of them again."""
+        actor = turn.actor
+        is_message = turn.kind not in CALLS
+        handover = self.handovers.get(actor.slot)
+
+        # 1. Messages that will not run now. They need no state, and must not hold up later calls.
+        if is_message and actor.paused is not None:
+            actor.paused.append(actor.queue.popleft())  # behind the one that has failed
+        elif is_message and turn.number <= actor.dropped_until:
+            self._skip(actor)
+
+        # 2. A slot that is leaving loads no state for a turn that it will not begin.
+        elif handover is not None and self._waits_for_handover(turn, handover):
+            return False
+
+        # 3. All further cases need the state. The actor's timers and its run come with it.
+        elif actor.state is None:
+            # A call can pass the messages that wait for a thread, so it must not wait for them.
+            is_favoured = not is_message and self.scheduler.favours_calls
+            self.load(actor, is_urgent=actor.nested > 0 or is_favoured)
+
+        # 4. Nothing may change the actor while a query runs again, or it could be overtaken again.
+        elif actor.key in self.items.copies and self.items.holds_back(actor.key):
+            return False
+
+        # 5. Turns that must have no effect, even if they would delete the actor or start a run.
+        elif turn.keyed is not None and not turn.key_checked:
+            self._look_up_key(turn, turn.keyed.key)
+        elif turn.timer is not None and _is_withdrawn(turn.timer, actor):
+            self._skip(actor)
+
+        # 6. Deletions run no code of the user, so they need no thread, and cannot kill a host.
+        elif turn.method == FORCE_DELETE:
+            self._look_up_last_message(turn)
+        elif turn.method == DELETE:
+            self.cache.set_instance(actor, None)
+            self.record(self._take(actor), Outcome(NO_RESULT, state=b""))
+
+        # 7. The last thing that can end a turn before it runs: its run may exist already.
+        elif turn.method in self._workflows and turn.kind not in STARTS:
+            self.runs.look_up(turn)
+
+        # 8. It will run. Only now is a start counted: each without an outcome is held against it.
+        elif turn.suspicious:
+            self._begin_suspicious(turn)
+        else:
+            self.scheduler.add(self._begin(actor))
+        return True
+
     def load(self, actor: Actor, is_urgent: bool) -> None:
         """Read an actor's state; if that `is_urgent`, without waiting for room."""
-        actor.waiting = True
-        self._store.load_state(actor.slot, actor.key, partial(self._on_loaded, actor))
+        actor.begin_wait(Wait.STATE)
+        self._store.load_state(actor.slot, actor.key, partial(self._on_state, actor))
         if is_urgent:
             self._store.hurry(actor.key)
 
@@ -279,7 +292,10 @@ class Turns:
             actor.slot.running[turn] = None  # the slot must not leave without its events
             return True
         self._begin_suspicious(turn)
-        return not (actor.waiting and actor.queue.popleft())
+        if actor.waits_for is Wait.ISOLATION:
+            actor.queue.popleft()  # it waits with its run's messages instead
+            return False
+        return True
 
     def doubt(self, slot: Slot) -> None:
         """The store has another epoch for a slot: have it forgotten."""
@@ -293,34 +309,135 @@ class Turns:
         self.runs.forget(slot)
         for actor in list(slot.actors.values()):
             self.cache.drop(actor)
-            self._to_isolate.pop(actor, None)
+            self.isolation.release(actor)
             self.failing.pop(actor, None)
         self.nested = {turn: None for turn in self.nested if turn.actor.slot is not slot}
-        if self._isolated is not None and self._isolated.actor.slot is slot:
+        isolated = self.isolation.turn
+        if isolated is not None and isolated.actor.slot is slot:  # its commit will never come
             self._end_isolation()
 
-    # -- before a turn ------------------------------------------------------------------------
+    # -- the queue ----------------------------------------------------------------------------
+
+    def _note_nested(self, turn: Turn) -> None:
+        """Another actor's method waits for this call, and holds a thread meanwhile. So all that is
+        ahead of the call is hurried."""
+        actor = turn.actor
+        self.nested[turn] = None
+        actor.nested += 1
+        self._store.hurry(actor.key)
+        self.isolation.release(actor)  # the isolated turn may be the one that waits
+        if actor.turn is not None and actor.nested == 1:
+            self.scheduler.hurry(actor.turn)
 
     def _take(self, actor: Actor) -> Turn:
         return self._dequeued(actor.queue.popleft())
 
     def _dequeued(self, turn: Turn) -> Turn:
-        turn.actor.calls -= turn.stream is not None
+        if turn.kind in CALLS:
+            turn.actor.calls -= 1
         if turn.origin is not None:
             del self.nested[turn]
             turn.actor.nested -= 1
         return turn
 
     def _begin(self, actor: Actor) -> Turn:
-        turn = actor.turn = self._take(actor)
+        turn = self._take(actor)
         turn.began = self.now
+        actor.turn = turn
         return turn
 
-    def _is_concurrent(self, turn: Turn) -> bool:
-        if turn.method not in self.queries or turn.stream is None:
+    def _skip(self, actor: Actor) -> None:
+        """Remove the first message without running it."""
+        turn = self._take(actor)
+        turn.timer = None  # or `record` would cancel a later timer of the same name
+        self.record(turn, Outcome(NO_RESULT))
+
+    def _must_wait(self, turn: Turn) -> bool:
+        """Whether the scheduler has to hold a turn that is ready."""
+        if self.isolation.alone_until is not None and turn is not self.isolation.turn:
+            return True
+        if turn.counted:  # it would be blamed for a start without an outcome
             return False
-        is_usual = not (turn.keyed or turn.suspicious)
-        return turn.actor.run is not None or (is_usual and self.queries[turn.method])
+        if turn.was_overtaken or turn.kind is TurnKind.ACTIVATION:
+            return False  # its actor or its slot waits for it
+        handover = self.handovers.get(turn.actor.slot)
+        if handover is not None and not handover.allows(turn):
+            return True
+        if turn.stream is None:
+            return False
+        caller = turn.stream.caller
+        return caller.reply_bytes >= MAX_REPLY_BYTES and self.now - caller.seen_at < SILENT_CALLER_S
+
+    def _waits_for_handover(self, turn: Turn, handover: Handover) -> bool:
+        actor = turn.actor
+        # The queries that need not wait behind this turn do need the state.
+        if handover.allows(turn) or (actor.has_concurrent and actor.state is None):
+            handover.waiting.pop(actor, None)
+            return False
+        handover.waiting.setdefault(actor, self.now)
+        return True
+
+    # -- reads before a turn ------------------------------------------------------------------
+
+    def _on_state(self, actor: Actor, stored: LoadedActor | None) -> None:
+        stored = stored or LoadedActor()
+        actor.version = stored.version
+        actor.timers = unpack_timers(stored.timers)
+        self.cache.set_state(actor, stored.state)
+        # If only its state was evicted, the host still has its run, with the run's messages.
+        if stored.run and not actor.was_loaded:
+            actor.run = ActiveRun(stored.run)
+            actor.has_concurrent = True
+            # A forced deletion does not wait for a run. When it arrived, this one was not known.
+            if any(turn.method == FORCE_DELETE for turn in actor.queue):
+                self.runs.end(actor, "its actor was deleted")
+        actor.was_loaded = True
+        actor.end_wait(Wait.STATE)
+        self.advance(actor)
+
+    def _look_up_key(self, turn: Turn, key: str) -> None:
+        actor = turn.actor
+        actor.begin_wait(Wait.IDEMPOTENCY_KEY)
+        read = partial(self._store.load_result, actor.slot, key, partial(self._on_key, turn))
+        actor.after_commits(read)  # an earlier turn may have the same key
+
+    def _on_key(self, turn: Turn, stored: StoredResult | bool) -> None:
+        actor = turn.actor
+        actor.end_wait(Wait.IDEMPOTENCY_KEY)
+        turn.key_checked = True
+        outcome = _outcome_for_key(turn, stored)
+        # The turn may have been cancelled during the read, and has had its outcome then.
+        if outcome is not None and turn in actor.queue:
+            actor.queue.remove(turn)
+            self._dequeued(turn)
+            turn.keyed = None  # the key keeps the result and the expiry of its first call
+            self.record(turn, outcome)
+        self.advance(actor)
+
+    def _look_up_last_message(self, turn: Turn) -> None:
+        actor = turn.actor
+        actor.begin_wait(Wait.LAST_MESSAGE)
+        then = partial(self._on_last_message, turn)
+        # Its last turns may have sent it messages.
+        actor.after_commits(partial(self._store.load_mail, actor.slot, maxsize, then))
+
+    def _on_last_message(self, turn: Turn, page: MailPage) -> None:
+        actor = turn.actor
+        actor.end_wait(Wait.LAST_MESSAGE)
+        actor.dropped_until = page.last_message or 0
+        turn.method = DELETE  # the rest is an ordinary deletion
+        self.advance(actor)
+
+    # -- queries on copies --------------------------------------------------------------------
+
+    def _is_concurrent(self, turn: Turn) -> bool:
+        """Whether it is a query that runs on a copy, instead of waiting in the queue."""
+        if turn.method not in self._queries or turn.kind not in CALLS:
+            return False
+        if turn.actor.run is not None:
+            return True
+        needs_commit = turn.keyed or turn.suspicious
+        return self._queries[turn.method] and not needs_commit
 
     def _begin_queries(self, actor: Actor) -> None:
         queue = actor.queue
@@ -336,7 +453,7 @@ class Turns:
             return
         real = turn.actor
         turn.actor = Actor(real.key, real.slot, real.state, real.version, is_copy=True)
-        turn.actor.commit = real.commit
+        turn.actor.commit = real.commit  # its answer waits for that: rule "confirmed queries"
         turn.began = self.now
         self.items.add_copy(turn)
         self.scheduler.add(turn)
@@ -350,130 +467,63 @@ class Turns:
         turn.is_cancelled = True
         self.scheduler.remove(turn)
         del actor.slot.running[turn]
-        self.interrupt(turn)
+        self._interrupt(turn)
         self._end_copy(turn)
 
     def _end_copy(self, turn: Turn) -> None:
         self.items.remove_copy(turn)
-        if turn.was_overtaken and (real := turn.actor.slot.actors.get(turn.actor.key)):
-            self.advance(real)
+        if turn.was_overtaken:  # it has held back the real actor, unless that was evicted
+            real = turn.actor.slot.actors.get(turn.actor.key)
+            if real is not None:
+                self.advance(real)
 
-    def _must_wait(self, turn: Turn) -> bool:
-        if self._alone_until is not None and turn is not self._isolated:
-            return True
-        if turn.counted:  # it would be blamed for a start without an outcome
-            return False
-        if turn.was_overtaken or turn.run is not None:  # its actor or its slot waits for it
-            return False
-        handover = self.handovers.get(turn.actor.slot)
-        stream = turn.stream
-        if handover is not None and not handover.allows(turn):
-            return True
-        return (
-            stream is not None
-            and stream.caller.reply_bytes >= MAX_REPLY_BYTES
-            and self.now - stream.caller.seen_at < SILENT_CALLER_S
-        )
-
-    def _waits_for_handover(self, turn: Turn, handover: Handover) -> bool:
-        actor = turn.actor
-        if handover.allows(turn) or (actor.has_concurrent and actor.state is None):
-            handover.waiting.pop(actor, None)
-            return False
-        handover.waiting.setdefault(actor, self.now)
-        return True
-
-    def _on_last_message(self, turn: Turn, page: MailPage) -> None:
-        actor = turn.actor
-        turn.method = DELETE
-        actor.waiting = False
-        actor.dropped_until = page.last_message or 0
-        self.advance(actor)
-
-    def _on_loaded(self, actor: Actor, stored: LoadedActor | None) -> None:
-        stored = stored or LoadedActor()
-        actor.version, actor.timers = stored.version, unpack_timers(stored.timers)
-        self.cache.set_state(actor, stored.state)
-        if stored.run and not actor.was_loaded:  # else the host knows better
-            actor.run = ActiveRun(stored.run)
-            actor.has_concurrent = True
-            if any(turn.method == FORCE_DELETE for turn in actor.queue):
-                self.runs.end(actor, "its actor was deleted")
-        actor.waiting = False
-        actor.was_loaded = True
-        self.advance(actor)
-
-    def _on_key(self, turn: Turn, stored: StoredResult | bool) -> None:
-        actor = turn.actor
-        keyed = turn.keyed
-        assert keyed is not None
-        actor.waiting = False
-        turn.key_checked = True
-        if stored is not True and turn in actor.queue:
-            if stored is False:
-                why = "the island has no room for another idempotency key. Call again later"
-                outcome = failure(TooManyKeys(f"the call was not applied: {why}"))
-            elif stored.digest != keyed.digest:
-                why = "its idempotency key was used with another method or other arguments"
-                outcome = failure(IdempotencyConflict(f"the call was not applied: {why}"))
-            else:
-                outcome = Outcome(stored.reply)
-            actor.queue.remove(turn)
-            self._dequeued(turn)
-            turn.keyed = None  # the key keeps the result and the expiry of its first call
-            self.record(turn, outcome)
-        self.advance(actor)
+    # -- turns that may have killed hosts -----------------------------------------------------
 
     def _begin_suspicious(self, turn: Turn) -> None:
         """Have the store count the start of a turn before it runs. Those that were counted before
-        run one at a time, and alone, so that none is blamed for what another has caused."""
+        run one at a time: see `isolation`."""
         actor = turn.actor
         starts = actor.slot.starts.get(turn.name, 0)
         if starts >= MAX_STARTS:
             del actor.slot.starts[turn.name]  # a paused run gets its message again
             self.record(self._take(actor), _given_up(turn))
-            return
-        if starts and self._isolated is None:
-            self._isolated = turn
-            if not self._to_isolate and self._alone_until is None:
-                self._alone_until = self.now + ALONE_S
-        elif starts and actor.nested:
+        elif not starts:
+            self._count_start(turn)
+        elif self.isolation.turn is None:
+            self.isolation.begin(turn, self.now)
+            self._count_start(turn)
+        elif actor.nested:
             # The isolated turn may be waiting for it. It is not alone, so its start is not noted.
-            self._begin(actor).counted = True
+            self._begin(actor)
+            turn.counted = True
             self.scheduler.add(turn)
-            return
-        elif starts:
-            actor.waiting = True
-            self._to_isolate[actor] = None
-            return
-        self._begin(actor).counted = True
-        actor.slot.running[turn] = None
-        batch = self._store.batch(actor.slot)
-        batch.starts.append(StartRow(actor.slot.index, *turn.name))
-        # It runs only after this commit: if it kills the host, the count must be in the store.
-        batch.then.append(lambda: None if turn.is_cancelled else self.scheduler.add(turn))
+        else:
+            self.isolation.add_waiting(actor)
 
-    def _stop_awaiting_isolation(self, actor: Actor) -> None:
-        if actor in self._to_isolate:
-            del self._to_isolate[actor]
-            actor.waiting = False
+    def _count_start(self, turn: Turn) -> None:
+        def schedule() -> None:
+            if not turn.is_cancelled:
+                self.scheduler.add(turn)
+
+        slot = turn.actor.slot
+        self._begin(turn.actor)
+        turn.counted = True
+        slot.running[turn] = None
+        batch = self._store.batch(slot)
+        batch.starts.append(StartRow(slot.index, *turn.name))
+        # It runs only after this commit: if it kills the host, the count must be in the store.
+        batch.then.append(schedule)
 
     def _end_isolation(self) -> None:
-        self._isolated = None
-        while self._to_isolate and self._isolated is None:
-            actor = next(iter(self._to_isolate))
-            self._stop_awaiting_isolation(actor)
-            self.advance(actor)
-        if self._isolated is None:
-            self._alone_until = None
+        self.isolation.end()
         self.scheduler.review()
 
     # -- after a turn -------------------------------------------------------------------------
 
     def record(self, turn: Turn, outcome: Outcome) -> None:
-        """See `OutcomeRecorder.record`."""
+        """Apply an outcome to its actor, and add it to the next commit."""
         actor = turn.actor
-        if turn.run is not None and outcome.run is None:
+        if turn.kind is TurnKind.ACTIVATION and outcome.run is None:  # it was cancelled or given up
             outcome = paused(outcome.error)
         if outcome.state is not None:
             actor.version = outcome.version
@@ -481,27 +531,30 @@ class Turns:
         self._recorder.record(turn, outcome)
         if outcome.run is not None:
             self.runs.recorded(turn, outcome.run)
-        if turn.early_mail:
+        if turn.early_mail:  # these signals have arrived before any that wait now
             actor.run_mail[:0] = turn.early_mail
             turn.early_mail = ()
         if actor.key in self.items.copies:
             self.items.note(actor.key, outcome)
-        if turn.stream is None and actor.paused is not None:
-            self.failing.setdefault(actor, self.now)
-        elif turn.stream is None:
-            self.failing.pop(actor, None)
+        if turn.kind not in CALLS:
+            if actor.paused is None:
+                self.failing.pop(actor, None)
+            else:
+                self.failing.setdefault(actor, self.now)
 
     def _count(self, turn: Turn, outcome: Outcome, time_s: float) -> None:
-        if (totals := self.totals.get(turn.method)) is not None:
+        totals = self.totals.get(turn.method)
+        if totals is not None:
             totals.turns += 1
-            totals.errors += outcome.error is not None
             totals.time_s += time_s
+            if outcome.error is not None:
+                totals.errors += 1
 
     def _end(self, turn: Turn, outcome: Outcome) -> None:
         actor = turn.actor
         stream = turn.stream
         self.scheduler.remove(turn)
-        if actor.slot.forgotten:
+        if actor.slot.forgotten:  # the slot's next owner runs the turn again
             return
         actor.turn = None
         actor.slot.running.pop(turn, None)
@@ -515,7 +568,7 @@ class Turns:
             actor.after_commits(partial(self._confirm, actor.slot, answer))
         else:
             self.record(turn, outcome)
-        if turn is self._isolated:  # until its commit, the next crash would count against it, too
+        if turn is self.isolation.turn:  # until its commit, the next crash would count against it
             actor.after_commits(self._end_isolation)
         if actor.is_copy:
             self._end_copy(turn)
@@ -537,6 +590,20 @@ def _resume(actor: Actor) -> None:
 
 def _is_congested(turn: Turn) -> bool:
     return turn.stream is not None and turn.stream.caller.reply_bytes >= MAX_REPLY_BYTES
+
+
+def _outcome_for_key(turn: Turn, stored: StoredResult | bool) -> Outcome | None:
+    """The outcome of a call that must not run, given the answer of `StoreClient.load_result`."""
+    if stored is True:
+        return None
+    if stored is False:
+        why = "the island has no room for another idempotency key. Call again later"
+        return failure(TooManyKeys(f"the call was not applied: {why}"))
+    assert turn.keyed is not None
+    if stored.digest != turn.keyed.digest:
+        why = "its idempotency key was used with another method or other arguments"
+        return failure(IdempotencyConflict(f"the call was not applied: {why}"))
+    return Outcome(stored.reply)
 
 
 def _given_up(turn: Turn) -> Outcome:

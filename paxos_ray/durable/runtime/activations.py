@@ -14,12 +14,12 @@ from typing import Any, Final
 
 from paxos_ray.durable.collections.owner import current_collections
 from paxos_ray.durable.host.runs import paused
-from paxos_ray.durable.host.slots import Actor, Outcome, RunUpdate, Turn
+from paxos_ray.durable.host.slots import STARTS, Outcome, RunUpdate, Turn, TurnKind
+from paxos_ray.durable.invocation import DetachedInvocation
 from paxos_ray.durable.protocol import NO_RESULT, encode_run_id
+from paxos_ray.durable.runtime.interfaces import WorkflowClass, WorkflowRunner
 from paxos_ray.durable.runtime.misuse import encode_raised, for_user
-from paxos_ray.durable.runtime.runner import Runner
 from paxos_ray.durable.runtime.storing import CACHE_SHARE, Instance
-from paxos_ray.durable.states.actor_class import ActorClass
 from paxos_ray.durable.workflow_contexts import RunContext
 from paxos_ray.durable.workflows import journal
 from paxos_ray.durable.workflows.execution import Effects, Execution, Misfit
@@ -38,7 +38,7 @@ _MAX_NOTE_LENGTH: Final = 8_192
 class _UserWorkflow:
     """The `Workflow` of a method of this object."""
 
-    def __init__(self, code: ActorClass, method: str, actor: Any) -> None:
+    def __init__(self, code: WorkflowClass, method: str, actor: Any) -> None:
         self._class = code
         self._method = method
         self._actor = actor
@@ -63,20 +63,22 @@ class _UserWorkflow:
 class LoadedRun:
     """A run in memory. It has a copy of its actor that nothing else uses."""
 
-    def __init__(self, runner: Runner, turn: Turn, start: Entry) -> None:
+    def __init__(self, runner: WorkflowRunner, turn: Turn, start: Entry) -> None:
         self.instance = Instance(runner.states.new_collections())
         self.size = 0
         self._runner = runner
-        actor = turn.actor
         with self._reading(turn):
-            runner.load(actor, self.instance)
+            runner.load(turn, self.instance)
         workflow = _UserWorkflow(runner.code, turn.method, self.instance.object)
         self.execution = Execution(workflow, start)
-        detached = Actor(actor.key, actor.slot, timers=actor.timers)
-        own = Turn(
-            detached, None, 0, turn.method, b"", message_id=start.name, instance=self.instance
+        invocation = DetachedInvocation(
+            turn.actor.key,
+            id=self.execution.seed,
+            method=turn.method,
+            timer_names=turn.actor.timers,
+            instance=self.instance,
         )
-        self.context = RunContext(runner, own, turn.run_id, self.execution)
+        self.context = RunContext(runner, invocation, turn.run_id, self.execution)
 
     @contextmanager
     def active(self, turn: Turn) -> Iterator[None]:
@@ -106,28 +108,30 @@ class _RunInstance:
 
     def __init__(self, loaded: LoadedRun) -> None:
         self.loaded = loaded
-        weakref.finalize(self, _to_unwind().put, loaded.execution).atexit = False
+        finalizer = weakref.finalize(self, _to_unwind().put, loaded.execution)
+        finalizer.atexit = False
 
 
 class Activations:
     """For the actors of `runner`. Nothing that a user's code raises leaves `run`."""
 
-    def __init__(self, runner: Runner, cache_bytes: int) -> None:
+    def __init__(self, runner: WorkflowRunner, cache_bytes: int) -> None:
         self._runner = runner
         self._most_bytes = cache_bytes // CACHE_SHARE
 
     def run(self, turn: Turn) -> Outcome:
         """Run any turn."""
-        if turn.run is None:
+        if turn.kind is not TurnKind.ACTIVATION:
             outcome = self._runner.run(turn)
-            return outcome if turn.journal is None else self._started(turn, outcome)
+            return self._started(turn, outcome) if turn.kind in STARTS else outcome
         turn.thread = threading.get_ident()
         try:
             if turn.instance is None and self._runner.needs_migration(turn.actor):
                 return self._migrate(turn)
             return self._activate(turn)
         except BaseException as error:  # noqa: BLE001 - the turn must end in any case
-            why = (str(error) if type(error) is Misfit else format_error(error))[:_MAX_NOTE_LENGTH]
+            why = str(error) if type(error) is Misfit else format_error(error)
+            why = why[:_MAX_NOTE_LENGTH]
             if turn.journal and Entry.unpack(turn.journal.rows[-1]).kind == journal.RETRY:
                 why = f"it cannot be retried with this code and this state of its actor: {why}"
                 return Outcome(NO_RESULT, run=RunUpdate(FAILED, why))
@@ -143,11 +147,12 @@ class Activations:
     def _started(self, turn: Turn, outcome: Outcome) -> Outcome:
         """The runner has only created or migrated the actor. The method begins with the stored
         state, as each replay will."""
-        if outcome.error is not None or turn.journal is None or outcome.state == b"":
+        if outcome.error is not None or outcome.state == b"":
             return outcome
         start = Entry(journal.START, self._new_seed(), turn.payload)
-        entry = Entry(journal.RETRY) if turn.journal.total else start
-        update = RunUpdate(RUNNING, entries=[entry._replace(time_ms=self._runner.now_ms()).pack()])
+        entry = Entry(journal.RETRY) if turn.is_retry else start
+        packed = entry._replace(time_ms=self._runner.now_ms()).pack()
+        update = RunUpdate(RUNNING, entries=[packed])
         return outcome._replace(reply=encode_run_id(turn.actor.key, turn.run_id), run=update)
 
     def _migrate(self, turn: Turn) -> Outcome:
@@ -198,14 +203,17 @@ class Activations:
             update = RunUpdate(COMPLETED, reply=self._runner.pack_result(execution.main.result()))
             if loaded.context.deletes:
                 return Outcome(NO_RESULT, state=b"", run=update)
-            stored = turn, loaded.instance, loaded.context, NO_RESULT, None
-            return self._runner.states.outcome(*stored)._replace(run=update)
+            outcome = self._runner.states.outcome(
+                turn, loaded.instance, loaded.context, reply=NO_RESULT, before=None
+            )
+            return outcome._replace(run=update)
         if loaded.size > MAX_JOURNAL_BYTES:
             raise TooLarge(
                 f"the journal and the output of the run exceed {MAX_JOURNAL_BYTES >> 20} MiB. Let "
                 "steps return keys of a large_map, or let the method start another run and return"
             )
-        if not (waits_for := execution.waits_for):
+        waits_for = execution.waits_for
+        if not waits_for:
             raise NestedCall(
                 "a workflow waits for something that is neither a step, a timer nor a signal, such "
                 "as an asyncio.Event or a lock, so nothing could wake it. To wait for another "

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable
 from typing import Any, Final
 
 from paxos_ray.durable.collections.table import ItemChanges
-from paxos_ray.durable.host.slots import Outcome, Turn
+from paxos_ray.durable.host.slots import Outcome, Turn, TurnKind
 from paxos_ray.durable.states.actor_class import ActorClass
 from paxos_ray.machines.actors.items import ITEM_BYTES, size_of
 from paxos_ray.machines.errors import TooLarge
@@ -47,7 +47,7 @@ class StateLimit:
 
     def _advice(self, actor: Any) -> str:
         name = self._class.largest_attribute(actor)
-        return _ADVICE + (f"; the largest attribute is `self.{name}`" if name else "")
+        return f"{_ADVICE}; the largest attribute is `self.{name}`" if name else _ADVICE
 
 
 def bytes_in_place(changes: Iterable[ItemChanges]) -> int:
@@ -73,14 +73,15 @@ def grows(turn: Turn, outcome: Outcome) -> bool:
     """Whether an outcome adds to the island's state. A message may pass on others, or a backlog
     could not drain, and a run may end."""
     actor = turn.actor
-    step = _STATE_STEP_BYTES
-    if turn.run is not None:
+    if turn.kind is TurnKind.ACTIVATION:
         return False
-    if not actor.state or (turn.journal is not None and turn.stream is not None):
+    if not actor.state or turn.kind is TurnKind.START_BY_CALL:
         return True
-    growth = step * (len(outcome.state or actor.state) // step - len(actor.state) // step)
+    steps_before = len(actor.state) // _STATE_STEP_BYTES
+    steps_after = len(outcome.state or actor.state) // _STATE_STEP_BYTES
+    growth = _STATE_STEP_BYTES * (steps_after - steps_before)
     growth += sum(each.growth for each in outcome.items)
-    if turn.stream is not None:
+    if turn.kind is TurnKind.CALL:
         growth += sum(sent.size for sent in outcome.messages)
         growth += sum(len(each.payload) for each in outcome.timers if each.name not in actor.timers)
     return growth > 0

@@ -23,6 +23,7 @@ def activity_of(host: Host, package: str, key: str | None) -> HostActivity:
     turns = host.turns
     scheduler = host.turns.scheduler
     chosen = (t for t in scheduler.running if key in (None, t.actor.key))
+    # First the turns that others wait for, and among these the oldest.
     listed = heapq.nsmallest(LISTED_TURNS, chosen, key=lambda t: (not t.actor.queue, t.began))
     frames = sys._current_frames() if listed else {}  # noqa: SLF001 - it is documented
     described = (
@@ -35,11 +36,11 @@ def activity_of(host: Host, package: str, key: str | None) -> HostActivity:
         )
         for turn in listed
     )
-    _, to_isolate = turns.isolation
+    not_begun = scheduler.ready, scheduler.held, turns.isolation.waiting, _left_waiting(host)
     return HostActivity(
         running=len(scheduler.running),
         turns=tuple(described),
-        ready=len(scheduler.ready) + len(scheduler.held) + to_isolate + len(_left_waiting(host)),
+        ready=sum(map(len, not_begun)),
         abandoned=len(turns.abandoned),
         failing=len(turns.failing),
         methods={
@@ -71,17 +72,17 @@ def _stall_of(host: Host) -> str:
                 f"all threads of a host are taken, {len(old):,} of them by long turns such as "
                 f"{old[0].method}. Add hosts, cancel these turns, or set turn_timeout_s"
             )
-    isolated, to_isolate = turns.isolation
+    isolated = turns.isolation.turn
+    to_isolate = len(turns.isolation.waiting)
     if isolated is not None and to_isolate and isolated.began <= long_ago:
         return (
             f"turns whose hosts have died run one at a time, and {to_isolate:,} wait for "
             f"{isolated.method} of {decode_key(isolated.actor.key)!r}. If that hangs, cancel it"
         )
-    for actor, since in {
-        **{t.actor: t.began for t in scheduler.held},
-        **_left_waiting(host),
-    }.items():
-        if since <= long_ago and (slot := actor.slot) in turns.handovers and slot.running:
+    held_since = {turn.actor: turn.began for turn in scheduler.held} | _left_waiting(host)
+    for actor, since in held_since.items():
+        slot = actor.slot
+        if since <= long_ago and slot in turns.handovers and slot.running:
             first = next(iter(slot.running))
             return (
                 f"its slot moves to another host when {first.method} of "
@@ -125,7 +126,7 @@ def _frames_of(turn: Turn, top: FrameType | None) -> Iterator[FrameType]:
         yield from (frame for frame, _ in walk_stack(top))
     task = turn.task
     frames = []
-    coroutine = task and task.get_coro()
+    coroutine = None if task is None else task.get_coro()
     while frame := getattr(coroutine, "cr_frame", None):
         frames.append(frame)
         coroutine = getattr(coroutine, "cr_await", None)

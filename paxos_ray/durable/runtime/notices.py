@@ -38,18 +38,24 @@ class Notices:
     def warn(self, text: str) -> None:
         """See `ActorGroup.warn`."""
         text = text[:MAX_NOTICE_LENGTH]
+        if len(self._logged) >= MAX_NOTICES:
+            return
+        # Several threads may have the same text at once. `setdefault` lets only one of them log it.
         mine = object()
-        if len(self._logged) < MAX_NOTICES and self._logged.setdefault(text, mine) is mine:
+        first = self._logged.setdefault(text, mine)
+        if first is mine:
             with suppress(Exception):  # users can add filters and handlers
                 log.warning("the actors %r: %s", self._name, text)
 
     def message_failed(self, turn: Turn, kind: type, error: str) -> None:
         """Report the first failure of a message. Of many alike, only a few are logged."""
         text = f"the message {turn.method} to {self._name}[{decode_key(turn.actor.key)!r}] failed"
-        if (unheard := self._client.link.hosts.unheard_errors) is not None:
+        unheard = self._client.link.hosts.unheard_errors
+        if unheard is not None:
             unheard.append(f"{text}: {error}")
         if self._next_failures.expired:
-            self._next_failures, self._failures = Deadline(_FAILURES_S), set()
+            self._next_failures = Deadline(_FAILURES_S)
+            self._failures = set()
         if (turn.method, kind) not in self._failures:
             self._failures.add((turn.method, kind))
             with suppress(Exception):  # users can add filters and handlers

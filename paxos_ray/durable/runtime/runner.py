@@ -20,7 +20,7 @@ from paxos_ray.client.home import AtHome
 from paxos_ray.durable.collections.owner import current_collections
 from paxos_ray.durable.context import ActorContext
 from paxos_ray.durable.deployment_fields import Deployed, Migration
-from paxos_ray.durable.host.slots import Actor, Outcome, Turn
+from paxos_ray.durable.host.slots import CALLS, STARTS, Actor, Outcome, Turn, TurnKind
 from paxos_ray.durable.island_actors import HostIsland
 from paxos_ray.durable.protocol import NO_RESULT, encode_error
 from paxos_ray.durable.runtime.loops import Loops, discard, has_tasks
@@ -103,7 +103,7 @@ class Runner:
         self._kept: dict[asyncio.AbstractEventLoop, weakref.finalize[Any, Any]] = {}
         self.name = name
         self.id = deployment["id"]
-        self.full = full
+        self._full = full
         self.island = HostIsland(client)
         self.now_ms = client.link.hosts.now_ms
         self.functions: Mapping[str, Callable[..., Any]] = self.code.functions
@@ -111,6 +111,10 @@ class Runner:
         self.package = self.code.cls.__module__.partition(".")[0]
         self.running: dict[Turn, ActorContext] = {}
         """The contexts of the turns that run now."""
+
+    def full(self) -> Mapping[str, int]:
+        """See `ActorGroup.full`."""
+        return self._full()
 
     def pack_arguments(self, method: str, args: tuple[Any, ...]) -> bytes:
         """See `ActorGroup.pack_arguments`."""
@@ -122,13 +126,15 @@ class Runner:
 
     def run(self, turn: Turn) -> Outcome:
         """Run a turn."""
-        instance = turn.instance = turn.instance or Instance(self.states.new_collections())
+        instance = turn.instance or Instance(self.states.new_collections())
+        turn.instance = instance
         turn.thread = get_ident()
-        context = self.running[turn] = ActorContext(self, turn)
+        context = ActorContext(self, turn)
+        self.running[turn] = context
         collections = instance.collections
         collections.reader = partial(self.read_items, turn)
-        token = current_context.set(context)
-        other_token = current_collections.set(collections)
+        context_token = current_context.set(context)
+        collections_token = current_collections.set(collections)
         try:
             return self._run(turn, instance, context)
         except _UserError as wrapper:
@@ -138,16 +144,16 @@ class Runner:
             return self._failed(turn, cause, encode_raised(reply), failure_of(reply))
         except BaseException as error:  # noqa: BLE001 - the turn must end in any case
             self._drop(instance)
-            known = (
-                error if isinstance(error, MachineError) else OperationFailed(format_error(error))
-            )
+            known = error
+            if not isinstance(known, MachineError):
+                known = OperationFailed(format_error(error))
             if len(str(known)) > _MAX_ERROR_LENGTH:
                 known.args = (f"{str(known)[:_MAX_ERROR_LENGTH]}…",)
             return self._failed(turn, known, encode_error(known), format_error(known))
         finally:
             context._close()  # noqa: SLF001 - not for users
-            current_context.reset(token)
-            current_collections.reset(other_token)
+            current_context.reset(context_token)
+            current_collections.reset(collections_token)
             collections.reader = None
             turn.item_bytes = 0 if turn.instance is None else instance.collections.size
             del self.running[turn]
@@ -160,7 +166,8 @@ class Runner:
 
     def interrupt(self, turn: Turn) -> None:
         """Cancel the coroutine of a turn that was given up, if it has one. For any thread."""
-        if (task := turn.task) is not None:
+        task = turn.task  # the turn's thread may clear it at any moment
+        if task is not None:
             with suppress(RuntimeError):  # it has ended just now, and its loop is closed
                 task.get_loop().call_soon_threadsafe(task.cancel)
 
@@ -171,14 +178,15 @@ class Runner:
             end()
 
     def _failed(self, turn: Turn, error: BaseException, reply: bytes, text: str) -> Outcome:
-        retry = None
+        retry = None  # up to the last of its attempts
         if BaseExceptionGroup("", [error]).subgroup((DoNotRetry, TooLarge)):  # also in a TaskGroup
             retry = False
         elif isinstance(error, IslandFull):
             retry = True
         elif isinstance(error, TooManyMessages):
-            retry = self.running[turn]._awaits_room or None  # noqa: SLF001 - not for users
-        if turn.stream is None and not turn.attempts and not turn.is_cancelled:
+            if self.running[turn]._awaits_room:  # noqa: SLF001 - not for users
+                retry = True
+        if turn.kind not in CALLS and not turn.attempts and not turn.is_cancelled:
             self._notices.message_failed(turn, type(error), text)
         return Outcome(reply, text, retry=retry)
 
@@ -197,22 +205,26 @@ class Runner:
     def _run(self, turn: Turn, instance: Instance, context: ActorContext) -> Outcome:
         code = self.code
         method = turn.method
+        # The runner only migrates the actor of a run: see `Activations`.
+        is_skipped = turn.kind is TurnKind.ACTIVATION
         # A migration may cancel the timer that loads the actor, and its method may be gone.
-        is_new = bool(turn.timer) and instance.object is None and self.load(turn.actor, instance)
-        is_withdrawn = is_new and context._withdraws_own_timer  # noqa: SLF001 - not for users
-        is_skipped = is_withdrawn or turn.run is not None  # see `Activations`
+        if turn.timer is not None and instance.object is None:
+            is_new = self.load(turn, instance)
+            if is_new and context._withdraws_own_timer:  # noqa: SLF001 - not for users
+                is_skipped = True
+                if turn.kind in STARTS:
+                    turn.cancel_start()
         function = _nothing if is_skipped else code.functions.get(method)
         if function is None:
             public = ", ".join(name for name in code.functions if name[0] != "_")
             raise UnknownMethod(f"{code.name} has no public method {method!r}, but {public}")
         args, kwargs = ((), {}) if is_skipped else code.arguments(turn.payload)
-        if turn.journal is not None:
-            if not (is_skipped or turn.journal.total):
+        if turn.kind in STARTS:  # the method is called by the run's first activation
+            if not turn.is_retry:
                 check_arguments(function, args, kwargs)
             function = _nothing
-            turn.journal = None if is_withdrawn else turn.journal
         if instance.object is None:
-            self.load(turn.actor, instance)
+            self.load(turn, instance)
         before = None
         if method in code.queries and not is_skipped:
             context.closed = f"{method} is a query"
@@ -222,12 +234,13 @@ class Runner:
         try:
             result = function(instance.object, *args, **kwargs)
             if inspect.iscoroutine(result):
-                result = self._complete(instance, result)
+                result = self._complete(turn, instance, result)
         except BaseException as error:  # noqa: BLE001 - the caller gets it, whatever it is
             raise _UserError(error) from None
         if type(result) not in ATOMS:
             refuse_generator(method, function, result)
-        reply = NO_RESULT if result is None or turn.stream is None else self.pack_result(result)
+        has_reply = result is not None and turn.kind in CALLS
+        reply = self.pack_result(result) if has_reply else NO_RESULT
         if context.deletes:
             turn.instance = None
             return Outcome(reply, state=b"", messages=context.messages)
@@ -238,39 +251,50 @@ class Runner:
         _, writers = Writers.split(actor.state or b".", actor.version)
         return bool(writers.due(self._deployment))
 
-    def load(self, actor: Actor, instance: Instance) -> bool:
-        """Create or load the object. Returns whether it has a state that is not stored yet."""
-        code = self.code
-        migrations = []
-        if actor.state:
-            state, writers = Writers.split(actor.state, actor.version)
-            migrations = writers.due(self._deployment)
-            instance.suffix = writers.suffix(self._deployment)
-            migrate = partial(self._migrate, instance, migrations) if migrations else None
-            try:
-                instance.object = code.load(state, actor.version, migrate, is_copy=actor.is_copy)
-            except (MigrationFailed, TurnCancelled):
-                raise
-            except BaseException as error:  # noqa: BLE001 - unpickling can raise anything
-                if migrations:
-                    self._on_failed_migration(migrations[-1].digest, format_error(error))
-                raise MigrationFailed(
-                    f"this {code.name} cannot be loaded: {format_error(error)}. Its state is kept: "
-                    "deploy code that can load it, or delete the actor"
-                ) from None
-            instance.state = state
-            instance.version = actor.version
+    def load(self, turn: Turn, instance: Instance) -> bool:
+        """Create or load the object of a turn's actor. Returns whether it has a state that is not
+        stored yet."""
+        state = turn.actor.state
+        if state:
+            was_migrated = self._unpickle(turn, state, instance)
+            instance.is_stored = not was_migrated
         else:
             try:
-                instance.object = code.create(partial(self._complete, instance))
+                instance.object = self.code.create(partial(self._complete, turn, instance))
             except BaseException as error:  # noqa: BLE001 - the caller gets it, whatever it is
                 raise _UserError(error) from None
-        if not migrations:
             instance.note_collections(instance.object)
-        instance.is_stored = bool(actor.state) and not migrations
+            instance.is_stored = False
         return not instance.is_stored
 
-    def _migrate(self, instance: Instance, migrations: list[Migration], actor: Any) -> Any:
+    def _unpickle(self, turn: Turn, stored: bytes, instance: Instance) -> bool:
+        """Load the object from its stored state. Returns whether it was migrated."""
+        code = self.code
+        actor = turn.actor
+        state, writers = Writers.split(stored, actor.version)
+        migrations = writers.due(self._deployment)
+        instance.suffix = writers.suffix(self._deployment)
+        migrate = partial(self._migrate, turn, instance, migrations) if migrations else None
+        try:
+            instance.object = code.load(state, actor.version, migrate, is_copy=actor.is_copy)
+        except (MigrationFailed, TurnCancelled):
+            raise
+        except BaseException as error:  # noqa: BLE001 - unpickling can raise anything
+            if migrations:
+                self._on_failed_migration(migrations[-1].digest, format_error(error))
+            raise MigrationFailed(
+                f"this {code.name} cannot be loaded: {format_error(error)}. Its state is kept: "
+                "deploy code that can load it, or delete the actor"
+            ) from None
+        instance.state = state
+        instance.version = actor.version
+        if not migrations:  # else `_migrate` has noted those that it had before
+            instance.note_collections(instance.object)
+        return bool(migrations)
+
+    def _migrate(
+        self, turn: Turn, instance: Instance, migrations: list[Migration], actor: Any
+    ) -> Any:
         instance.note_collections(actor)
         for migration in migrations:
             name = migration.name
@@ -278,18 +302,19 @@ class Runner:
             try:
                 result = self.code.load_migration(migration)(actor)
                 if inspect.iscoroutine(result):
-                    result = self._complete(instance, result)
+                    result = self._complete(turn, instance, result)
                 if result is not None and type(result) is not type(actor):
                     raise TypeError(f"it must return None or a {self.code.name}")
             except BaseException as error:  # noqa: BLE001 - a user's code may raise anything
-                if current_context.get()._turn.is_cancelled:  # noqa: SLF001 - not for users
+                if turn.is_cancelled:  # then the migration is not to blame
                     raise TurnCancelled(f"{name} was cancelled") from None
                 self._on_failed_migration(digest, f"{name} raised {format_error(error)}")
                 raise MigrationFailed(
                     f"{name} raised {format_error(error)}. The state of this {self.code.name} is "
                     "kept: deploy a corrected function of that name"
                 ) from None
-            actor = actor if result is None else result
+            if result is not None:
+                actor = result
         return actor
 
     def pack_result(self, result: Any) -> bytes:
@@ -320,23 +345,26 @@ class Runner:
         """Drop an object after a failure. Transient values can refer to its parts, so they go with
         it. They are costly to make, so an object that has any stays if it is unchanged."""
         is_costly = instance.is_stored and self._has_transients(instance)
-        if not (is_costly and self.states.undo_if_unchanged(instance)):
-            instance.object = None
-            instance.is_stored = False
-            instance.collections.close()
-            instance.collections = self.states.new_collections()
+        if is_costly:
+            was_undone = self.states.undo_if_unchanged(instance)
+            if was_undone:
+                return
+        instance.object = None
+        instance.is_stored = False
+        instance.collections.close()
+        instance.collections = self.states.new_collections()
 
     def _has_transients(self, instance: Instance) -> bool:
         attributes = attributes_of(instance.object)
         return any(name in attributes for name in self.code.transients)
 
-    def _complete(self, instance: Instance, coroutine: Any) -> Any:
+    def _complete(self, turn: Turn, instance: Instance, coroutine: Any) -> Any:
         """Run a coroutine in the actor's event loop."""
-        loop = instance.loop = instance.loop or self._loops.take()
+        loop = instance.loop or self._loops.take()
+        instance.loop = loop
         kept = self._kept.pop(loop, None)
         if kept is not None:
             kept.detach()
-        turn = current_context.get()._turn  # noqa: SLF001 - not for users
         return loop.run_until_complete(_cancellable(turn, coroutine))
 
     def _leave_loop(self, instance: Instance, loop: asyncio.AbstractEventLoop) -> None:
@@ -351,7 +379,8 @@ class Runner:
                 vars(instance.object).pop(name, None)
         instance.loop = None
         if self.code.transients:  # connections of former values may still be registered in it
-            self._kept.get(loop, partial(discard, loop))()
+            end = self._kept.get(loop, partial(discard, loop))
+            end()
         else:
             self._loops.release(loop)
 
@@ -367,6 +396,7 @@ def _nothing(*_: Any, **__: Any) -> None:
 async def _cancellable(turn: Turn, coroutine: Any) -> Any:
     turn.task = asyncio.current_task()
     try:
+        # If it was cancelled before it had a task, `interrupt` has found nothing to cancel.
         if turn.is_cancelled and turn.task is not None:
             turn.task.cancel()
         return await coroutine

@@ -10,14 +10,14 @@ import time
 from collections.abc import Callable, Mapping
 from concurrent.futures import Future
 from contextlib import suppress
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from paxos_ray.client.client import Client
 from paxos_ray.client.event_loop import Waker, shared_loop
 from paxos_ray.client.flow_control import in_event_loop
 from paxos_ray.durable.deployment_fields import Deployed, HostSettings
 from paxos_ray.durable.host.host import Host
-from paxos_ray.durable.host.slots import ActiveRun, Actor, MethodTotals, Turn
+from paxos_ray.durable.host.slots import ActiveRun, Actor, HostedCode, Turn
 from paxos_ray.durable.port import ClientPort, ask_island
 from paxos_ray.durable.protocol import ActorName, Awaited, HostResponse, Request
 from paxos_ray.durable.runtime.activations import Activations
@@ -49,6 +49,15 @@ _ABANDONED_WARNING: Final = (
 )
 
 _RETRY_DELAY_S: Final = 0.1
+_MAX_CIRCLE_INTERVAL_S: Final = 2.0
+
+
+class _CircleCheck(NamedTuple):
+    """Calls of other actors have been waiting for a turn or a run `since` this time. The next
+    search for a circle through it is `due` then."""
+
+    since: float
+    due: float
 
 
 class HostService:
@@ -75,11 +84,8 @@ class HostService:
         self._lock = threading.Lock()
         self._wake = Waker(self._loop, self._flush)
         self._failed_migrations: dict[str, None] = {}
-        self._checked: dict[Turn | ActiveRun, tuple[float, float]] = {}  # see `_look_for_circles`
-        fields: Mapping[str, Any] = deployment
-        settings = HostSettings(**{n: fields[n] for n in HostSettings._fields if n in fields})
-        host = self.host = Host(name, id, ClientPort(client, self._wake, self._lock), settings)
-        self.full: Callable[[], dict[str, int]] = lambda: host.full
+        self._circle_checks: dict[Turn | ActiveRun, _CircleCheck] = {}
+        self.full: Callable[[], dict[str, int]] = lambda: self.host.full
         """Returns `Host.full` for turns. A local island replaces it, to take away its delay."""
         self._runner = Runner(
             client,
@@ -89,17 +95,15 @@ class HostService:
             self._on_failed_migration,
             self._read_items,
         )
-        functions = self._runner.functions
-        turns = host.turns
-        turns.queries = {n: is_concurrent(each) for n, each in functions.items() if is_query(each)}
-        turns.totals = {name: MethodTotals() for name in functions}
-        turns.interrupt = self._runner.interrupt
-        self._activations = activations(self._runner, settings.cache_bytes)
         self._steps = StepRunner(client, self._runner, self._report)
-        turns.runs.workflows = self._runner.code.workflows
-        turns.runs.steps.interrupt = self._steps.interrupt
+        fields: Mapping[str, Any] = deployment
+        settings = HostSettings(**{n: fields[n] for n in HostSettings._fields if n in fields})
+        port = ClientPort(client, self._wake, self._lock)
+        self.host = Host(name, id, port, settings, self._hosted_code())
+        self._activations = activations(self._runner, settings.cache_bytes)
+        turns = self.host.turns
         self._step_workers = Workers(turns.runs.steps, self._lock, self._run_step, self._wake)
-        self._workers = Workers(host.turns, self._lock, self._activations.run, self._wake)
+        self._workers = Workers(turns, self._lock, self._activations.run, self._wake)
         self._has_joined = False
 
     async def run(self, node: str, pid: int) -> None:
@@ -148,10 +152,14 @@ class HostService:
         """See `ActorContext.waits_for`. Empty if no method of that actor runs."""
         slot = self.host.slots.get(slot_of(key))
         actor = None if slot is None else slot.actors.get(key)
-        if actor is not None and (run := actor.run) is not None:
+        if actor is None:
+            return Awaited("", [])
+        # The lock is not held, so each attribute is read once, and the attempts are copied.
+        run = actor.run
+        if run is not None:
             steps = filter(None, (attempt.context for attempt in run.attempts.copy()))
             return Awaited(run.id, [each for step in steps for each in step.waits_for().targets])
-        turn = None if actor is None else actor.turn
+        turn = actor.turn
         context = None if turn is None else self._runner.running.get(turn)
         return Awaited("", []) if context is None else context.waits_for()
 
@@ -159,6 +167,16 @@ class HostService:
         """The plain `HostActivity`; with the turns of only one actor, if a `key` is given."""
         with self._lock:
             return activity_of(self.host, self._runner.package, key).plain()
+
+    def _hosted_code(self) -> HostedCode:
+        functions = self._runner.functions
+        return HostedCode(
+            methods=functions,
+            queries={n: is_concurrent(each) for n, each in functions.items() if is_query(each)},
+            workflows=self._runner.code.workflows,
+            interrupt_turn=self._runner.interrupt,
+            interrupt_step=self._steps.interrupt,
+        )
 
     def _run_step(self, attempt: Attempt) -> Entry | None:
         return self._steps.run(attempt)
@@ -171,6 +189,7 @@ class HostService:
         with self._lock:
             self.host.turns.items.read(turn, request, answer.set_result)
         self._wake()
+        # No answer comes if the slot is forgotten, or if the host ends.
         while self._has_joined and not (turn.is_cancelled or turn.actor.slot.forgotten):
             with suppress(TimeoutError):
                 if (page := answer.result(_RETRY_DELAY_S)) is not None:
@@ -225,24 +244,28 @@ class HostService:
     def _look_for_circles(self) -> None:
         """For each turn or run that calls wait for, note since when, and when to look next."""
         now = time.monotonic()
-        checked = {}
+        checks = {}
         for actor in {turn.actor for turn in self.host.turns.nested}:
-            if (running := actor.run or actor.turn) is None:
+            running = actor.run or actor.turn
+            if running is None:
                 continue
-            since, due = checked[running] = self._checked.get(running, (now, now + SUSPECT_AFTER_S))
-            if now >= due and self.waits_for(actor.key).targets:
-                checked[running] = since, now + min(now - since, 2.0)
+            check = self._circle_checks.get(running, _CircleCheck(now, now + SUSPECT_AFTER_S))
+            if now >= check.due and self.waits_for(actor.key).targets:
+                check = check._replace(due=now + min(now - check.since, _MAX_CIRCLE_INTERVAL_S))
                 spawn(self._break_circle(actor, running))
-        self._checked = checked
+            checks[running] = check
+        self._circle_checks = checks
 
     async def _break_circle(self, actor: Actor, running: Turn | ActiveRun) -> None:
         with self._lock:
             waiting = [(turn, turn.origin) for turn in actor.queue if turn.origin is not None]
         origins = [origin for _, origin in waiting]
         name = ActorName(self._name, actor.key)
-        circle = origins and await find_circle(self._client, name, origins)
+        circle = await find_circle(self._client, name, origins) if origins else None
         with self._lock:
-            for turn, origin in waiting if circle and running in (actor.run, actor.turn) else ():
-                if origin == circle[-1]:
-                    self.host.turns.refuse(turn, circle_error(circle))
+            # The search takes time. If that turn or run has ended since, so has the circle.
+            if circle and running in (actor.run, actor.turn):
+                for turn, origin in waiting:
+                    if origin == circle[-1]:
+                        self.host.turns.refuse(turn, circle_error(circle))
         self._wake()

@@ -14,7 +14,7 @@ from typing import Any
 from paxos_ray.client.client import Client
 from paxos_ray.client.home import AtHome
 from paxos_ray.durable.collections.owner import current_collections
-from paxos_ray.durable.host.slots import Actor, Turn
+from paxos_ray.durable.invocation import DetachedInvocation
 from paxos_ray.durable.runtime.loops import discard
 from paxos_ray.durable.runtime.misuse import for_user
 from paxos_ray.durable.runtime.runner import Runner
@@ -51,7 +51,8 @@ class StepRunner:
 
     def interrupt(self, attempt: Attempt) -> None:
         """Cancel what an attempt awaits. For any thread."""
-        if (task := attempt.task) is not None:
+        task = attempt.task  # the shared loop may clear it at any moment
+        if task is not None:
             with suppress(RuntimeError):  # the loop is closed
                 task.get_loop().call_soon_threadsafe(task.cancel)
 
@@ -76,18 +77,20 @@ class StepRunner:
         """Replace the variables of the workflow's method by those of the step."""
         outer = current_context.get()
         step = attempt.step
-        actor = attempt.actor
-        turn = Turn(Actor(actor.key, actor.slot), None, 0, "", b"", attempts=step.failures)
-        turn.message_id = f"{outer.call_id} {step.key}"
-        attempt.context = StepContext(self._runner, turn, outer.run_id, attempt, self._emit)
+        invocation = DetachedInvocation(
+            attempt.actor.key, id=f"{outer.call_id} {step.key}", attempts=step.failures
+        )
+        attempt.context = StepContext(self._runner, invocation, outer.run_id, attempt, self._emit)
         current_context.set(attempt.context)
         current_step.set(attempt.context)
         current_execution.set(None)
         current_collections.set(self._no_collections)
 
     async def _await(self, attempt: Attempt, awaitable: Any) -> None:
-        task = attempt.task = asyncio.current_task()
+        task = asyncio.current_task()
+        attempt.task = task
         try:
+            # If it was stopped before it had a task, `interrupt` has found nothing to cancel.
             if attempt.is_over and task is not None:
                 task.cancel()
             entry = self._success(attempt, await awaitable)
@@ -112,17 +115,21 @@ class StepRunner:
             refusal = OperationFailed(f"{subject} cannot be pickled: {format_error(error)}")
             return error_entry(attempt.step, refusal, is_final=True)
         if len(payload) > MESSAGE_BYTES:
-            return error_entry(attempt.step, too_large(f"{subject} has", len(payload)), "", True)
+            excess = too_large(f"{subject} has", len(payload))
+            return error_entry(attempt.step, excess, is_final=True)
         return Entry(RESULT, attempt.step.key, payload, code.generation)
 
     def _failure(self, attempt: Attempt, error: BaseException) -> Entry:
         with AtHome(self._client):
-            text = failure_of(raised(error := for_user(error, None)))
+            error = for_user(error, actor=None)
+            text = failure_of(raised(error))
             if type(error).__name__.startswith("RayTaskError"):  # its class is made on the spot
                 error = getattr(error, "cause", error)
             is_final = BaseExceptionGroup("", [error]).subgroup((DoNotRetry, TooLarge)) is not None
             entry = error_entry(attempt.step, error, text, is_final)
-        return entry._replace(payload=b"") if len(entry.payload) > MESSAGE_BYTES else entry
+        if len(entry.payload) > MESSAGE_BYTES:  # the method gets only its text
+            return entry._replace(payload=b"")
+        return entry
 
     def _shared_loop(self) -> asyncio.AbstractEventLoop:
         with self._lock:

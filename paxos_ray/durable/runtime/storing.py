@@ -117,7 +117,8 @@ class StateWriter:
                     self._settle(instance, state, changes)
                     return Outcome(reply, is_query=True)
                 changes = instance.collections.changes()  # without the doubts of a query
-            if not changes or (size := limits.bytes_in_place(changes)) <= limits.CHANGE_BYTES:
+            size = limits.bytes_in_place(changes) if changes else 0
+            if size <= limits.CHANGE_BYTES:
                 return self._write(turn, instance, context, reply, state, changes)
             changed = [each.collection for each in changes if instance.collections.keeps(each)]
             is_conversion = not instance.is_stored or instance.collections.have_outdated_items
@@ -125,7 +126,7 @@ class StateWriter:
                 raise limits.too_many_changes(size)
         for number in changed:  # users cannot spread a conversion over several turns
             instance.collections.rewrite(number)
-        return self.outcome(turn, instance, context, reply, None)
+        return self.outcome(turn, instance, context, reply, before=None)
 
     def undo_if_unchanged(self, instance: Instance) -> bool:
         """After a failure: whether the actor is as it was before, and so can take further turns."""
@@ -138,7 +139,8 @@ class StateWriter:
 
     def _pack(self, instance: Instance, is_query: bool) -> tuple[bytes, list[ItemChanges]]:
         state = self._class.pack(instance.object)
-        return state, instance.collections.changes(is_query) if instance.collections else []
+        changes = instance.collections.changes(is_query) if instance.collections else []
+        return state, changes
 
     def _write(
         self,
@@ -154,9 +156,16 @@ class StateWriter:
         self._limit.check(instance.object, len(state), len(turn.actor.state or b""))
         is_changed = state != instance.state or not instance.is_stored
         new_state = state + instance.suffix if is_changed else None
+        # From here on, no thread of the method can add an effect that the outcome would lack.
         context._close()  # noqa: SLF001 - not for users
-        effects = tuple(context.timers.values()), context.messages
-        outcome = Outcome(reply, None, new_state, self._class.generation, *effects, items=changes)
+        outcome = Outcome(
+            reply,
+            state=new_state,
+            version=self._class.generation,
+            timers=tuple(context.timers.values()),
+            messages=context.messages,
+            items=changes,
+        )
         if OVER_QUOTA in self._full() and limits.grows(turn, outcome):
             raise island_full()
         self._settle(instance, state, changes)
@@ -172,7 +181,8 @@ class StateWriter:
             self._warn_of_aliases(instance)
         instance.collections.settle(changes)
         for name in instance.collection_names:
-            if (kind := type(attributes_of(instance.object).get(name))) in (list, dict):
+            kind = type(attributes_of(instance.object).get(name))
+            if kind in (list, dict):
                 self._warn(
                     f"the collection `self.{name}` was replaced by a plain {kind.__name__}, which "
                     "each change stores whole. To shorten a collection, use `del` or clear()"

@@ -10,7 +10,7 @@ from typing import Any, Final
 from paxos_ray.client.response import Response
 from paxos_ray.durable.deployment_fields import HostSettings
 from paxos_ray.durable.host.host import Host
-from paxos_ray.durable.host.slots import Outcome, Turn
+from paxos_ray.durable.host.slots import HostedCode, Outcome, Turn
 from paxos_ray.durable.pending_calls import Call, PendingCalls
 from paxos_ray.durable.protocol import (
     CANCEL_TURN,
@@ -42,12 +42,13 @@ _CONCURRENT_QUERY: Final = "concurrent query"
 class HostProcess(Process):
     """A host with this version of the code. A `deaf` one gets no events."""
 
+    hosted = HostedCode(queries={_CONCURRENT_QUERY: True})
+
     def __init__(
         self, island: ActorIsland, id: str, version: int, settings: HostSettings, batch_bytes: int
     ) -> None:
         super().__init__(island, id)
-        self.host = Host(GROUP, id, self, settings, batch_bytes)
-        self.host.turns.queries = {_CONCURRENT_QUERY: True}
+        self.host = Host(GROUP, id, self, settings, self.hosted, batch_bytes)
         self.version = version
         self.deaf = False
         self.skew_ms = 0

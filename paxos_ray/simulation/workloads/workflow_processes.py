@@ -3,23 +3,29 @@
 from __future__ import annotations
 
 import pickle
+from collections.abc import Callable, Mapping
 from types import SimpleNamespace
-from typing import Any, Final, NamedTuple, cast
+from typing import Any, Final, NamedTuple
 
 from paxos_ray.client.response import Response
+from paxos_ray.durable.collections.owner import ActorCollections
+from paxos_ray.durable.collections.table import ItemChanges
+from paxos_ray.durable.context import ActorContext
 from paxos_ray.durable.deployment_fields import HostSettings
 from paxos_ray.durable.effects import Outgoing
-from paxos_ray.durable.host.slots import Actor, Outcome, Turn
+from paxos_ray.durable.host.slots import Actor, HostedCode, Outcome, Turn, TurnKind
 from paxos_ray.durable.pending_calls import Call
 from paxos_ray.durable.protocol import NO_RESULT, Keyed, Origin, encode_error
 from paxos_ray.durable.runtime.activations import Activations, LoadedRun
-from paxos_ray.durable.runtime.runner import Runner
+from paxos_ray.durable.runtime.interfaces import WorkflowRunner
 from paxos_ray.durable.runtime.storing import Instance
 from paxos_ray.durable.workflows.journal import OUTPUT, RESULT, Entry
 from paxos_ray.durable.workflows.steps import Attempt, error_entry
+from paxos_ray.machines.actors.items import ItemsPage, PageRequest
 from paxos_ray.machines.actors.run_rows import COMPLETED, FAILED, PAUSED
 from paxos_ray.machines.errors import InvalidArguments
 from paxos_ray.machines.pickling.exceptions import raised_here
+from paxos_ray.machines.standard.backlog import MAX_WAITING
 from paxos_ray.simulation.workloads.actor_collections import new_collections
 from paxos_ray.simulation.workloads.actor_ledger import GROUP, QUERY, RECEIPTS, WALL_OFFSET_MS, Run
 from paxos_ray.simulation.workloads.actor_processes import KEY_TTL_MS, CallerProcess, HostProcess
@@ -42,32 +48,80 @@ from paxos_ray.simulation.world.monitor import Violation
 WAYS: Final = "start", "start with a used id", "send", "call", "call with a key"
 """How a program can start a run."""
 
-_CLASS: Final = SimpleNamespace(
-    workflows={WORKFLOW},
-    functions={WORKFLOW: SimulatedActor.work},
-    arguments=lambda payload: ((int(payload),), {}),
-    load_value=lambda packed, _: pickle.loads(packed),
-    load_error=lambda packed, _: raised_here(packed),
-)
+
+class _Class:
+    """The `WorkflowClass` of a `SimulatedActor`. Each argument and signal is a number."""
+
+    name = SimulatedActor.__name__
+    workflows = frozenset([WORKFLOW])
+
+    def __init__(self) -> None:
+        self.functions: Mapping[str, Callable[..., Any]] = {WORKFLOW: SimulatedActor.work}
+
+    def arguments(self, payload: bytes) -> tuple[tuple[Any, ...], dict[str, Any]]:
+        return (int(payload),), {}
+
+    def load_value(self, packed: bytes, version: int) -> Any:
+        return pickle.loads(packed)
+
+    def load_error(self, packed: bytes, traceback: str) -> Exception | None:
+        return raised_here(packed)
+
+
+class _States:
+    """The `WorkflowStates` of actors whose states are the numbers of runs in the ledger."""
+
+    def __init__(self, island: WorkflowIsland, version: int) -> None:
+        self._runs = island.ledger.runs
+        self._version = version
+
+    def new_collections(self) -> ActorCollections:
+        return new_collections()
+
+    def outcome(
+        self,
+        turn: Turn,
+        instance: Instance,
+        context: ActorContext,
+        reply: bytes,
+        before: list[ItemChanges] | None,
+    ) -> Outcome:
+        actor: SimulatedActor = instance.object
+        number = len(self._runs) + 1
+        timers = self._runs[actor.state].timers if actor.state else {}
+        self._runs[number] = Run(actor.history.job, actor.state, number, timers)
+        return Outcome(NO_RESULT, state=b"%d" % number, version=self._version)
 
 
 class _Runner:
-    """What `Activations` uses of a `Runner`, for actors whose states are those of the ledger."""
-
-    code, island = _CLASS, SimpleNamespace(name=ISLAND)
+    """The `WorkflowRunner` of a simulated host."""
 
     def __init__(self, island: WorkflowIsland, code: Code, version: int) -> None:
-        self._ledger, self._clock, self._code = island.ledger, island.clock, code
+        self._ledger = island.ledger
+        self._clock = island.clock
+        self._code = code
         self._version = version
         self._offset_ms = WALL_OFFSET_MS + island.random.choice((0, 0, -100, 100))
-        self.states = SimpleNamespace(new_collections=new_collections, outcome=self._outcome)
+        self.code = _Class()
+        self.states = _States(island, version)
+        self.name = GROUP
+        self.id = GROUP
+        self.island: Any = SimpleNamespace(name=ISLAND)  # no simulated method asks it for handles
+        self.functions = self.code.functions
+        self.max_waiting = MAX_WAITING
+
+    def full(self) -> Mapping[str, int]:
+        return {}
+
+    def warn(self, text: str) -> None:
+        raise AssertionError(f"no simulated method gives a reason to warn: {text}")
 
     def now_ms(self) -> int:
         return self._offset_ms + self._clock.now
 
     def run(self, turn: Turn) -> Outcome:
         """Create or migrate an actor."""
-        if turn.run is None and self._ledger.happens("constructor raises"):
+        if turn.kind is not TurnKind.ACTIVATION and self._ledger.happens("constructor raises"):
             self._ledger.note_failure(turn)
             return Outcome(encode_error(InvalidArguments("no actor")), "no actor")
         return Outcome(NO_RESULT, state=turn.actor.state or b"0", version=self._version)
@@ -75,24 +129,17 @@ class _Runner:
     def needs_migration(self, actor: Actor) -> bool:
         return self._code.migrates and actor.version < self._version
 
-    def load(self, actor: Actor, instance: Instance) -> None:
-        instance.object = SimulatedActor(self._ledger, self._code, int(actor.state or 0))
+    def load(self, turn: Turn, instance: Instance) -> None:
+        instance.object = SimulatedActor(self._ledger, self._code, int(turn.actor.state or 0))
 
-    def read_items(self) -> None:
-        raise NotImplementedError
+    def read_items(self, turn: Turn, request: PageRequest) -> ItemsPage:
+        raise AssertionError("no simulated workflow has collections")
 
     def pack_arguments(self, method: str, args: tuple[Any, ...]) -> bytes:
         return pickle.dumps(args[0], 5)
 
     def pack_result(self, result: int) -> bytes:
         return b"%d" % result
-
-    def _outcome(self, turn: Turn, instance: Instance, *_: object) -> Outcome:
-        actor: SimulatedActor = instance.object
-        runs, number = self._ledger.runs, len(self._ledger.runs) + 1
-        timers = runs[actor.state].timers if actor.state else {}
-        runs[number] = Run(actor.history.job, actor.state, number, timers)
-        return Outcome(NO_RESULT, state=b"%d" % number, version=self._version)
 
 
 class _RunInstance(NamedTuple):
@@ -102,8 +149,8 @@ class _RunInstance(NamedTuple):
 class _Activations(Activations):
     """Keeps all runs that it has `loaded`, so that no garbage collector ends them."""
 
-    def __init__(self, island: WorkflowIsland, runner: _Runner, cache_bytes: int) -> None:
-        super().__init__(cast(Runner, runner), cache_bytes)
+    def __init__(self, island: WorkflowIsland, runner: WorkflowRunner, cache_bytes: int) -> None:
+        super().__init__(runner, cache_bytes)
         self._random = island.random
         self.loaded: list[LoadedRun] = []
 
@@ -119,6 +166,7 @@ class WorkflowHost(HostProcess):
     """A host with this `code`."""
 
     island: WorkflowIsland
+    hosted = HostedCode(queries={**HostProcess.hosted.queries, QUERY: False}, workflows={WORKFLOW})
 
     def __init__(
         self,
@@ -130,9 +178,8 @@ class WorkflowHost(HostProcess):
         code: Code,
     ) -> None:
         super().__init__(island, id, version, settings, batch_bytes)
-        turns, runner = self.host.turns, _Runner(island, code, version)
-        turns.queries, turns.runs.workflows = {**turns.queries, QUERY: False}, {WORKFLOW}
-        self._steps = turns.runs.steps
+        runner = _Runner(island, code, version)
+        self._steps = self.host.turns.runs.steps
         self._activations = _Activations(island, runner, settings.cache_bytes)
 
     @property
@@ -157,7 +204,7 @@ class WorkflowHost(HostProcess):
             self._begin(attempt)
 
     def _run(self, turn: Turn) -> None:
-        if turn.run is None and turn.method != WORKFLOW:
+        if turn.kind is not TurnKind.ACTIVATION and turn.method != WORKFLOW:
             super()._run(turn)
         elif self.island.ledger.happens("slow activation"):
             self.after(self.island.delay(), self._activate, turn)
@@ -169,7 +216,7 @@ class WorkflowHost(HostProcess):
         if (update := outcome.run) is not None:
             entries = [Entry.unpack(each).kind for each in update.entries]
             island.note(self.name, "activates", turn.run_id, entries, update.state, update.note)
-            if turn.run is not None and not update.is_put_off:
+            if turn.kind is TurnKind.ACTIVATION and not update.is_put_off:
                 assert turn.instance is not None, update.note
                 _check_activation(turn.instance.loaded, update.state, update.note)
             if update.state == PAUSED:

@@ -41,6 +41,8 @@ class _TracedRun(LoadedRun):
     """A run that keeps its journal in `rows`, and all that its method has `sent`. `contents` is
     what `shared_contents` returned after its last activation."""
 
+    _runner: Runner
+
     def __init__(self, runner: Runner, turn: Turn, start: Entry) -> None:
         super().__init__(runner, turn, start)
         self.rows = list(turn.journal.rows) if turn.journal else []
@@ -105,6 +107,8 @@ class _TracedRun(LoadedRun):
 
 class LocalActivations(Activations):
     """Those of a test island with this `plan`, for this `version` of a deployment."""
+
+    _runner: Runner
 
     def __init__(self, plan: Plan, version: int, runner: Runner, cache_bytes: int) -> None:
         super().__init__(runner, cache_bytes)

@@ -12,6 +12,7 @@ import pytest
 from paxos_ray.core.errors import InvalidArgument
 from paxos_ray.durable.deployment_fields import HostSettings
 from paxos_ray.durable.host.host import CALLER_IDLE_S, Host
+from paxos_ray.durable.host.slots import HostedCode
 from paxos_ray.durable.protocol import HostResponse, Request
 from paxos_ray.simulation import Tally, Workload, record_schedule, run_schedule, shrink
 from paxos_ray.simulation.workloads import actor_schedule
@@ -75,7 +76,8 @@ def test_it_is_neither_recorded_nor_shrunk(tmp_path: Path) -> None:
 
 def test_a_caller_that_its_host_has_dropped_asks_for_the_replies_that_it_has_missed() -> None:
     """It does so when the serial numbers of responses have a gap, so they must not begin anew."""
-    host, responses = Host("actors", "h", Mock(), HostSettings()), list[HostResponse]()
+    host = Host("actors", "h", Mock(), HostSettings(), HostedCode())
+    responses = list[HostResponse]()
     for now in (CALLER_IDLE_S, 2 * CALLER_IDLE_S):
         host.receive(Request("p", []), responses.append)
         host.tick(now)
