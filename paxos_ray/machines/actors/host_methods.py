@@ -54,7 +54,8 @@ class HostMethods(RunMethods):
     def deployment(self, fields: list[str]) -> dict[str, object]:
         """These fields of the current deployment, or all; and its `version`, and the `id`."""
         current = self._hosts.deployment
-        chosen = {name: current.get(name) for name in fields or current}
+        names = fields or current.keys()
+        chosen = {name: current.get(name) for name in names}
         return {**chosen, "version": self._hosts.version, "id": self._hosts.group_id}
 
     @query(fields=list_of(TEXT))
@@ -106,6 +107,7 @@ class HostMethods(RunMethods):
         self._items.drop_drafts([each.slot for each in claimed])
         for each in claimed:
             self._runs.resume(context, each.slot)
+        # Resuming runs adds messages, so `last_message` may have grown since the claim.
         now = self._hosts.slots
         return plain(each._replace(last_message=now[each.slot].last_message) for each in claimed)
 

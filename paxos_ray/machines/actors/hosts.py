@@ -37,7 +37,7 @@ StoredDeployment = TypedDict(
         "migration digests": NotRequired[object],
     },
 )
-"""The fields of a deployment that the store reads; `durable.code.deployment` has all."""
+"""The fields of a deployment that the store reads; `durable.deployment_fields` has all."""
 
 SLOT: Final = ArgumentKind("a slot", lambda value: type(value) is int and 0 <= value < SLOTS)
 DEPLOYMENT: Final = ArgumentKind(
@@ -79,17 +79,33 @@ class Slot:
 
     def plain(self) -> Fields:
         """A copy of its fields, for a snapshot."""
-        numbers = self.epoch, self.commits, self.version, self.last_message
-        crashes = self.suspicious_until, self.last_at_crash
-        return self.host, self.assigned, *numbers, crashes, self.starts.copy()
+        return (
+            self.host,
+            self.assigned,
+            self.epoch,
+            self.commits,
+            self.version,
+            self.last_message,
+            (self.suspicious_until, self.last_at_crash),
+            self.starts.copy(),
+        )
 
     @classmethod
     def parse(cls, fields: Fields) -> Self:
         """The inverse of `plain`."""
         host, assigned, epoch, commits, version, last_message, crashes, starts = fields
         suspicious_until, last_at_crash = crashes
-        numbers = epoch, commits, version, last_message, suspicious_until, last_at_crash
-        return cls(host, assigned, *numbers, dict(starts))
+        return cls(
+            host,
+            assigned,
+            epoch,
+            commits,
+            version,
+            last_message,
+            suspicious_until,
+            last_at_crash,
+            dict(starts),
+        )
 
 
 class HostRecord(NamedTuple):
@@ -118,8 +134,10 @@ class ActorHosts:
         self.slots = [Slot() for _ in range(SLOTS)]
         # by version. The last is current; the one before it stays until a new host has joined.
         self._deployments: dict[int, StoredDeployment] = {}
-        self._last_version = self._last_host = 0
-        self._wanted = self._declared = 0
+        self._last_version = 0
+        self._last_host = 0  # the number of the latest host
+        self._wanted = 0  # how many hosts there should be
+        self._declared = 0  # how many hosts a program has last passed with the class
         self._error: StartError | None = None
         self._hosts: dict[str, HostRecord] = {}
         self.dismissed: list[str] = []
@@ -162,7 +180,8 @@ class ActorHosts:
     def scale(self, context: Context, hosts: int, is_declared: bool) -> None:
         """Set the number of hosts. It `is_declared` if a program has passed it with the class."""
         self._wanted = hosts
-        self._declared = hosts if is_declared else self._declared
+        if is_declared:
+            self._declared = hosts
         self._plan(context)
 
     def dismiss(self, context: Context, hosts: list[str]) -> None:
@@ -194,7 +213,7 @@ class ActorHosts:
             "declared": self._declared,
             "hosts": plain(hosts),
             "settled": is_settled,
-            "error": self._error and tuple(self._error),
+            "error": None if self._error is None else tuple(self._error),
         }
 
     # -- for the coordinator ------------------------------------------------------------------
@@ -208,31 +227,40 @@ class ActorHosts:
         for slot in self.slots:
             if slot.host == host:
                 slot.host = ""
-                slot.epoch = slot.epoch + 1
+                slot.epoch += 1  # the host may only seem dead: rule "fencing"
                 slot.suspicious_until = slot.last_at_crash
                 slot.last_at_crash = slot.last_message
         if error is not None and record.version == self.version:
             self._error = StartError(record.version, error)
             if len(self._deployments) > 1:
-                del self._deployments[record.version]
-                for id, other in self._hosts.items():
-                    if other.version == self.version:  # it has no successor to make room for
-                        self._hosts[id] = other._replace(evicted=False)
+                self._roll_back()
         self._plan(context)
+
+    def _roll_back(self) -> None:
+        """Drop the current deployment, so that the one before it is current again."""
+        del self._deployments[self.version]
+        for id, record in self._hosts.items():
+            if record.version == self.version:  # it has no successor to make room for
+                self._hosts[id] = record._replace(evicted=False)
 
     def make_room(self, context: Context, host: str, old: str | None = None) -> None:
         """The new host `host` finds no room on the cluster: let the outdated host `old` leave
         first, by default the oldest. Until a new host has joined, only one leaves: there may be no
         room for them at all."""
-        waiting = self._hosts.get(host)
         hosts = self._hosts
-        if context.level >= Feature.DISMISSED_HOSTS and any(h.evicted for h in hosts.values()):
+        is_one_leaving = any(record.evicted for record in hosts.values())
+        if is_one_leaving and context.level >= Feature.DISMISSED_HOSTS:
             return  # its turns are still ending
+        if host not in hosts or hosts[host].node:
+            return  # it was given up, or has joined meanwhile
+        if len(hosts) <= self._wanted:
+            return  # the group has no extra host
         outdated = [id for id in hosts if not self._is_current(id) and old in (None, id)]
         joined = [id for id in hosts if hosts[id].node]
         can_spare = len(joined) >= self._wanted or any(map(self._is_current, joined))
-        if waiting and not waiting.node and outdated and len(hosts) > self._wanted and can_spare:
-            hosts[outdated[0]] = hosts[outdated[0]]._replace(evicted=True)
+        if outdated and can_spare:
+            oldest = outdated[0]
+            hosts[oldest] = hosts[oldest]._replace(evicted=True)
             self._plan(context)
 
     # -- for an island that is held -----------------------------------------------------------
@@ -244,7 +272,7 @@ class ActorHosts:
         for slot in self.slots:
             slot.host = ""
             slot.assigned = ""
-            slot.epoch = slot.epoch + 1
+            slot.epoch += 1
 
     def resume(self, context: Context) -> None:
         """Ask for hosts again, after `drop_all`."""
@@ -255,9 +283,13 @@ class ActorHosts:
     def join(self, context: Context, host: str, version: int, node: str, pid: int) -> bool:
         """A host has loaded this version, and is ready for slots. Returns whether it is wanted."""
         record = self._hosts.get(host)
-        if record is None or record.version != version or record.node:
-            return record is not None and (record.node, record.pid) == (node, pid)
+        if record is None:
+            return False
+        if record.version != version or record.node:
+            # A host repeats its request if the answer is lost, and then gets the same answer.
+            return (record.node, record.pid) == (node, pid)
         self._hosts[host] = record._replace(node=node, pid=pid)
+        # This code can start, so the deployment before it is no longer needed.
         self._deployments = {version: self._deployments[version]}
         if self._error is not None and self._error.version == version:
             self._error = None
@@ -282,28 +314,31 @@ class ActorHosts:
             slot = self.slots[index]
             if host and slot.assigned == host and slot.host in ("", host):
                 slot.host = host
-                slot.epoch = slot.epoch + 1
+                slot.epoch += 1
                 slot.commits = 0
                 slot.version = self._hosts[host].version
-                state = slot.last_message, slot.suspicious_until, slot.starts.copy()
-                claimed.append(ClaimedSlot(index, slot.epoch, *state))
+                starts = slot.starts.copy()
+                claimed.append(
+                    ClaimedSlot(index, slot.epoch, slot.last_message, slot.suspicious_until, starts)
+                )
         return claimed
 
     def release(self, context: Context, host: str, indices: list[int]) -> None:
         """Give up those of the slots that this host owns."""
-        for slot in (self.slots[index] for index in indices):
+        for index in indices:
+            slot = self.slots[index]
             if slot.host == host:
                 slot.host = ""
-                slot.epoch = slot.epoch + 1
+                slot.epoch += 1
         self._plan(context)
 
     def accept(self, host: str, commit: SlotCommit) -> bool:
         """Count a commit if it is the next one of the slot's present owner and epoch."""
         slot = self.slots[commit.slot] if 0 <= commit.slot < SLOTS else None
         if slot is None or (slot.host, slot.epoch) != (host, commit.epoch):
-            return False
+            return False  # rule "fencing"
         if commit.number != slot.commits + 1:
-            return False
+            return False  # rule "gapless commits"
         slot.commits = commit.number
         return True
 
@@ -315,49 +350,65 @@ class ActorHosts:
     def _plan(self, context: Context) -> None:
         """Choose the hosts that serve, assign the slots to them, and add and remove hosts."""
         hosts = self._hosts
-        version = self.version
-
-        def rank(id: str) -> tuple[bool, bool, bool, HostRecord]:
-            return hosts[id].version != version, id in self.dismissed, not hosts[id].node, hosts[id]
-
-        ranked = sorted(hosts, key=rank)
-        serving = [id for id in ranked if hosts[id].node and not hosts[id].evicted][: self._wanted]
+        ranked = sorted(hosts, key=self._rank)
+        available = [id for id in ranked if hosts[id].node and not hosts[id].evicted]
+        serving = available[: self._wanted]
         starting = [id for id in ranked[: self._wanted] if self._is_current(id)]
         self._assign(serving)
+        # A host that is no longer needed stays until it has released its slots.
         owners = self.routes()
         for id in ranked:
             if id not in serving and id not in starting and id not in owners:
                 del hosts[id]
         self.dismissed = [id for id in hosts if id in self.dismissed]
-        current = sum(map(self._is_current, hosts))
-        most = self._wanted + (current < len(hosts))  # one more, while outdated ones are replaced
-        for _ in range(min(self._wanted - current, most - len(hosts))):
-            self._last_host += 1
-            hosts[f"{self.group_id}-{self._last_host}"] = HostRecord(self._last_host, version)
+        self._add_missing_hosts()
         context.publish(HOSTS_CHANGED)
+
+    def _rank(self, host: str) -> tuple[bool, bool, bool, HostRecord]:
+        """Sorts the hosts that should stay before the others. Among equals, the oldest is first."""
+        record = self._hosts[host]
+        has_old_code = record.version != self.version
+        is_dismissed = host in self.dismissed
+        is_starting = not record.node
+        return has_old_code, is_dismissed, is_starting, record
+
+    def _add_missing_hosts(self) -> None:
+        hosts = self._hosts
+        current = sum(map(self._is_current, hosts))
+        most = self._wanted
+        if current < len(hosts):
+            most += 1  # the group has one extra host while outdated ones are replaced
+        missing = self._wanted - current
+        room = most - len(hosts)
+        for _ in range(min(missing, room)):
+            self._last_host += 1
+            id = f"{self.group_id}-{self._last_host}"
+            hosts[id] = HostRecord(self._last_host, self.version)
 
     def _assign(self, serving: list[str]) -> None:
         """Spread the slots evenly over these hosts, and move as few as possible."""
         load = dict.fromkeys(serving, 0)
         rest = []
         share = SLOTS // max(len(serving), 1)
+        # Each host keeps the slots that it has, up to its share.
         for slot in self.slots:
-            if load.get(slot.assigned, share) < share:
+            if slot.assigned in load and load[slot.assigned] < share:
                 load[slot.assigned] += 1
             else:
                 rest.append(slot)
-        able = {
+        # A slot never moves to a host with older code than it has had.
+        eligible = {
             version: [id for id in serving if self._hosts[id].version >= version]
             for version in dict.fromkeys([slot.version for slot in rest])
         }
         for slot in rest:
-            choices = able[slot.version]
+            choices = eligible[slot.version]
             if not choices:
                 slot.assigned = ""
                 continue
-            least = min(choices, key=load.__getitem__)
-            if slot.assigned not in choices or load[slot.assigned] > load[least]:
-                slot.assigned = least
+            least_loaded = min(choices, key=load.__getitem__)
+            if slot.assigned not in choices or load[slot.assigned] > load[least_loaded]:
+                slot.assigned = least_loaded
             load[slot.assigned] += 1
 
     # -- snapshots ----------------------------------------------------------------------------
@@ -365,21 +416,24 @@ class ActorHosts:
     def snapshot(self) -> dict[str, Any]:
         """Its part of the store's snapshot."""
         last = (self._last_version, self._last_host)
-        error = self._error and tuple(self._error)
-        return {
+        error = None if self._error is None else tuple(self._error)
+        snapshot: dict[str, Any] = {
             "plan": (self.group_id, last, self._wanted, self._declared, error),
             "deployments": self._deployments.copy(),
             "hosts": [(id, *host) for id, host in self._hosts.items()],
             "slots": [slot.plain() for slot in self.slots],
-            **({"dismissed": self.dismissed.copy()} if self.dismissed else {}),
         }
+        if self.dismissed:  # snapshots of earlier feature levels must not have this key
+            snapshot["dismissed"] = self.dismissed.copy()
+        return snapshot
 
     def load(self, snapshot: Any) -> None:
         """See `Standard.load`."""
         self.group_id, last, wanted, self._declared, error = snapshot["plan"]
         self._last_version, self._last_host = last
         self._error = None if error is None else StartError._make(error)
-        self._wanted, self._deployments = natural(wanted), dict(snapshot["deployments"])
+        self._wanted = natural(wanted)
+        self._deployments = dict(snapshot["deployments"])
         self._hosts = {id: HostRecord(*fields) for id, *fields in snapshot["hosts"]}
         self.dismissed = list(snapshot.get("dismissed", ()))
         self.slots = list(map(Slot.parse, snapshot["slots"]))
