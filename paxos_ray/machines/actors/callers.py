@@ -47,7 +47,7 @@ class ActorCallers:
         for caller in callers:
             self.by_session.remove(session, caller)
             del self._sessions[caller]
-            bounds: Any = (caller,), (caller + "\0",)
+            bounds: Any = (caller,), (caller + "\0",)  # around all keys that begin with the caller
             self._marks.cut(*bounds)
             self._replies.cut(*bounds)
         return callers
@@ -63,6 +63,7 @@ class ActorCallers:
         caller = row.caller
         slot = row.slot
         if row.mark > self.mark(caller, slot):
+            # The mark takes the place of the confirmed replies: rule "low-water mark".
             self._marks[caller, slot] = (row.mark,)
             self._replies.cut((caller, slot, 0), (caller, slot, row.mark + 1))
         if row.numbers:

@@ -150,7 +150,7 @@ class ActorItems:
         """Change a collection."""
         name = (row.key, row.collection)
         items = self._items
-        if not row.is_draft:
+        if not row.is_draft:  # the turn's own commit has come, so its drafts stay
             self._drafts.pop(name, None)
         elif row.keys:
             self._drafts.setdefault(name, row.keys[0])
@@ -166,15 +166,19 @@ class ActorItems:
 
     def delete_actor(self, key: str) -> None:
         """Remove all collections of an actor."""
-        for collection in self.sizes(key) if self.size_bytes else ():
+        if not self.size_bytes:
+            return
+        for collection in self.sizes(key):
             self._remove((key, collection), *EVERYTHING)
             self._drafts.pop((key, collection), None)
 
     def drop_drafts(self, slots: Container[int]) -> None:
         """Remove the drafts in these slots, which have a new epoch."""
-        for key, collection in list(self._drafts):
+        for name in list(self._drafts):
+            key, _ = name
             if slot_of(key) in slots:
-                self._remove((key, collection), self._drafts.pop((key, collection)), END)
+                first_draft = self._drafts.pop(name)
+                self._remove(name, first_draft, END)
 
     def sizes(self, key: str) -> dict[int, int]:
         """The bytes of each collection of an actor that has any items. Negative numbers are left
@@ -196,12 +200,15 @@ class ActorItems:
         found: dict[str, Fields] = {}
         if not request.reverse:  # the gap before the page saves the host a read for each key in it
             earlier, _ = next(self._items.items(prefix, prefix + start, reverse=True), ("", None))
-            start = earlier and after(earlier.removeprefix(prefix))
+            start = after(earlier.removeprefix(prefix)) if earlier else ""
         for place, fields in self._items.items(prefix + start, prefix + end, request.reverse):
             key = place.removeprefix(prefix)
             left -= ITEM_BYTES + len(key) + len(_packed(fields))
-            if left < 0 and found:
-                start, end = (after(key), end) if request.reverse else (start, key)
+            if left < 0 and found:  # the page is full, so its range stops short of this key
+                if request.reverse:
+                    start = after(key)
+                else:
+                    end = key
                 break
             found[key] = fields
         keys = sorted(found)
@@ -209,19 +216,22 @@ class ActorItems:
 
     def _remove(self, name: _Name, start: str, end: str) -> None:
         prefix = _prefix(name)
-        if end == after(start):
-            if (old := self._items.pop(prefix + start, None)) is not None:
+        if end == after(start):  # the range is a single key
+            old = self._items.pop(prefix + start, None)
+            if old is not None:
                 self._resize(name, -size_of([prefix + start], [_packed(old)]))
             return
         removed = self._items.cut(prefix + start, prefix + end)
+        is_large = len(removed) > PAGE
         # Only measuring takes time for each item, so the smaller part is measured.
-        if len(removed) > PAGE and len(removed) > self._items.count(prefix, prefix + END):
-            (before,), rest = self._sizes[name], self._items.cut(prefix, prefix + END)
+        if is_large and len(removed) > self._items.count(prefix, prefix + END):
+            (before,) = self._sizes[name]
+            rest = self._items.cut(prefix, prefix + END)
             self._resize(name, _measure(rest) - before)
             self._items.paste(rest)
         else:
             self._resize(name, -_measure(removed))
-        if len(removed) > PAGE:
+        if is_large:
             release(removed)
 
     def _resize(self, name: _Name, growth: int) -> None:

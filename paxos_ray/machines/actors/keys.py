@@ -22,7 +22,7 @@ MAX_KEY_LENGTH: Final = 1_024
 ActorKey = str | int | UUID
 """The key of a durable actor."""
 
-_OFFSET: Final = 1 << 64
+_OFFSET: Final = 1 << 64  # added to integers, so that negative ones sort correctly as texts
 
 
 def encode_key(key: object, subject: str = "an actor's key") -> str:
@@ -47,7 +47,11 @@ def decode_key(encoded: str) -> ActorKey:
     """The inverse of `encode_key`."""
     kind = encoded[0]
     rest = encoded[1:]
-    return rest if kind == "s" else int(rest, 16) - _OFFSET if kind == "i" else UUID(rest)
+    if kind == "s":
+        return rest
+    if kind == "i":
+        return int(rest, 16) - _OFFSET
+    return UUID(rest)
 
 
 def slot_of(encoded: str) -> int:

@@ -18,6 +18,7 @@ from paxos_ray.machines.actors.rows import (
     CANCEL,
     DEAD,
     FAILED,
+    NO_TIMER,
     AttemptRow,
     DeadMail,
     Delivery,
@@ -73,11 +74,12 @@ class ActorMail:
         """Keep a message, whatever the limit. Returns its number in its slot; 0 if it is
         delayed."""
         self._backlog.add(size)
-        call = Delivery("", method, size, payload)
+        call = Delivery(NO_TIMER, method, size, payload)
         if not delay_ms:
             return self._append(context, key, call)
         self._last_delayed += 1
-        self._timers.set((key, -self._last_delayed), context.stamp + delay_ms, None, *call)
+        name = key, -self._last_delayed
+        self._timers.set(name, context.stamp + delay_ms, None, *call)
         return 0
 
     def add_for_run(self, context: Context, key: str, id: str, call: Delivery) -> int:
@@ -93,7 +95,7 @@ class ActorMail:
     def revive(self, context: Context, letter: DeadLetter) -> None:
         """Let a dead message wait again."""
         mail = DeadMail._make(letter.content)
-        call = Delivery("", letter.method, letter.size, mail.payload)
+        call = Delivery(NO_TIMER, letter.method, letter.size, mail.payload)
         self._append(context, letter.target, call, id=mail.id)
 
     def finish(self, context: Context, attempt: AttemptRow) -> None:
@@ -117,14 +119,19 @@ class ActorMail:
     def _is_repeated_failure(self, context: Context, mail: Mail) -> bool:
         """Whether this is the message of a periodic timer, and there are many dead ones already.
         The timer fires again, and would in the end leave no room for any other message."""
+        if context.level < Feature.LONG_TURNS:
+            return False
         name = (mail.key, mail.timer_id)
         bound = (mail.key, mail.timer_id + 1)
         timers = (*self._timers.rows(name, bound), *self._wall_timers.rows(name, bound))
-        if context.level < Feature.LONG_TURNS or not any(timer.every for _, timer in timers):
+        is_periodic = any(timer.every for _, timer in timers)
+        if not is_periodic:
             return False
         counts = self._backlog.counts(self._hosts.deployment["max_waiting"])
+        if not counts["dead"]:
+            return False  # the first dead message is always kept
         most = min(counts["max_waiting"] // 2, MAX_DEAD_OF_TIMERS)
-        return counts["dead"] >= max(1, most if 2 * counts["bytes"] < MAX_WAITING_BYTES else 0)
+        return counts["dead"] >= most or 2 * counts["bytes"] >= MAX_WAITING_BYTES
 
     def waiting(self, slot: int, after: int = 0) -> Iterator[tuple[int, Mail]]:
         """The messages of a slot with numbers above `after`, each with its number."""
@@ -134,13 +141,16 @@ class ActorMail:
     def _append(
         self, context: Context, key: str, call: Delivery, timer_id: int = 0, id: str | None = None
     ) -> int:
+        """Add a message to its slot, and publish it to the slot's owner. Returns its number."""
         index = slot_of(key)
         slot = self._hosts.slots[index]
-        slot.last_message = number = slot.last_message + 1
+        slot.last_message += 1
+        number = slot.last_message
         if id is None:  # the seed differs in each continuation of a restored island
             _, seed = context.clock or (0, b"")
             id = f"{self._hosts.group_id}{seed[:6].hex()}-{index}-{number}"
-        mail = Mail(key, call.method, id, timer_id, call.name, 0, call.size, call.payload)
+        attempts = 0
+        mail = Mail(key, call.method, id, timer_id, call.name, attempts, call.size, call.payload)
         self._mail[index, number] = tuple(mail)
         if slot.host:
             event = MailEvent(index, number, mail if mail.size <= PUBLISHED_BYTES else None)
@@ -159,11 +169,19 @@ class ActorMail:
         name = order.key, order.id
         self._timers.cancel(name)
         self._wall_timers.cancel(name)
-        if order.action != CANCEL and order.id > 0:
-            timers = self._wall_timers if order.action == AT else self._timers
-            due = order.time_ms if order.action == AT else context.stamp + order.time_ms
-            call = Delivery(order.name, order.method, len(order.payload), order.payload)
-            timers.set(name, due, order.every_ms if order.every_ms > 0 else None, *call)
+        if order.action == CANCEL:
+            return
+        if order.id <= 0:
+            return  # negative ids are for delayed messages, and 0 means that there is no timer
+        if order.action == AT:
+            timers = self._wall_timers
+            due = order.time_ms
+        else:
+            timers = self._timers
+            due = context.stamp + order.time_ms
+        every_ms = order.every_ms if order.every_ms > 0 else None
+        call = Delivery(order.name, order.method, len(order.payload), order.payload)
+        timers.set(name, due, every_ms, *call)
 
     def due(self, wall_offset_ms: int | None) -> int | None:
         """The stamp at which the next timer is due, or None. The wall time is the stamp plus
@@ -172,7 +190,8 @@ class ActorMail:
         wall_due = self._wall_timers.next()
         if wall_due is None or wall_offset_ms is None:
             return due
-        return wall_due - wall_offset_ms if due is None else min(due, wall_due - wall_offset_ms)
+        wall_stamp = wall_due - wall_offset_ms
+        return wall_stamp if due is None else min(due, wall_stamp)
 
     def tick(self, context: Context) -> None:
         """Add the messages of the timers that are due. A periodic timer skips its turn while its
@@ -192,11 +211,11 @@ class ActorMail:
                 elif (key, id) not in self._fired:
                     self._fired[key, id] = None
                     self._backlog.add(call.size)
-                    self._append(context, key, call, id)
+                    self._append(context, key, call, timer_id=id)
 
     def timers_of(self, key: str) -> Iterator[ListedTimer]:
         """The timers and delayed messages of an actor."""
-        bounds: Any = (key,), (key + "\0",)
+        bounds: Any = (key,), (key + "\0",)  # around all names that begin with the key
         for timers in (self._timers, self._wall_timers):
             for _, timer in timers.rows(*bounds):
                 call = Delivery._make(timer.call)

@@ -32,6 +32,9 @@ TurnName = tuple[str, int]
 
 NO_CALLER: Final = ""
 
+NO_TIMER: Final = ""
+"""In place of the name of a timer, in the `Delivery` of a message that no timer sends."""
+
 Row = TypeVar("Row", bound=Fields)
 
 
@@ -170,11 +173,16 @@ class Commit(NamedTuple):
 
     def only(self, slots: Container[int]) -> Commit:
         """The part that concerns these slots."""
-        lists = [rows and [row for row in rows if row.slot in slots] for rows in self._lists]
+        lists = []
+        for rows in self._lists:
+            if rows:  # this saves time, as most lists of a commit are empty
+                rows = [row for row in rows if row.slot in slots]
+            lists.append(rows)
         return Commit(self.host, *lists)
 
     @property
     def _lists(self) -> tuple[list[Any], ...]:
+        """All fields but the host."""
         return self[1:]
 
 

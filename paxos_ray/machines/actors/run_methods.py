@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from contextlib import suppress
 from typing import Any, Final
 
 from paxos_ray.machines.actors.hosts import ActorHosts
 from paxos_ray.machines.actors.island_services import IslandServices
 from paxos_ray.machines.actors.items import are_pairs
-from paxos_ray.machines.actors.rows import Delivery
+from paxos_ray.machines.actors.rows import NO_TIMER, Delivery
 from paxos_ray.machines.actors.run_rows import (
     CANCEL_RUN,
     END_RUN,
@@ -83,7 +82,7 @@ class RunMethods(Standard):
         if not is_committed:
             self._check_workflow(method)
             self._check_room(context)
-        call = Delivery("", method, len(payload), payload)
+        call = Delivery(NO_TIMER, method, len(payload), payload)
         return self._runs.start(context, key, id, call, digest)
 
     @_for_runs
@@ -94,22 +93,25 @@ class RunMethods(Standard):
         """Signal or cancel a run. Returns whether it has not ended yet."""
         if not is_committed:
             state = self._known(key, id).state
-            if order == SIGNAL_RUN and state in ENDED:
-                raise WrongRunState(f"the signal was not sent: the run {id!r} has ended ({state})")
-            if order == CANCEL_RUN and state == PAUSED:
+            if order == SIGNAL_RUN:
+                if state in ENDED:
+                    raise WrongRunState(
+                        f"the signal was not sent: the run {id!r} has ended ({state})"
+                    )
+                if state in (RUNNING, WAITING):
+                    check_quota(context)  # the messages that fill the backlog may wait for this run
+                else:
+                    self._check_room(context)
+            elif order == CANCEL_RUN and state == PAUSED:
                 raise WrongRunState(
                     f"the run {id!r} is paused, so its method cannot be told to stop. Deploy code "
                     "that fits it, or cancel it by force"
                 )
-            if order == SIGNAL_RUN and state in (RUNNING, WAITING):
-                check_quota(context)  # the messages that fill the backlog may wait for this run
-            elif order == SIGNAL_RUN:
-                self._check_room(context)
-        with suppress(UnknownRun):
-            if self._known(key, id).state not in ENDED:
-                self._runs.send(context, key, id, order, payload)
-                return True
-        return False
+        run = self._runs.get(key, id)
+        if run is None or run.state in ENDED:
+            return False
+        self._runs.send(context, key, id, order, payload)
+        return True
 
     @_for_runs
     @change(key=TEXT, id=TEXT)
@@ -128,10 +130,13 @@ class RunMethods(Standard):
     @change(key=TEXT, id=TEXT)
     def delete_run(self, context: Context, key: str, id: str) -> tuple[int, int] | None:
         """Remove a run that has ended. Returns its number, and the length of its journal."""
-        if (run := self._known(key, id)).state not in ENDED:
+        run = self._known(key, id)
+        if run.state not in ENDED:
             raise WrongRunState(f"the run {id!r} is {run.state}: cancel it before you delete it")
         self._runs.delete(run)
-        return (run.number, run.entries) if context.level >= Feature.CHECKED_DELETIONS else None
+        if context.level < Feature.CHECKED_DELETIONS:
+            return None
+        return run.number, run.entries
 
     @_for_runs
     @change(keys=list_of(_KEY))
@@ -145,6 +150,7 @@ class RunMethods(Standard):
     def run(self, key: str, id: str, with_reply: bool) -> Fields:
         """A `RunRecord`. Its payload is its reply, or empty."""
         run = self._known(key, id)
+        # A run that has ended before it began has no entries, and its payload is its arguments.
         has_reply = with_reply and run.entries and run.state in ENDED
         return self._for_programs(run, run.payload if has_reply else b"")
 
@@ -159,7 +165,8 @@ class RunMethods(Standard):
     @query(key=TEXT, id=TEXT, is_output=FLAG, start=NATURAL)
     def run_page(self, key: str, id: str, is_output: bool, start: int) -> Fields:
         """See `ActorRuns.page`."""
-        return tuple(self._runs.page(self._known(key, id), is_output, start, PAGE_BYTES))
+        run = self._known(key, id)
+        return tuple(self._runs.page(run, is_output, start, PAGE_BYTES))
 
     def _for_programs(self, run: RunRecord, payload: bytes) -> Fields:
         if run.state == RUNNING and OVER_QUOTA in self.island.full():

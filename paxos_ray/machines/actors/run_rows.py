@@ -89,7 +89,7 @@ class RunPage(NamedTuple):
     rows: list[bytes]
 
 
-UNKNOWN_RUN: Final = RunPage("", QUEUED, 0, 0, [])
+UNKNOWN_RUN: Final = RunPage(method="", state=QUEUED, total=0, size=0, rows=[])
 """The journal of a run that its host has yet to create."""
 
 

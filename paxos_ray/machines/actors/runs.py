@@ -28,6 +28,7 @@ from paxos_ray.machines.actors.rows import (
     CANCEL,
     DEAD,
     HANDLED,
+    NO_TIMER,
     AttemptRow,
     Delivery,
     Mail,
@@ -63,6 +64,7 @@ KEEP_RUNS_S: Final = 86_400.0
 
 _TIMER_ID: Final = 1  # those that hosts choose are far higher
 _EXPIRED_PER_ENTRY: Final = 100
+_MAX_KEEP_MS: Final = 1 << 50  # `keep_runs_s` can be infinite
 _RUN_BYTES: Final = 5 * ITEM_BYTES  # of a record and its indexes
 _NO_ARGUMENTS: Final = b"\x80\x05)}\x86."  # the pickle of ((), {})
 _DROPPED: Final = "it was cancelled or dropped before it began, or its method is no workflow now"
@@ -82,7 +84,8 @@ class ActorRuns:
         self._items = items
         self._runs: Pages[tuple[str, str], Fields] = Pages()  # `RunRecord` by key and id
         self._expiry: Schedule[tuple[str, str]] = Schedule()
-        self._last = self.size_bytes = 0
+        self._last = 0  # the number of the latest run
+        self.size_bytes = 0
         # These follow from the records.
         self._by_state: Pages[tuple[str, int], tuple[str, str]] = Pages()  # and by number
         self._active: Pages[str, str] = Pages()  # the run that occupies each actor
@@ -100,10 +103,13 @@ class ActorRuns:
 
     def counts(self) -> dict[str, int]:
         """The number of runs in each state that has any."""
-        count = self._by_state.count
-        return {
-            each: n for each in STATES if self._runs and (n := count((each, 0), (each, maxsize)))
-        }
+        if not self._runs:
+            return {}
+        counts: dict[str, int] = {}
+        for state in STATES:
+            if count := self._by_state.count((state, 0), (state, maxsize)):
+                counts[state] = count
+        return counts
 
     def listed(self, states: list[str], before: int) -> Iterator[RunRecord]:
         """The runs in these states with numbers below `before`, the latest first."""
@@ -112,15 +118,19 @@ class ActorRuns:
             rows = self._by_state.items((state, 0), (state, before), reverse=True)
             return ((number, name) for (_, number), name in rows)
 
-        for _, name in merge(*map(numbered, dict.fromkeys(states)), reverse=True):
+        by_state = [numbered(state) for state in dict.fromkeys(states)]
+        for _, name in merge(*by_state, reverse=True):
             yield RunRecord._make(self._runs[name])
 
     def page(self, run: RunRecord, is_output: bool, start: int, limit_bytes: int) -> RunPage:
         """The entries or the output of a run, from the index `start` on."""
         journal, output = _collections(run)
-        number, total = (output, run.outputs) if is_output else (journal, run.entries)
-        request = PageRequest(number, encode_key(min(start, total)), END, False, limit_bytes)
-        rows = [item.packed for item in self._items.page(run.key, request, limit_bytes).items]
+        collection = output if is_output else journal
+        total = run.outputs if is_output else run.entries
+        first_key = encode_key(min(start, total))
+        request = PageRequest(collection, first_key, END, reverse=False, limit_bytes=limit_bytes)
+        page = self._items.page(run.key, request, limit_bytes)
+        rows = [item.packed for item in page.items]
         size = self._items.size(run.key, journal) + self._items.size(run.key, output)
         return RunPage(run.method, run.state, total, size, rows)
 
@@ -134,51 +144,70 @@ class ActorRuns:
 
     def retry(self, context: Context, run: RunRecord) -> None:
         """Queue a failed run again."""
+        # A run that has begun has its arguments in its journal.
         payload = _NO_ARGUMENTS if run.entries else run.payload
-        self._replace(
-            context, run, run._replace(state=QUEUED, note="", payload=payload, signals=())
-        )
+        queued = run._replace(state=QUEUED, note="", payload=payload, signals=())
+        self._replace(context, run, queued)
         self.send(context, run.key, run.id, run.method, payload)
         for signal in run.signals:
             self.send(context, run.key, run.id, SIGNAL_RUN, signal)
 
     def send(self, context: Context, key: str, id: str, method: str, payload: bytes = b"") -> None:
         """Add a message for a run."""
-        self._mail.add_for_run(context, key, id, Delivery("", method, len(payload), payload))
+        call = Delivery(NO_TIMER, method, len(payload), payload)
+        self._mail.add_for_run(context, key, id, call)
 
     def apply(self, context: Context, row: RunRow) -> None:
         """Apply the row of a commit. A call, a timer or a plain message creates its run so."""
         old = self.get(row.key, row.id)
-        run = old or self._new(context, row.key, row.id, row.method, b"")
+        run = old
+        if run is None:
+            run = self._new(context, row.key, row.id, row.method, digest=b"")
         journal, output = _collections(run)
+        entries = self._append(row, journal, run.entries, row.entries)
+        outputs = self._append(row, output, run.outputs, row.output)
         new = run._replace(
             changed_ms=_now_ms(context),
             state=row.state,
             note=row.note,
             steps=run.steps + row.steps,
-            entries=self._append(row, journal, run.entries, row.entries),
-            outputs=self._append(row, output, run.outputs, row.output),
+            entries=entries,
+            outputs=outputs,
             payload=row.reply,
         )
         self._replace(context, old, new)
-        timer = AT if row.wake_ms else CANCEL, row.wake_ms, 0, "", RUN_TIMER, b"%d" % row.wake_ms
-        self._mail.order_timer(context, TimerRow(row.slot, row.key, _TIMER_ID, *timer))
-        if row.output and row.state not in ENDED:
+        action = AT if row.wake_ms else CANCEL
+        due = b"%d" % row.wake_ms
+        timer = TimerRow(
+            row.slot, row.key, _TIMER_ID, action, row.wake_ms, method=RUN_TIMER, payload=due
+        )
+        self._mail.order_timer(context, timer)
+        if row.output and row.state not in ENDED:  # when the run ends, `_replace` publishes this
             context.publish(topic(row.key, row.id), topic(row.key, row.id))
 
     def before_attempt(self, context: Context, attempt: AttemptRow) -> AttemptRow:
         """End a run whose message is removed although it has not begun. It takes the place of a
         dead message, so this returns the attempt as the mail is to note it."""
-        mail = self._mail.get(attempt.slot, attempt.number) if self._last else None
+        if not self._last:
+            return attempt  # the group has never had a run
+        mail = self._mail.get(attempt.slot, attempt.number)
         if mail is None or attempt.outcome not in (HANDLED, DEAD):
             return attempt
         if mail.method in FOR_RUNS:
             if mail.method == SIGNAL_RUN and attempt.outcome == DEAD:
                 self._keep_signal(context, mail)
             return attempt._replace(outcome=HANDLED)
-        if (run := self.get(mail.key, mail.id)) is None or run.state != QUEUED:
+        run = self.get(mail.key, mail.id)
+        if run is None or run.state != QUEUED:
             return attempt
-        state, note = (FAILED, attempt.error) if attempt.outcome == DEAD else (CANCELLED, _DROPPED)
+        if attempt.outcome == DEAD:
+            state = FAILED
+            note = attempt.error
+        else:
+            state = CANCELLED
+            note = _DROPPED
+        # The payload of an ended run with a journal counts as its reply, and there is none. Without
+        # a journal, the arguments stay for a retry.
         payload = b"" if run.entries else run.payload
         now_ms = _now_ms(context)
         ended = run._replace(state=state, note=note, payload=payload, changed_ms=now_ms)
@@ -187,7 +216,7 @@ class ActorRuns:
 
     def resume(self, context: Context, slot: int) -> None:
         """Have the new owner of a slot load the runs whose steps were under way, and those that its
-        code might fit."""
+        code might fit: rule "resumed steps"."""
         for (_, key), id in self._to_resume.items((slot, ""), (slot + 1, "")):
             self.send(context, key, id, RESUME_RUN)
 
@@ -197,8 +226,18 @@ class ActorRuns:
         self.size_bytes -= _size(run)
         del self._runs[run.key, run.id]
         self._expiry.cancel((run.key, run.id))
-        for number in _collections(run):
-            self._items.apply(ItemsRow(0, run.key, number, 0, False, (EVERYTHING,), (), ()))
+        for collection in _collections(run):
+            removal = ItemsRow(
+                slot=0,
+                key=run.key,
+                collection=collection,
+                version=0,
+                is_draft=False,
+                removed=(EVERYTHING,),
+                keys=(),
+                items=(),
+            )
+            self._items.apply(removal)
 
     def due(self) -> int | None:
         """The stamp at which the next run expires."""
@@ -215,32 +254,49 @@ class ActorRuns:
     def _keep_signal(self, context: Context, signal: Mail) -> None:
         """A host has found that the run of a signal has ended."""
         run = self.get(signal.key, signal.id)
-        if run is not None and run.state == FAILED:
+        if run is None:
+            return
+        if run.state == FAILED:
             self._replace(context, run, run._replace(signals=(*run.signals, signal.payload)))
-        elif run is not None and run.state == QUEUED and run.entries:  # it was retried meanwhile
+        elif run.state == QUEUED and run.entries:  # it was retried meanwhile
             self.send(context, run.key, run.id, SIGNAL_RUN, signal.payload)
 
     def _new(self, context: Context, key: str, id: str, method: str, digest: bytes) -> RunRecord:
         self._last += 1
-        return RunRecord(key, id, self._last, method, digest, _now_ms(context), _now_ms(context))
+        now_ms = _now_ms(context)
+        return RunRecord(key, id, self._last, method, digest, created_ms=now_ms, changed_ms=now_ms)
 
     def _append(self, row: RunRow, collection: int, count: int, items: tuple[bytes, ...]) -> int:
+        """Add items to a journal or an output that has `count` of them. Returns its new length."""
         if items:
             keys = tuple(map(encode_key, range(count, count + len(items))))
-            self._items.apply(ItemsRow(row.slot, row.key, collection, 0, False, (), keys, items))
+            addition = ItemsRow(
+                row.slot,
+                row.key,
+                collection,
+                version=0,
+                is_draft=False,
+                removed=(),
+                keys=keys,
+                items=items,
+            )
+            self._items.apply(addition)
         return count + len(items)
 
     def _replace(self, context: Context, old: RunRecord | None, new: RunRecord) -> None:
+        """Store a record. If its state is new, update the indexes and the expiry, and publish the
+        end of the run."""
         self._runs[new.key, new.id] = tuple(new)
-        self.size_bytes += _size(new) - (_size(old) if old else 0)
-        if old is not None and old.state == new.state:
-            return
+        self.size_bytes += _size(new)
         if old is not None:
+            self.size_bytes -= _size(old)
+            if old.state == new.state:
+                return
             self._unindex(old)
         self._index(new)
-        if new.state in (COMPLETED, CANCELLED):
+        if new.state in (COMPLETED, CANCELLED):  # a failed run stays until it is retried or deleted
             keep_s: Any = self._hosts.deployment.get("keep_runs_s", KEEP_RUNS_S)
-            until = context.stamp + int(min(1000 * keep_s, 1 << 50))
+            until = context.stamp + int(min(1000 * keep_s, _MAX_KEEP_MS))
             self._expiry.set((new.key, new.id), until, None, b"")
         if new.state in ENDED:
             for key in (RUN_ENDED, topic(new.key, new.id)):
@@ -263,15 +319,16 @@ class ActorRuns:
 
     def snapshot(self) -> dict[str, Any]:
         """Its part of the store's snapshot. Before the first run there is none."""
-        return (
-            {"runs": (self._last, Frozen(self._runs), self._expiry.frozen())} if self._last else {}
-        )
+        if not self._last:
+            return {}
+        return {"runs": (self._last, Frozen(self._runs), self._expiry.frozen())}
 
     def load(self, snapshot: Any) -> None:
         """See `Standard.load`."""
         if "runs" in snapshot:
             last, runs, expiry = snapshot["runs"]
-            self._last, self._runs = natural(last), load_rows(runs, len(RunRecord._fields))
+            self._last = natural(last)
+            self._runs = load_rows(runs, len(RunRecord._fields))
             self._expiry.load(expiry, 1)
             for run in (RunRecord._make(fields) for _, fields in self._runs.items()):
                 self._index(run)

@@ -1,10 +1,9 @@
 """The store of a group of durable actors: their states as bytes, and all that hosts must not lose.
 
-It runs none of their code. Hosts do, and commit the outcomes; `paxos_ray.durable.host` has the
-rules. This module has the states, and the methods for turns and messages; `HostMethods` and
-`RunMethods` have the others. The parts are `ActorHosts`, `ActorMail`, `ActorItems`, `ActorRuns`,
-`ActorCallers` and `Backlog`. Arguments and answers are plain values, whose fields are named in
-`rows` and `answers`.
+It runs none of their code. Hosts do, and commit the outcomes; docs/hosts.md has the rules. This
+module has the states, and the methods for turns and messages; `HostMethods` and `RunMethods` have
+the others. The parts are `ActorHosts`, `ActorMail`, `ActorItems`, `ActorRuns`, `ActorCallers` and
+`Backlog`. Arguments and answers are plain values, whose fields are named in `rows` and `answers`.
 """
 
 from __future__ import annotations
@@ -92,7 +91,7 @@ from paxos_ray.machines.values.paged_snapshot import Fields, Frozen, load_rows
 LOAD_BYTES: Final = 1 << 20
 """An answer of `fetch` ends after about this size."""
 
-_ROW_BYTES: Final = 100
+_ROW_BYTES: Final = 100  # counted for each row of an answer, besides its content
 _LISTED: Final = 100  # the most messages and timers in the answer of `inspect`
 
 _WHILE_HELD: Final = frozenset({"post", "deliver", "revive", "drop", *RunMethods.changes})
@@ -112,7 +111,8 @@ class ActorStore(HostMethods):
     since = Feature.DURABLE_ACTORS
 
     def __init__(self) -> None:
-        self.island, self.name = None, ""  # type: ignore[assignment]
+        self.island = None  # type: ignore[assignment]
+        self.name = ""
         self._states: Pages[str, Fields] = Pages()  # `StoredState` by key
         self._state_bytes = 0
         self._items = ActorItems()
@@ -191,19 +191,22 @@ class ActorStore(HostMethods):
     @property
     def has_pending(self) -> bool:
         """Whether any timer is set, any message waits, or any step is under way."""
-        return (
-            bool(self._mail.timer_count or self.backlog()["waiting"])
-            or RUNNING in self._runs.counts()
-        )
+        if self._mail.timer_count or self.backlog()["waiting"]:
+            return True
+        return RUNNING in self._runs.counts()
 
     def due(self) -> int | None:
         """See `Alarmed.due`."""
-        mail = self._mail.due(self._wall_offset_ms)
-        runs = self._runs.due()
-        return mail if runs is None else runs if mail is None else min(mail, runs)
+        timer_due = self._mail.due(self._wall_offset_ms)
+        expiry_due = self._runs.due()
+        if expiry_due is None:
+            return timer_due
+        if timer_due is None:
+            return expiry_due
+        return min(timer_due, expiry_due)
 
     def tick(self, context: Context) -> None:
-        """See `ActorMail.tick`."""
+        """See `ActorMail.tick` and `ActorRuns.tick`."""
         self._mail.tick(context)
         self._runs.tick(context)
 
@@ -261,7 +264,7 @@ class ActorStore(HostMethods):
     ) -> Fields:
         """Apply the outcomes of turns: a plain `Commit`. Returns a `CommitResult`."""
         arguments = host, slots, states, replies, handled, timers, messages, starts, results
-        return self._commit(context, Commit.parse(arguments), [], [])
+        return self._commit(context, Commit.parse(arguments), items=[], runs=[])
 
     @since_level(Feature.ACTOR_ITEMS)
     @change(commit=_TUPLE, items=ITEMS, runs=RUNS)
@@ -270,15 +273,19 @@ class ActorStore(HostMethods):
     ) -> Fields:
         """As `commit` with these arguments, and with the items of collections and of journals."""
         self.changes["commit"].check(commit)
-        rows = named(ItemsRow, items), named(RunRow, runs)
-        return self._commit(context, Commit.parse(commit), *rows)
+        item_rows = named(ItemsRow, items)
+        run_rows = named(RunRow, runs)
+        return self._commit(context, Commit.parse(commit), item_rows, run_rows)
 
     def _commit(
         self, context: Context, commit: Commit, items: list[ItemsRow], runs: list[RunRow]
     ) -> Fields:
-        accepted = {
-            each.slot: None for each in commit.slots if self._hosts.accept(commit.host, each)
-        }
+        """Apply the rows of those slots whose commits are accepted, and ignore all others."""
+        accepted: dict[int, None] = {}
+        for slot_commit in commit.slots:
+            is_accepted = self._hosts.accept(commit.host, slot_commit)
+            if is_accepted:
+                accepted[slot_commit.slot] = None
         for run in runs:  # before the messages that have started them are removed
             if run.slot in accepted:
                 self._runs.apply(context, run)
@@ -295,10 +302,16 @@ class ActorStore(HostMethods):
             self._store_state(actor)
         for start in commit.starts:  # before the replies and attempts, which clear them
             self._count_start(start)
-        ended = {row.caller: None for row in commit.replies if not self._store_replies(row)}
+        ended: dict[str, None] = {}
+        for row in commit.replies:
+            if row.caller in self._callers:
+                self._store_replies(row)
+            else:  # its session has ended, so nobody would ever confirm these replies
+                ended[row.caller] = None
         for attempt in commit.handled:
             self._hosts.slots[attempt.slot].starts.pop((NO_CALLER, attempt.number), None)
-            self._mail.finish(context, self._runs.before_attempt(context, attempt))
+            noted = self._runs.before_attempt(context, attempt)
+            self._mail.finish(context, noted)
         for order in commit.timers:
             self._mail.order_timer(context, order)
         for sent in commit.messages:
@@ -306,35 +319,34 @@ class ActorStore(HostMethods):
         for result in commit.results:
             until = context.stamp + max(result.ttl_ms, 0)
             self.island.store_result(self.name, result.key, until, result.digest, result.reply)
-        self.island.extra_calls += len(commit.handled) - 1
+        self.island.extra_calls += len(commit.handled) - 1  # the commit itself is no turn
         return list(ended)
 
     def _store_state(self, actor: StateRow) -> None:
         if (old := self._states.get(actor.key)) is not None:
             self._state_bytes -= _size_of_state(actor.key, old)
         if actor.state:
-            new = self._states[actor.key] = actor.state, actor.version, actor.timers
+            new = actor.state, actor.version, actor.timers
+            self._states[actor.key] = new
             self._state_bytes += _size_of_state(actor.key, new)
-        else:
+        else:  # the actor is deleted
             self._states.pop(actor.key, None)
             self._items.delete_actor(actor.key)
 
     def _count_start(self, start: StartRow) -> None:
+        # Nothing would remove the count of a caller whose session has already ended.
         if start.caller == NO_CALLER or start.caller in self._callers:
             counts = self._hosts.slots[start.slot].starts
             name = (start.caller, start.number)
             counts[name] = counts.get(name, 0) + 1
 
-    def _store_replies(self, row: RepliesRow) -> bool:
-        """Returns False if the caller has ended: nobody would ever confirm these replies."""
-        if row.caller not in self._callers:
-            return False
+    def _store_replies(self, row: RepliesRow) -> None:
         self._callers.store(row)
         self.island.extra_calls += len(row.numbers)
         starts = self._hosts.slots[row.slot].starts
-        for number in row.numbers if starts else ():
-            starts.pop((row.caller, number), None)
-        return True
+        if starts:
+            for number in row.numbers:
+                starts.pop((row.caller, number), None)
 
     @query(requests=list_of(_TUPLE))
     def fetch(self, requests: list[Fields]) -> list[object]:
@@ -356,17 +368,21 @@ class ActorStore(HostMethods):
             case "state", str(key):
                 if (fields := self._states.get(key)) is None:
                     return None, 0
-                id = self._runs.active(key)
-                return (*fields, id) if id else fields, _size_of_state(key, fields)
+                run_id = self._runs.active(key)
+                loaded = (*fields, run_id) if run_id else fields  # a plain `LoadedActor`
+                return loaded, _size_of_state(key, fields)
             case "journal", str(key), int(epoch), str(id), int(start):
                 if self._hosts.slots[slot_of(key)].epoch != epoch:
-                    return None, 0
+                    return None, 0  # the host has lost the slot
                 run = self._runs.get(key, id)
-                entries = UNKNOWN_RUN if run is None else self._runs.page(run, False, start, left)
+                if run is None:
+                    entries = UNKNOWN_RUN
+                else:
+                    entries = self._runs.page(run, is_output=False, start=start, limit_bytes=left)
                 return tuple(entries), sum(ITEM_BYTES + len(row) for row in entries.rows)
             case "items", str(key), int(epoch), wanted if PAGE_REQUEST.fits(wanted):
                 if self._hosts.slots[slot_of(key)].epoch != epoch:
-                    return None, 0
+                    return None, 0  # rule "consistent items"
                 page = self._items.page(key, PageRequest._make(wanted), left)
                 return page.plain(), page.size
             case "epoch", index if SLOT.fits(index):
@@ -374,26 +390,27 @@ class ActorStore(HostMethods):
                 return tuple(Owner(slot.host, slot.epoch)), 0
             case "replies", str(caller), int(index), int(after):
                 if caller not in self._callers:
-                    return None, 0
+                    return None, 0  # its session has ended: rule "low-water mark"
                 stored = self._callers.replies(caller, index, after)
                 commits, is_last, size = _take(stored, _size_of_replies, left)
-                return RepliesPage(
-                    self._callers.mark(caller, index), commits, is_last
-                ).plain(), size
+                mark = self._callers.mark(caller, index)
+                return RepliesPage(mark, commits, is_last).plain(), size
             case "mail", index, int(after) if SLOT.fits(index):
-                waiting, is_last, size = _take(
-                    self._mail.waiting(index, after), _size_of_mail, left
-                )
+                waiting = self._mail.waiting(index, after)
+                messages, is_last, size = _take(waiting, _size_of_mail, left)
                 last_message = self._hosts.slots[index].last_message if is_last else None
-                return MailPage(dict(waiting), last_message).plain(), size
+                return MailPage(dict(messages), last_message).plain(), size
             case "result", str(key):
                 found = self.island.stored_result(self.name, key)
+                if isinstance(found, bool):  # the key is new, and this says whether there is room
+                    return found, 0
                 # The key of a message has no reply, but the result of `post`.
-                reply = None if isinstance(found, bool) else StoredResult._make(found).reply
+                reply = StoredResult._make(found).reply
                 return found, len(reply) if type(reply) is bytes else 0
             case "view", str(host):
-                slots = self._hosts.view(host)
-                return None if slots is None else HostView(slots, self.island.full()).plain(), 0
+                if (slots := self._hosts.view(host)) is None:
+                    return None, 0
+                return HostView(slots, self.island.full()).plain(), 0
         raise InvalidArguments("fetch: a request is malformed")
 
     # -- reads of programs --------------------------------------------------------------------
@@ -415,11 +432,12 @@ class ActorStore(HostMethods):
         slot = slot_of(key)
         actor = None if fields is None else StoredState._make(fields)
         waiting = (mail for _, mail in self._mail.waiting(slot) if mail.key == key)
-        own = list(first((m for m in waiting if m.method not in FOR_RUNS), _LISTED))
-        timers = (timer for timer in self._mail.timers_of(key) if timer.method not in FOR_RUNS)
+        for_actor = (mail for mail in waiting if mail.method not in FOR_RUNS)
         # A message without a method only ends the pause after a failed one.
-        listed = (ListedMessage(m.method, m.attempts, m.payload) for m in own if m.method)
-        messages, _, _ = _take(listed, lambda message: len(message.payload), LOAD_BYTES)
+        calls = [mail for mail in first(for_actor, _LISTED) if mail.method]
+        listed, _, _ = _take(calls, lambda mail: len(mail.payload), LOAD_BYTES)
+        messages = [ListedMessage(mail.method, mail.attempts, mail.payload) for mail in listed]
+        timers = (timer for timer in self._mail.timers_of(key) if timer.method not in FOR_RUNS)
         return {
             "state": None if actor is None else actor.state,
             "version": None if actor is None else actor.version,
@@ -427,7 +445,7 @@ class ActorStore(HostMethods):
             "timers": plain(first(timers, _LISTED)),
             "clock": self._wall_offset_ms,
             "messages": plain(messages),
-            "ids": [mail.id for mail in own if mail.method][: len(messages)],
+            "ids": [mail.id for mail in listed],
             "collections": self._items.sizes(key),
             "run": self._runs.active(key),
         }
@@ -447,6 +465,9 @@ class ActorStore(HostMethods):
             for digest, error in self._failed_migrations.items()
             if type(migrations) is list and digest in migrations
         }
+        are_alarms_current = self._alarms_version == self._hosts.version
+        latest_paused = self.runs([PAUSED], before=maxsize, most=1)
+        latest_failed = self.runs([FAILED], before=maxsize, most=1)
         return {
             **self._hosts.summary(),
             **self.backlog(),
@@ -454,11 +475,11 @@ class ActorStore(HostMethods):
             "timers": self._mail.timer_count,
             "failed migrations": failed,
             "held": self._is_held,
-            "alarms": self._alarms.copy() if self._alarms_version == self._hosts.version else [],
+            "alarms": self._alarms.copy() if are_alarms_current else [],
             "dismissed": self._hosts.dismissed.copy(),
             "size": self.size_bytes,
             "runs": self._runs.counts(),
-            "stuck": [*self.runs([PAUSED], maxsize, 1), *self.runs([FAILED], maxsize, 1)],
+            "stuck": [*latest_paused, *latest_failed],
         }
 
     # -- calls: below all uses of the decorator `query`, which the method would hide -------------
@@ -484,7 +505,7 @@ class ActorStore(HostMethods):
 
     def snapshot(self) -> dict[str, Any]:
         """The whole store."""
-        return {
+        snapshot = {
             **self._backlog.snapshot(),
             **self._hosts.snapshot(),
             **self._mail.snapshot(),
@@ -493,8 +514,10 @@ class ActorStore(HostMethods):
             **self._runs.snapshot(),
             **self._callers.snapshot(),
             "failed migrations": self._failed_migrations.copy(),
-            **({"alarms": (self._alarms_version, self._alarms.copy())} if self._alarms else {}),
         }
+        if self._alarms:  # snapshots of earlier feature levels must not have this key
+            snapshot["alarms"] = self._alarms_version, self._alarms.copy()
+        return snapshot
 
     def load(self, snapshot: Any) -> None:
         """See `Standard.load`."""
