@@ -84,7 +84,10 @@ class DurableCollection:
     def __eq__(self, other: object) -> bool:
         if not isinstance(other, (type(self), self._plain_type)):
             return NotImplemented
-        return other is self or (len(other) == self._length and self.copy() == other)
+        if other is self:
+            return True
+        # Comparing the lengths first can save loading all items.
+        return len(other) == self._length and self.copy() == other
 
     __hash__ = None  # type: ignore[assignment]
 
@@ -94,7 +97,8 @@ class DurableCollection:
     def __deepcopy__(self, memo: dict[int, Any]) -> Self:
         if being_pickled.get():  # `__getstate__` copies the attributes
             return self
-        duplicate = memo[id(self)] = type(self)()
+        duplicate = type(self)()
+        memo[id(self)] = duplicate  # before the items, which may refer to this collection
         duplicate._fill(deepcopy(self.copy(), memo))  # noqa: SLF001 - of this class
         return duplicate
 
@@ -123,6 +127,7 @@ class DurableCollection:
     def clear(self) -> None:
         """Remove all items, without loading them."""
         if self._length:
+            # The new table gets another number, and the old one is deleted: see `owner`.
             self._table = ItemTable()
             self._first = 0
             self._length = 0

@@ -65,14 +65,15 @@ class DurableDict(DurableCollection, MutableMapping[K, V]):
     @atomic
     def __setitem__(self, key: K, value: V) -> None:
         encoded = encode_key(key, _KEY)
-        self._length += not self._table.exists(encoded)
+        if not self._table.exists(encoded):
+            self._length += 1
         self._table.set(encoded, value)
 
     @atomic
     def __delitem__(self, key: K) -> None:
         if (encoded := self._find(key)) is None:
             raise KeyError(key)
-        self._table.remove(encoded, actor_items.after(encoded), 1)
+        self._table.remove(encoded, actor_items.after(encoded), count=1)
         self._length -= 1
 
     def __iter__(self) -> Iterator[K]:
@@ -101,11 +102,13 @@ class DurableDict(DurableCollection, MutableMapping[K, V]):
         end = bound or END
         key = None if after is None else encode_key(after, _KEY)
         while True:
-            if key is not None and reverse:
-                end = min(end, key)
-            elif key is not None:
-                start = max(start, actor_items.after(key))
-            if (key := self._first_key(start, end, reverse)) is None:
+            if key is not None:
+                if reverse:
+                    end = min(end, key)
+                else:
+                    start = max(start, actor_items.after(key))
+            key = self._first_key(start, end, reverse)
+            if key is None:
                 return
             yield decode_key(key)  # type: ignore[misc]
 
@@ -159,6 +162,7 @@ class DurableDict(DurableCollection, MutableMapping[K, V]):
         return self._table.first(start, end, reverse)
 
     def _unchanged(self, keys: Iterator[K]) -> Iterator[K]:
+        """These keys. As for a `dict`, a change of size meanwhile raises `RuntimeError`."""
         length = self._length
         for key in keys:
             yield key

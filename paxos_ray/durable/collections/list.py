@@ -58,10 +58,14 @@ class DurableList(DurableCollection, MutableSequence[T]):
     def __delitem__(self, index: SupportsIndex | slice) -> None:
         if not isinstance(index, slice):
             index = slice(self._checked(index), self._checked(index) + 1)
-        if indices := range(self._length)[index]:
-            low, high = sorted((indices[0], indices[-1]))
-            between = range(low, high) if abs(indices.step) > 1 else ()
-            self._splice(low, high + 1, [self[each] for each in between if each not in indices])
+        indices = range(self._length)[index]
+        if not indices:
+            return
+        low, high = sorted((indices[0], indices[-1]))
+        kept: list[T] = []
+        if abs(indices.step) > 1:
+            kept = [self[each] for each in range(low, high) if each not in indices]
+        self._splice(low, high + 1, kept)
 
     def __iter__(self) -> Iterator[T]:
         index = 0
@@ -143,7 +147,9 @@ class DurableList(DurableCollection, MutableSequence[T]):
         return encode_key(self._first + index)
 
     def _checked(self, index: SupportsIndex) -> int:
-        if not -self._length <= (number := operator.index(index)) < self._length:
+        """The index counted from the start. Raises `IndexError`."""
+        number = operator.index(index)
+        if not -self._length <= number < self._length:
             raise IndexError(f"index {number} is out of range for {self._length:,} items")
         return number % self._length
 
@@ -152,16 +158,20 @@ class DurableList(DurableCollection, MutableSequence[T]):
         are `needed`, or else those that a loop would come to next."""
         table = self._table
         key = self._key(index)
-        if not table.has_loaded(key):
-            if needed is None:
-                is_last = index == self._length - 1
-                reverse = is_last or table.has_loaded(self._key(index + 1))
-                last = 0 if reverse else self._length - 1
-            else:
-                reverse = needed.step < 0
-                last = needed[-1]
-            low, high = sorted((key, self._key(last)))
-            table.read(low, after(high), reverse, needed is not None and abs(needed.step) == 1)
+        if table.has_loaded(key):
+            return key
+        if needed is None:
+            # A loop probably runs backwards if it begins at the end, or has had the next item.
+            is_last = index == self._length - 1
+            reverse = is_last or table.has_loaded(self._key(index + 1))
+            last = 0 if reverse else self._length - 1
+            is_all_needed = False
+        else:
+            reverse = needed.step < 0
+            last = needed[-1]
+            is_all_needed = abs(needed.step) == 1
+        low, high = sorted((key, self._key(last)))
+        table.read(low, after(high), reverse, is_all_needed)
         return key
 
     @atomic
@@ -183,17 +193,21 @@ class DurableList(DurableCollection, MutableSequence[T]):
         """Replace a range of items. Those on its shorter side move. They are loaded before anything
         changes, since that can fail."""
         growth = len(values) - (stop - start)
-        shift = 0
-        if growth and start < self._length - stop:
-            start, values, shift = 0, self[:start] + values, growth
-        elif growth:
-            stop, values = self._length, values + self[stop:]
+        shift = 0  # how far the key of the first item moves down
+        if growth:
+            if start < self._length - stop:  # fewer items are before the range than after it
+                values = self[:start] + values
+                start = 0
+                shift = growth
+            else:
+                values = values + self[stop:]
+                stop = self._length
         length = self._length + growth
         if stop - start == self._length:
             self.clear()
         elif start < stop:
             self._table.remove(self._key(start), self._key(stop), stop - start)
-        self._first = self._first - shift
+        self._first -= shift
         self._length = length
         for index, value in enumerate(values, start):
             self._table.set(self._key(index), value)

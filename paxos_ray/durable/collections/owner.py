@@ -34,7 +34,7 @@ _COLLECTION_BYTES = 1_500  # the memory of an empty one
 
 
 class ItemCodec(Protocol):
-    """Pickles items: see `host.item_pickling`."""
+    """Pickles items: see `states.item_pickling`."""
 
     version: int
 
@@ -93,6 +93,7 @@ class ActorCollections:
 
     def check_open(self, table: ItemTable) -> None:
         """See `ItemSource.check_open`."""
+        # A thread that a turn has started may have no context, and then counts as this actor's.
         if self.reader is None or current_collections.get(self) is not self:
             raise _outside_a_turn()
         if table.number not in self._known:
@@ -117,26 +118,30 @@ class ActorCollections:
         behind can change it until the `with` block ends. Raises `NoContext`."""
         with collection._lock:
             table = collection._table
-            if table.source is None:
+            if table.source is None:  # it is new or was cleared, and the actor adopts it
                 self._last_number += 1
                 table.source = self
                 table.number = self._last_number
                 self._known[table.number] = collection
             table.source.check_open(table)
             if table.number not in self._found:
-                collection._lock.acquire()
+                collection._lock.acquire()  # `__exit__` releases it
                 self._found[table.number] = collection._reference
             return self._found[table.number]
 
     def changes(self, is_query: bool = False) -> list[ItemChanges]:
         """The changes of this turn. Raises `CannotSnapshot`, `TooLarge`."""
         pack = partial(self._codec.pack_changed, is_query=is_query)
+        # The collections that the state no longer has are deleted.
         changes = [
             ItemChanges(number, (EVERYTHING,), growth=-size)
             for number, size in self._stored.items()
             if number not in self._found
         ]
-        changes += filter(None, (each._table.changes(pack) for each in self._collections()))
+        for collection in self._collections():
+            changed = collection._table.changes(pack)
+            if changed is not None:
+                changes.append(changed)
         return changes
 
     @property
@@ -173,7 +178,7 @@ class ActorCollections:
     def settle(self, changes: list[ItemChanges]) -> None:
         """The turn has succeeded with these changes."""
         self.reader = None  # a page from before this turn would be outdated
-        by_number = {c.collection: c for c in changes}
+        by_number = {each.collection: each for each in changes}
         collections = list(self._collections())
         self._known = {}
         self._stored = {}
@@ -189,6 +194,7 @@ class ActorCollections:
         self.size += _COLLECTION_BYTES * len(collections)
 
     def _collections(self) -> Iterator[DurableCollection]:
+        """The collections of the new state."""
         return map(self._known.__getitem__, self._found)
 
     def _note_stored(self, collection: DurableCollection) -> None:

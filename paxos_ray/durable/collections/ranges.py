@@ -27,10 +27,17 @@ class Ranges:
 
     def add(self, start: str, end: str) -> None:
         """Add the keys from `start` on and below `end`."""
-        if start < end:
-            low = bisect_left(self._bounds, start)
-            high = bisect_right(self._bounds, end)
-            self._bounds[low:high] = ([] if low % 2 else [start]) + ([] if high % 2 else [end])
+        if start >= end:
+            return
+        low = bisect_left(self._bounds, start)
+        high = bisect_right(self._bounds, end)
+        # At an odd index, the new bound lies in a range or touches it, so that range's bound stays.
+        new_bounds = []
+        if low % 2 == 0:
+            new_bounds.append(start)
+        if high % 2 == 0:
+            new_bounds.append(end)
+        self._bounds[low:high] = new_bounds
 
     def end_from(self, start: str) -> str:
         """How far the ranges reach from `start` on without a gap."""

@@ -79,8 +79,10 @@ class ItemTable:
         self._rows: Pages[str, Fields] = Pages()  # the `StoredItem` of each key known to exist
         self._known = Ranges()  # in these, no other keys exist
         self._removed = Ranges()  # by this turn
-        self._rows_bytes = self._freed_bytes = 0
-        self._last_page = PageRequest(number, END, END, False, 0)  # with the range that it got
+        self._rows_bytes = 0
+        self._freed_bytes = 0  # an estimate for the items that this turn has removed
+        # The last request, with the range that it got.
+        self._last_page = PageRequest(number, END, END, reverse=False, limit_bytes=0)
         if source is None:
             self._known.add("", END)
 
@@ -104,13 +106,16 @@ class ItemTable:
     def first(self, start: str, end: str, reverse: bool = False) -> str | None:
         """The first key from `start` on and below `end`; in `reverse`, the last one."""
         while start < end:
+            # Split off the near part of the range whose keys are all in memory, and search that.
             if reverse:
-                known = max(start, self._known.start_below(end)), end
-                end, _ = known
+                known_start = max(start, self._known.start_below(end))
+                known_end = end
+                end = known_start
             else:
-                known = start, min(end, self._known.end_from(start))
-                _, start = known
-            for key, _ in self._rows.items(*known, reverse):
+                known_start = start
+                known_end = min(end, self._known.end_from(start))
+                start = known_end
+            for key, _ in self._rows.items(known_start, known_end, reverse):
                 return key
             if start < end:
                 self.read(start, end, reverse)
@@ -129,7 +134,7 @@ class ItemTable:
         value = self.source.load(StoredItem._make(fields), self)
         if key not in self._rows:  # reading the code of its class has trimmed the table
             self._put(key, fields)
-        if type(value) not in ATOMS:
+        if type(value) not in ATOMS:  # the turn could change it in place
             self.touched[key] = value
         return value
 
@@ -142,11 +147,13 @@ class ItemTable:
     def remove(self, start: str, end: str, count: int) -> None:
         """Remove the keys from `start` on and below `end`, of which there are `count`."""
         removed = self._rows.cut(start, end)
-        self._freed_bytes += ITEM_BYTES * (count - len(removed))
+        unloaded = count - len(removed)  # their sizes are not known
+        self._freed_bytes += ITEM_BYTES * unloaded
         for key, fields in removed.items():
             self.touched.pop(key, None)
             self._rows_bytes -= _size(key, fields)
-            self._freed_bytes += 0 if fields is _UNSTORED else _size(key, fields)
+            if fields is not _UNSTORED:
+                self._freed_bytes += _size(key, fields)
         if self.is_stored:
             self._removed.add(start, end)
 
@@ -156,13 +163,20 @@ class ItemTable:
         source = self.source
         last = self._last_page
         assert source is not None
+        # Touched items stay in memory, so trimming pays only while they are less than half of all.
         if self.size > source.cache_bytes and 2 * len(self.touched) < len(self._rows):
             self.trim()
         goes_on = end == last.start if reverse else start == last.end
-        limit = MAX_PAGE_BYTES if is_needed else 2 * last.limit_bytes * goes_on
+        if is_needed:
+            limit = MAX_PAGE_BYTES
+        elif goes_on:
+            limit = 2 * last.limit_bytes
+        else:
+            limit = FIRST_PAGE_BYTES
         limit = min(max(limit, FIRST_PAGE_BYTES), MAX_PAGE_BYTES)
         page = source.read(PageRequest(self.number, start, end, reverse, limit))
         for key, item in zip(page.keys, page.items, strict=True):
+            # The page is from before this turn, and must not undo the turn's changes.
             if key not in self._rows and key not in self._removed:
                 self._put(key, tuple(item))
         self._known.add(page.start, page.end)
@@ -170,30 +184,39 @@ class ItemTable:
 
     def trim(self) -> None:
         """Drop all items that can be read again."""
-        rows, self._rows, self._known, self._rows_bytes = self._rows, Pages(), Ranges(), 0
+        rows = self._rows
+        self._known = Ranges()
+        self._rows = Pages()
+        self._rows_bytes = 0
         for key in self.touched:
             self._put(key, rows[key])
 
     def changes(self, pack: Callable[[ItemTable], dict[str, bytes]]) -> ItemChanges | None:
         """The changes of this turn, if any. `pack` returns the pickles of the changed items."""
         packed = pack(self) if self.touched else {}
-        limit = self.unused_from
+        limit = self.unused_from  # from here on, the stored state has no items to remove
         removed = tuple((start, min(end, limit)) for start, end in self._removed if start < limit)
         if not (packed or removed):
             return None
         keys = tuple(sorted(packed))
         items = tuple(map(packed.__getitem__, keys))
         growth = size_of(keys, items) - self._freed_bytes
-        for key in keys if self.is_stored else ():
-            if (old := self._rows.get(key, _UNSTORED)) is not _UNSTORED:
-                growth -= _size(key, old)
+        if self.is_stored:
+            for key in keys:
+                old = self._rows.get(key, _UNSTORED)
+                if old is not _UNSTORED:
+                    growth -= _size(key, old)
         return ItemChanges(self.number, removed, keys, items, limit, growth)
 
     def settle(self, changes: ItemChanges | None, version: int) -> None:
         """The turn has succeeded with these changes."""
-        for key, packed in zip(changes.keys, changes.items, strict=True) if changes else ():
-            self._put(key, (version, packed))
-        self.touched, self._removed, self._freed_bytes, self.is_stored = {}, Ranges(), 0, True
+        if changes is not None:
+            for key, packed in zip(changes.keys, changes.items, strict=True):
+                self._put(key, (version, packed))
+        self.touched = {}
+        self._removed = Ranges()
+        self._freed_bytes = 0
+        self.is_stored = True
         self.has_outdated = False
 
     def _put(self, key: str, fields: Fields) -> None:
