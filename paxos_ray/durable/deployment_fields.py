@@ -1,7 +1,7 @@
 """The fields of a deployment of durable actors: their code and settings.
 
 A deployment is a dict of plain values, so that the store needs none of the code, and so that a
-program keeps the fields that only a later release knows. `deployment` makes them.
+program keeps the fields that only a later release knows. `code.deployment` makes them.
 """
 
 from __future__ import annotations
@@ -37,8 +37,9 @@ _Versions = TypedDict(
 )
 
 Parts = dict[str, str]
-"""The digests of code that the fingerprint does not cover, by name: see `versions`. Code that may
-be unrelated has its digest in its name instead. So it is deployed once, and outdates no program."""
+"""The digests of code that the fingerprint does not cover, by name: see `code.versions`. Code that
+may be unrelated has its digest in its name instead. So it is deployed once, and outdates no
+program."""
 
 
 class HostSettings(NamedTuple):
@@ -70,7 +71,7 @@ class Code(Description):
     """The pickles of the class and of its constructor's `arguments`. `python` has compiled them."""
 
     code: bytes  # the class, and from release 0.8 on those in use after it: see `pack_for_hosts`
-    companions: list[tuple[str, str, bytes]]  # see `companions_of`
+    companions: list[tuple[str, str, bytes]]  # see `companion_classes`
     related: list[tuple[str, str, bytes]]  # see `Reach`; states have them with their code
     imports: list[str]  # see `late_modules`
     parts: Parts
@@ -172,7 +173,8 @@ class LayoutChange(NamedTuple):
     @classmethod
     def of(cls, since: int, layouts: dict[Key, Layout]) -> LayoutChange:
         """The change to these layouts."""
-        return cls(since, pickle.dumps({key: tuple(each) for key, each in layouts.items()}, 5))
+        fields = {key: tuple(layout) for key, layout in layouts.items()}
+        return cls(since, pickle.dumps(fields, 5))
 
     def unpack(self) -> dict[Key, Layout]:
         """The inverse of `of`."""

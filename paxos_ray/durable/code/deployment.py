@@ -56,9 +56,14 @@ log = logging.getLogger("paxos_ray")
 ACTOR_CLASS: Final[Key] = ("", "")
 """The name by which states refer to the actor's own class, so that it can be renamed."""
 
+_DEFAULTS: Final = HostSettings()
+
 _NOTHING_DEPLOYED: Final = {
     # Without the later settings, or the same program would change a deployment of release 0.7.
-    **{n: getattr(HostSettings(), n) for n in ("attempts", "state_bytes", "cache_bytes", "idle_s")},
+    "attempts": _DEFAULTS.attempts,
+    "state_bytes": _DEFAULTS.state_bytes,
+    "cache_bytes": _DEFAULTS.cache_bytes,
+    "idle_s": _DEFAULTS.idle_s,
     "max_waiting": MAX_WAITING,
     "ray_options": pickle.dumps({}, 5),
     "ray_digest": "",
@@ -90,30 +95,23 @@ def describe_code(cls: type, args: tuple[Any, ...], kwargs: dict[str, Any]) -> C
     reader = ActorCodeReader(cyclic=True, deep=True)
     try:
         code = pack_for_hosts([cls], BytesIO(), reduce_fresh)
-        arguments = pack((args, kwargs), reduce=lambda v: reduce_fresh(v) or reduce_converted(v))
+        arguments = pack((args, kwargs), reduce=_reduce_argument)
         companions = companion_classes(cls)
         with including_package_of(cls):
-            fingerprint = examine_class((cls, args, kwargs), reader)[0]  # type: ignore[arg-type]
+            fingerprint, _ = examine_class((cls, args, kwargs), reader)  # type: ignore[arg-type]
             reach = Reach((cls, args, kwargs), companions)
             parts = reach.parts()
     except Exception as error:
         raise _cannot_pickle(cls, error) from error
-    if len(code) + len(arguments) > MESSAGE_BYTES:
-        raise TooLarge(
-            f"{name} has {len(code) + len(arguments):,} bytes with its global variables and "
-            f"arguments, and the limit is {MESSAGE_BYTES:,}: load large values in a method that is "
-            "marked with @paxos_ray.transient"
-        )
+    _check_size(name, len(code) + len(arguments))
     _warn_of_seeded(name, reach.seeded)
-    own = examine_class(cls)[1]
-    unnamed = (each for each in reach.related if each not in (*own, *companions))
-    named = _packed(companions)
-    related = _packed(c for c in unnamed if is_user_module(c.__module__))
-    in_use = [each for each in (*named, *related) if reach.is_in_use(each)]
-    parameters = {
-        method: list(signature_of(function).parameters.values())[1:]
-        for method, function in public.items()
-    }
+
+    _, own = examine_class(cls)
+    packed_companions = _packed(companions)
+    others = (each for each in reach.related if each not in (*own, *companions))
+    packed_related = _packed(each for each in others if is_user_module(each.__module__))
+    in_use = [each for each in (*packed_companions, *packed_related) if reach.is_in_use(each)]
+    parameters = {method: _parameters_after_self(each) for method, each in public.items()}
     return {
         "class": name,
         "methods": {method: is_query(function) for method, function in public.items()},
@@ -123,8 +121,8 @@ def describe_code(cls: type, args: tuple[Any, ...], kwargs: dict[str, Any]) -> C
         "workflows": [method for method, each in functions_of(cls).items() if is_workflow(each)],
         "shapes": {fingerprint: shapes_of(public)},
         "code": pack_for_hosts([cls, *in_use], BytesIO(), reduce_fresh) if in_use else code,
-        "companions": [(*key_of(each), packed) for each, packed in named.items()],
-        "related": [(*key_of(each), packed) for each, packed in related.items()],
+        "companions": [(*key_of(each), packed) for each, packed in packed_companions.items()],
+        "related": [(*key_of(each), packed) for each, packed in packed_related.items()],
         "imports": sorted(reach.imports),
         "parts": parts,
         "outlines": [reach.outline()],
@@ -134,6 +132,23 @@ def describe_code(cls: type, args: tuple[Any, ...], kwargs: dict[str, Any]) -> C
         "fingerprint": fingerprint,
         "ray_actors": list(reader.ray_actors),
     }
+
+
+def _reduce_argument(value: Any) -> tuple[Any, ...] | None:
+    return reduce_fresh(value) or reduce_converted(value)
+
+
+def _parameters_after_self(method: FunctionType) -> list[inspect.Parameter]:
+    return list(signature_of(method).parameters.values())[1:]
+
+
+def _check_size(name: str, size: int) -> None:
+    if size > MESSAGE_BYTES:
+        raise TooLarge(
+            f"{name} has {size:,} bytes with its global variables and "
+            f"arguments, and the limit is {MESSAGE_BYTES:,}: load large values in a method that is "
+            "marked with @paxos_ray.transient"
+        )
 
 
 def _check_class(
@@ -161,7 +176,8 @@ def _check_class(
 def _cannot_pickle(cls: type, error: Exception) -> InvalidClass:
     why = f"{cls.__qualname__} cannot be pickled: {format_error(error)}"
     with suppress(Exception):  # it examines the user's values
-        why += f". It refers to {culprit}" if (culprit := unpicklable(cls)) else ""
+        if culprit := unpicklable(cls):
+            why += f". It refers to {culprit}"
     return InvalidClass(
         f"{why}. Create what it needs in a method that is marked with @paxos_ray.transient, or "
         "import it inside the method that uses it"
@@ -227,45 +243,69 @@ def successor(
     new = cast(Deployment, {**_NOTHING_DEPLOYED, **(current or {}), **settings})
     generation = new["generation"] + 1
     is_new_code = current is None or code["fingerprint"] != current["fingerprint"]
-    new["former"] = dict(new["former"])
-    modules = {own.__module__ for own in examine_class(cls)[1]} - {"__main__"}
-    new["modules"] = sorted(modules.union(new["modules"]))
+    new["former"] = dict(new["former"])  # it is changed in place, and `current` must not be
+    _add_modules(new, cls)
+
     replaced_in = None
     if is_new_code or has_other_handles(new, code) or has_more_parts(new, code):
         new = with_code(new, code)
         if is_new_code and current is not None:
             replaced_in = new["former"].pop(code["fingerprint"], None)
             new["former"][current["fingerprint"]] = generation
-        layouts = _layouts(cls, new)
-        earlier = layouts_of(new)
-        if not earlier or earlier[-1].unpack() != layouts:
-            new["layouts"] = plain([*earlier, LayoutChange.of(generation, layouts)])
+        _add_layouts(new, cls, generation)
+    # If earlier code comes back, this is the last generation that has had it.
+    returns_to = None if replaced_in is None else replaced_in - 1
+
     plan = MigrationPlan(new, generation, failed_migrations, partial(digest_of, deep_classes=False))
-    if replaced_in is not None:
-        plan.return_to(replaced_in - 1)
+    if returns_to is not None:
+        plan.return_to(returns_to)
     plan.add(migrations, is_new_code)
     plan.store()
-    if current is not None and replaced_in is not None:
-        plan.warn_of_return(replaced_in - 1)
-        _warn_of_lost_fields(current, new)
-    elif current is not None and is_new_code:
-        plan.warn_of_new_code(migrations)
-        if not migrations.downgrade and resembles_former(current, code):
-            log.warning(
-                "%s has the code of an earlier deployment, but other constants or args. So it "
-                "counts as new, and replaces the present code. If this is an old program, deploy "
-                "the newer one with downgrade=True, and read paths and variables in methods",
-                code["class"],
-            )
-    elif current is not None:
-        plan.warn_of_same_code()
-    if current is not None and {**new, "ray_options": b""} == {**current, "ray_options": b""}:
-        return None
+
+    if current is not None:
+        if returns_to is not None:
+            plan.warn_of_return(returns_to)
+            _warn_of_lost_fields(current, new)
+        elif is_new_code:
+            plan.warn_of_new_code(migrations)
+            if not migrations.downgrade:
+                _warn_of_resemblance(current, code)
+        else:
+            plan.warn_of_same_code()
+        # Equal options can have different pickles, so only their `ray_digest` is compared.
+        if {**new, "ray_options": b""} == {**current, "ray_options": b""}:
+            return None
     return {**new, "generation": generation}
 
 
+def _add_modules(deployment: Deployment, cls: type) -> None:
+    """Record the names that the modules of the classes have in this program."""
+    _, own = examine_class(cls)
+    modules = {each.__module__ for each in own} - {"__main__"}
+    deployment["modules"] = sorted(modules.union(deployment["modules"]))
+
+
+def _add_layouts(deployment: Deployment, cls: type, generation: int) -> None:
+    """Record the layouts of the classes, unless they are the latest ones already."""
+    layouts = _layouts(cls, deployment)
+    earlier = layouts_of(deployment)
+    if not earlier or earlier[-1].unpack() != layouts:
+        deployment["layouts"] = plain([*earlier, LayoutChange.of(generation, layouts)])
+
+
+def _warn_of_resemblance(current: Deployment, code: Code) -> None:
+    if resembles_former(current, code):
+        log.warning(
+            "%s has the code of an earlier deployment, but other constants or args. So it "
+            "counts as new, and replaces the present code. If this is an old program, deploy "
+            "the newer one with downgrade=True, and read paths and variables in methods",
+            code["class"],
+        )
+
+
 def _warn_of_lost_fields(current: Deployment, new: Deployment) -> None:
-    before, after = (layouts_of(each)[-1].unpack() for each in (current, new))
+    before = layouts_of(current)[-1].unpack()
+    after = layouts_of(new)[-1].unpack()
     lost = [
         f"`{name or new['class']}.{field}`"
         for module, name in sorted(before.keys() & after.keys())
@@ -282,9 +322,13 @@ def _warn_of_lost_fields(current: Deployment, new: Deployment) -> None:
 def _layouts(cls: type, code: Code) -> dict[Key, Layout]:
     """The layouts of the classes that states refer to by name."""
     layouts = {ACTOR_CLASS: layout_of(cls)}
-    for own in examine_class(cls)[1]:  # a dataclass with slots refers to its draft, of its name
-        layouts.setdefault(key_of(own), layout_of(own))
+    _, own = examine_class(cls)
+    for each in own:
+        # The first of a name counts: a dataclass with slots refers to its draft, of the same name.
+        layouts.setdefault(key_of(each), layout_of(each))
     for module, name, packed in code["companions"]:
-        for layout in list(layouts_in(packed).values())[:1]:
+        # The first layout in a pickle is that of the pickled class itself.
+        layout = next(iter(layouts_in(packed).values()), None)
+        if layout is not None:
             layouts.setdefault((module, name), layout)
     return {key: layout for key, layout in layouts.items() if layout.form != "class"}

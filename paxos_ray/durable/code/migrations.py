@@ -57,9 +57,12 @@ class Given(NamedTuple):
         """Raises `InvalidArgument`."""
         if isinstance(migrate, Mapping):
             pairs = list(migrate.items())
+        elif isinstance(migrate, list | tuple):
+            pairs = [(migration_name(each), each) for each in migrate]
+        elif migrate is not None:
+            pairs = [(migration_name(migrate), migrate)]
         else:
-            functions = migrate if isinstance(migrate, list | tuple) else [migrate]
-            pairs = [(migration_name(each), each) for each in functions if migrate is not None]
+            pairs = []
         if not all(isinstance(name, str) and name and callable(each) for name, each in pairs):
             raise InvalidArgument(
                 f"migrate must be a function, a list of them, or a dict by name, not {migrate!r}"
@@ -103,10 +106,11 @@ class MigrationPlan:
     def return_to(self, generation: int) -> None:
         """Have the migrations of an earlier generation, whose code comes back."""
         wanted = active_in(self._deployment, generation)
-        for migration in [each for each in self._active if each.digest not in wanted]:
+        unwanted = [each for each in self._active if each.digest not in wanted]
+        for migration in unwanted:
             self._active.remove(migration)
             self._withdrawn[migration.digest] = migration
-            withdrawal = Withdrawal(migration.digest, migration.since, self._generation)
+            withdrawal = Withdrawal(migration.digest, since=migration.since, until=self._generation)
             self._withdrawals.append(withdrawal)
         self._bring_back(wanted)
 
@@ -125,11 +129,9 @@ class MigrationPlan:
                     "which actors may have had already. Nothing was deployed. If all actors need "
                     "it, pass it last. If they were created after it, leave it out"
                 )
-            if known.digest in self._withdrawn:  # it was written for states that have had those
-                earlier = self._order[: self._order.index(known.digest) + 1]
-                self._bring_back(active_in(self._deployment, known.since).intersection(earlier))
-            if self._is_correction(known, new, given, is_new_code):
-                self._correct(known, new)
+            if known.digest in self._withdrawn:
+                self._bring_back_with_predecessors(known)
+            self._correct_or_keep(known, new, given, is_new_code)
 
     def warn_of_same_code(self) -> None:
         """For code that stays: nothing says whether a new migration was forgotten at first."""
@@ -138,7 +140,8 @@ class MigrationPlan:
                 "%s was deployed before without the migration %s, which now runs also for the "
                 "actors that this code has created. If it only converts the states of earlier "
                 "code, it must leave others alone. Let every program pass the same migrate",
-                *(self._deployment["class"], ", ".join(self._added)),
+                self._deployment["class"],
+                ", ".join(self._added),
             )
 
     def warn_of_return(self, generation: int) -> None:
@@ -150,8 +153,11 @@ class MigrationPlan:
                 "the migration %s runs also for idle actors that have not had %s, and that never "
                 "runs again for the others. To undo a migration, deploy new code with a further "
                 "one, without downgrade=True",
-                *(", ".join(self._added), ", ".join(names)),
+                ", ".join(self._added),
+                ", ".join(names),
             )
+        # Releases before 0.8 have not kept the functions that they withdrew, so `return_to` could
+        # not bring those back.
         known = {*self._active_digests(), *self._deployment["former"]}
         if not active_in(self._deployment, generation) <= known:
             log.warning(_WITHDRAWN, self._deployment["class"], _WITHOUT_NAME)
@@ -173,7 +179,8 @@ class MigrationPlan:
                 "this code of %s was never deployed, so it keeps the migration %s in spite of "
                 "downgrade=True, and its new actors count as migrated. To go back, first deploy "
                 "the earlier code unchanged",
-                *(self._deployment["class"], self._active[-1].name),
+                self._deployment["class"],
+                self._active[-1].name,
             )
 
     def store(self) -> None:
@@ -209,23 +216,30 @@ class MigrationPlan:
         # Digests identify migrations in the records, so two with the same code need different ones.
         names = {each.digest: short_name(each.name) for each in self._all()}
         twin = names.get(digest, name)
-        is_second = twin != name and (twin in given.functions or name in names.values())
+        has_twin = twin != name
+        # A function with a known digest was only renamed, unless both names are in use.
+        is_second = has_twin and (twin in given.functions or name in names.values())
         if is_second or not has_own_name:
             digest = self._digest_of((name, digest))
-        elif twin != name:
+        elif has_twin:
             log.warning(
                 "the migration %s counts as %s, whose code it has. To say which one it is, pass "
                 "it in a dict, under one of these names",
-                *(name, twin),
+                name,
+                twin,
             )
-        return Migration(self._generation, name, digest, PYTHON, packed)
+        return Migration(
+            since=self._generation, name=name, digest=digest, python=PYTHON, packed=packed
+        )
 
     def _find(self, new: Migration) -> Migration | None:
         """The known migration that `new` is a version of. Earlier releases let several have one
         name, and a method keeps its digest if its class is renamed."""
-        same = [each for each in self._all() if each.digest == new.digest]
+        for known in self._all():
+            if known.digest == new.digest:
+                return known
         namesakes = [each for each in self._all() if short_name(each.name) == new.name]
-        return same[0] if same else max(namesakes, key=lambda each: each.since, default=None)
+        return max(namesakes, key=lambda each: each.since, default=None)
 
     def _check_new(self, new: Migration, function: Migrate, given: Given) -> None:
         """Warn if a new migration repeats a known one. Raises `MigrationChanged`."""
@@ -236,7 +250,8 @@ class MigrationPlan:
                 log.warning(
                     "the new migration %s calls the migration %s, also for actors that have had "
                     "that one. To run each only once, pass them in a list",
-                    *(new.name, name),
+                    new.name,
+                    name,
                 )
             elif name not in given.functions and self._has_same_code(known, new):
                 if name == migration_name(function):
@@ -247,7 +262,9 @@ class MigrationPlan:
                 log.warning(
                     "the new migration %s has the code of %s, and runs also for actors that have "
                     "had that one. To only rename a function, pass migrate={%r: function}",
-                    *(new.name, name, name),
+                    new.name,
+                    name,
+                    name,
                 )
 
     def _append(self, new: Migration) -> None:
@@ -258,19 +275,31 @@ class MigrationPlan:
         self._active.append(new)
 
     def _bring_back(self, digests: Collection[str]) -> None:
+        """Make those of these migrations active that are withdrawn, each at its former place."""
         for rank, digest in enumerate(self._order):
             if digest in digests and digest in self._withdrawn:
-                place = sum(each in self._order[:rank] for each in self._active_digests())
+                earlier = self._order[:rank]
+                place = len([each for each in self._active if each.digest in earlier])
                 migration = self._withdrawn.pop(digest)
                 self._active.insert(place, migration._replace(since=self._generation))
 
-    def _is_correction(
+    def _bring_back_with_predecessors(self, migration: Migration) -> None:
+        """A migration was written for states that have had those that were active before it."""
+        up_to_it = self._order[: self._order.index(migration.digest) + 1]
+        active_with_it = active_in(self._deployment, migration.since)
+        self._bring_back(active_with_it.intersection(up_to_it))
+
+    def _correct_or_keep(
         self, known: Migration, new: Migration, given: Given, is_new_code: bool
-    ) -> bool:
-        """Whether `new` replaces the function of its name. Raises `MigrationChanged`."""
+    ) -> None:
+        """Let `new` replace the function of its name, if it is a correction. Raises
+        `MigrationChanged`."""
+        if known.python != PYTHON:  # hosts cannot load a function that another Python has compiled
+            self._correct(known, new)
+            return
+        if new.digest == known.digest:
+            return
         former = self._deployment["former"]
-        if known.python != PYTHON or new.digest == known.digest:
-            return known.python != PYTHON
         was_replaced = former.get(new.digest, _NOT_DEPLOYED) != _NOT_DEPLOYED
         if was_replaced and not (is_new_code or given.downgrade):  # an old program passes it
             if given.is_correction:
@@ -279,11 +308,12 @@ class MigrationPlan:
                     "To go back to this function, also pass downgrade=True",
                     new.name,
                 )
-            return False
+            return
         if given.is_correction or known.digest in self._failed:
-            return True
-        if new.digest in former:
-            return False
+            self._correct(known, new)
+            return
+        if new.digest in former:  # this version was passed before
+            return
         if not self._has_same_code(known, new):
             raise MigrationChanged(
                 f"the migration {new.name} was deployed before, with other code. Nothing was "
@@ -297,7 +327,6 @@ class MigrationPlan:
             "you pass correction=True. To run it again for all, give it another name",
             new.name,
         )
-        return False
 
     def _correct(self, known: Migration, new: Migration) -> None:
         log.warning(

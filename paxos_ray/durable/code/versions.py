@@ -21,20 +21,22 @@ def version_of(current: Deployment, fingerprints: list[str], parts: Parts) -> st
     """The stored version that has this code, else a new one. `fingerprints` are those that any
     release gives the class, the present one first."""
     recorded = current.get("parts by version", {})
-    stored = [current["fingerprint"], *reversed(current["former"])]
-    stored = [version for version in stored if _fingerprint(version) in fingerprints]
-    if not stored:
+    latest_first = [current["fingerprint"], *reversed(current["former"])]
+    candidates = [version for version in latest_first if _fingerprint(version) in fingerprints]
+    if not candidates:
         return fingerprints[0]
-    is_current = stored[0] == current["fingerprint"]
-    changed = _differences(recorded.get(stored[0], {}), parts) if is_current else set()
-    for version in stored:
+    latest = candidates[0]
+    is_current = latest == current["fingerprint"]
+    changed = _differences(recorded.get(latest, {}), parts) if is_current else set()
+    for version in candidates:
         known = recorded.get(version, {})
+        # An earlier version must have the changed parts, or it would match only by lacking them.
         if changed <= known.keys() and not _differences(known, parts):
             return version
     if not is_current:
-        return stored[0]  # other parts do not make a class new that was replaced
+        return latest  # other parts do not make a class new that was replaced
     suffix = blake2b(repr(sorted(parts.items())).encode(), digest_size=8).hexdigest()
-    return _fingerprint(stored[0]) + _SUFFIX + suffix
+    return _fingerprint(latest) + _SUFFIX + suffix
 
 
 def has_more_parts(current: Deployment, code: Code) -> bool:
@@ -45,7 +47,8 @@ def has_more_parts(current: Deployment, code: Code) -> bool:
 
 def resembles_former(current: Deployment, code: Code) -> bool:
     """Whether code differs only in its values from some that was replaced."""
-    return code["outlines"][-1] in current.get("outlines", [])[:-1]
+    former_outlines = current.get("outlines", [])[:-1]
+    return code["outlines"][-1] in former_outlines
 
 
 def with_code(current: Deployment, code: Code) -> Deployment:
@@ -63,10 +66,12 @@ def with_code(current: Deployment, code: Code) -> Deployment:
         names = {name for _, name, _ in code["companions"] + code["related"]}
         names.update(name for _, name in code["names"])
         new["companions"] = code["companions"] + _without(current["companions"], names)
+        # A release before 0.8 leaves the `related` classes of the code that it replaces.
         if current.get("related to") == before:
             new["related"] = code["related"] + _without(current["related"], names)
     # Parts are needed only to tell versions of one class apart.
-    needed = {_fingerprint(each) for each in recorded if _SUFFIX in each} | {_fingerprint(version)}
+    needed = {_fingerprint(each) for each in recorded if _SUFFIX in each}
+    needed.add(_fingerprint(version))
     kept = {each: _digests(recorded[each]) for each in recorded if _fingerprint(each) in needed}
     new["parts by version"] = {**kept, version: parts}
     new["related to"] = version
@@ -82,6 +87,7 @@ def _differences(one: Mapping[str, str], other: Mapping[str, str]) -> set[str]:
 
 
 def _digests(parts: Parts) -> Parts:
+    """Only the parts that can differ between versions: others have their digest in their name."""
     return {name: digest for name, digest in parts.items() if digest}
 
 
