@@ -40,11 +40,12 @@ def methods_in(cls: type) -> Iterator[FunctionType]:
     """The functions in the body of a class, without their decorators."""
     for member in vars(cls).values():
         function = member.__func__ if isinstance(member, staticmethod | classmethod) else member
-        seen = []
-        while isinstance(function, FunctionType) and function not in seen:
-            seen.append(function)
+        layers = []  # from the outermost decorator inwards
+        while isinstance(function, FunctionType) and function not in layers:
+            layers.append(function)
             function = vars(function).get("__wrapped__")
-        yield from seen[-1:]
+        if layers:
+            yield layers[-1]
 
 
 class _Surveyor(ConstantFinder):

@@ -14,8 +14,14 @@ from paxos_ray.machines.pickling.fingerprint import CodeReader
 from paxos_ray.machines.pickling.structural_digest import cell_content, examine_class
 
 RAY_OPTIONS: Final = (
-    *("num_cpus", "num_gpus", "memory", "resources", "accelerator_type", "label_selector"),
-    *("runtime_env", "scheduling_strategy"),
+    "num_cpus",
+    "num_gpus",
+    "memory",
+    "resources",
+    "accelerator_type",
+    "label_selector",
+    "runtime_env",
+    "scheduling_strategy",
 )
 """The options of Ray that users can set for hosts."""
 
@@ -24,7 +30,8 @@ def unwrap(cls: Any) -> tuple[type, dict[str, Any]]:
     """A plain class, and the options that `@ray.remote` has given it. Raises `InvalidClass`."""
     options: Mapping[str, Any] = {}
     if not isinstance(cls, type) and hasattr(cls, "__ray_actor_class__"):
-        cls, options = cls.__ray_actor_class__, getattr(cls, "_default_options", {})
+        options = getattr(cls, "_default_options", {})
+        cls = cls.__ray_actor_class__
     if not isinstance(cls, type):
         raise InvalidClass(f"durable actors need a class, not {cls!r}")
     return cls, {name: options[name] for name in RAY_OPTIONS if options.get(name) is not None}
@@ -40,8 +47,10 @@ def remote_name(function: Any) -> str:
         *getattr(owner, "__dict__", {}).values(),
         *map(cell_content, function.__closure__ or ()),
     )
-    for attributes in (getattr(each, "__dict__", {}) for each in (owner, *wrapped)):
-        if name := attributes.get("_method_name") or attributes.get("_function_name"):
+    for candidate in (owner, *wrapped):
+        attributes = getattr(candidate, "__dict__", {})
+        name = attributes.get("_method_name") or attributes.get("_function_name")
+        if name:
             return str(name).rpartition(".")[2]
     return ""
 
@@ -51,7 +60,8 @@ def digest_of(value: Any, deep_classes: bool = True) -> str:
     count by their names."""
     reader = ActorCodeReader(cyclic=True, deep=True)
     reader.deep_classes = deep_classes
-    return examine_class(value, reader)[0]
+    digest, _ = examine_class(value, reader)
+    return digest
 
 
 class ActorCodeReader(CodeReader):
@@ -69,10 +79,8 @@ class ActorCodeReader(CodeReader):
             return self.of("random")
         if is_ray_handle(kind):
             self.ray_actors += (getattr(value, "_actor_id").binary(),)  # noqa: B009 - private in Ray
-        if kind.__module__.startswith("ray.") and kind.__name__ in (
-            "RemoteFunction",
-            "ActorHandle",
-        ):
+        is_from_ray = kind.__module__.startswith("ray.")
+        if is_from_ray and kind.__name__ in ("RemoteFunction", "ActorHandle"):
             return self.of((vars(value).get("_function"), vars(value).get("_default_options")))
         if hasattr(kind, "__ray_actor_class__"):
             return self.of(unwrap(value))

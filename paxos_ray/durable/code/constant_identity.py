@@ -56,13 +56,17 @@ def comparison_warnings(survey: Survey) -> Iterator[str]:
                 if name in namespace:
                     values.setdefault(name, namespace[name])
     for name, value in values.items():
+        is_stored = "STORE_ATTR" in uses[name]
+        is_compared_by_value = "COMPARE_OP" in uses[name]
+        is_compared_by_identity = "IS_OP" in uses[name]
         # An argument is a copy, too. But a bare `object()` mostly stands for a missing one.
-        may_be_passed = "COMPARE_OP" in uses[name] and type(value) is not object
-        if ("STORE_ATTR" in uses[name] or may_be_passed) and _is_copied(value):
-            if _equals_only_itself(value) and uses[name] & {"IS_OP", "COMPARE_OP"}:
-                yield _warning(f"`{name}`", "`==` and `is`")
-            elif "IS_OP" in uses[name]:
-                yield _warning(f"`{name}`", "`is`")
+        may_be_passed = is_compared_by_value and type(value) is not object
+        if not (is_stored or may_be_passed) or not _is_copied(value):
+            continue
+        if _equals_only_itself(value) and (is_compared_by_value or is_compared_by_identity):
+            yield _warning(f"`{name}`", "`==` and `is`")
+        elif is_compared_by_identity:
+            yield _warning(f"`{name}`", "`is`")
 
 
 def _warning(name: str, operators: str) -> str:
@@ -77,14 +81,10 @@ def _is_copied(value: Any) -> bool:
     cls = type(value)
     if cls in _COPIED_TYPES:
         return True
-    return (
-        is_user_module(cls.__module__)
-        and not isinstance(value, Enum | type)
-        and all(
-            getattr(cls, name) is getattr(object, name)
-            for name in ("__new__", "__reduce__", "__reduce_ex__")
-        )
-    )
+    if not is_user_module(cls.__module__) or isinstance(value, Enum | type):
+        return False
+    hooks = ("__new__", "__reduce__", "__reduce_ex__")
+    return all(getattr(cls, name) is getattr(object, name) for name in hooks)
 
 
 def _equals_only_itself(value: Any) -> bool:

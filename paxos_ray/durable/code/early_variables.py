@@ -19,29 +19,41 @@ from paxos_ray.machines.pickling.user_modules import is_user_module
 
 def early_variable_warnings(survey: Survey, variables: Collection[str]) -> Iterator[str]:
     """A warning for each constant in use that was set from one of the hosts' `variables`."""
+    if not variables:
+        return
     all_code = (code for function in survey.functions for code in nested_code(function.__code__))
     used = {name for code in all_code for name in code.co_names}
-    for module in filter(is_user_module, list(sys.modules) if variables else ()):
+    for module in filter(is_user_module, list(sys.modules)):
         with suppress(OSError, TypeError, SyntaxError, KeyError):  # it has no source
             source = inspect.getsource(sys.modules[module])
-            if any(variable in source for variable in variables):
-                for name, variable in _variables_read(ast.parse(source)):
-                    if name in used and variable in variables:
-                        yield (
-                            f"`{module}.{name}` reads the variable {variable} at import. So it has "
-                            "this program's value instead of that of the hosts' runtime_env, and "
-                            "is stored with the code. Read the variable in a method"
-                        )
+            if not any(variable in source for variable in variables):
+                continue
+            for name, variable in _variables_read(ast.parse(source)):
+                if name in used and variable in variables:
+                    yield (
+                        f"`{module}.{name}` reads the variable {variable} at import. So it has "
+                        "this program's value instead of that of the hosts' runtime_env, and "
+                        "is stored with the code. Read the variable in a method"
+                    )
 
 
 def _variables_read(node: ast.AST) -> Iterator[tuple[str, object]]:
     """For assignments outside of functions that use the environment: each target and constant."""
     if isinstance(node, ast.Assign | ast.AnnAssign):
         parts = list(ast.walk(node))
-        if any(getattr(p, "id", getattr(p, "attr", "")) in ("environ", "getenv") for p in parts):
-            for target in parts:
-                if isinstance(target, ast.Name) and isinstance(target.ctx, ast.Store):
-                    yield from ((target.id, p.value) for p in parts if isinstance(p, ast.Constant))
+        if not any(map(_names_environment, parts)):
+            return
+        constants = [part.value for part in parts if isinstance(part, ast.Constant)]
+        for target in parts:
+            if isinstance(target, ast.Name) and isinstance(target.ctx, ast.Store):
+                for constant in constants:
+                    yield target.id, constant
     elif not isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
         for child in ast.iter_child_nodes(node):
             yield from _variables_read(child)
+
+
+def _names_environment(node: ast.AST) -> bool:
+    if isinstance(node, ast.Name):
+        return node.id in ("environ", "getenv")
+    return isinstance(node, ast.Attribute) and node.attr in ("environ", "getenv")

@@ -28,12 +28,14 @@ def late_modules(functions: Iterable[FunctionType]) -> dict[str, CodeType]:
     seen = {"", "__main__"}
     while waiting:
         name = waiting.pop()
-        if name not in seen:
-            seen.add(name)
-            waiting.append(name.rpartition(".")[0])
-            with suppress(Exception):  # it is no module, has no source, or cannot be compiled
-                modules[name] = _compiled(name)
-                waiting += imported_by(modules[name], _spec(name).parent)  # type: ignore[union-attr]
+        if name in seen:
+            continue
+        seen.add(name)
+        package = name.rpartition(".")[0]
+        waiting.append(package)  # importing a module imports its package, too
+        with suppress(Exception):  # it is no module, has no source, or cannot be compiled
+            modules[name] = _compiled(name)
+            waiting += imported_by(modules[name], _spec(name).parent)  # type: ignore[union-attr]
     return modules
 
 
@@ -58,12 +60,13 @@ def changed_file_alarms(modules: Iterable[str], parts: Parts) -> Iterator[str]:
 def second_copy_warnings(survey: Survey) -> Iterator[str]:
     """A warning for each function that finds other values by name than the deployed ones."""
     modules = {cls.__module__ for cls in survey.classes}
-    values = {id(value) for value, _ in survey.values if differs_from_copies(value)}
+    constant_ids = {id(value) for value, _ in survey.values if differs_from_copies(value)}
     for function in survey.functions:
         user = f"`{function.__qualname__}`"
         for name in imported_by(function.__code__, function.__globals__.get("__package__")):
             module, _, member = name.rpartition(".")
-            if id(getattr(sys.modules.get(module), "__dict__", {}).get(member)) in values:
+            members = getattr(sys.modules.get(module), "__dict__", {})
+            if id(members.get(member)) in constant_ids:
                 yield (
                     f"{user} imports `{name}` in its body, and so gets another object than the "
                     "code that was deployed with it. Import it at the top of the module"

@@ -39,6 +39,7 @@ def has_other_handles(stored: Code, code: Code) -> bool:
     """Whether two descriptions with the same fingerprint refer to different actors."""
     if "ray_actors" in stored:
         return stored["ray_actors"] != code["ray_actors"]
+    # Releases before 0.8 have not recorded the ids, but the pickles of the handles contain them.
     return any(id not in stored["code"] + stored["arguments"] for id in code["ray_actors"])
 
 
@@ -55,7 +56,8 @@ class LostHandle:
     __slots__ = ("__arguments", "__hosts")
 
     def __init__(self, arguments: tuple[Any, ...]) -> None:
-        self.__arguments, self.__hosts = arguments, home_client().link.hosts
+        self.__hosts = home_client().link.hosts
+        self.__arguments = arguments
 
     def __repr__(self) -> str:
         return "<a lost handle of a Ray actor>"

@@ -53,7 +53,11 @@ class Reach(ActorCodeReader):
         if "__subclasses__" in self._names:
             for cls in self.classes:
                 self._relate(cls, {}, set())
-        while found := [v for name, v in self._candidates() if self._is_newly_used(name, v)]:
+        # Reading a value can put further ones in use.
+        while True:
+            found = self._mark_newly_used()
+            if not found:
+                break
             for value in found:
                 with suppress(Exception):  # the reductions of users' values can raise anything
                     self.of(value)
@@ -66,12 +70,15 @@ class Reach(ActorCodeReader):
 
     def outline(self) -> str:
         """A digest of the functions in use, without the values that they refer to."""
-        return digest_of(sorted({digest_of(code_in(each)) for each in self._functions}))[:16]
+        digests = {digest_of(code_in(function)) for function in self._functions}
+        return digest_of(sorted(digests))[:16]
 
     def parts(self) -> Parts:
         """The digests of all that the roots do not cover."""
         digests: dict[str, set[str]] = {}
-        marks = ["fresh generators"] if self._has_unseeded else []
+        marks = []  # the names of the parts that have no digest: see `Parts`
+        if self._has_unseeded:
+            marks.append("fresh generators")
         for name, value in self._candidates():
             with suppress(Exception):  # the reductions of users' values can raise anything
                 if self.is_in_use(value):
@@ -79,8 +86,9 @@ class Reach(ActorCodeReader):
                 elif isinstance(value, type | FunctionType):
                     marks.append(f"{name} {digest_of(code_in(value))[:16]}")
         parts = {name: digest_of(sorted(each))[:16] for name, each in digests.items()}
-        parts.update(import_part(*each) for each in self.imports.items())
-        return dict(sorted({**parts, **dict.fromkeys(marks, "")}.items()))
+        parts.update(import_part(module, code) for module, code in self.imports.items())
+        parts.update(dict.fromkeys(marks, ""))
+        return dict(sorted(parts.items()))
 
     def _candidates(self) -> Iterator[tuple[str, Any]]:
         """Classes have no module in their names: it is `__main__` in one program only."""
@@ -93,17 +101,27 @@ class Reach(ActorCodeReader):
                 if not name.startswith("__"):
                     yield f"{module.__name__}:{name}", value
 
-    def _is_newly_used(self, name: str, value: Any) -> bool:
+    def _mark_newly_used(self) -> list[Any]:
+        """Mark the candidates that have come into use since the last call, and return them."""
+        found = []
+        for name, value in self._candidates():
+            if self._is_reached(name, value) and not self.is_in_use(value):
+                self._used[id(value)] = value
+                found.append(value)
+        return found
+
+    def _is_reached(self, name: str, value: Any) -> bool:
+        """Whether the code that was read so far can reach a candidate."""
         module, _, member = name.partition(":")
         names = {member}
         if isinstance(value, type) and is_user_module(value.__module__):
-            names |= {*dir(value), *layout_of(value).fields} - {*dir(object), "__dict__"}
-        is_related = isinstance(value, type) and value in self.related
-        is_reached = is_related or module == _HIDDEN or module in self._searched
-        if self.is_in_use(value) or not (is_reached or names & self._names):
-            return False
-        self._used[id(value)] = value
-        return True
+            attributes = {*dir(value), *layout_of(value).fields}
+            names |= attributes - {*dir(object), "__dict__"}
+        if isinstance(value, type) and value in self.related:
+            return True
+        if module == _HIDDEN or module in self._searched:
+            return True
+        return not names.isdisjoint(self._names)
 
     def _parts(self, value: Any) -> bytes:
         if type(value) is ModuleType and is_user_module(value.__name__):
@@ -197,12 +215,13 @@ def _values_named(dotted: str, scope: dict[str, Any]) -> list[Any]:
         for name in rest:
             value = getattr(value, name, None)
         return [value]
-    last = (first, *rest)[-1]
+    last = dotted.rpartition(".")[2]
     package = (scope.get("__package__") or "").partition(".")[0]
     if not last[:1].isupper():
         return []
-    names = (n for n in list(sys.modules) if n.startswith(package) and is_user_module(n))
-    found = (getattr(sys.modules.get(name), "__dict__", {}).get(last) for name in names)
+    loaded = list(sys.modules)
+    modules = (name for name in loaded if name.startswith(package) and is_user_module(name))
+    found = (getattr(sys.modules.get(name), "__dict__", {}).get(last) for name in modules)
     return [value for value in found if isinstance(value, type)]
 
 
@@ -216,10 +235,22 @@ def code_in(value: Any) -> list[CodeType | tuple[Any, ...]]:
     if isinstance(value, type):
         bases = [base for base in value.__mro__ if is_user_module(base.__module__)]
         members = [vars(base)[name] for base in bases for name in sorted(vars(base))]
-        inner = (getattr(m, "fget" if type(m) is property else "__func__", m) for m in members)
-        functions = [each for each in inner if type(each) is FunctionType]
-        return [tuple(layout_of(value)), *(code for f in functions for code in code_in(f))]
-    code = value.__code__  # code that a library has generated can differ in each run
-    return (
-        [code] if is_user_module(value.__module__) and "generated" not in code.co_filename else []
-    )
+        codes = [
+            code
+            for function in map(_function_in, members)
+            if type(function) is FunctionType
+            for code in code_in(function)
+        ]
+        return [tuple(layout_of(value)), *codes]
+    code = value.__code__
+    # Code that a library has generated can differ in each run.
+    if not is_user_module(value.__module__) or "generated" in code.co_filename:
+        return []
+    return [code]
+
+
+def _function_in(member: Any) -> Any:
+    """The function of a property, a static method or a class method; else the member itself."""
+    if type(member) is property:
+        return member.fget
+    return getattr(member, "__func__", member)

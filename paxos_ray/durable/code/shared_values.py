@@ -42,7 +42,7 @@ _SAMPLE: Final = 100
 
 def is_sampled(number: int) -> bool:
     """Whether to make a costly check on this occasion: at first on each, and then on a few."""
-    return number < _SAMPLE or not number % _SAMPLE
+    return number < _SAMPLE or number % _SAMPLE == 0
 
 
 def mutable_value_warnings(survey: Survey) -> Iterator[str]:
@@ -105,7 +105,8 @@ class GlobalValueWatch(_Watch):
 
     def warnings(self) -> list[str]:
         """After a turn: a warning for each variable that has changed, perhaps in an earlier one."""
-        if not is_sampled(next(self._turns)):  # many classes use a large global table
+        turn = next(self._turns)
+        if not is_sampled(turn):  # many classes use a large global table
             return []
         return [
             f"a call has changed {name}. Each host has its own copy, which is not stored: keep it "
@@ -129,23 +130,26 @@ class _DataFinder(ConstantFinder):
             for name in global_names(function.__code__):
                 value = scope.get(name)
                 label = f"global `{name}` of module `{function.__module__}`"
-                if value is None or (isinstance(value, dict) and not value):
+                is_cache = value is None or (isinstance(value, dict) and not value)
+                if is_cache:
                     continue
                 if isinstance(value, (*_COLLECTIONS, count)):
-                    self.visit(value, label, lambda _: None)
+                    self.visit(value, label, _no_undo)
                 if name in assigned and type(value) is not bool:  # such as `is_loaded`
-                    self._watch_binding(label, partial(scope.get, name), lambda _: None)
+                    self._watch_binding(label, partial(scope.get, name), _no_undo)
 
     def watch_shared(self, survey: Survey) -> None:
         for value, name in _shared_values(survey):
-            self.visit(value, name, lambda _: None)
-        assigned = [assignments(function.__code__) for function in survey.functions]
-        names = {name for each in assigned for name in each.attributes | each.of_locals}
+            self.visit(value, name, _no_undo)
+        all_assignments = [assignments(function.__code__) for function in survey.functions]
+        assigned = {name for each in all_assignments for name in each.attributes | each.of_locals}
         for cls in survey.classes:
             for name in _class_attributes(cls, survey):
                 # One that begins as None is filled at its first use, as with a model for each host.
-                if name in names and vars(cls)[name] is not None:
-                    for heir in (each for each in survey.classes if cls in each.__mro__):
+                if name not in assigned or vars(cls)[name] is None:
+                    continue
+                for heir in survey.classes:
+                    if cls in heir.__mro__:
                         self._watch_attribute(heir, name, _attribute_name(heir, name))
 
     def _class(self, cls: type) -> None:
@@ -162,10 +166,15 @@ class _DataFinder(ConstantFinder):
             super()._watch_pickle(value, name, setter)
 
 
+def _no_undo(value: Any) -> None:
+    """The `Setter` of all watched values: see `_Watch`."""
+
+
 def _shared_values(survey: Survey) -> Iterator[NamedValue]:
     for cls in survey.classes:
         methods = list(methods_in(cls))
-        if not methods and cls not in survey.cls.__mro__ and "." in short_name(cls.__qualname__):
+        is_inner = "." in short_name(cls.__qualname__)
+        if is_inner and not methods and cls not in survey.cls.__mro__:
             continue  # it only holds settings, as an inner class `Config` does
         for name in _class_attributes(cls, survey):
             yield NamedValue(vars(cls)[name], _attribute_name(cls, name))
@@ -182,7 +191,9 @@ def _class_attributes(cls: type, survey: Survey) -> list[str]:
     """The names of the data in a class's body, unless it or a base marks them as shared, or they
     configure an installed base, as pydantic's `model_config` does."""
     marked = {name for base in cls.__mro__ for name in _marked(base)}
-    marked.update(*(vars(base) for base in cls.__mro__ if base not in survey.classes))
+    for base in cls.__mro__:
+        if base not in survey.classes:
+            marked.update(vars(base))
     return [name for name in vars(cls) if is_data(cls, name) and name not in marked]
 
 
