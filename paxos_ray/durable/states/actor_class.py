@@ -77,46 +77,56 @@ class ActorClass:
                 f"{self.name} was compiled by Python {deployment['python']}, and the cluster runs "
                 f"{PYTHON}: deploy it again with island.actors. The states are kept"
             )
+        # A release before 0.8 writes no `related` and `imports`, or leaves those of earlier code.
         has_related = deployment.get("related to") == deployment["fingerprint"]
         imports = deployment["imports"] if has_related else []
         self.alarms = list(changed_file_alarms(imports, deployment.get("parts", {})))
         """Those that are known from the start."""
-        table = self._table = ClassTable(imports, warn)
+        self._table = ClassTable(imports, warn)
         try:
             with AtHome(client):
-                self.cls: Any = table.load(deployment["code"])
-                own = _named(examine_class(self.cls)[1], deployment["names"])
-                table.classes.update(own)
-                for module, name, packed in deployment["companions"]:
-                    with suppress(Exception):  # most have nothing to do with the actors
-                        key = module, name
-                        table.classes[key] = own.setdefault(key, table.load(packed))
-                for _, _, packed in deployment["related"] if has_related else ():
-                    with suppress(Exception):  # then it arrives with its instances
-                        table.load(packed)
+                self.cls: Any = self._table.load(deployment["code"])
+                own = self._load_other_classes(has_related)
         except BaseException as error:  # noqa: BLE001 - unpickling can raise anything
             raise InvalidClass(f"{self.name} cannot be loaded: {format_error(error)}") from None
         self.functions = functions_of(self.cls)
         self.queries = frozenset(name for name, query in deployment["methods"].items() if query)
-        self.workflows = frozenset(n for n, each in self.functions.items() if is_workflow(each))
+        self.workflows = frozenset(
+            name for name, function in self.functions.items() if is_workflow(function)
+        )
         self.transients = transient_names(self.cls)
         self.catalogue = Catalogue(own)
         self.catalogue.find_successor = self._find_class
         self._by_last_name = {name: cls for (_, name), cls in own.items()}
         self._former_modules = {"__main__", *deployment["modules"]} - {module for module, _ in own}
-        self._is_simple = (
-            layout_of(self.cls).form == "class"
-            and not any(name in vars(base) for base in self.cls.__mro__[:-1] for name in _PICKLING)
-            and all(base.__module__ != "builtins" for base in self.cls.__mro__[:-1])
-        )
+        self._is_simple = _has_only_attributes(self.cls)
         self._layouts = [(change.since, change.unpack()) for change in layouts_of(deployment)]
         survey = survey_of(self.cls)
-        self.shared, self.globals = SharedValueWatch(survey), GlobalValueWatch(survey)
-        for constant in survey.values:
-            table.add_constant(*constant)
-        self.reducer = StateReducer(self.cls, table, self.catalogue, warn)
+        self.shared = SharedValueWatch(survey)
+        self.globals = GlobalValueWatch(survey)
+        for value, name in survey.values:
+            self._table.add_constant(value, name)
+        self.reducer = StateReducer(self.cls, self._table, self.catalogue, warn)
         self._named_functions = named_functions(survey.functions)
-        self._has_finalizers = any(map(has_finalizer, table.classes.values()))
+        self._has_finalizers = any(map(has_finalizer, self._table.classes.values()))
+
+    def _load_other_classes(self, has_related: bool) -> dict[Key, type]:
+        """Add the deployment's classes to the table. Returns those that states refer to by name."""
+        deployment = self._deployment
+        table = self._table
+        _, covered = examine_class(self.cls)
+        own = _named(covered, deployment["names"])
+        table.classes.update(own)
+        for module, name, packed in deployment["companions"]:
+            with suppress(Exception):  # most have nothing to do with the actors
+                key = module, name
+                own.setdefault(key, table.load(packed))
+                table.classes[key] = own[key]
+        if has_related:
+            for _module, _name, packed in deployment["related"]:
+                with suppress(Exception):  # then it arrives with its instances
+                    table.load(packed)
+        return own
 
     def arguments(self, payload: bytes) -> tuple[tuple[Any, ...], dict[str, Any]]:
         """The arguments of a call. Raises `InvalidArguments`."""
@@ -146,7 +156,10 @@ class ActorClass:
                 "changes in an attribute"
             )
         attributes = attributes_of(instance)
-        aside = {name: attributes.pop(name) for name in self.transients if name in attributes}
+        aside = {}  # the transient attributes, which the actor lacks while it is pickled
+        for name in self.transients:
+            if name in attributes:
+                aside[name] = attributes.pop(name)
         try:
             state = plain_pickle(attributes) if self._is_simple else None
             if state is None:
@@ -173,10 +186,12 @@ class ActorClass:
             instance = self._instance_of(pickle.loads(state), is_copy)
             return instance if migrate is None else migrate(instance)
         loader = self.loader(version, is_copy)
-        with AtHome(self._client):
-            value = _as_state(loader.load_complete if migrate is None else loader.load, state)
         if migrate is None:
+            with AtHome(self._client):
+                value = _as_state(loader.load_complete, state)
             return self._instance_of(value, is_copy)
+        with AtHome(self._client):
+            value = _as_state(loader.load, state)
         collections = current_collections.get()
         collections.migration = loader
         try:
@@ -207,7 +222,9 @@ class ActorClass:
         """The exception of a step."""
         with AtHome(self._client):
             error = raised_here(packed, self.catalogue) if packed else None
-        error = OperationFailed(traceback.rpartition("\n")[2]) if error is None else error
+        if error is None:
+            last_line = traceback.rpartition("\n")[2]
+            error = OperationFailed(last_line)
         error.__cause__ = RemoteTraceback(traceback)
         return error
 
@@ -273,7 +290,9 @@ class ActorClass:
         """The actor, for the value of a state: that is either the actor or its attributes."""
         if type(value) is not dict:
             return value
-        cls: Any = without_finalizer(self.cls) if is_copy and has_finalizer(self.cls) else self.cls
+        cls = self.cls
+        if is_copy and has_finalizer(cls):
+            cls = without_finalizer(cls)
         try:
             instance = cls.__new__(cls)
         except TypeError:  # it takes the constructor's arguments
@@ -315,7 +334,9 @@ class ActorClass:
                 f"the module of {self.name} no longer has the class {name}, which it needs until "
                 "no state has an instance"
             )
-        return cls or self._table.add(key, packed)
+        if not cls:
+            cls = self._table.add(key, packed)
+        return cls
 
     def _advice(self, attributes: Mapping[str, Any]) -> str:
         for name, attribute in attributes.items():
@@ -324,6 +345,16 @@ class ActorClass:
             except BaseException:  # noqa: BLE001 - pickling can raise anything
                 return f". The cause is `self.{name}`: declare it with @paxos_ray.transient"
         return ""
+
+
+def _has_only_attributes(cls: type) -> bool:
+    """Whether the `__dict__` of an instance is all that its pickle needs."""
+    if layout_of(cls).form != "class":
+        return False
+    bases = cls.__mro__[:-1]  # without `object`
+    if any(name in vars(base) for base in bases for name in _PICKLING):
+        return False
+    return all(base.__module__ != "builtins" for base in bases)
 
 
 def _as_state(work: Callable[[Any], T], argument: Any) -> T:
@@ -347,7 +378,8 @@ def _named(classes: list[type], names: list[Key]) -> dict[Key, type]:
     named = dict[Key, type]()
     for cls in classes:
         for module, name in left:
-            if (module, name.rpartition(".")[2]) == (cls.__module__, cls.__name__):
+            last_part = name.rpartition(".")[2]
+            if module == cls.__module__ and last_part == cls.__name__:
                 left.remove((module, name))
                 cls.__qualname__ = name
                 break

@@ -80,15 +80,19 @@ class ClassTable:
 
     def compare(self, key: Key, packed: bytes) -> None:
         """Warn if a class that has arrived with a value now arrives with other code."""
+        _, name = key
         seen = self._arrived.get(key)
-        if seen and packed and len(seen) < _MAX_COMPARED and hash(packed) not in seen:
-            with suppress(Exception):  # loading runs the user's code
-                seen[hash(packed)] = digest_of(code_in(load_class(packed)))
-                if len(set(seen.values())) > 1:
-                    self._warn(
-                        f"two versions of `{key[1]}` have arrived in arguments or states, and this "
-                        "host runs the first. To deploy the class, name it in an annotation"
-                    )
+        if not seen or not packed:
+            return
+        if len(seen) >= _MAX_COMPARED or hash(packed) in seen:
+            return
+        with suppress(Exception):  # loading runs the user's code
+            seen[hash(packed)] = digest_of(code_in(load_class(packed)))
+            if len(set(seen.values())) > 1:
+                self._warn(
+                    f"two versions of `{name}` have arrived in arguments or states, and this "
+                    "host runs the first. To deploy the class, name it in an annotation"
+                )
 
     def add_constant(self, value: Any, name: str) -> None:
         """Add a value to `constants`, if it is one of these."""
@@ -99,23 +103,34 @@ class ClassTable:
         """What the code of the actors gets for a member of an imported module."""
         if isinstance(value, ModuleType):
             return self._view(value)
-        if isinstance(value, type) and self._class(value) is not value:
-            return self._class(value)
+        if isinstance(value, type):
+            known = self._register(value)
+            if known is not value:
+                return known
         if (module.__name__, name) not in self._checked and not name.startswith("__"):
             self._checked.add((module.__name__, name))
             with suppress(Exception):  # the reductions of users' values can raise anything
-                self.add_constant(value, f"`{module.__name__}.{name}`")
-                read: Any = value if isinstance(value, _READ_IN_FULL) else type(value)
-                for cls in examine_class(read)[1]:
-                    if self._class(cls) is not cls:
-                        self._warn(
-                            f"`{module.__name__}.{name}` is imported inside a function, so it uses "
-                            f"a second class `{cls.__qualname__}`, whose values do not equal those "
-                            "of the deployed one. Import it at the top of the module"
-                        )
+                self._check_member(value, f"`{module.__name__}.{name}`")
         return value
 
-    def _class(self, cls: type) -> type:
+    def _check_member(self, value: Any, label: str) -> None:
+        """Record the constant and the classes in a member of an imported module. Warns of classes
+        whose names the table has for others."""
+        self.add_constant(value, label)
+        read: Any = value if isinstance(value, _READ_IN_FULL) else type(value)
+        _, classes = examine_class(read)
+        for cls in classes:
+            known = self._register(cls)
+            if known is not cls:
+                self._warn(
+                    f"{label} is imported inside a function, so it uses "
+                    f"a second class `{cls.__qualname__}`, whose values do not equal those "
+                    "of the deployed one. Import it at the top of the module"
+                )
+
+    def _register(self, cls: type) -> type:
+        """Add a user's class that its name identifies, unless the table has one of that name.
+        Returns the class to use."""
         if "<" in cls.__qualname__ or not is_user_module(cls.__module__):
             return cls
         return self.classes.setdefault(key_of(cls), cls)
@@ -126,7 +141,10 @@ class ClassTable:
     def _view(self, module: ModuleType) -> Any:
         if not is_user_module(getattr(module, "__name__", "builtins")):
             return module
-        return self._views.get(module) or self._views.setdefault(module, _ModuleView(module, self))
+        view = self._views.get(module)
+        if view is None:  # another thread may be faster
+            view = self._views.setdefault(module, _ModuleView(module, self))
+        return view
 
 
 class _ModuleView:
@@ -142,10 +160,12 @@ class _ModuleView:
         return table.member(module, name, getattr(module, name))
 
     def __setattr__(self, name: str, value: Any) -> None:
-        setattr(object.__getattribute__(self, "parts")[0], name, value)
+        module, _ = object.__getattribute__(self, "parts")
+        setattr(module, name, value)
 
     def __delattr__(self, name: str) -> None:
-        delattr(object.__getattribute__(self, "parts")[0], name)
+        module, _ = object.__getattribute__(self, "parts")
+        delattr(module, name)
 
 
 class _Loader(DeployedClassLoader):
@@ -174,7 +194,9 @@ class _Loader(DeployedClassLoader):
 
     def _make_class(self, key: Key, make: Callable[..., type], args: tuple[Any, ...]) -> type:
         cls = super()._make_class(key, make, args)
+        _, name = key
+        # For any class but an enum, cloudpickle's fourth argument is the class's namespace.
         has_full_name = make.__name__ == "_make_skeleton_enum" or "__qualname__" in args[3]
-        if has_full_name and "<" not in key[1]:
+        if has_full_name and "<" not in name:
             self.identified.append(cls)
         return cls

@@ -75,18 +75,25 @@ class ItemPickler:
             with AtHome(self._client):
                 for key, value in table.touched.items():
                     used: dict[str, bytes] = {}
-                    packed = (plain := plain_pickle(value)) or self._pack(value, used)
-                    if not self._is_unchanged(table, key, packed, is_query):
-                        if plain is None:  # a trial, while the call can still be undone
-                            self._class.loader(self.version, True, used.__getitem__).load(packed)
-                        changed[key] = packed
-                        classes |= used
+                    plain = plain_pickle(value)
+                    packed = self._pack(value, used) if plain is None else plain
+                    if self._is_unchanged(table, key, packed, is_query):
+                        continue
+                    if plain is None:  # a trial, while the call can still be undone
+                        trial = self._class.loader(
+                            self.version, is_copy=True, code_of=used.__getitem__
+                        )
+                        trial.load(packed)
+                    changed[key] = packed
+                    classes |= used
         except Exception as error:  # noqa: BLE001 - pickling can raise anything
             why = f"a {type(value).__name__} cannot be stored as an item of a collection"
             raise CannotSnapshot(f"{why}: {format_error(error)}") from None
-        if (size := max(map(len, changed.values()), default=0)) > MESSAGE_BYTES:
-            raise too_large("the call was undone: an item of a collection has", size)
-        return changed | {key: code for key, code in classes.items() if not table.exists(key)}
+        largest = max(map(len, changed.values()), default=0)
+        if largest > MESSAGE_BYTES:
+            raise too_large("the call was undone: an item of a collection has", largest)
+        new_classes = {key: code for key, code in classes.items() if not table.exists(key)}
+        return changed | new_classes
 
     def _loader(self, item: StoredItem, table: ItemTable, is_copy: bool) -> FieldMatcher:
         def code_of(key: str) -> bytes:
@@ -107,21 +114,26 @@ class ItemPickler:
                     'its copy(), or one DurableDict with keys such as "room/7", or more actors'
                 )
             reduced = self._class.reducer.reduce(part)
-            if reduced is None and (code := code_in_pickles(part, self._class.catalogue)):
-                classes[_key_of_code(part)] = code
-                return resolve, (*key_of(part), _CodeKey(_key_of_code(part)))
-            return reduced
+            if reduced is not None:
+                return reduced
+            code = code_in_pickles(part, self._class.catalogue)
+            if not code:
+                return None
+            key = _key_of_code(part)
+            classes[key] = code
+            return resolve, (*key_of(part), _CodeKey(key))
 
         return pack(value, self._class.catalogue, reduce)
 
     def _is_unchanged(self, table: ItemTable, key: str, packed: bytes, is_query: bool) -> bool:
         """Equal values can have different pickles, and new code can give a pickle another meaning.
-        If in doubt, the item is stored again. A query cannot do that, so it looks closer."""
+        If in doubt, the item is stored again. A query cannot do that, so it looks closer.
+        Sets `has_outdated` of the table if a change has converted the item."""
         old = table.stored(key)
         value = table.touched[key]
         if not old.packed or type(value) in ATOMS:
             return packed == old.packed
-        if old == (self.version, packed):
+        if old.version == self.version and old.packed == packed:
             return True
         with suppress(Exception):  # the old item may not fit the code
             loader = self._loader(old, table, is_copy=True)
@@ -129,13 +141,15 @@ class ItemPickler:
             if loader.has_converted and not is_query:  # a field may have been set to its default
                 table.has_outdated = True
                 return False
-            return (plain_pickle(before) or self._pack(before, {})) == packed or (
-                is_query and structural_digest(before) == structural_digest(value)
-            )
+            repacked = plain_pickle(before) or self._pack(before, {})
+            if repacked == packed:
+                return True
+            return is_query and structural_digest(before) == structural_digest(value)
         return False
 
 
 @lru_cache(maxsize=256)
 def _key_of_code(cls: type) -> str:
     """The pickle of a class differs from process to process, so it is not part of the key."""
-    return "c" + blake2b(ascii((key_of(cls), layout_of(cls))).encode(), digest_size=8).hexdigest()
+    description = ascii((key_of(cls), layout_of(cls)))
+    return "c" + blake2b(description.encode(), digest_size=8).hexdigest()

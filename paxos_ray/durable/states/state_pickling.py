@@ -52,7 +52,9 @@ class StateLoader(FieldMatcher):
 
     def _find_class(self, module: str, name: str) -> Any:
         if (module, name) == HANDLE_LOADER:
-            return (lambda *arguments: LostHandle(arguments)) if self._is_copy else load_handle
+            if self._is_copy:
+                return lambda *arguments: LostHandle(arguments)
+            return load_handle
         found = getattr(sys.modules.get(module), name, None)
         if found is stored_code:
             return self._code_of
@@ -127,7 +129,11 @@ def named_functions(functions: Iterable[FunctionType]) -> dict[Key, FunctionType
     method in it, which would otherwise be outdated, and unequal to the deployed one."""
     keyed = [(_function_key(function), function) for function in functions]
     counts = Counter(key for key, _ in keyed)
-    return {key: function for key, function in keyed if counts[key] == 1 and "<" not in key[1]}
+    return {
+        (module, name): function
+        for (module, name), function in keyed
+        if counts[module, name] == 1 and "<" not in name
+    }
 
 
 def _function_key(function: FunctionType) -> Key:
@@ -148,17 +154,21 @@ def intercepts_attributes(cls: type) -> bool:
     """Whether pickle would run a hook of the class on an instance that is still empty: it asks the
     instance for `__setstate__`, and assigns to its slots."""
     names = {name for base in cls.__mro__ for name in vars(base)}
-    hooks = ["__getattribute__", *(["__setattr__"] if "__slots__" in names else [])]
-    return "__setstate__" not in names and (
-        "__getattr__" in names or any(type(getattr(cls, name)) is FunctionType for name in hooks)
-    )
+    if "__setstate__" in names:
+        return False
+    if "__getattr__" in names:
+        return True
+    hooks = ["__getattribute__"]
+    if "__slots__" in names:
+        hooks.append("__setattr__")
+    return any(type(getattr(cls, name)) is FunctionType for name in hooks)
 
 
 def reduce_slotted(value: Any) -> tuple[Any, ...] | None:
     """For a result: the reduction of an instance that has only slots in the caller's program. In a
     class that cloudpickle has made, their values are also in a `__dict__`."""
     cls: Any = type(value)
-    if not (was_sent(cls) and hasattr(cls, "__slots__")) or hasattr(cls, "__setstate__"):
+    if not was_sent(cls) or not hasattr(cls, "__slots__") or hasattr(cls, "__setstate__"):
         return None
     match value.__reduce_ex__(5):
         case make, arguments, (dict(attributes), dict(slots)), *rest:

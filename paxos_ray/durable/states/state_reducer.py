@@ -95,6 +95,7 @@ class StateReducer:
         return None
 
     def _examine(self, cls: type) -> None:
+        """Warn of a class whose instances will change their meaning, and set `needs_loader`."""
         if self._table.classes.get(key_of(cls), cls) is not cls:
             self._warn(
                 f"there are several classes named `{cls.__qualname__}`, and all their instances "
@@ -107,12 +108,13 @@ class StateReducer:
             )
         if is_ray_handle(cls):
             self._warn(f"a state has a handle of a Ray actor. {HANDLE_ADVICE}")
+            self.needs_loader = True
         elif has_finalizer(cls):
             if cls is not self._cls:  # of which the deployment has warned
                 self._warn(finalizer_warning(cls))
-        elif cls is not LostHandle and not intercepts_attributes(cls):
-            return
-        self.needs_loader = True
+            self.needs_loader = True
+        elif cls is LostHandle or intercepts_attributes(cls):
+            self.needs_loader = True
 
     def _check_module(self, module: ModuleType) -> None:
         if is_user_module(module.__name__):
@@ -137,7 +139,8 @@ class StateReducer:
         if cls.__getstate__ is not object.__getstate__ or not is_sampled(self._stored[cls]):
             return
         with suppress(Exception):  # the trial load of the state reports that
-            copy = StateLoader(self._catalogue, {}, is_copy=True).load(pack(value, self._catalogue))
+            packed = pack(value, self._catalogue)
+            copy = StateLoader(self._catalogue, {}, is_copy=True).load(packed)
             if _summary(copy) != _summary(value):
                 self._warn(
                     f"a `{cls.__qualname__}` has other items or attributes after it was pickled "

@@ -22,14 +22,19 @@ class Writers(NamedTuple):
     def split(cls, state: bytes, last: int) -> tuple[bytes, Writers]:
         """The pickle in a stored state, and its writers."""
         end = state.rindex(b".") + 1
-        return state[:end], cls(last, tuple(map(int, state[end:].split(b",")[:-1])))
+        numbers = state[end:].split(b",")[:-1]  # each ends with a comma
+        earlier = tuple(map(int, numbers))
+        return state[:end], cls(last, earlier)
 
     def due(self, deployment: Deployment) -> list[Migration]:
         """The migrations that the state has yet to get, in their order."""
         migrations = named(Migration, deployment["migrations"])
-        if not (later := [each for each in migrations if each.since > self.last]):
+        later = [each for each in migrations if each.since > self.last]
+        if not later:
             return []
-        had = set().union(*(active_in(deployment, each) for each in (*self.earlier, self.last)))
+        had: set[str] = set()
+        for generation in (*self.earlier, self.last):
+            had |= active_in(deployment, generation)
         return [migration for migration in later if migration.digest not in had]
 
     def suffix(self, deployment: Deployment) -> bytes:
@@ -39,7 +44,8 @@ class Writers(NamedTuple):
         known = active_in(deployment, deployment["generation"])
         suffix = b""
         for generation in (*self.earlier, self.last):
-            if not (active := active_in(deployment, generation)) <= known:
-                known = known | active
-                suffix = suffix + b"%d," % generation
+            active = active_in(deployment, generation)
+            if not active <= known:
+                known |= active
+                suffix += b"%d," % generation
         return suffix
