@@ -6,7 +6,7 @@ import decimal
 import logging
 from collections.abc import Collection, Iterator
 
-from paxos_ray.durable.code.class_survey import survey_of
+from paxos_ray.durable.code.class_survey import Survey, survey_of
 from paxos_ray.durable.code.constant_identity import comparison_warnings
 from paxos_ray.durable.code.early_variables import early_variable_warnings
 from paxos_ray.durable.code.late_imports import second_copy_warnings
@@ -31,15 +31,11 @@ def _warnings(cls: type, code: Code, variables: Collection[str]) -> Iterator[str
     yield from comparison_warnings(survey)
     yield from second_copy_warnings(survey)
     yield from early_variable_warnings(survey, variables)
-    context = decimal.getcontext()
-    usual = decimal.DefaultContext
-    if (context.prec, context.rounding) != (usual.prec, usual.rounding):
-        names = {name for function in survey.functions for name in function.__code__.co_names}
-        if names & {"Decimal", "quantize"} and "localcontext" not in names:
-            yield (
-                "this program has changed the precision or the rounding of decimals, which hosts "
-                "do not get. Use decimal.localcontext in the methods"
-            )
+    if _relies_on_decimal_context(survey):
+        yield (
+            "this program has changed the precision or the rounding of decimals, which hosts "
+            "do not get. Use decimal.localcontext in the methods"
+        )
     if has_finalizer(cls):
         yield finalizer_warning(cls)
     if code["ray_actors"]:
@@ -47,3 +43,14 @@ def _warnings(cls: type, code: Code, variables: Collection[str]) -> Iterator[str
             f"the arguments or the global variables of {cls.__qualname__} have a handle of a Ray "
             f"actor. {HANDLE_ADVICE}"
         )
+
+
+def _relies_on_decimal_context(survey: Survey) -> bool:
+    """Whether this program has changed the context of decimals, and the code seems to use it."""
+    context = decimal.getcontext()
+    usual = decimal.DefaultContext
+    if context.prec == usual.prec and context.rounding == usual.rounding:
+        return False
+    names = {name for function in survey.functions for name in function.__code__.co_names}
+    uses_decimals = "Decimal" in names or "quantize" in names
+    return uses_decimals and "localcontext" not in names

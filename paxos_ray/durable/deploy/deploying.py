@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 import secrets
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
 from typing import Any, NamedTuple, cast
 
@@ -58,10 +58,10 @@ def checked_settings(given: Mapping[str, Any]) -> dict[str, Any]:
             settings.update(deployment.describe_ray_options(value))
         elif name == "hosts":
             settings[name] = check_hosts(value)
+        elif name.endswith("_s"):
+            settings[name] = seconds(name, value)
         else:
-            settings[name] = (
-                seconds(name, value) if name.endswith("_s") else integer(name, value, 1)
-            )
+            settings[name] = integer(name, value, 1)
     if settings.get("turn_timeout_s") == 0:
         raise InvalidArgument("turn_timeout_s must be above 0: pass math.inf for no limit")
     if settings.get("keep_runs_s", MIN_KEEP_RUNS_S) < MIN_KEEP_RUNS_S:
@@ -93,19 +93,15 @@ def deploy(
     """Make the class and the settings the current deployment, unless they are."""
     deadline = Deadline(HOSTS_TIMEOUT_S if limit_s is None else limit_s)
     cls, class_options = unwrap(wanted.cls)
-    given = dict(wanted.settings)
-    if class_options and isinstance(given["ray_options"] or {}, Mapping):
-        given["ray_options"] = {**class_options, **(given["ray_options"] or {})}
-    given["ray_options"] = portable_options(client, given["ray_options"])
-    wanted = wanted._replace(cls=cls, settings=checked_settings(given))
+    ray_options = _with_class_options(wanted.settings["ray_options"], class_options)
+    ray_options = portable_options(client, ray_options)
+    settings = checked_settings({**wanted.settings, "ray_options": ray_options})
+    wanted = wanted._replace(cls=cls, settings=settings)
     with AtHome(client):
         code = deployment.describe_code(cls, tuple(wanted.args), dict(wanted.kwargs))
-    is_new = code["concurrent"] or wanted.settings.keys() & {"drain_s", "turn_timeout_s"}
-    feature_level.require(client, Feature.LONG_TURNS if is_new else Feature.DURABLE_ACTORS)
-    if code["workflows"]:
-        feature_level.require(client, Feature.WORKFLOWS)
-    client.link.hosts.check_options(given["ray_options"] or {})
-    warn_of_class(name, cls, code, _variables_of_hosts(client, given["ray_options"] or {}))
+    _require_features(client, code, settings)
+    client.link.hosts.check_options(ray_options or {})
+    warn_of_class(name, cls, code, _variables_of_hosts(client, ray_options or {}))
     while True:
         # Another program may be faster, perhaps with the same code.
         with suppress(AlreadyDeployed, OutcomeUnknown):
@@ -114,7 +110,9 @@ def deploy(
 
     def is_done(summary: Summary) -> bool:
         versions = {host.version for host in hosts_in(summary) if host.slots}
-        return summary["settled"] or (not has_changed and versions == {summary["version"]})
+        serves_current_code = versions == {summary["version"]}
+        # A program that has changed nothing need not wait for hosts that are missing or replaced.
+        return summary["settled"] or (not has_changed and serves_current_code)
 
     actors: Actors[Any] = Actors(client, name)
     actors.await_hosts(is_done, version, deadline, progress, awaits_turns=limit_s is None)
@@ -122,11 +120,34 @@ def deploy(
     return actors
 
 
+def _with_class_options(ray_options: Any, class_options: Mapping[str, Any]) -> Any:
+    """The user's `ray_options` over those of `@ray.remote`. Invalid ones are left as they are, for
+    `checked_settings` to refuse."""
+    passed = ray_options or {}
+    if class_options and isinstance(passed, Mapping):
+        return {**class_options, **passed}
+    return ray_options
+
+
+def _require_features(client: Client, code: Code, settings: Mapping[str, Any]) -> None:
+    """Raises `UpgradeNeeded` if the island's feature level is too low for this deployment."""
+    if code["concurrent"] or "drain_s" in settings or "turn_timeout_s" in settings:
+        feature_level.require(client, Feature.LONG_TURNS)
+    else:
+        feature_level.require(client, Feature.DURABLE_ACTORS)
+    if code["workflows"]:
+        feature_level.require(client, Feature.WORKFLOWS)
+
+
 def _variables_of_hosts(client: Client, ray_options: Mapping[str, Any]) -> set[str]:
     """The names of the environment variables that this program sets for hosts."""
     environments = client.link.hosts.environments
-    layers = environments and environments.own().runtime_env, ray_options.get("runtime_env")
-    return {n for each in layers if isinstance(each, Mapping) for n in each.get("env_vars") or ()}
+    of_job = None if environments is None else environments.own().runtime_env
+    names: set[str] = set()
+    for runtime_env in (of_job, ray_options.get("runtime_env")):
+        if isinstance(runtime_env, Mapping):
+            names.update(runtime_env.get("env_vars") or ())
+    return names
 
 
 def _update(
@@ -136,39 +157,53 @@ def _update(
     `AlreadyDeployed` if another program has deployed meanwhile."""
     group = _read(client, name)
     cls = wanted.cls
-    id, version = (group.id, group.version) if group else (secrets.token_hex(4), 0)
-    if group:
-        with AtHome(client):
-            found = deployment.stored_version(
-                group.deployment, code, cls, wanted.args, wanted.kwargs
-            )
-        if shapes := code.get("shapes"):
-            code = {**code, "shapes": {found: shapes[code["fingerprint"]]}}
-        code = {**code, "fingerprint": found}
-    if group and not wanted.downgrade and deployment.is_outdated(group.deployment, code):
-        log.warning(
-            "the actors %r have newer code than this program's %s, and keep it. To go back to "
-            "this code, pass downgrade=True",
-            name,
-            cls.__qualname__,
-        )
-        return version, False
-    current = group.deployment if group else None
-    failed = group.summary["failed migrations"] if group else {}
     settings = dict(wanted.settings)
     hosts = settings.pop("hosts", None)
+    if group is None:
+        id = secrets.token_hex(4)
+        version = 0
+        current = None
+        failed: Collection[str] = ()
+        present_hosts = DEFAULT_HOSTS
+        declared_hosts = None
+    else:
+        id = group.id
+        version = group.version
+        current = group.deployment
+        failed = group.summary["failed migrations"]
+        present_hosts = group.summary["wanted"]
+        declared_hosts = group.summary["declared"]
+        code = _with_stored_version(client, current, wanted, code)
+        if not wanted.downgrade and deployment.is_outdated(current, code):
+            log.warning(
+                "the actors %r have newer code than this program's %s, and keep it. To go back to "
+                "this code, pass downgrade=True",
+                name,
+                cls.__qualname__,
+            )
+            return version, False
+
     with AtHome(client):
         new = deployment.successor(current, cls, code, settings, wanted.migrations, failed)
     new = with_environment(client, name, current, new, wanted.adopt_environment, deadline)
     # A program that passes the same number again does not undo a `scale`.
-    is_new_number = hosts is not None and not (group and hosts == group.summary["declared"])
+    is_new_number = hosts is not None and hosts != declared_hosts
     if new is not None:
-        present_hosts = group.summary["wanted"] if group else DEFAULT_HOSTS
-        deploying = id, version, new, hosts if is_new_number else present_hosts
-        version = client.write((name, "actors.deploy", deploying)).result(TIMEOUT_S)
+        arguments = (id, version, new, hosts if is_new_number else present_hosts)
+        version = client.write((name, "actors.deploy", arguments)).result(TIMEOUT_S)
     if is_new_number:
-        client.write((name, "actors.scale", (hosts, True))).result(TIMEOUT_S)
+        is_declared = True
+        client.write((name, "actors.scale", (hosts, is_declared))).result(TIMEOUT_S)
     return version, new is not None or is_new_number
+
+
+def _with_stored_version(client: Client, current: Deployment, wanted: Wanted, code: Code) -> Code:
+    """The code under the fingerprint by which `current` knows it, or is to know it."""
+    with AtHome(client):
+        version = deployment.stored_version(current, code, wanted.cls, wanted.args, wanted.kwargs)
+    if shapes := code.get("shapes"):
+        code = {**code, "shapes": {version: shapes[code["fingerprint"]]}}
+    return {**code, "fingerprint": version}
 
 
 def _read(client: Client, name: str) -> _Group | None:

@@ -54,16 +54,19 @@ def with_environment(
         return new
     override = unpack(following["ray_options"]).get("runtime_env") or {}
     group = _GroupEnvironment(client, environments, name, override)
-    is_same = current is not None and (
-        (current["fingerprint"], current["ray_digest"])
-        == (following["fingerprint"], following["ray_digest"])
+    has_same_code_and_options = (
+        current is not None
+        and current["fingerprint"] == following["fingerprint"]
+        and current["ray_digest"] == following["ray_digest"]
     )
-    if is_same and not group.must_change(environment_of(following), adopt):
+    if has_same_code_and_options and not group.must_change(environment_of(following), adopt):
         return new
     record = group.capture(deadline, adopt)
-    if new is None and record is None and environment_of(following) is None:
-        return None
-    generation = following["generation"] + (new is None)
+    generation = following["generation"]
+    if new is None:
+        if record is None and environment_of(following) is None:
+            return None
+        generation += 1  # only the environment changes, so `successor` has not counted it
     return {**following, "environment": record, "generation": generation}
 
 
@@ -83,22 +86,32 @@ class _GroupEnvironment:
     def must_change(self, record: EnvironmentRecord | None, adopt: bool) -> bool:
         """Whether the hosts, which have the same code as this program, need its environment. Warns
         if they keep another one."""
+        origin = None
+        needs_files = False
         lost: list[str] = []
         try:
-            origin = record and self._environments.origin(record.starter, ANSWER_TIMEOUT_S)
-            needs_files = not origin and record is not None and has_uploads(self._override)
-            if not origin:
+            if record is not None:
+                origin = self._environments.origin(record.starter, ANSWER_TIMEOUT_S)
+                # Ray keeps uploaded files only while the starter lives.
+                needs_files = origin is None and has_uploads(self._override)
+            if origin is None:  # without a starter, the hosts have the launcher's environment
                 launcher = self._environments.of_launcher(ANSWER_TIMEOUT_S)
-                if launcher is None:
+                if launcher is None:  # the coordinator runs a release without starters
                     return adopt
-                origin = Origin(launcher, launcher)
-                lost = [] if record is None else record.lost_with(launcher.parts(self._override))
+                origin = Origin(launcher=launcher, deployer=launcher)
+                if record is not None:
+                    lost = record.lost_with(launcher.parts(self._override))
         except CallFailed:
             return adopt
         hosts = origin.environment
         differences = self._own.over(origin.launcher).differences(hosts, self._override)
         if adopt:
             return bool(differences or lost or needs_files) or hosts.job != self._own.job
+        self._warn(differences, lost, needs_files)
+        return needs_files
+
+    def _warn(self, differences: list[str], lost: list[str], needs_files: bool) -> None:
+        """Warn of the parts that the hosts have `lost`, or else of those that differ."""
         if lost and needs_files:  # no host can start until a starter has the files again
             log.warning(
                 "the actors %r have lost the environment of the job that deployed them, with %s. "
@@ -115,7 +128,6 @@ class _GroupEnvironment:
                 self._name,
                 ", ".join(differences),
             )
-        return needs_files
 
     def capture(self, deadline: Deadline, adopt: bool) -> Fields | None:
         """Leave this program's environment on the cluster, and return its record. None if the hosts
@@ -131,11 +143,10 @@ class _GroupEnvironment:
                     self._client.island,
                 )
             return None
-        origin = Origin(launcher, self._own)
+        origin = Origin(launcher=launcher, deployer=self._own)
         environment = origin.environment
-        if environment.job == launcher.job and not (
-            environment.parts({}) or has_uploads(self._override)
-        ):
+        is_launcher = environment.job == launcher.job
+        if is_launcher and not environment.parts({}) and not has_uploads(self._override):
             return None  # a starter would have nothing to keep
         limit_s = deadline.left_s()
         starter = self._environments.leave_starter(self._name, origin, self._override, limit_s)
