@@ -85,26 +85,31 @@ class StepCaller:
         It can be any function or coroutine function, the `remote` of a Ray task or actor method, or
         a method of a handle of an island. Raises `NoContext` outside a workflow's method,
         `InvalidArgument`, and `OperationFailed` or `TooLarge` if the result cannot be stored."""
-        if (execution := current_execution.get()) is None:
+        execution = current_execution.get()
+        if execution is None:
             raise NoContext(
                 "step can only be used in a durable actor's method that is marked with "
                 "@paxos_ray.workflow, and not within another step. Call the function directly"
             )
         if inspect.isawaitable(function) or not callable(function):
             if inspect.iscoroutine(function):
-                function.close()
+                function.close()  # or Python would warn that it was never awaited
             raise InvalidArgument(
                 f"step takes a function and its arguments, not a {type(function).__name__}: write "
                 "step(f, x) instead of step(f(x))"
             )
         args = tuple(map(_detached, args))
-        kwargs = {n: _detached(v) for n, v in kwargs.items()}
+        kwargs = {keyword: _detached(value) for keyword, value in kwargs.items()}
         options = self._options
         target = target_of(function)
+        # Journals have this name and this digest: rule "step identity".
         name = (options.key or target.name)[:_MAX_NAME_LENGTH]
-        identity = f"{name}:{digest_of(options.key or (function, args, kwargs))}"
-        target = target if name == target.name else target._replace(name=name)
-        target = target if options.idempotency_keys else target._replace(is_repeatable=False)
+        digest = digest_of(options.key or (function, args, kwargs))
+        identity = f"{name}:{digest}"
+        if name != target.name:
+            target = target._replace(name=name)
+        if not options.idempotency_keys:  # only its key makes the call of a handle safe to repeat
+            target = target._replace(is_repeatable=False)
         return execution.step(identity, partial(function, *args, **kwargs), target, options)
 
     def options(
@@ -127,14 +132,16 @@ class StepCaller:
         - `idempotency_keys`: whether its calls of handles get keys by themselves, as by default.
         """
         times = {"timeout_s": timeout_s, "pause_s": pause_s, "max_pause_s": max_pause_s}
-        changed: dict[str, Any] = {n: seconds(n, v) for n, v in times.items() if v is not None}
+        changed: dict[str, Any] = {
+            name: seconds(name, value) for name, value in times.items() if value is not None
+        }
         if attempts is not None:
             changed["attempts"] = integer("attempts", attempts, 1)
         if key is not None:
             changed["key"] = text("key", key)
         if idempotency_keys is not None:
             changed["idempotency_keys"] = flag("idempotency_keys", idempotency_keys)
-        if max_pause_s is None:
+        if max_pause_s is None:  # the present maximum must not cut a longer `pause_s` short
             changed["max_pause_s"] = max(self._options.max_pause_s, changed.get("pause_s", 0))
         return StepCaller(self._options._replace(**changed))
 

@@ -76,16 +76,18 @@ class Execution:
         self.seed = start.name
         self.loop = RunLoop(int(self.seed[:12], 16), self._report)
         self.main: asyncio.Task[Any] | None = None
-        self.is_replaying = self.is_closed = self.is_cancelled = False
+        self.is_replaying = False
+        self.is_closed = False
+        self.is_cancelled = False
         self.under_way = 0
         """The number of attempts that have no outcome yet."""
-        self._steps: dict[str, Step] = {}
+        self._steps: dict[str, Step] = {}  # by key, those that the method waits for
         self._due = DueSteps()
-        self._occurrences: Counter[str] = Counter()
+        self._occurrences: Counter[str] = Counter()  # how often each identity was asked for
         self._signals: defaultdict[str, asyncio.Queue[Entry]] = defaultdict(asyncio.Queue)
         self._receivers: dict[str, list[int]] = {}  # by signal, since when each has waited
         self._patches: dict[str, bool] = {}
-        self._with_output: set[str] = set()
+        self._with_output: set[str] = set()  # the steps whose last attempt has emitted something
         self._effects = Effects()
         # what the method has done in response to the present entry
         self._stopped: list[str] = []
@@ -112,7 +114,9 @@ class Execution:
             waits.append(f"the next attempt at {step.target.name}")
         elif self._steps:
             waits.append(self._open_steps())
-        return ", ".join(waits + ["a timer"] * bool(self.loop.next_timer()))
+        if self.loop.next_timer() is not None:
+            waits.append("a timer")
+        return ", ".join(waits)
 
     # -- for the host ---------------------------------------------------------------------------
 
@@ -120,28 +124,19 @@ class Execution:
         """Bring the method to the end of its journal. Raises `Misfit`."""
         self._patches = dict.fromkeys(history.patches, True)
         self._with_output = history.with_output
-        self.is_replaying, earlier, last = True, Counter[str](), Counter[str]()
-        for entry in history.entries:
-            if entry.kind in journal.FOR_THE_METHOD and (self._sent or last):
-                earlier.update(recipient for recipient, _ in self._sent)
-                self._sent, last = [], Counter()
-            self._apply(entry)
-            if entry.sent:
-                last.update(entry.sent)
-        self._drop_repeated(last | (history.sent - earlier), history.sent - earlier)
-        for key, lost in history.unfinished.items():
-            identity, _, occurrence = key.rpartition(":")
-            if self._occurrences[identity] < int(occurrence):
-                raise self._misfit(key)
-            if key in self._steps:
-                self._steps[key].note_losses(lost)
+        self.is_replaying = True
+        self._replay_entries(history)
+        self._check_unfinished_steps(history)
         self._check_new_steps(history)
         self.is_replaying = False
         for step in self._steps.values():
             self._due.add(step)
         if self.main is None:
             self._record(Entry(journal.BEGIN), now_ms)
-        elif self._sent or history.unfinished or not all(s.due_ms for s in self._steps.values()):
+            return
+        # Messages leave and attempts begin only with an entry: rule "resumed steps".
+        is_any_step_due = any(not step.due_ms for step in self._steps.values())
+        if self._sent or history.unfinished or is_any_step_due:
             self._record(Entry(journal.RESUME), now_ms)
 
     def activate(self, mail: Entry | None, events: deque[Event], now_ms: int) -> Effects:
@@ -153,7 +148,7 @@ class Execution:
         for _ in range(len(events)):
             if self.has_ended or self._effects.size >= BATCH_BYTES:
                 break
-            self._take_event(*events.popleft(), now_ms)
+            self._take_event(events.popleft(), now_ms)
         if mail is not None and not self.has_ended:
             self._take_mail(mail, now_ms)
         effects = self._effects
@@ -162,7 +157,8 @@ class Execution:
 
     def unwind(self) -> None:
         """Drop the run from memory. Its `finally` blocks run, but have no effects."""
-        self.is_closed = self.is_replaying = True
+        self.is_closed = True
+        self.is_replaying = True
         self.loop.unwind()
 
     # -- for the method -------------------------------------------------------------------------
@@ -174,20 +170,24 @@ class Execution:
         self.check_loop()
         if len(self._steps) >= MAX_OPEN_STEPS:
             raise TooLarge(f"a run can wait for {MAX_OPEN_STEPS:,} steps at once: use a semaphore")
+        # Equal steps are told apart by their order: rule "step identity".
         self._occurrences[identity] += 1
         key = f"{identity}:{self._occurrences[identity]}"
         future = self.loop.create_future()
-        step = self._steps[key] = Step(
-            key, call, target, options, copy_context(), future, not self.is_replaying
-        )
+        is_new = not self.is_replaying
+        step = Step(key, call, target, options, copy_context(), future, is_new)
+        self._steps[key] = step
         if not self.is_replaying:
             self._due.add(step)
         try:
             result, error = await future
         finally:
-            if self._steps.pop(key, None) is not None and not self.is_replaying:
+            # An outcome removes its step. So if the step is still here, its task was cancelled.
+            cancelled_step = self._steps.pop(key, None)
+            if cancelled_step is not None and not self.is_replaying:
                 self._stopped.append(key)
-                self._effects.stop += filter(None, [step.attempt])
+                if step.attempt is not None:
+                    self._effects.stop.append(step.attempt)
                 self._end_attempt(step)
         if error is not None:
             raise error
@@ -221,8 +221,10 @@ class Execution:
         """See `RunContext.patched`."""
         self.check_loop()
         if name not in self._patches:
+            # If a replay gets here, the run has passed this line with code that had no patch.
             self._patches[name] = not self.is_replaying
-            self._new_patches += [] if self.is_replaying else [name]
+            if not self.is_replaying:
+                self._new_patches.append(name)
         return self._patches[name]
 
     def check_loop(self) -> None:
@@ -235,7 +237,8 @@ class Execution:
 
     # -- entries --------------------------------------------------------------------------------
 
-    def _take_event(self, entry: Entry, attempt: Attempt, now_ms: int) -> None:
+    def _take_event(self, event: Event, now_ms: int) -> None:
+        entry, attempt = event
         step = attempt.step
         if step.attempt is not attempt:  # it was cancelled
             return
@@ -245,15 +248,20 @@ class Execution:
                 self._with_output.add(step.key)
                 self._record(Entry(journal.OUTPUT, step.key), now_ms)
         elif entry.kind == journal.FAILED_ATTEMPT:
-            due_ms = max(now_ms, self.loop.now_ms) + (0 if entry.is_restart else step.pause_ms)
+            due_ms = max(now_ms, self.loop.now_ms)
+            if not entry.is_restart:
+                due_ms += step.pause_ms
             self._record(entry._replace(due_ms=due_ms), now_ms)
-        else:
-            self._effects.steps += entry.kind == journal.RESULT
-            # After an error there may be a retry, and an earlier attempt may still be running.
-            if entry.kind == journal.RESULT and step.is_new:
+        elif entry.kind == journal.RESULT:
+            self._effects.steps += 1
+            # If there was an earlier attempt, it may still be running, and needs the keys.
+            if step.is_new:
                 self._effects.spent_keys += attempt.keys
                 self._effects.size += ITEM_BYTES * len(attempt.keys)
-            elif step.is_new:
+            self._record(entry, now_ms)
+        else:
+            # After an error the run may be retried, so the keys stay until `Run.delete`.
+            if step.is_new:
                 entry = entry._replace(kept_keys=tuple(attempt.keys))
             self._record(entry, now_ms)
 
@@ -277,7 +285,9 @@ class Execution:
         effects = self._effects
         now_ms = max(now_ms, self.loop.now_ms)
         self._apply(entry, now_ms)
-        began = () if self.has_ended else tuple(map(self._begin, self._due.take(now_ms)))
+        began: tuple[str, ...] = ()
+        if not self.has_ended:
+            began = tuple(map(self._begin, self._due.take(now_ms)))
         for _, content in self._sent:
             if isinstance(content, bytes):
                 self._add_output(OutputRow("", content))
@@ -298,9 +308,11 @@ class Execution:
         effects.size += _size_of(packed)
 
     def _apply(self, entry: Entry, now_ms: int = 0) -> None:
+        """Give the method one entry, and run it until it waits again: rule "journal order". Only a
+        new entry needs `now_ms`, since it has no time yet."""
         kind = entry.kind
         loop = self.loop
-        if kind == journal.RETRY:
+        if kind == journal.RETRY:  # the timers of a failed run stand still
             loop.postpone(max(entry.time_ms - loop.now_ms, 0))
         loop.now_ms = max(loop.now_ms, now_ms or entry.time_ms)
         self._sent_bytes = 0
@@ -321,14 +333,16 @@ class Execution:
         loop.run()
 
     def _apply_outcome(self, entry: Entry) -> None:
-        if (step := self._steps.get(entry.name)) is None or self.has_ended:
+        step = self._steps.get(entry.name)
+        if step is None or self.has_ended:
             raise self._missing_step(entry.name)
         self._end_attempt(step)
         if entry.kind == journal.FAILED_ATTEMPT:
             step.failures = step.failures + 1
             step.due_ms = entry.due_ms
             step.is_new = False
-            step.restarts += entry.is_restart
+            if entry.is_restart:
+                step.restarts += 1
             if not self.is_replaying:
                 self._due.add(step)
             return
@@ -338,10 +352,14 @@ class Execution:
             why = f"the result of the step {step.target.name} cannot be loaded"
             raise Misfit(f"{why}: {format_error(error)}") from None
         del self._steps[step.key]
-        step.future.set_result((value, None) if entry.kind == journal.RESULT else (None, value))
+        if entry.kind == journal.RESULT:
+            step.future.set_result((value, None))
+        else:
+            step.future.set_result((None, value))
 
     def _begin(self, step: Step) -> str:
-        if step.key in self._with_output:
+        """Have the host begin an attempt after the commit. Returns the step's key."""
+        if step.key in self._with_output:  # followers must know that its earlier output is void
             self._with_output.remove(step.key)
             self._add_output(OutputRow(step.key))
         step.attempt = Attempt(step)
@@ -350,32 +368,70 @@ class Execution:
         return step.key
 
     def _end_attempt(self, step: Step) -> None:
-        self.under_way -= step.attempt is not None
+        if step.attempt is not None:
+            self.under_way -= 1
         step.attempt = None
 
     def _add_output(self, row: OutputRow) -> None:
-        self._effects.output.append(packed := row.pack())
+        packed = row.pack()
+        self._effects.output.append(packed)
         self._effects.size += _size_of(packed)
 
-    def _check_new_steps(self, history: History) -> None:
-        """A step in a part that the run has passed would make it repeat the waits after it."""
-        if not self.has_ended and history.entries[-1].kind not in (journal.RETRY, journal.HANDOVER):
-            for key in (each for each in self._steps if each not in history.known):
-                why = f"the code asks for the step {name_in(key)}, which the journal lacks"
-                raise self._misfit(why)
+    # -- replays --------------------------------------------------------------------------------
+
+    def _replay_entries(self, history: History) -> None:
+        """Apply all entries. Afterwards, `_sent` has only the messages that are still to leave."""
+        # These count the messages before and since the last entry that has let the method go on.
+        replayed_before = Counter[str]()
+        recorded_since = Counter[str]()
+        for entry in history.entries:
+            if entry.kind in journal.FOR_THE_METHOD and (self._sent or recorded_since):
+                replayed_before.update(recipient for recipient, _ in self._sent)
+                self._sent = []
+                recorded_since = Counter()
+            self._apply(entry)
+            if entry.sent:
+                recorded_since.update(entry.sent)
+        expected = history.sent - replayed_before
+        self._drop_repeated(recorded_since | expected, expected)
 
     def _drop_repeated(self, recorded: Counter[str], expected: Counter[str]) -> None:
         """After a replay, drop what was sent before: rule "messages sent once". But mended code can
-        get further with the last entry than the code that has recorded it."""
-        sent, self._sent, seen = self._sent, [], Counter[str]()
-        for recipient, content in sent:
+        get further with the last entry than the code that has recorded it.
+
+        Raises `Misfit` unless the response to that entry has all `expected` messages."""
+        replayed = self._sent
+        self._sent = []
+        seen = Counter[str]()
+        for recipient, content in replayed:
             seen[recipient] += 1
             if seen[recipient] > recorded[recipient]:
                 self._sent.append((recipient, content))
-        for recipient in (each for each in expected - seen if each != EMITTED):
-            name, _, _ = recipient.rpartition(":")
-            why = f"the journal has a message to {name} that the code does not send"
-            raise self._misfit(f"{why}; {self._position()}")
+        for recipient in expected - seen:
+            if recipient != EMITTED:
+                name, _, _ = recipient.rpartition(":")
+                why = f"the journal has a message to {name} that the code does not send"
+                raise self._misfit(f"{why}; {self._position()}")
+
+    def _check_unfinished_steps(self, history: History) -> None:
+        """The code must have asked for each step that was under way. If it still waits for the
+        step, the earlier attempts count as lost."""
+        for key, lost in history.unfinished.items():
+            identity, _, occurrence = key.rpartition(":")
+            if self._occurrences[identity] < int(occurrence):
+                raise self._misfit(key)
+            if key in self._steps:
+                self._steps[key].note_losses(lost)
+
+    def _check_new_steps(self, history: History) -> None:
+        """A step in a part that the run has passed would make it repeat the waits after it."""
+        # After a retry or a handover, new code is free to ask for other steps.
+        if self.has_ended or history.entries[-1].kind in (journal.RETRY, journal.HANDOVER):
+            return
+        for key in self._steps:
+            if key not in history.known:
+                why = f"the code asks for the step {name_in(key)}, which the journal lacks"
+                raise self._misfit(why)
 
     # -- texts ----------------------------------------------------------------------------------
 
@@ -401,12 +457,16 @@ class Execution:
         names = dict.fromkeys(step.target.name for step in islice(self._steps.values(), 5))
         listed = ", ".join(names)
         count = len(self._steps)
-        if count == 1 and (actor := next(iter(self._steps.values())).target.actor):
-            listed += f" at the actor {decode_key(actor)!r}"
-        return f"the step {listed}" if count == 1 else f"{count:,} steps ({listed})"
+        if count != 1:
+            return f"{count:,} steps ({listed})"
+        (only,) = self._steps.values()
+        if only.target.actor:
+            return f"the step {listed} at the actor {decode_key(only.target.actor)!r}"
+        return f"the step {listed}"
 
     def _report(self, details: dict[str, Any]) -> None:
-        if not self.is_replaying and (error := details.get("exception")):
+        error = details.get("exception")
+        if not self.is_replaying and error:
             log.warning("in a workflow: %s", details["message"], exc_info=error)
 
 

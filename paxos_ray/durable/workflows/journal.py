@@ -117,11 +117,16 @@ class History:
             self.with_output.add(entry.name)
         elif entry.kind == RETRY:
             self._drop_last_errors()
-        if any(entry.sent) or entry.since_ms or not self.known.issuperset(entry.began):
+        # Once the method has gone on after an error, a retry must not drop that error.
+        has_sent_message = any(entry.sent)  # output does not count, as `EMITTED` is empty
+        has_ended_wait = entry.since_ms != 0
+        has_begun_new_step = not self.known.issuperset(entry.began)
+        if has_sent_message or has_ended_wait or has_begun_new_step:
             self._last_errors.clear()
         for key in entry.began:
             earlier = self.unfinished.get(key)
-            self.unfinished[key] = Unfinished(earlier.begun + 1 if earlier else 1, entry.time_ms)
+            begun = 1 if earlier is None else earlier.begun + 1
+            self.unfinished[key] = Unfinished(begun, entry.time_ms)
             self.known.add(key)
             self.with_output.discard(key)
         for key in entry.stopped:
@@ -133,13 +138,14 @@ class History:
 
     def _drop_last_errors(self) -> None:
         """All steps without an outcome get their attempts anew, if the code still asks for them."""
-        self.entries = [
-            entry
-            for entry in self.entries
-            if entry.kind != FAILED_ATTEMPT
-            and not (entry.kind == ERROR and entry.name in self._last_errors)
-        ]
-        self.unfinished, self._last_errors = {}, set()
+
+        def is_dropped(entry: Entry) -> bool:
+            is_last_error = entry.kind == ERROR and entry.name in self._last_errors
+            return is_last_error or entry.kind == FAILED_ATTEMPT
+
+        self.entries = [entry for entry in self.entries if not is_dropped(entry)]
+        self.unfinished = {}
+        self._last_errors = set()
 
 
 def name_in(key: str) -> str:

@@ -20,6 +20,8 @@ from paxos_ray.machines.classes.running_method import not_a_step, workflow_threa
 _NEVER_S: Final = 1e11  # the year 5138
 _UNWIND_ROUNDS: Final = 100
 _AS_COMPLETED: Final = {"as_completed": "fs", "_AsCompletedIterator.__init__": "aws"}
+"""The functions that make the tasks of `asyncio.as_completed` in the versions of Python, each with
+its parameter that has the awaitables."""
 
 _Loop: Any = asyncio.AbstractEventLoop
 
@@ -67,7 +69,8 @@ class RunLoop(_Loop):  # type: ignore[misc]
         try:
             while self._ready and most:
                 most -= 1
-                if not (handle := self._ready.popleft()).cancelled():
+                handle = self._ready.popleft()
+                if not handle.cancelled():
                     try:
                         handle._run()
                     except (SystemExit, KeyboardInterrupt):
@@ -109,7 +112,7 @@ class RunLoop(_Loop):  # type: ignore[misc]
         _stubborn.append(self)
 
     def _keep_generator(self, generator: AsyncGenerator[Any, Any]) -> None:
-        if len(self._generators) % 64 == 63:
+        if len(self._generators) % 64 == 63:  # now and then, drop those that have finished
             self._generators = [each for each in self._generators if each.ag_frame is not None]
         self._generators.append(generator)
 
@@ -119,7 +122,8 @@ class RunLoop(_Loop):  # type: ignore[misc]
         return self.now_ms / 1000
 
     def call_soon(self, callback: Any, *args: Any, context: Any = None) -> asyncio.Handle:
-        self._ready.append(handle := asyncio.Handle(callback, args, self, context))
+        handle = asyncio.Handle(callback, args, self, context)
+        self._ready.append(handle)
         return handle
 
     def call_later(self, delay: float, *call: Any, context: Any = None) -> asyncio.TimerHandle:
@@ -131,9 +135,11 @@ class RunLoop(_Loop):  # type: ignore[misc]
         handle = asyncio.TimerHandle(when, callback, args, self, context)
         if when <= self.time():
             self._ready.append(handle)
-        else:  # the error of a float must not add a millisecond
-            due_ms = max(ceil(min(when, _NEVER_S) * 1000 - 0.01), self.now_ms + 1)
-            heapq.heappush(self._timers, Timer(due_ms, next(self._numbers), self.now_ms, handle))
+            return handle
+        due_ms = ceil(min(when, _NEVER_S) * 1000 - 0.01)  # a float's error must not add 1 ms
+        due_ms = max(due_ms, self.now_ms + 1)
+        timer = Timer(due_ms, next(self._numbers), self.now_ms, handle)
+        heapq.heappush(self._timers, timer)
         return handle
 
     def create_future(self) -> asyncio.Future[Any]:
@@ -142,9 +148,13 @@ class RunLoop(_Loop):  # type: ignore[misc]
         return asyncio.Future(loop=self)
 
     def create_task(self, coroutine: Any, **options: Any) -> asyncio.Task[Any]:
+        # When `asyncio.as_completed` asks for its first task, all are made, in the caller's order.
         if not self._made_ahead:
             self._made_ahead = {each: self._new_task(each) for each in _as_completed_arguments()}
-        return self._made_ahead.pop(coroutine, None) or self._new_task(coroutine, **options)
+        task = self._made_ahead.pop(coroutine, None)
+        if task is None:
+            task = self._new_task(coroutine, **options)
+        return task
 
     def _new_task(self, coroutine: Any, **options: Any) -> asyncio.Task[Any]:
         task = _Task(next(self._numbers), coroutine, loop=self, **options)
@@ -183,9 +193,10 @@ _stubborn: list[RunLoop] = []
 def _as_completed_arguments() -> list[Any]:
     """The coroutines of the `asyncio.as_completed` that is making a task, if any. It would start
     them in the order of a set."""
-    frame: Any = sys._getframe(2)
+    frame: Any = sys._getframe(2)  # the caller of `create_task`
     while frame is not None and frame.f_globals is vars(asyncio.tasks):
-        if name := _AS_COMPLETED.get(frame.f_code.co_qualname):
-            return list(filter(asyncio.iscoroutine, dict.fromkeys(frame.f_locals[name])))
+        if parameter := _AS_COMPLETED.get(frame.f_code.co_qualname):
+            distinct = dict.fromkeys(frame.f_locals[parameter])
+            return list(filter(asyncio.iscoroutine, distinct))
         frame = frame.f_back
     return []

@@ -120,7 +120,12 @@ class RunOutput:
 def status_of(fields: Fields) -> RunStatus:
     """The status in a plain `RunRecord`."""
     run = RunRecord._make(fields)
-    has_error = run.state in (FAILED, PAUSED)
+    error = None
+    waits_for = None
+    if run.state in (FAILED, PAUSED):
+        error = run.note
+    elif run.state not in ENDED:
+        waits_for = run.note or None
     return RunStatus(
         key=decode_key(run.key),
         id=run.id,
@@ -130,21 +135,35 @@ def status_of(fields: Fields) -> RunStatus:
         changed=time_of(run.changed_ms),
         steps=run.steps,
         outputs=run.outputs,
-        waits_for=None if has_error or run.state in ENDED else run.note or None,
-        error=run.note if has_error else None,
+        waits_for=waits_for,
+        error=error,
         number=run.number,
     )
 
 
 def read_history(ask: Callable[..., Any], key: str, id: str) -> RunHistory:
     """The history of a run. `ask` sends a query to the store."""
-    record = ask("run", key, id, True)
+    fields = ask("run", key, id, True)
     deployment = ask("deployment", ["class", "layouts"])
-    status = status_of(record)
+    status = status_of(fields)
+    record = RunRecord._make(fields)
+    steps, events = _steps_and_events(_entries(ask, record), deployment, status.created)
+    if status.has_ended:
+        _end(steps, status.changed, "cancelled")
+    elif status.state == PAUSED:
+        _end(steps, status.changed, "lost")
+    reply = record.payload if status.state == "completed" else b""
+    result = _value(Entry(journal.RESULT, payload=reply), deployment)
+    return RunHistory(status, steps, events, result)
+
+
+def _steps_and_events(
+    entries: Iterator[Entry], deployment: Layouts, created: datetime
+) -> tuple[list[RunStep], list[RunEvent]]:
     steps = dict[str, RunStep]()
     events = []
-    last = status.created
-    for entry in _entries(ask, RunRecord._make(record)):
+    previous_time = created
+    for entry in entries:
         if entry.kind == journal.HANDOVER:
             _take_back(steps, entry.stopped)
             continue
@@ -158,17 +177,14 @@ def read_history(ask: Callable[..., Any], key: str, id: str) -> RunHistory:
             events.append(_event(entry, deployment))
         if entry.kind == journal.RESUME:
             _end(list(steps.values()), time, "lost")
-        elif entry.kind == journal.RETRY:
-            _end(list(steps.values()), last, "cancelled")
-        _end([steps[each] for each in entry.stopped if each in steps], time, "cancelled")
-        for each in entry.began:
-            steps.setdefault(each, RunStep(each, name_in(each))).attempts.append(StepAttempt(time))
-        last = time
-    if status.has_ended or status.state == PAUSED:
-        _end(list(steps.values()), status.changed, "cancelled" if status.has_ended else "lost")
-    reply = RunRecord._make(record).payload if status.state == "completed" else b""
-    result = _value(Entry(journal.RESULT, payload=reply), deployment)
-    return RunHistory(status, list(steps.values()), events, result)
+        elif entry.kind == journal.RETRY:  # the attempts were stopped when the run failed
+            _end(list(steps.values()), previous_time, "cancelled")
+        _end([steps[key] for key in entry.stopped if key in steps], time, "cancelled")
+        for key in entry.began:
+            step = steps.setdefault(key, RunStep(key, name_in(key)))
+            step.attempts.append(StepAttempt(time))
+        previous_time = time
+    return list(steps.values()), events
 
 
 def read_kept_keys(ask: Callable[..., Any], run: RunRecord) -> list[tuple[str, str]]:
@@ -186,13 +202,16 @@ def read_kept_keys(ask: Callable[..., Any], run: RunRecord) -> list[tuple[str, s
 def _entries(ask: Callable[..., Any], run: RunRecord) -> Iterator[Entry]:
     count = 0
     while count < run.entries:
-        if not (rows := RunPage._make(ask("run_page", run.key, run.id, False, count)).rows):
+        rows = RunPage._make(ask("run_page", run.key, run.id, False, count)).rows
+        if not rows:
             return
+        # The journal may have grown since the record was read.
         yield from map(Entry.unpack, rows[: run.entries - count])
         count += len(rows)
 
 
 def _take_back(steps: dict[str, RunStep], keys: tuple[str, ...]) -> None:
+    """Remove the last attempts at these steps, which their host has never begun."""
     for key in keys:
         steps[key].attempts.pop()
         if not steps[key].attempts:
@@ -200,10 +219,13 @@ def _take_back(steps: dict[str, RunStep], keys: tuple[str, ...]) -> None:
 
 
 def _end(steps: list[RunStep], time: datetime, state: AttemptState, error: str = "") -> None:
-    for attempt in (step.attempts[-1] for step in steps if step.state == "running"):
-        attempt.ended = max(time, attempt.began)
-        attempt.state = state
-        attempt.error = error or None
+    """End the attempts at these steps that are still running."""
+    for step in steps:
+        attempt = step.attempts[-1]
+        if attempt.state == "running":
+            attempt.ended = max(time, attempt.began)
+            attempt.state = state
+            attempt.error = error or None
 
 
 def _event(entry: Entry, deployment: Layouts) -> RunEvent:
@@ -211,14 +233,17 @@ def _event(entry: Entry, deployment: Layouts) -> RunEvent:
     value = _value(entry, deployment)
     if entry.kind == journal.SIGNAL:
         name = entry.name
-        ((value,), _) = value or ((None,), {})
+        if value:  # a signal's value is pickled as the only argument of a call
+            (value,), _ = value
+        else:
+            value = None
     since = time_of(entry.since_ms) if entry.since_ms else None
     return RunEvent(entry.kind, time_of(entry.time_ms), since, name, value)
 
 
 def _value(entry: Entry, deployment: Layouts) -> Any:
+    if not entry.payload:
+        return None
     with suppress(Exception):  # one odd pickle must not hide the other entries
-        return (
-            load_without_code(entry.payload, deployment, entry.version) if entry.payload else None
-        )
+        return load_without_code(entry.payload, deployment, entry.version)
     return None

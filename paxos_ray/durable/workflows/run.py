@@ -75,8 +75,11 @@ class Run(Identified, Generic[R]):
     __slots__ = ("_actor", "_client", "group", "id", "key")
 
     def __init__(self, client: Client, group: str, key: ActorKey, id: str) -> None:
-        self._client, self._actor = client, encode_key(key)
-        self.group, self.key, self.id = group, key, checked_id(id)
+        self._client = client
+        self._actor = encode_key(key)
+        self.group = group
+        self.key = key
+        self.id = checked_id(id)
 
     def __repr__(self) -> str:
         return f"Run({self.id!r} of {self.group}[{self.key!r}])"
@@ -99,14 +102,16 @@ class Run(Identified, Generic[R]):
         limit_s = limit_of(timeout_s)
         reply = self._reply()
         try:
-            if not wait([reply], limit_s).done:
+            waited = wait([reply], limit_s)
+            if not waited.done:
                 self._check_ended(limit_s)
             return self._value(result_of(reply))
         finally:
             reply.cancel()
 
     def __await__(self) -> Generator[Any, None, R]:
-        return self._value((yield from result_of_async(self._reply()).__await__()))
+        reply = yield from result_of_async(self._reply()).__await__()
+        return self._value(reply)
 
     def status(self, *, timeout_s: Duration = TIMEOUT_S) -> RunStatus:
         """Its state, and what it waits for or why it has failed."""
@@ -132,18 +137,22 @@ class Run(Identified, Generic[R]):
         `WrongRunState` if the run has ended; `TooLarge`, `TooManyMessages`, `IslandFull`."""
         name = text("a signal's name", name)
         key = IdempotencyKey.checked(idempotency_key, None)
-        payload = pickle.dumps((name, pack_arguments(self._client, "signal", (value,), {})), 5)
-        if key is None and (step := current_step.get()) is not None:
+        packed_value = pack_arguments(self._client, "signal", (value,), {})
+        payload = pickle.dumps((name, packed_value), 5)
+        step = current_step.get()
+        if key is None and step is not None:  # the step may run again
             key = step.key_for((self, (name, value), {}))
-        own = key and key.within(topic(self._actor, f"{len(self.id)}:{self.id}"))
-        self._notify(SIGNAL_RUN, payload, own, name, value)
+        if key is not None:  # a key counts only for this run
+            key = key.within(topic(self._actor, f"{len(self.id)}:{self.id}"))
+        self._notify(SIGNAL_RUN, payload, key, name, value)
 
     def cancel(self, *, force: bool = False) -> bool:
         """Raise `asyncio.CancelledError` in the method, once, and cancel the steps that it waits
         for. It may then take further steps. With `force`, the run ends without its method, which is
         the only way for a paused one. Returns False if it has ended already, and does not wait for
         its end. Raises `WrongRunState`."""
-        return self._notify(END_RUN if flag("force", force) else CANCEL_RUN, b"", None)
+        order = END_RUN if flag("force", force) else CANCEL_RUN
+        return self._notify(order, payload=b"", key=None)
 
     def retry(self) -> None:
         """Let a failed or paused run go on, with the present code. Steps whose errors were the last
@@ -174,7 +183,8 @@ class Run(Identified, Generic[R]):
         self._client.flow_control.force(CALL_BYTES)  # calls behind the run may take all capacity
         call = Call(self._actor, RESTART_STEP, payload, response)
         ActorCaller.of(self._client, self.group).add(call)
-        if (count := response.result(limit_s)) > 1:
+        count = response.result(limit_s)
+        if count > 1:
             raise InvalidArgument(
                 f"{count:,} steps named {name!r} are running, so none was restarted. Pass the id "
                 "of one, from run.steps() or `paxos-ray runs show`"
@@ -200,7 +210,8 @@ class Run(Identified, Generic[R]):
     def _reply(self) -> Future[bytes]:
         refuse_nested_call(self._client.island)
         wait_of_step = Response[None]()  # lets the hosts find a cycle that this wait is part of
-        if (step := current_step.get()) is not None and not self.status().has_ended:
+        step = current_step.get()
+        if step is not None and not self.status().has_ended:
             step.note_call(self._client.island, ActorName(self.group, self._actor), wait_of_step)
         reply = _submit(reply_of(self._client, self.group, self._actor, self.id))
         wait_of_step.when_done(reply.cancel)
@@ -213,12 +224,17 @@ class Run(Identified, Generic[R]):
         return value
 
     def _check_ended(self, limit_s: float | None) -> None:
+        """Raises `TimedOut`, unless the run has ended and only its reply is still on the way."""
         detail = ""
         with suppress(TimedOut):
-            if (status := self.status(timeout_s=ANSWER_S)).has_ended:
+            status = self.status(timeout_s=ANSWER_S)
+            if status.has_ended:
                 return
-            why = status.error or (status.waits_for and f"it waits for {status.waits_for}")
-            detail = f". It is {status.state}{f': {why}' if why else ''}"
+            detail = f". It is {status.state}"
+            if status.error:
+                detail += f": {status.error}"
+            elif status.waits_for:
+                detail += f": it waits for {status.waits_for}"
         raise TimedOut(f"{self!r} has not ended within {limit_s:g} s{detail}")
 
     def _notify(self, order: str, payload: bytes, key: IdempotencyKey | None, *args: Any) -> bool:
@@ -228,14 +244,17 @@ class Run(Identified, Generic[R]):
             return plain if key is None else key.attach(plain, ([], {}), args, {})
 
         message = Message(
-            self._client.island,
-            self.group,
-            operation(True),
-            0,
-            len(payload),
-            (self, (order, *args), {}),
+            island=self._client.island,
+            store=self.group,
+            operation=operation(is_committed=True),
+            delay_ms=0,
+            size=len(payload),
+            call=(self, (order, *args), {}),
         )
-        return send_with_turn(self._client, message) or bool(self._write(operation(False)))
+        is_sent = send_with_turn(self._client, message)
+        if is_sent:
+            return True
+        return bool(self._write(operation(is_committed=False)))
 
     def _read(self, method: str, *arguments: Any, timeout_s: Duration = TIMEOUT_S) -> Any:
         limit_s = limit_of(timeout_s)
@@ -296,13 +315,13 @@ class RunFollower:
 
         query = (self._run.group, "actors.run_page", (key, id, True, self.offset))
         name = topic(key, id)
+        first_limit_s = None if limit_s is None else max(limit_s, ANSWER_S)
         with suppress(TimeoutError):
-            async with asyncio.timeout(
-                None if limit_s is None else max(limit_s, ANSWER_S)
-            ) as limit:
-                return RunPage._make(
-                    await read_until(self._client, query, name, name, is_enough)
-                ).rows
+            async with asyncio.timeout(first_limit_s) as limit:
+                answer = await read_until(
+                    self._client, query, key=name, topic=name, is_enough=is_enough
+                )
+                return RunPage._make(answer).rows
         raise TimedOut(f"{self._run!r} has emitted nothing for {limit_s:g} s; you can wait again")
 
     def _take(self) -> RunOutput:

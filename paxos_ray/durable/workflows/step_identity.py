@@ -44,7 +44,8 @@ def target_of(function: Callable[..., Any]) -> Target:
     is_run = type(owner) in (Run, RunFollower)
     name = str(getattr(function, "__name__", type(function).__name__))
     is_wait = is_run and name == "result"
-    return Target(name, is_run, is_wait, not (is_wait or iscoroutinefunction(function)))
+    blocks = not (is_wait or iscoroutinefunction(function))
+    return Target(name, is_remote=is_run, is_repeatable=is_wait, blocks=blocks)
 
 
 def digest_of(value: Any) -> str:
@@ -63,11 +64,12 @@ def _encode(value: Any, seen: dict[int, tuple[bytes, Any]]) -> bytes:
     if value is None or kind is bool or kind is float:
         return b"r%a;" % value
     if id(value) not in seen:  # the value is kept, or its id would be used again
-        seen[id(value)] = b"^", value
+        seen[id(value)] = b"^", value  # for a part that refers back to the value
         parts = [_encode(part, seen) for part in _parts(value)]
         if isinstance(value, dict | set | frozenset):
             parts.sort()
-        seen[id(value)] = b"#" + blake2b(b"".join(parts), digest_size=16).digest(), value
+        digest = blake2b(b"".join(parts), digest_size=16).digest()
+        seen[id(value)] = b"#" + digest, value
     encoded, _ = seen[id(value)]
     return encoded
 
@@ -95,11 +97,11 @@ def _parts(value: Any) -> Any:
     if issubclass(kind, Identified) and kind.__module__.startswith("paxos_ray."):  # not a user's
         identifiers = value._identifiers()  # noqa: SLF001 - not for users
         return [each for each in identifiers if isinstance(each, str | int | UUID)]
-    if kind.__hash__ not in (None, object.__hash__):
+    is_hashed_by_value = kind.__hash__ not in (None, object.__hash__)
+    if is_hashed_by_value:
         if dataclasses.is_dataclass(kind):
-            return [
-                getattr(value, n, None) for n, f in kind.__dataclass_fields__.items() if f.compare
-            ]
+            fields = kind.__dataclass_fields__.items()
+            return [getattr(value, name, None) for name, field in fields if field.compare]
         if hasattr(kind, "__attrs_attrs__"):
             return [getattr(value, each.name) for each in kind.__attrs_attrs__ if each.eq]
         if hasattr(kind, "model_fields"):
@@ -109,7 +111,8 @@ def _parts(value: Any) -> Any:
 
 def _held_by(function: FunctionType) -> list[Any]:
     """A lambda or an inner function hides arguments. The cells of a decorator are not these."""
-    if "<" not in function.__qualname__ or hasattr(function, "__wrapped__"):
+    is_inner = "<" in function.__qualname__  # as in `<lambda>` and `<locals>`
+    if not is_inner or hasattr(function, "__wrapped__"):
         return [function.__name__]
     cells = map(cell_content, function.__closure__ or ())
     name = _words_in(function.__code__) if function.__name__ == "<lambda>" else function.__name__
@@ -125,5 +128,6 @@ def _words_in(code: CodeType) -> frozenset[object]:
         if type(each.argval) is CodeType:
             words |= _words_in(each.argval)
         elif each.opcode in dis.hasconst or each.opname == "LOAD_SMALL_INT":
-            words.update([each.argval] if type(each.argval) in (str, int, float) else ())
+            if type(each.argval) in (str, int, float):
+                words.add(each.argval)
     return frozenset(words)

@@ -66,7 +66,8 @@ class Step:
     @property
     def pause_ms(self) -> int:
         """The time between its present attempt, if that fails, and the next."""
-        pause_s = self.options.pause_s * (1 << min(self.failures - self.restarts, 40))
+        doublings = min(self.failures - self.restarts, 40)
+        pause_s = self.options.pause_s * (1 << doublings)
         return int(1000 * min(pause_s, self.options.max_pause_s, 1e9))
 
     def note_losses(self, lost: Unfinished) -> None:
@@ -74,10 +75,12 @@ class Step:
         if self.target.is_remote:
             return
         if lost.begun >= MAX_LOSSES:
-            self.call, self.options = _give_up, StepOptions()
+            self.call = _give_up
+            self.options = StepOptions()  # with one attempt, so that the error is final
         elif lost.begun >= _PROMPT_LOSSES:
             base_ms = 500 + crc32(ascii((self.key, lost)).encode()) % 1_000
-            self.due_ms = lost.time_ms + (base_ms << (lost.begun - _PROMPT_LOSSES))
+            doublings = lost.begun - _PROMPT_LOSSES
+            self.due_ms = lost.time_ms + (base_ms << doublings)
 
 
 @dataclass(slots=True, eq=False)
@@ -112,7 +115,8 @@ class Event(NamedTuple):
 def error_entry(step: Step, error: BaseException, text: str = "", is_final: bool = False) -> Entry:
     """The entry for an attempt that has failed."""
     text = text or format_error(error)
-    if is_final or step.failures - step.restarts + 1 >= step.options.attempts:
+    used_attempts = step.failures - step.restarts + 1
+    if is_final or used_attempts >= step.options.attempts:
         return Entry(ERROR, step.key, pack_raised(error), error=text)
     return Entry(FAILED_ATTEMPT, step.key, error=text)
 
