@@ -37,8 +37,11 @@ async def find_circle(client: Client, start: ActorName, origins: Iterable[Origin
     try:
         async with asyncio.timeout(_TIMEOUT_S):
             circle = await _search(client, start, wanted)
+            if not circle:
+                return []
             # The hosts answer at different times, so one search may join waits that never met.
-            return circle if circle and circle == await _search(client, start, wanted) else []
+            second_circle = await _search(client, start, wanted)
+            return circle if circle == second_circle else []
     except Exception:  # noqa: BLE001 - it is checked again later
         return []
 
@@ -53,21 +56,26 @@ def circle_error(circle: list[Origin]) -> CircularCall:
 
 
 async def _search(client: Client, start: ActorName, origins: frozenset[Origin]) -> list[Origin]:
+    """Search breadth first along the waits. `paths` has the turns that lead to each actor."""
     routes: dict[str, list[str]] = {}
     paths: dict[ActorName, list[Origin]] = {start: []}
     queue = deque([start])
     while queue and len(paths) <= MAX_ACTORS:
-        group, key = actor = queue.popleft()
+        actor = queue.popleft()
+        group, key = actor
         if group not in routes:
-            routes[group] = await (await client.read_async((group, "actors.routes", ())))
+            response = await client.read_async((group, "actors.routes", ()))
+            routes[group] = await response
         host = routes[group][slot_of(key)]
         answer: asyncio.Future[Fields] = asyncio.Future()
         client.link.hosts.ask(host, "waits_for", (key,), partial(set_outcome, answer))
         turn_id, targets = Awaited.parse(await answer)
-        path = [*paths[actor], Origin(group, key, turn_id)]
-        if start in targets and path[-1] in origins:
+        turn = Origin(group, key, turn_id)
+        path = [*paths[actor], turn]
+        if start in targets and turn in origins:
             return path
         for target in targets:
-            if paths.setdefault(target, path) is path and target not in queue:
+            if target not in paths:
+                paths[target] = path
                 queue.append(target)
     return []

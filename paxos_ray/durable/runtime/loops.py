@@ -32,11 +32,12 @@ class Loops:
 
     def release(self, loop: asyncio.AbstractEventLoop) -> None:
         """End the tasks that a turn has left behind, and keep its loop for others."""
-        if _cancel_tasks(loop) and len(self._spare) < SPARE_LOOPS:
+        have_all_ended = _cancel_tasks(loop)
+        if have_all_ended and len(self._spare) < SPARE_LOOPS:
             self._spare.append(loop)
         else:
             loop.close()
-        if self.closed:
+        if self.closed:  # checked last, since another thread may have called `close` meanwhile
             self.close()
 
     def close(self) -> None:
@@ -68,11 +69,13 @@ def discard(loop: asyncio.AbstractEventLoop) -> None:
 
 def _cancel_tasks(loop: asyncio.AbstractEventLoop) -> bool:
     """Cancel the tasks of a loop. Returns whether all have ended."""
-    for task in (tasks := asyncio.all_tasks(loop)):
+    tasks = asyncio.all_tasks(loop)
+    if not tasks:
+        return True
+    for task in tasks:
         task.cancel()
-    if tasks:
-        try:
-            loop.run_until_complete(asyncio.wait(tasks, timeout=CANCEL_TIMEOUT_S))
-        except BaseException:  # noqa: BLE001 - a task's SystemExit, which would end the thread
-            return False
-    return not (tasks and asyncio.all_tasks(loop))
+    try:
+        loop.run_until_complete(asyncio.wait(tasks, timeout=CANCEL_TIMEOUT_S))
+    except BaseException:  # noqa: BLE001 - a task's SystemExit, which would end the thread
+        return False
+    return not asyncio.all_tasks(loop)

@@ -68,17 +68,18 @@ def _wraps_generator(function: Callable[..., Any]) -> bool:
 def encode_raised(reply: Reply) -> bytes:
     """The encoded reply of an exception. One that is too large arrives as its text."""
     *texts, packed = reply.value
-    return encode_failure(
-        Reply(reply.status, (*texts, b"" if len(packed) > MESSAGE_BYTES else packed))
-    )
+    if len(packed) > MESSAGE_BYTES:
+        packed = b""
+    return encode_failure(Reply(reply.status, (*texts, packed)))
 
 
 def for_user(error: BaseException, actor: Any) -> BaseException:
     """The error of a method, without the frames that lead to it."""
     trace = error.__traceback__
-    while trace is not None and str(trace.tb_frame.f_globals.get("__name__")).startswith(
-        ("paxos_ray.durable.", "asyncio.")
-    ):
+    while trace is not None:
+        module = str(trace.tb_frame.f_globals.get("__name__"))
+        if not module.startswith(("paxos_ray.durable.", "asyncio.")):
+            break
         trace = trace.tb_next
     if type(error) is NameError:
         error.add_note(_GLOBALS_NOTE)

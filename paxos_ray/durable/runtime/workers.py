@@ -54,10 +54,13 @@ class Workers:
         self._lock = lock
         self._changed = changed
         self._threads = 0
-        self._idle: list[threading.Lock] = []  # each is held while its thread waits for it
+        # A thread is known by a lock of its own. It waits for that while it is idle.
+        self._idle: list[threading.Lock] = []
         self._lead: threading.Lock | None = None
         self._lead_began = 0.0
-        self._watching = self._is_computing = self._is_closed = False
+        self._watching = False  # whether a `_check` is scheduled
+        self._is_computing = False  # whether the process was busy for most of the last watch
+        self._is_closed = False
 
     def wake(self) -> None:
         """Have the turns that are ready run."""
@@ -76,18 +79,27 @@ class Workers:
 
     def _watch(self) -> None:
         self._watching = True
-        since = time.monotonic(), time.process_time()
+        since = time.monotonic()
+        cpu_before_s = time.process_time()
         delay_s = COMPUTING_S / 4 if self._is_computing else WAITING_S
-        asyncio.get_running_loop().call_later(delay_s, self._check, *since)
+        asyncio.get_running_loop().call_later(delay_s, self._check, since, cpu_before_s)
 
-    def _check(self, since: float, used_before: float) -> None:
+    def _check(self, since: float, cpu_before_s: float) -> None:
+        """Let other threads run the waiting turns if the lead is stuck in its turn."""
         now = time.monotonic()
         with self._lock:
             self._watching = False
-            self._is_computing = time.process_time() - used_before > (now - since) / 2
-            if now - self._lead_began >= (COMPUTING_S if self._is_computing else WAITING_S):
-                more = 1 if self._is_computing else 1 + (self._threads - len(self._idle)) // 4
-                for _ in range(min(more, self._turns.startable)):
+            cpu_s = time.process_time() - cpu_before_s
+            self._is_computing = cpu_s > (now - since) / 2
+            if self._is_computing:
+                limit_s = COMPUTING_S
+                more_threads = 1
+            else:
+                limit_s = WAITING_S
+                busy_threads = self._threads - len(self._idle)
+                more_threads = 1 + busy_threads // 4
+            if now - self._lead_began >= limit_s:
+                for _ in range(min(more_threads, self._turns.startable)):
                     self._start_lead()
         self._changed()
 
@@ -107,32 +119,43 @@ class Workers:
                 self._threads += 1
 
     def _work(self, own: threading.Lock) -> None:
+        """The body of a thread. It takes the lock once to finish a turn and to begin the next."""
         turns = self._turns
         turn = None
         outcome = None
         time_s = 0.0
         while True:
+            has_run = turn is not None
             with self._lock:
-                if has_run := turn is not None:
+                if has_run:
                     turns.finish(turn, outcome, time_s)
                 if self._is_closed:
                     return
-                self._lead = self._lead or own
-                turns.now = began = time.monotonic()  # a method may have held up the event loop
-                turn = turns.next() if self._lead is own or not self._is_computing else None
+                if self._lead is None:
+                    self._lead = own
+                began = time.monotonic()
+                turns.now = began  # a method may have held up the event loop
+                # A former lead goes on only while the process has time to spare.
+                may_go_on = self._lead is own or not self._is_computing
+                turn = turns.next() if may_go_on else None
                 if turn is None:
                     self._idle.append(own)
                 if self._lead is own:
-                    self._lead = None if turn is None else own
                     self._lead_began = began
+                    if turn is None:
+                        self._lead = None
             if has_run:
                 self._changed()
-            outcome = None if turn is None else self._run(turn)
-            time_s = time.monotonic() - began
-            if turn is None and not own.acquire(timeout=IDLE_S):
+            if turn is not None:
+                outcome = self._run(turn)
+                time_s = time.monotonic() - began
+                continue
+            outcome = None  # an idle thread must not keep it in memory
+            is_woken = own.acquire(timeout=IDLE_S)
+            if not is_woken:
                 with self._lock:
                     if own in self._idle:
                         self._idle.remove(own)
                         self._threads -= 1
                         return
-                own.acquire()  # it was woken just now
+                own.acquire()  # it was woken between the timeout and the lock
